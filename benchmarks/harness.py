@@ -28,7 +28,7 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Vec
-from dmtl.experiment.registry import find
+from dmtl.experiment.registry import find_component
 from dmtl.network.topology import Topology
 from dmtl.screens.average import Average
 
@@ -68,12 +68,12 @@ def topology(graph: str, ranks: int) -> Topology:
 
 def drawn(name: str, ranks: int) -> nx.Graph:
     """Return a registered graph with default settings, seed 0."""
-    return find("topology", name)().graph(ranks, 0)
+    return find_component("topology", name)().graph(ranks, 0)
 
 
 def metropolis(graph: nx.Graph) -> Topology:
     """Return a graph with Metropolis weights."""
-    return Topology(graph, find("weights", "metropolis")(graph))
+    return Topology(graph, find_component("weights", "metropolis")(graph))
 
 
 def start_of(rank: int, d: int) -> Vec:

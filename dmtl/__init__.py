@@ -18,9 +18,9 @@ from __future__ import annotations
 import sys as _sys
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
-from dmtl.legacy.calls import with_former as _with_former
-from dmtl.legacy.paths import install as _install
+from dmtl.core.lazy import make_lazy_exports
+from dmtl.legacy.calls import add_former_interface as _with_former
+from dmtl.legacy.paths import install_finder as _install
 
 __version__ = "0.10.0"
 
@@ -67,7 +67,7 @@ if TYPE_CHECKING:
     from dmtl.study._api import StudyResult as StudyResult
     from dmtl.study._api import run_study as run_study
 else:
-    __getattr__, __dir__, __all__ = lazy(
+    __getattr__, __dir__, __all__ = make_lazy_exports(
         __name__,
         {},
         **{

@@ -70,9 +70,9 @@ def _fail(error: BaseException, began: float | None = None) -> int:
     # The rank that failed first has printed the error and gives the job its exit code.
     code = 0 if isinstance(error, RevokedError) else _fail_alone(error)
     if has_started():  # the other ranks would wait for this one for ever
-        from dmtl.runtime.mpi.shutdown import bring_down
+        from dmtl.runtime.mpi.shutdown import terminate_job
 
-        bring_down(code)
+        terminate_job(code)
     return code
 
 
@@ -83,26 +83,28 @@ def _suggest(error: Exception, began: float) -> str:
     from dmtl.cli._remedy import suggest_command
     from dmtl.cli.main import cli
     from dmtl.core.errors import ConfigError, ResultsError
-    from dmtl.runtime.mpi.world import launcher
+    from dmtl.runtime.mpi.world import detect_launcher
 
     if len(sys.argv) < 2 or not isinstance(error, click.UsageError | ConfigError | ResultsError):
         return ""
-    processes = max(2, launcher().size) if launcher().parallel else 1
+    processes = max(2, detect_launcher().size) if detect_launcher().is_parallel else 1
     return suggest_command(cli.commands.get(sys.argv[1]), sys.argv[2:], began, processes)
 
 
 def _fail_together(error: click.ClickException | DmtlError) -> int:
     """Print an error once that all ranks have: before MPI has started, they fail on the same configuration."""
     from dmtl.core.errors import ConfigError, DmtlError, TransportError
-    from dmtl.runtime.mpi.handshake import agree
-    from dmtl.runtime.mpi.world import has_started, launcher, world
+    from dmtl.runtime.mpi.handshake import compare_ranks
+    from dmtl.runtime.mpi.world import detect_launcher, has_started, start_mpi
 
     expected = error if isinstance(error, DmtlError) else ConfigError(error.format_message())
     try:
         text, code = "", expected.exit_code
         if not isinstance(error, TransportError):
-            code, text, _ = agree(world(), "", expected)
-        elif launcher().rank <= (launcher().size == 0):  # where the size is unknown, rank 0 sees no mismatch
+            code, text, _ = compare_ranks(start_mpi(), "", expected)
+        elif detect_launcher().rank <= (
+            detect_launcher().size == 0
+        ):  # where the size is unknown, rank 0 sees no mismatch
             text = f"error: {error}"
         else:
             time.sleep(1)  # MPI cannot be used, and the launcher ends the job when the first rank exits
@@ -122,7 +124,7 @@ def _fail_alone(error: BaseException) -> int:
     import click
 
     from dmtl.core.errors import ConfigError, DmtlError
-    from dmtl.runtime.mpi.watchdog import is_first
+    from dmtl.runtime.mpi.watchdog import is_first_on_machine
 
     if isinstance(error, DmtlError):
         _say(f"error: {error}")
@@ -134,7 +136,7 @@ def _fail_alone(error: BaseException) -> int:
         )
         return ConfigError.exit_code
     if isinstance(error, click.Abort) or _is_interruption(error):
-        if is_first("interrupt"):
+        if is_first_on_machine("interrupt"):
             print("dmtl: interrupted", file=sys.stderr, flush=True)
         return 130
     print(f"dmtl: process {os.getpid()} on {socket.gethostname()} failed:", file=sys.stderr)
@@ -145,9 +147,9 @@ def _fail_alone(error: BaseException) -> int:
 
 def _say(text: str) -> None:
     """Print a message, which may quote a file, without control characters."""
-    from dmtl._inputs.text import visible
+    from dmtl._inputs.text import escape_controls
 
-    print("dmtl: " + "\n".join(map(visible, text.split("\n"))), file=sys.stderr, flush=True)
+    print("dmtl: " + "\n".join(map(escape_controls, text.split("\n"))), file=sys.stderr, flush=True)
 
 
 def _is_interruption(error: BaseException | None) -> bool:

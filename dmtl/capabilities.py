@@ -10,8 +10,8 @@ from types import new_class
 from typing import Any, Protocol, runtime_checkable
 
 from dmtl.core import task
-from dmtl.legacy import warn
-from dmtl.legacy.members import restore
+from dmtl.legacy import warn_deprecated
+from dmtl.legacy.members import restore_former_members
 from dmtl.legacy.tasks import ABILITIES
 
 SUCCESSOR = "the base classes in dmtl.core.task and dmtl.core.types"
@@ -46,7 +46,7 @@ __path__: list[str] = []  # it was a package, and ``legacy.paths`` finds its mod
 def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    warn(f"dmtl.capabilities.{name}", "dmtl.core.task.Layer" if name == "Layer" else _PROTOCOLS[name][1])
+    warn_deprecated(f"dmtl.capabilities.{name}", "dmtl.core.task.Layer" if name == "Layer" else _PROTOCOLS[name][1])
     return task.Layer if name == "Layer" else _protocol(name)
 
 
@@ -57,5 +57,5 @@ def _protocol(name: str) -> type[Any]:
     return runtime_checkable(new_class(name, (Protocol,), exec_body=lambda namespace: namespace.update(body)))
 
 
-warn("the module dmtl.capabilities", SUCCESSOR)
-restore()
+warn_deprecated("the module dmtl.capabilities", SUCCESSOR)
+restore_former_members()

@@ -12,16 +12,16 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from dmtl.core.errors import ConfigError, unknown
-from dmtl.legacy.members import restore
+from dmtl.core.errors import ConfigError, make_unknown_name_error
+from dmtl.legacy.members import restore_former_members
 
-__all__ = ["checked", "named", "run_checks"]
+__all__ = ["guard_imports", "load_object", "run_checks"]
 
 _CHECKS: list[Callable[[str], None]] = []
 
 
 @contextmanager
-def checked(check: Callable[[str], None]) -> Iterator[None]:
+def guard_imports(check: Callable[[str], None]) -> Iterator[None]:
     """Within a ``with`` block, call ``check`` with the import path of any user code before that code is run.
 
     ``check`` prevents the import by raising an error.
@@ -34,32 +34,34 @@ def checked(check: Callable[[str], None]) -> Iterator[None]:
 
 
 def run_checks(import_path: str) -> None:
-    """Call the checks that ``checked`` has installed on an import path, even if another process will run the code."""
+    """Call the checks that ``guard_imports`` has installed on an import path, even if another process will run the
+    code.
+    """
     for check in tuple(_CHECKS):
         check(import_path)
 
 
-def named(import_path: str, purpose: str) -> Any:
+def load_object(import_path: str, purpose: str) -> Any:
     """Import and return the object at an import path. ``purpose`` describes the object in error messages.
 
-    All code of the user is run from here, after the checks of ``checked``.
+    All code of the user is run from here, after the checks of ``guard_imports``.
     """
     location, _, name = import_path.rpartition(":")
     if not location or not name.isidentifier():
         raise ConfigError(f"{purpose} is {import_path!r}. Write FILE.py:NAME or package.module:NAME.")
     run_checks(import_path)
-    restore()
-    module = _file(str(Path(location).resolve()), location) if location.endswith(".py") else _module(location)
+    restore_former_members()
+    module = _load_file(str(Path(location).resolve()), location) if location.endswith(".py") else _load_module(location)
     if not hasattr(module, name):
         defined_names = [
             key for key, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__
         ]
-        raise unknown(f"name in {location}, of {purpose}:", name, defined_names)
+        raise make_unknown_name_error(f"name in {location}, of {purpose}:", name, defined_names)
     return getattr(module, name)
 
 
 @cache
-def _file(path: str, user_path: str) -> ModuleType:
+def _load_file(path: str, user_path: str) -> ModuleType:
     """Run the file at the absolute ``path`` as a module, and return that module.
 
     The module's name is the path as the user wrote it, so that a run folder names its classes in the same way.
@@ -69,34 +71,34 @@ def _file(path: str, user_path: str) -> ModuleType:
     spec = spec_from_file_location(user_path, path)
     if spec is None or spec.loader is None:
         raise ConfigError(f"{user_path!r} is no file of Python.")
-    _search(str(Path(path).parent))
+    _add_to_search_path(str(Path(path).parent))
     module = sys.modules[user_path] = module_from_spec(spec)
     try:
         spec.loader.exec_module(module)
     except Exception as error:  # The user's code may raise anything.
         del sys.modules[user_path]
         raise ConfigError(
-            f"{user_path!r} cannot be run: {type(error).__name__}: {error}{_line(error, path)}."
+            f"{user_path!r} cannot be run: {type(error).__name__}: {error}{_describe_error_line(error, path)}."
         ) from error
     return module
 
 
-def _module(name: str) -> ModuleType:
+def _load_module(name: str) -> ModuleType:
     """Import a module by name, also from the current folder. Raises ConfigError if that fails."""
-    _search(str(Path.cwd()))
+    _add_to_search_path(str(Path.cwd()))
     try:
         return import_module(name)
     except Exception as error:  # The user's code may raise anything.
         raise ConfigError(f"module {name!r} cannot be imported: {type(error).__name__}: {error}.") from error
 
 
-def _search(folder: str) -> None:
+def _add_to_search_path(folder: str) -> None:
     """Add a folder to the end of the module search path, so that the user's code can import the files beside it."""
     if folder not in sys.path:
         sys.path.append(folder)
 
 
-def _line(error: Exception, path: str) -> str:
+def _describe_error_line(error: Exception, path: str) -> str:
     """Return ', in line N' for the traceback's last frame in the file at ``path``, or else an empty string."""
     line, trace = 0, error.__traceback__
     while trace is not None:

@@ -22,8 +22,8 @@ from dmtl.core.types import (
     Vec,
     View,
 )
-from dmtl.legacy import warn
-from dmtl.legacy.members import restore
+from dmtl.legacy import warn_deprecated
+from dmtl.legacy.members import restore_former_members
 
 __all__ = [
     "Algorithm",
@@ -61,5 +61,5 @@ class Task(Protocol):
         """Metrics by name."""
 
 
-warn("the module dmtl.types", "dmtl.core.types")
-restore()
+warn_deprecated("the module dmtl.types", "dmtl.core.types")
+restore_former_members()

@@ -76,12 +76,14 @@ def test_folders_import_only_from_those_before_them():
 
 
 def test_the_core_knows_nothing_of_the_former_interface_and_no_module_imports_by_a_former_path():
-    from dmtl.legacy.paths import present
+    from dmtl.legacy.paths import resolve_module_path
 
     for name, path in modules().items():
         assert not (name.startswith("core") and any(other.startswith("legacy") for other in own(path))), name
         paths = {other[5:] for other in imports(path, typing=True) if other.startswith("dmtl.")}
-        assert not {other for other in paths if present(other) != other or other in ("types", "capabilities")}, name
+        assert not {
+            other for other in paths if resolve_module_path(other) != other or other in ("types", "capabilities")
+        }, name
 
 
 def test_no_modules_import_each_other_in_a_circle():

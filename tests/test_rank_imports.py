@@ -11,13 +11,13 @@ RANK = """
 import sys
 import dmtl.cli.main, dmtl.cli.start
 from dmtl.experiment._defence.twin_plan import plan_twin
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.results.recorder import score_alone
+from dmtl.results.recorder import score_baseline
 
 settings = {"algorithm": "laplacian", "topology": "complete", "byzantine": {0: "sign-flip"}, "screen": "auto"}
-plan = plan_for_runner(load({**settings, "ranks": 4, "rounds": 5}))
-score_alone(plan, [plan.node(3), plan_twin(plan, None).node(3)])
+plan = plan_for_runner(parse_config({**settings, "ranks": 4, "rounds": 5}))
+score_baseline(plan, [plan.node(3), plan_twin(plan, None).node(3)])
 print(*sys.modules)
 """
 WHOLE_JOB = """

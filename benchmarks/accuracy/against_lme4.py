@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import dmtl
 from benchmarks.accuracy.grouped_sets import SETS, build
 from benchmarks.harness import parser, say
-from dmtl.study.tables import markdown
+from dmtl.study.tables import format_markdown_rows
 
 TIE = 2
 """The difference of two errors, in per cent, up to which neither counts as better."""
@@ -107,7 +107,7 @@ def main() -> None:
     order = sorted(excesses, key=excesses.__getitem__)
     best, worst = (f"{excesses[name]:+.1f} % ({name})" for name in (order[0], order[-1]))
     head = ["`auto` is better", f"within {TIE} %", "lme4 is better", "median", "best", "worst"]
-    print(markdown([head, [*map(str, counts), f"{np.median(percentages):+.1f} %", best, worst]]))
+    print(format_markdown_rows([head, [*map(str, counts), f"{np.median(percentages):+.1f} %", best, worst]]))
 
 
 if __name__ == "__main__":

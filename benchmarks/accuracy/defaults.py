@@ -31,7 +31,7 @@ import dmtl
 from dmtl.algorithms.wrappers.until import Until
 from dmtl.core.errors import DmtlError
 from dmtl.data._published import is_fetched
-from dmtl.experiment.registry import names
+from dmtl.experiment.registry import list_component_names
 from dmtl.runtime.simulated import run_nodes
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
@@ -158,7 +158,7 @@ def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--data", type=Path, default=Path("none"))
     flags.add_argument("--tune", action="store_true")
-    flags.add_argument("--methods", nargs="+", default=[ALONE, *names("algorithm")])
+    flags.add_argument("--methods", nargs="+", default=[ALONE, *list_component_names("algorithm")])
     flags.add_argument("--sets", nargs="+", default=list(SETS))
     flags.add_argument("--seconds", type=int, default=60, help="time limit of a run")
     flags.add_argument("--jobs", type=int, default=1)

@@ -22,7 +22,7 @@ from dmtl.algorithms._relay.schedule import count_passes
 from dmtl.core._inference import EffectRow
 from dmtl.core._summary import Summary
 from dmtl.data import Dataset
-from dmtl.experiment.specs import make
+from dmtl.experiment.specs import make_from_spec
 
 FAMILIES = {"least-squares": "gaussian", "logistic": "bernoulli", "poisson": "poisson"}
 
@@ -50,12 +50,12 @@ def fit_study(study: Study, **settings) -> Fit:
         rows = [(np.column_stack((x, np.ones(len(x)))), y) for x, y in sites]
         return fit_summaries([Summary(x.T @ x, x.T @ y, y @ y, len(y)) for x, y in rows], design)
     classes = 2 * (study.loss == "logistic")
-    builder = make("task", {"name": study.loss, "l2": "auto"})
+    builder = make_from_spec("task", {"name": study.loss, "l2": "auto"})
     tasks = [builder.build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0], classes)) for x, y in sites]
     owners = make_own_tasks(tasks, design)
     fit = fit_summaries([own.first_summary for own in owners], design)
     for _ in range(count_passes(design) - 1):
-        priors = [*map(fit.prior_for, range(len(owners)))]
+        priors = [*map(fit.compute_prior, range(len(owners)))]
         parts = zip(owners, priors, fit_own_tasks(owners, priors, 1.0), strict=True)
         fit = fit_summaries([own.summarise(prior, posterior.model) for own, prior, posterior in parts], design)
     return fit

@@ -18,10 +18,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, table
 from benchmarks.suites.demonstration import STEPS, compute_errors, name_change, read_steps, run_steps
-from dmtl.results.report.figures import COLOURS, RED, new_figure, png
+from dmtl.results.report.figures import COLOURS, RED, make_empty_figure, render_png
 from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import RunReport
-from dmtl.results.report.trust_map import RELATIVE_USE, draw_trust
+from dmtl.results.report.trust_map import RELATIVE_USE_LABEL, draw_trust
 
 ON_GRAPH = {
     "3-attacked": "no screen",
@@ -33,13 +33,13 @@ ON_GRAPH = {
 
 def draw(runs: Sequence[Run], summaries: Sequence[RunReport]) -> bytes:
     """Return the use of each message in some steps, above the errors of all steps."""
-    figure = new_figure(10, 5.9)
+    figure = make_empty_figure(10, 5.9)
     above, below = figure.subfigures(2, height_ratios=(3.5, 2.4))
     panels = above.subplots(1, len(ON_GRAPH))
     drawn = [pair for pair in zip(runs, summaries, strict=True) if pair[1].name in ON_GRAPH]
     for axes, (run, summary) in zip(panels, drawn, strict=True):
         colours = draw_trust(axes, run, f"{summary.name}: {ON_GRAPH[summary.name]}", is_relative=True)
-    above.colorbar(colours, ax=panels, shrink=0.7, label=RELATIVE_USE, extend="max")
+    above.colorbar(colours, ax=panels, shrink=0.7, label=RELATIVE_USE_LABEL, extend="max")
     handles = dict(zip(*reversed(panels[0].get_legend_handles_labels()), strict=True))
     above.legend(handles.values(), handles.keys(), loc="outside lower center", ncols=2, frameon=False, markerscale=0.6)
     axes = below.add_subplot()
@@ -56,7 +56,7 @@ def draw(runs: Sequence[Run], summaries: Sequence[RunReport]) -> bytes:
     axes.margins(x=0.33, y=0.02)
     axes.invert_yaxis()
     axes.spines[["top", "right"]].set_visible(False)
-    return png(figure)
+    return render_png(figure)
 
 
 def main() -> None:

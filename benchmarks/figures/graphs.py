@@ -13,10 +13,10 @@ import networkx as nx
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import metropolis, parser, table
-from dmtl.experiment.specs import make, parse
-from dmtl.network.topology import facts
-from dmtl.results.report.figures import COLOURS, new_figure, png
-from dmtl.results.report.layouts import layout
+from dmtl.experiment.specs import make_from_spec, parse_spec
+from dmtl.network.topology import compute_topology_facts
+from dmtl.results.report.figures import COLOURS, make_empty_figure, render_png
+from dmtl.results.report.layouts import lay_out_graph
 
 RANKS = 16
 IN_TABLE = ("star", "ring", "torus", "random-regular:d=6", "complete")
@@ -29,7 +29,7 @@ IN_PICTURE = (
 
 def generate(name: str) -> nx.Graph:
     """Return the graph of a value of ``--topology``."""
-    return make("topology", parse(name, "topology")).graph(RANKS, 0)
+    return make_from_spec("topology", parse_spec(name, "topology")).graph(RANKS, 0)
 
 
 def tabulate() -> str:
@@ -37,7 +37,7 @@ def tabulate() -> str:
     rows = []
     for name in IN_TABLE:
         graph = generate(name)
-        spectral_gap = 1 - facts(metropolis(graph)).second_eigenvalue
+        spectral_gap = 1 - compute_topology_facts(metropolis(graph)).second_eigenvalue
         cut = "none" if name == "complete" else str(nx.node_connectivity(graph))
         rows.append([f"`{name}`", str(graph.number_of_edges()), f"{spectral_gap:.2f}", cut])
     return table(["16 ranks", "links", "spectral gap", "ranks that can cut it"], rows)
@@ -45,15 +45,15 @@ def tabulate() -> str:
 
 def draw() -> bytes:
     """Return a panel for each graph."""
-    figure = new_figure(10, 3.1)
+    figure = make_empty_figure(10, 3.1)
     for axes, name in zip(figure.subplots(2, len(IN_PICTURE) // 2).flat, IN_PICTURE, strict=True):
         graph = generate(name)
-        positions = dict(enumerate(layout(graph, parse(name, "topology"))))
+        positions = dict(enumerate(lay_out_graph(graph, parse_spec(name, "topology"))))
         # Straight links that close a row of the torus would hide behind the others.
         bend = {"arrows": True, "connectionstyle": "arc3,rad=0.15"} if name == "torus" else {}
         nx.draw(graph, positions, axes, node_size=14, node_color=COLOURS[0], edge_color="0.55", width=0.6, **bend)
         axes.set_title(name.partition(":")[0], fontsize=10)
-    return png(figure)
+    return render_png(figure)
 
 
 def main() -> None:

@@ -21,11 +21,11 @@ from matplotlib.figure import Figure
 from numpy.typing import NDArray
 
 from dmtl.algorithms.consensus.exact import Averaging
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.coupled.amtl import AMTL
 from dmtl.algorithms.coupled.laplacian import Laplacian
-from dmtl.experiment.registry import find
-from dmtl.runtime.local.simulated_async import simulate_async, synchronous_times
+from dmtl.experiment.registry import find_component
+from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
@@ -84,7 +84,9 @@ def neighbours() -> Neighbours:
     held = rng.normal(size=(12, 2))
     y = held @ tasks["same task"] + rng.normal(size=12)
     rows, weights = np.array(models), np.full(len(models), 1 / len(models))
-    answers = {name: find("screen", name)()(rows, weights, (), None, None).value for name in ("average", "median")}
+    answers = {
+        name: find_component("screen", name)()(rows, weights, (), None, None).value for name in ("average", "median")
+    }
     losses = ((held @ rows.T - y[:, None]) ** 2).mean(0)
     return Neighbours(rows, kinds, losses, answers, tasks["same task"])
 
@@ -128,12 +130,12 @@ def sums() -> dict[str, tuple[Array, Array]]:
         graph = drawn(name, RANKS)
         values = np.random.default_rng(0).normal(size=(RANKS, 100))
         states = [Averaging(value) for value in values]
-        order = graph_info(graph).roots
+        order = make_graph_info(graph).roots
         errors = [values - values.mean(0)]
         for _ in order:
             sent = np.array([state.x for state in states])
             states = [
-                state.updated(sent[list(graph[rank])], np.ones(graph.degree[rank], bool), order)
+                state.advance(sent[list(graph[rank])], np.ones(graph.degree[rank], bool), order)
                 for rank, state in enumerate(states)
             ]
             errors.append(np.array([state.x for state in states]) - values.mean(0))
@@ -154,7 +156,7 @@ def waiting(tasks: int = 15, factors: Sequence[int] = FACTORS) -> tuple[Array, A
     together, apart = [], []
     for factor in factors:
         timing = stragglers.Slow(factor)
-        together.append(synchronous_times(views, rounds, timing)[-1].max())
+        together.append(compute_synchronous_times(views, rounds, timing)[-1].max())
         first = stragglers.FirstTime(problem, 1e-3)
         simulate_async(problem.nodes(method), 10**9, timing, record=first, until=together[-1] * 2)
         apart.append(first.time)

@@ -12,12 +12,13 @@ import numpy as np
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+
 import dmtl
 from benchmarks.harness import parser, table
 from dmtl.algorithms._alone import learn_alone
-from dmtl.attacks._directions import unit
-from dmtl.attacks._echo import victims
-from dmtl.attacks._harm import harmful_direction, refit
+from dmtl.attacks._directions import normalise_vector
+from dmtl.attacks._echo import iterate_victims
+from dmtl.attacks._harm import find_harmful_direction, refit_model
 from dmtl.attacks._primal_dual import shift_votes
 from dmtl.attacks.minimisers import TargetVectors
 from dmtl.attacks.omniscient import Knowledge, Omniscient
@@ -56,9 +57,11 @@ class Lead(Omniscient):
         def choose_goal(task: Any) -> Vec:
             local_model = task.alone()[0]
             length = 10 * np.linalg.norm(local_model[: -task.intercepts])
-            return refit(task, refit(task, local_model + length * harmful_direction(task, local_model, view)))
+            return refit_model(
+                task, refit_model(task, local_model + length * find_harmful_direction(task, local_model, view))
+            )
 
-        return TargetVectors.of(view, known, choose_goal)
+        return TargetVectors.from_tasks(view, known, choose_goal)
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
         assert known is not None
@@ -66,12 +69,12 @@ class Lead(Omniscient):
         task = known.task(view.rank)
         first_vote = outbox.shape[1] - known.algorithm.message_votes(task)
         means = slice(0, first_vote, first_vote // known.algorithm._message_folds())
-        for victim in victims(outbox, inbox, view):
+        for victim in iterate_victims(outbox, inbox, view):
             message = messages[victim.row]
             message[:] = victim.message
             gaps = (victim.others - message)[:, means, : -task.intercepts]
             step = self.reach * np.median(np.linalg.norm(gaps, axis=2))
-            message[means] += step * unit(memory.rows[victim.row] - message[means].mean(axis=0))
+            message[means] += step * normalise_vector(memory.rows[victim.row] - message[means].mean(axis=0))
             shift_votes(message[first_vote:], VOTES[self.votes])
         return messages
 

@@ -11,7 +11,7 @@ import numpy as np
 import dmtl
 from dmtl.attacks.silent import Silent
 from dmtl.core.errors import DivergedError
-from dmtl.experiment._checked_run import vary
+from dmtl.experiment._checked_run import copy_plan
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES
 from dmtl.experiment.plan import Byzantine, plan_for_runner
 from dmtl.runtime.runner import Runner
@@ -126,7 +126,7 @@ def measure_errors(draw: Draw, size: float, rounds: int) -> np.ndarray:
     """Return the mean test error of the surviving honest ranks before round 0 and after each tenth of the rounds."""
     plan = plan_for_runner(dmtl.load(make_settings(draw, size, rounds)))
     if draw["absence"] == "death":
-        plan = vary(plan, byzantine={**plan.byzantine, DYING: Byzantine(Dying(), None)})
+        plan = copy_plan(plan, byzantine={**plan.byzantine, DYING: Byzantine(Dying(), None)})
     try:
         history = Runner(plan, None, [], progress=False, history=True).run(judge=False).history
     except DivergedError:

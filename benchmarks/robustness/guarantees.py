@@ -33,7 +33,7 @@ from benchmarks.robustness.guarantee_draws import (
     measure_errors,
     plan_trial,
 )
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.files import read_events, read_rank_logs
 
 ROUNDS = 30
 LONG_ROUNDS = 600
@@ -49,7 +49,7 @@ def compare_with_mpi(draw: Draw) -> str:
         arguments = ["-m", "dmtl", "run", "--config", str(config), "--out", f"{folder}/run"]
         subprocess.run(mpi_job(RANKS, sys.executable, arguments), check=True, capture_output=True, timeout=300)
         errors = []
-        for rank, log in list_ranks(Path(folder, "run")).items():
+        for rank, log in read_rank_logs(Path(folder, "run")).items():
             if rank not in (*BYZANTINE, DYING):
                 last = [event for event in read_events(log)[0] if event["event"] == "round"][-1]
                 errors.append(last.get("test_rmse", last.get("test_loss")))

@@ -18,11 +18,20 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import ONE_THREAD, parser
 from benchmarks.robustness.server import Server
-from dmtl.algorithms._alone import learn_alone
+from dmtl.algorithms._alone import fit_baseline_models
 from dmtl.data._published import is_fetched
 from dmtl.study.board import NONE, Board, Errors
-from dmtl.study.kept import ALONE, BLIND, BOARD_SEEDS, CENTRAL, KEPT, built, error_of, measured
-from dmtl.study.related import SETS, related
+from dmtl.study.kept import (
+    ALONE,
+    BLIND,
+    BOARD_SEEDS,
+    CENTRAL,
+    KEPT,
+    build_linear_task,
+    compute_test_error,
+    measure_errors,
+)
+from dmtl.study.related import SETS, load_related_tasks
 
 METHODS = {
     "auto": ("auto",),
@@ -32,22 +41,22 @@ METHODS = {
 
 def measure_alone(name: str, folder: str, seed: int) -> float:
     """Return the error of local:best=true."""
-    tasks = [built(data) for data in related(name, seed, folder)]
-    return error_of(tasks, learn_alone(tasks))
+    tasks = [build_linear_task(data) for data in load_related_tasks(name, seed, folder)]
+    return compute_test_error(tasks, fit_baseline_models(tasks))
 
 
 def measure_server(name: str, folder: str, seed: int) -> float:
     """Return the error of the central reference, whose strengths suit the test rows."""
-    rows = related(name, seed, folder)
-    tasks = [built(data) for data in rows]
+    rows = load_related_tasks(name, seed, folder)
+    tasks = [build_linear_task(data) for data in rows]
     server = Server(rows)
     grids = server.mean_regularised(), server.trace_norm()
-    return min(error_of(tasks, models.reshape(len(tasks), -1)) for grid in grids for models in grid)
+    return min(compute_test_error(tasks, models.reshape(len(tasks), -1)) for grid in grids for models in grid)
 
 
 def store(errors: Errors) -> None:
     """Replace these errors in the file of the board."""
-    KEPT.write(Board.published(KEPT) | errors, KEPT.file)
+    KEPT.write(Board.read_published_errors(KEPT) | errors, KEPT.file)
 
 
 def main() -> None:
@@ -65,7 +74,7 @@ def main() -> None:
                 store({(row, name, NONE): tuple(pool.map(partial(measure, name, given.data), KEPT.seeds))})
     methods = [method for part in given.parts for method in METHODS.get(part, ())]
     places = [*product(methods, filter(KEPT.has_gain, names), (NONE, *BLIND))]
-    for errors in measured(places, KEPT.seeds[:BOARD_SEEDS], given.data, given.jobs):
+    for errors in measure_errors(places, KEPT.seeds[:BOARD_SEEDS], given.data, given.jobs):
         store(errors)
 
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from statistics import geometric_mean
 
-from dmtl.cli.leaderboard import measure
+from dmtl.cli.leaderboard import run_board
 from dmtl.study.leaderboard import SCREENS
 
 STARTS = ("balance:gamma=1", "centred-clipping:tau=1", "huber:tau=1", "sketch-guard:gamma=1", "tv:lam=0.1")
@@ -38,7 +38,7 @@ def search(score: Callable[[float], float], start: float) -> dict[float, float]:
 def trial(screen: str, folder: Path, jobs: int) -> float:
     """Return the score of a screen."""
     places = [(screen, setting, attack) for setting in SEEDS for attack in ATTACKS]
-    errors = measure([(place, SCREENS.options(place, SEEDS[place[1]])) for place in places], folder, jobs)
+    errors = run_board([(place, SCREENS.make_run_options(place, SEEDS[place[1]])) for place in places], folder, jobs)
     return geometric_mean(max(errors[screen, setting, attack][0] for attack in ATTACKS) for setting in SEEDS)
 
 

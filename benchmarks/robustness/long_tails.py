@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks.harness import parser
-from dmtl.study.tables import markdown
+from dmtl.study.tables import format_markdown_rows
 
 TASKS = 40
 
@@ -53,7 +53,7 @@ def main() -> None:
     for deviation, false_tasks in product((0.3, 1.0), (0, 1, 8)):
         ratios = [measure_ratio(false_tasks, deviation, seed) for seed in seeds]
         lines.append([str(deviation), str(false_tasks), f"{np.exp(np.log(ratios).mean()):.2f}", f"{max(ratios):.2f}"])
-    print(markdown(lines))
+    print(format_markdown_rows(lines))
 
 
 if __name__ == "__main__":

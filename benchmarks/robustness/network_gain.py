@@ -22,9 +22,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import dmtl
 from benchmarks.harness import parser, say, table
 from benchmarks.robustness.network_attack import reveal_updates
-from dmtl.algorithms.local_steps.steps import Moments, adam
-from dmtl.experiment.options import parsed
-from dmtl.experiment.settings import gathered
+from dmtl.algorithms.local_steps.steps import Moments, run_adam
+from dmtl.experiment.options import parse_options
+from dmtl.experiment.settings import merge_options
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.rows import Part
 
@@ -71,7 +71,7 @@ DEFAULT_ROUNDS = 100
 
 def make_nodes(options: str) -> list[dmtl.Node]:
     words = f"--loss mlp:hidden=32,batch=16 --dtype float32 --force {options}".split()
-    plan = dmtl.plan(dmtl.load(gathered(parsed(words, "dmtl run"))))
+    plan = dmtl.plan(dmtl.load(merge_options(parse_options(words, "dmtl run"))))
     return [plan.node(rank) for rank in range(plan.topology.size)]
 
 
@@ -86,7 +86,7 @@ def train(task: dmtl.Task, model: np.ndarray, step_size: float, stages: tuple[in
     moments = Moments(0 * model, 0 * model, 0)
     models = []
     for steps in stages:
-        model, moments = adam(task.grad, model, rng, step_size, steps, 0.0, moments)
+        model, moments = run_adam(task.grad, model, rng, step_size, steps, 0.0, moments)
         models.append(model)
     return models
 

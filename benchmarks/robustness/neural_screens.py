@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import mnist, parser, require_data, table
 from benchmarks.robustness.personalised import evaluate
-from dmtl.attacks._directions import unit
+from dmtl.attacks._directions import normalise_vector
 from dmtl.attacks._neighbourhoods import Observation
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.errors import DivergedError
@@ -55,20 +55,20 @@ class InsideGate(Omniscient):
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
         assert known
         malicious = outbox.copy()
-        observation = Observation.of(outbox, inbox, view, known)
+        observation = Observation.from_inbox(outbox, inbox, view, known)
         for index, target in enumerate(view.targets):
-            neighbourhood = observation.around(target, 0)
+            neighbourhood = observation.build_neighbourhood(target, 0)
             if neighbourhood is None or neighbourhood.byzantine.all():
                 continue
-            model = neighbourhood.honest[0]
-            differences = neighbourhood.honest[1:] - model
+            model = neighbourhood.honest_vectors[0]
+            differences = neighbourhood.honest_vectors[1:] - model
             distances = np.sort(np.linalg.norm(differences, axis=1))
             median = distances[min((len(neighbourhood.byzantine) - 1) // 2, len(distances) - 1)]
             if self.aim == "ascent":
                 direction = known.task(target).grad(model)
             else:
                 direction = -model if self.aim == "zero" else -differences.sum(axis=0)
-            malicious[index, 0] = model + self.reach * median * unit(direction)
+            malicious[index, 0] = model + self.reach * median * normalise_vector(direction)
         return malicious
 
 

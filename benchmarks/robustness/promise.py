@@ -29,9 +29,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import dmtl
 from benchmarks.harness import ONE_THREAD, parser, say, table
 from benchmarks.robustness.scenarios import LOSSES, Scenario, draw_scenario
-from dmtl.experiment.options import parsed
-from dmtl.experiment.settings import gathered
-from dmtl.study.runs import Done, compute, known, run_once
+from dmtl.experiment.options import parse_options
+from dmtl.experiment.settings import merge_options
+from dmtl.study.runs import Done, compute_and_store_runs, read_stored_runs, run_once
 
 SEEDS_PER_RUN = 1000
 """Run ``--seed s`` has the scenarios with the seeds from 1000 s on."""
@@ -72,7 +72,7 @@ class Outcome(NamedTuple):
 
 def run_options(options: Sequence[str], target: str) -> np.ndarray:
     """Return the test error of each rank in a run with these options of ``dmtl run``."""
-    done = run_once("", gathered(parsed(options, "dmtl run")))
+    done = run_once("", merge_options(parse_options(options, "dmtl run")))
     if not done.rows:
         raise RunError(done.why)
     errors = np.array([row.get(METRICS[target]) for row in done.rows], np.float64)
@@ -83,7 +83,7 @@ def learn_alone(scenario: Scenario, draw: int, scale: str = "auto") -> np.ndarra
     """Return the errors of a network that is trained by the same recipe, or of the linear baseline."""
     options = [*scenario.list_common_options(draw), "--standardise", scale]
     if scenario.model == "network":
-        method = dmtl.plan(dmtl.load(gathered(parsed(scenario.list_options(draw), "dmtl run")))).method
+        method = dmtl.plan(dmtl.load(merge_options(parse_options(scenario.list_options(draw), "dmtl run")))).method
         recipe = f"step_size={method.step_size},steps={method.steps},trust_majority=true"
         options += ["--algorithm", f"median-pull:strength=0,{recipe}"]
     else:
@@ -113,7 +113,7 @@ def measure(key: str, job: Mapping[str, Any]) -> Done:
     options = scenario.list_options(draw)
     try:
         errors = {COOPERATION: run_options(options, scenario.target), "alone": learn_alone(scenario, draw)}
-        plan = dmtl.plan(dmtl.load(gathered(parsed(options, "dmtl run"))))
+        plan = dmtl.plan(dmtl.load(merge_options(parse_options(options, "dmtl run"))))
         honest = [rank for rank in range(scenario.ranks) if rank not in plan.byzantine]
         if scenario.model == "network":  # The common scale can hide the targets from a network.
             errors["alone on its own scale"] = learn_alone(scenario, draw, "own")
@@ -133,14 +133,14 @@ def collect(
 ) -> dict[Scenario, list[Done]]:
     """Return the results of these draws of each scenario. Those that the folder has are not computed again."""
     keys = {scenario: [shlex.join(scenario.list_options(draw)) for draw in draws] for scenario in scenarios}
-    results = known(folder)
+    results = read_stored_runs(folder)
     pending = {
         key: {"scenario": scenario, "draw": draw, "measures_gain": measures_gain}
         for scenario in keys
         for key, draw in zip(keys[scenario], draws, strict=True)
         if key not in results
     }
-    for count, done in enumerate(compute(pending, folder, jobs, run=measure), 1):
+    for count, done in enumerate(compute_and_store_runs(pending, folder, jobs, run=measure), 1):
         results[done.key] = done
         if count % 20 == 0:
             say(f"{count} of {len(pending)}")

@@ -11,7 +11,7 @@ from matplotlib.ticker import LogLocator
 
 from benchmarks.runner.results import Table, read_result
 from benchmarks.runner.summaries import LEARNT, METHODS, find_worst, name_method, read_real_tables
-from dmtl.results.report.figures import COLOURS, RED, new_figure, png
+from dmtl.results.report.figures import COLOURS, RED, make_empty_figure, render_png
 
 STYLES = {
     "laplacian": {"color": RED, "marker": "v"},
@@ -43,7 +43,7 @@ def scale_errors(panels: list[Axes]) -> None:
 
 
 def draw_shares(runs: pd.DataFrame) -> Figure:
-    figure = new_figure(10, 3.8)
+    figure = make_empty_figure(10, 3.8)
     topologies = runs.loc[runs["method"] != "server", "topology"].unique()
     panels = figure.subplots(1, len(topologies), sharey=True)
     shares = sorted(runs["share"].unique())
@@ -59,7 +59,7 @@ def draw_shares(runs: pd.DataFrame) -> Figure:
 def draw_growth(table: Table) -> Figure:
     costs = pd.DataFrame(table[1:], columns=table[0]).set_index("program").astype(float)
     sizes = costs["ranks"].unique()
-    figure = new_figure(10, 3.4)
+    figure = make_empty_figure(10, 3.4)
     for axes, cost in zip(figure.subplots(1, 3), costs.columns[1:], strict=True):
         for program, rows in costs.groupby("program", sort=False):
             axes.plot(rows["ranks"], rows[cost], label=name_method(program), **STYLES[program])
@@ -80,4 +80,4 @@ def draw_pictures(root: Path) -> None:
         "cost-by-ranks.png": draw_growth(read_result(root, "growth").tables[0]),
     }
     for name, figure in figures.items():
-        (root / "docs/images" / name).write_bytes(png(figure))
+        (root / "docs/images" / name).write_bytes(render_png(figure))

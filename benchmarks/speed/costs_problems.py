@@ -18,7 +18,7 @@ from dmtl.algorithms.penalties.quadratic import Mean, OnGraph
 from dmtl.algorithms.penalties.spectral import Clustered, LowRank, Relationship
 from dmtl.algorithms.penalties.sums import Dirty, Robust, RobustFeatures
 from dmtl.algorithms.penalties.tree import Tree
-from dmtl.algorithms.regularised.central import Problem, problem
+from dmtl.algorithms.regularised.central import Problem, make_problem
 from dmtl.core.task import Smooth, Task
 from tests.tools import exactness
 from tests.tools.exactness import (
@@ -230,7 +230,7 @@ def central(builder: Any, plan: dmtl.Plan, tasks: Sequence[Task]) -> Problem:
         return Problem([Sum(tasks)], Entries(0.0))
     (form,) = builder.args
     if builder.func is penalised:
-        return problem(tasks, form, plan.info)
+        return make_problem(tasks, form, plan.info)
     factors, coupling = form(plan.topology)
     scaled = [Scaled(task, float(c)) for task, c in zip(tasks, np.broadcast_to(factors, len(tasks)), strict=True)]
     return Problem(scaled, OnGraph(1.0, *np.linalg.eigh(coupling)))

@@ -89,7 +89,7 @@ def run_dmtl(given: argparse.Namespace) -> dict[str, float]:
                 raise
         from dmtl.results.report.reader import read_run
 
-        errors = [rank.last("test_error") for rank in read_run(Path(folder, "run")).honest]
+        errors = [rank.get_last("test_error") for rank in read_run(Path(folder, "run")).honest]
     return {"error": sum(errors) / len(errors), "evaluating": sum(seconds), "evaluations": len(seconds)}
 
 

@@ -78,19 +78,19 @@ def main(folder: Path) -> None:
     from dmtl.runtime import connected
     from dmtl.runtime._silent_twin import SilentTwin
     from dmtl.runtime.mpi import stalls
-    from dmtl.runtime.mpi.world import world
+    from dmtl.runtime.mpi.world import start_mpi
 
     gc.freeze()
     gc.enable()
-    rank = watch.exclude(world)(True).rank
+    rank = watch.exclude(start_mpi)(True).rank
     from dmtl.runtime.mpi.notices import Notices
     from dmtl.runtime.mpi.requests import Connections
 
-    stalls.waiting = watch.exclude_block(stalls.waiting)
+    stalls.watch_for_stall = watch.exclude_block(stalls.watch_for_stall)
     for owner, name in ((Connections, "wait"), (Notices, "wait"), (Notices, "meet")):
         setattr(owner, name, watch.exclude(getattr(owner, name)))
-    connected.play_round = watch.record("round", connected.play_round)
-    SilentTwin._follow = watch.record("twin", SilentTwin._follow)
+    connected.run_round = watch.record("round", connected.run_round)
+    SilentTwin._follow_run = watch.record("twin", SilentTwin._follow_run)
     start.Runner._evaluate = watch.record("evaluation", start.Runner._evaluate)
     end_job = start.MpiBackend.exit
 

@@ -16,9 +16,9 @@ from typing import Any
 
 import dmtl.cli.start  # noqa: F401  # A rank has these modules in its memory.
 from dmtl.data.collective import Collective
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.runtime.memory import keep_pages
+from dmtl.runtime.memory import keep_freed_memory
 
 RANK = 1
 
@@ -35,8 +35,8 @@ class StandIns(Collective):
 
 def main(ranks: int, settings: dict[str, Any]) -> None:
     """Make the node of one rank, and take its start."""
-    keep_pages()
-    plan = plan_for_runner(load(settings), 0, StandIns(RANK, ranks))
+    keep_freed_memory()
+    plan = plan_for_runner(parse_config(settings), 0, StandIns(RANK, ranks))
     plan.agree()
     plan.node(RANK).start()
     # ``getrusage`` would report the peak of the parent process, if that is higher.

@@ -20,7 +20,7 @@ import numpy as np
 
 from dmtl.core.loop import run
 from dmtl.core.types import Vec, View
-from dmtl.runtime.memory import keep_pages
+from dmtl.runtime.memory import keep_freed_memory
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
@@ -98,7 +98,7 @@ def worker(options: argparse.Namespace) -> None:
     """Measure all rows of one number of ranks."""
     from mpi4py import MPI
 
-    keep_pages()  # as the command line does; it also holds for bare MPI, which is in the same process
+    keep_freed_memory()  # as the command line does; it also holds for bare MPI, which is in the same process
     comm = MPI.COMM_WORLD
     line(comm, {"facts": harness.facts()})
     for graph in options.graphs:

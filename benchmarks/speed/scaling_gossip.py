@@ -27,8 +27,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import computer, load, parser, say, table
 from benchmarks.speed.scaling_jobs import Run, measure_command
-from dmtl.experiment.placement import by_rows
-from dmtl.network.weights import linked
+from dmtl.experiment.placement import place_by_rows
+from dmtl.network.weights import build_links
 from dmtl.results._defence import read_defence
 
 TOPOLOGIES = ("torus", "random-regular:d=6", "barabasi-albert:m=2")
@@ -52,7 +52,9 @@ def measure_turn(topology: str, tasks: int, rounds: int, counts: Sequence[int]) 
             edges = json.loads((out / "graph.json").read_text("utf-8"))["edges"]
             pairs = np.array([(edge["source"], edge["target"]) for edge in edges])
             links = Path(scratch, "links.npz")
-            np.savez(links, pairs=pairs, process=by_rows([1] * tasks, linked(pairs, tasks, False), processes))
+            np.savez(
+                links, pairs=pairs, process=place_by_rows([1] * tasks, build_links(pairs, tasks, False), processes)
+            )
             floor = [FLOOR, str(links), "--trimmed", "--byzantine", "0.2", "--rounds", str(rounds)]
             runs.append(measure_command("floor", floor, processes, Path(scratch, "floor"), inf))
     influences = [rank.influence for rank in defences[0].ranks if not rank.byzantine]

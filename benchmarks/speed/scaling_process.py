@@ -23,8 +23,8 @@ def count_persistent_sends(sent_bytes: memoryview, module: str, *_: object) -> N
         return
     from dmtl.runtime.mpi import requests
 
-    make_send = requests._send
-    start = requests.start
+    make_send = requests._make_send
+    start = requests.start_requests
     sizes = {}
 
     def note_send(comm: Any, row: Any, target: int, tag: int) -> Any:
@@ -36,8 +36,8 @@ def count_persistent_sends(sent_bytes: memoryview, module: str, *_: object) -> N
         sent_bytes[0] += sum(sizes.get(id(request), 0) for request in started)
         start(started)
 
-    requests._send = note_send
-    requests.start = note_start
+    requests._make_send = note_send
+    requests.start_requests = note_start
 
 
 def main() -> None:

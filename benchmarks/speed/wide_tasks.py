@@ -34,7 +34,7 @@ from threadpoolctl import threadpool_limits
 import dmtl
 from benchmarks import harness
 from dmtl.cli.main import cli
-from dmtl.experiment.registry import find
+from dmtl.experiment.registry import find_component
 from dmtl.runtime.runner import Runner
 
 PARTS = ("peer", "growth", "commands")
@@ -56,7 +56,7 @@ def read_arrays(source: str, folder: Path | None) -> Any:
     """Return the arrays X, y and task of a file in the folder, or of a named set."""
     if source.endswith(".npz"):
         return np.load(folder / source)
-    pool = find("data", source)().load(0, 0)
+    pool = find_component("data", source)().load(0, 0)
     return {"X": pool.x, "y": pool.y, "task": pool.task}
 
 

@@ -18,12 +18,12 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dmtl.core.errors import DmtlError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.settings import gathered
+from dmtl.experiment.settings import merge_options
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.mpi.backend import MpiBackend
-from dmtl.runtime.mpi.world import is_rank, world
+from dmtl.runtime.mpi.world import is_rank, start_mpi
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
@@ -66,26 +66,28 @@ def run_steps(out: Path, seed: int, quiet: bool = False) -> None:
     """Run all steps, each into its folder; under mpirun all ranks call this together."""
     options: dict[str, Any] = {"config": str(SETTINGS), "seed": seed}
     for step in STEPS:
-        if not quiet and (not is_rank() or world().rank == 0):
+        if not quiet and (not is_rank() or start_mpi().rank == 0):
             print(f"demonstration: {step.name}", file=sys.stderr, flush=True)
         options |= step.change
-        settings = gathered(options | {"name": step.name, "out": str(out / step.name), "overwrite": True})
+        settings = merge_options(options | {"name": step.name, "out": str(out / step.name), "overwrite": True})
         backend = MpiBackend(True, settings) if is_rank() else Local()
         planned = (
-            backend.plan_together(partial(load, settings)) if isinstance(backend, MpiBackend) else plan(load(settings))
+            backend.plan_together(partial(parse_config, settings))
+            if isinstance(backend, MpiBackend)
+            else plan(parse_config(settings))
         )
         Runner(planned, backend, files=RunFiles(planned), progress=False).run(judge=False)
 
 
 def read_steps(out: Path) -> tuple[list[Run], list[RunReport], list[str]]:
     """Return the runs of all steps, their results and the warnings."""
-    from dmtl.results.report.metrics import compare
+    from dmtl.results.report.metrics import compare_runs
     from dmtl.results.report.reader import read_run
 
     runs = [read_run(str(out / step.name)) for step in STEPS]
-    summaries, _ = compare(runs)
+    summaries, _ = compare_runs(runs)
     # The attacked step is meant to fail, so the advice to give it more rounds or a screen is left out.
-    _, warnings = compare([run for step, run in zip(STEPS, runs, strict=True) if "attack" not in step.change])
+    _, warnings = compare_runs([run for step, run in zip(STEPS, runs, strict=True) if "attack" not in step.change])
     return runs, summaries, warnings
 
 
@@ -106,7 +108,7 @@ def compute_errors(runs: Sequence[Run], is_personalised: bool = False) -> list[f
     errors = []
     for run in runs:
         metric = "method_test_error" if run.config.get("personalise") and not is_personalised else "test_error"
-        errors.append(round(fmean(rank.last(metric) for rank in run.ranks if rank.rank not in byzantine), 2))
+        errors.append(round(fmean(rank.get_last(metric) for rank in run.ranks if rank.rank not in byzantine), 2))
     return errors
 
 
@@ -120,9 +122,9 @@ def describe_steps(errors: Sequence[float]) -> Iterator[str]:
 
 def print_report(out: Path) -> None:
     """Print one table and a sentence for each step, and write the page."""
-    from dmtl.results.report._fitted import read_fitted
+    from dmtl.results.report._fitted import read_fit_summaries
     from dmtl.results.report.page import write_page
-    from dmtl.study.tables import aligned
+    from dmtl.study.tables import format_aligned_rows
 
     runs, summaries, warnings = read_steps(out)
     errors = compute_errors(runs)
@@ -132,7 +134,7 @@ def print_report(out: Path) -> None:
         screen = "none" if summary.screen == "average" else summary.screen.partition(":")[0]
         personalised = f"{last_error:.2f}" if run.config.get("personalise") else "-"
         lines.append([step.name, name_change(step, run), screen, f"{error:.2f}", personalised])
-    print(f"\n{aligned(lines, 3)}\n")
+    print(f"\n{format_aligned_rows(lines, 3)}\n")
     print("error: the share of test rows that the methods' own models misclassify, on the same eight honest ranks.")
     print("personalised: that after a last step, which limits the harm that any attack can do.\n")
     for sentence in describe_steps(errors):
@@ -140,7 +142,7 @@ def print_report(out: Path) -> None:
     print("\nEach person has trained on all seven exercises, but with one arm each, and is tested on the other arm.")
     for sentence in warnings:
         print(f"demonstration: warning: {sentence}", file=sys.stderr)
-    fitted = read_fitted(runs, [summary.name for summary in summaries])
+    fitted = read_fit_summaries(runs, [summary.name for summary in summaries])
     print(f"\nThe report, with the use of each message: {write_page(runs, summaries, None, warnings, out, fitted)}")
 
 

@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 The same table is read for ``dmtl run --data t.csv,text=code``, ``dmtl fit --categories code`` and
 ``dmtl.fit(categories="code")``. The code that finds a fault does not know its entry point. It gets the wording from
-``advise``, and the entry point has chosen the syntax beforehand, by ``entry_point`` and ``command_line``.
+``advise``, and the entry point has chosen the syntax beforehand, by ``use_entry_point`` and ``use_command_line``.
 
 A message is therefore correct as soon as it is created, and may be quoted, sent to other ranks or logged like any other
 text. If it is concatenated with ``+``, it also keeps its advice as data. A note can then be stored by one entry point
@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Literal, NamedTuple, TypeVar
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 
 __all__ = [
     "FIT_TABLE_OPTIONS",
@@ -28,11 +28,11 @@ __all__ = [
     "Advice",
     "StoredText",
     "advise",
-    "command_line",
-    "entry_point",
+    "format_stored_text",
     "join_names",
-    "spell",
-    "store",
+    "to_stored_text",
+    "use_command_line",
+    "use_entry_point",
 ]
 
 T = TypeVar("T")
@@ -50,7 +50,7 @@ _FIT_NAMES = {
     "text": "categories",
 }
 _LOSSES = {"numbers": "least-squares", "classes": "softmax"}
-_COUNTS = ("classes", "min_count")
+_COUNT_SETTINGS = ("classes", "min_count")
 """The settings whose values are counts. They are never quoted, even where a letter stands for the number."""
 
 _entry = ContextVar[Entry]("entry", default="run")
@@ -81,10 +81,10 @@ class _Advising(str):
         return tuple(part for part in self.parts if isinstance(part, Advice))
 
     def __add__(self, other: str) -> str:
-        return _compose(str.__add__(self, other), (*self.parts, *_parts_of(other)))
+        return _attach_parts(str.__add__(self, other), (*self.parts, *_get_parts(other)))
 
     def __radd__(self, other: str) -> str:
-        return _compose(str.__add__(other, self), (*_parts_of(other), *self.parts))
+        return _attach_parts(str.__add__(other, self), (*_get_parts(other), *self.parts))
 
 
 def advise(setting: str, value: Value = None, phrase: str = "{}") -> str:
@@ -94,39 +94,39 @@ def advise(setting: str, value: Value = None, phrase: str = "{}") -> str:
     if (entry == "fit" and setting in NOT_FOR_FIT) or (entry == "frame" and setting.startswith("data.")):
         return ""
     prefix, _, suffix = phrase.partition("{}")
-    return _compose(f"{prefix}{_spell_advice(advice)}{suffix}", (prefix, advice, suffix))
+    return _attach_parts(f"{prefix}{_format_advice(advice)}{suffix}", (prefix, advice, suffix))
 
 
-def store(text: str) -> StoredText:
+def to_stored_text(text: str) -> StoredText:
     """Return a message in a form that can be stored, which does not depend on the entry point."""
     return tuple(filter(None, text.parts)) if isinstance(text, _Advising) else text
 
 
-def spell(text: StoredText) -> str:
+def format_stored_text(text: StoredText) -> str:
     """Return a stored message in the syntax of the current entry point."""
     if isinstance(text, str):
         return text
-    return "".join(part if isinstance(part, str) else _spell_advice(part) for part in text)
+    return "".join(part if isinstance(part, str) else _format_advice(part) for part in text)
 
 
 @contextmanager
-def entry_point(entry: Entry) -> Iterator[None]:
+def use_entry_point(entry: Entry) -> Iterator[None]:
     """Format advice in the syntax of this entry point, within a ``with`` block or a decorated function."""
-    yield from _hold(_entry, entry)
+    yield from _set_temporarily(_entry, entry)
 
 
 @contextmanager
-def command_line() -> Iterator[None]:
+def use_command_line() -> Iterator[None]:
     """Format advice as command-line flags instead of Python keywords, within a ``with`` block."""
-    yield from _hold(_on_command_line, True)
+    yield from _set_temporarily(_on_command_line, True)
 
 
 def join_names(names: Sequence[str]) -> str:
-    """Join names with ``+`` into the value of one setting. ``name_list`` splits that value again."""
+    """Join names with ``+`` into the value of one setting. ``parse_names`` splits that value again."""
     return "+".join(f"[{name}]" if "+" in name else name for name in names)
 
 
-def _hold(variable: ContextVar[T], value: T) -> Iterator[None]:
+def _set_temporarily(variable: ContextVar[T], value: T) -> Iterator[None]:
     token = variable.set(value)
     try:
         yield
@@ -134,44 +134,44 @@ def _hold(variable: ContextVar[T], value: T) -> Iterator[None]:
         variable.reset(token)
 
 
-def _compose(text: str, parts: tuple[str | Advice, ...]) -> str:
+def _attach_parts(text: str, parts: tuple[str | Advice, ...]) -> str:
     message = _Advising(text)
     message.parts = parts
     return message
 
 
-def _parts_of(text: str) -> tuple[str | Advice, ...]:
+def _get_parts(text: str) -> tuple[str | Advice, ...]:
     return text.parts if isinstance(text, _Advising) else (text,)
 
 
-def _spell_advice(advice: Advice) -> str:
+def _format_advice(advice: Advice) -> str:
     """Return a proposed setting in the syntax of the current entry point."""
     section, _, name = advice.setting.rpartition(".")
     value = advice.value
     if section and _entry.get() != "fit":
-        return visible(_spell_setting(name, value))
+        return escape_controls(_format_setting(name, value))
     if name == "target_kind" and value in _LOSSES:
         name = "loss"
         value = _LOSSES[str(value)]
     elif section and name not in _FIT_NAMES:
         value = f"{advice.setting}={value}"
         name = "set" if _on_command_line.get() else "assignments"
-        return visible(_spell_flag(name, value) if _on_command_line.get() else f'{name}=["{value}"]')
+        return escape_controls(_format_flag(name, value) if _on_command_line.get() else f'{name}=["{value}"]')
     elif section:
         name = _FIT_NAMES[name]
     # Experiments are described by the options of ``dmtl run`` in Python too.
     is_flag = _on_command_line.get() or _entry.get() == "run"
-    return visible(_spell_flag(name, value) if is_flag else _spell_keyword(name, value))
+    return escape_controls(_format_flag(name, value) if is_flag else _format_keyword(name, value))
 
 
-def _spell_setting(name: str, value: Value) -> str:
+def _format_setting(name: str, value: Value) -> str:
     if value is None:
         return name
     text = join_names(value) if isinstance(value, tuple) else str(value)
     return f'{name}="{text}"' if "," in text or " " in text else f"{name}={text}"
 
 
-def _spell_flag(name: str, value: Value) -> str:
+def _format_flag(name: str, value: Value) -> str:
     flag = f"--{name.replace('_', '-')}"
     if value is None or value is True:
         return flag
@@ -180,11 +180,11 @@ def _spell_flag(name: str, value: Value) -> str:
     return f"{flag} {shlex.quote(str(value))}"
 
 
-def _spell_keyword(name: str, value: Value) -> str:
+def _format_keyword(name: str, value: Value) -> str:
     if value is None:
         return name
     if isinstance(value, tuple) and len(value) == 1:
         value = value[0]
-    if name in _COUNTS or not isinstance(value, str | tuple):
+    if name in _COUNT_SETTINGS or not isinstance(value, str | tuple):
         return f"{name}={value}"
     return f"{name}={json.dumps(value, ensure_ascii=False)}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from enum import IntEnum
 
-__all__ = ["GAPS", "MARKED", "NUMBERS", "Kind", "is_date", "is_quantity", "kind_of", "plain"]
+__all__ = ["GAPS", "MARKED", "NUMBERS", "Kind", "classify_cell", "is_date", "is_quantity", "to_float_text"]
 
 
 class Kind(IntEnum):
@@ -48,32 +48,32 @@ _ASCII = {0xFF01 + offset: 0x21 + offset for offset in range(0x19)} | {0x2212: "
 """The translation of full-width digits and signs, and of typographic signs, into ASCII."""
 
 
-def _pattern(decimal: str, thousands: str) -> re.Pattern[str]:
+def _compile_number_pattern(decimal: str, thousands: str) -> re.Pattern[str]:
     """Return the regular expression for a number with this decimal mark and this thousands separator."""
     digit_groups = rf"[1-9]\d{{0,2}}(?:[{thousands}]\d{{3}})+|[1-9]\d?(?:[{thousands}]\d\d)+[{thousands}]\d{{3}}"
     integer_part = rf"\d+|{digit_groups}|[1-9]\d{{0,2}}(?:[ ']\d{{3}})+"
     return re.compile(rf"[+-]?(?:(?:{integer_part})(?:[{decimal}]\d*)?|[{decimal}]\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 
 
-_POINT, _COMMA = _pattern(".", ","), _pattern(",", ".")
+_POINT, _COMMA = _compile_number_pattern(".", ","), _compile_number_pattern(",", ".")
 _INFINITE = re.compile(r"[+-]?inf(inity)?", re.IGNORECASE)
 _NEGATIVE = re.compile(r"\((\d[\d ']*[.,][\d.,]+)\)|(\d[\d ']*[.,][\d.,]+)-")
 _ERROR = re.compile(r"#[A-Z][A-Z/0_]+[!?]|#{3,}|Err:\d+")
 _QUANTITY = re.compile(r"[(<>=~≤≥+-]*[$€£¥₹]? ?[+-]?\d[\d.,' ]*([^\d\s]{0,5}|[/:-]\d.*|[A-Za-z]{3,9} \d{2,4})")
 
 
-def _usual(text: str) -> str:
+def _normalise_number(text: str) -> str:
     """Return the text of a number with ASCII digits, and with a minus sign in front for ``(1.5)`` or ``1.5-``."""
     text = text if text.isascii() else text.translate(_ASCII)
     negative_match = _NEGATIVE.fullmatch(text) if text[-1:] in ")-" else None
     return f"-{negative_match[1] or negative_match[2]}" if negative_match else text
 
 
-def kind_of(text: str) -> Kind:
+def classify_cell(text: str) -> Kind:
     """Return the kind of a cell, whose text must have no surrounding blanks."""
     if text in _WORDS:
         return _WORDS[text]
-    text = _usual(text)
+    text = _normalise_number(text)
     if text.isascii() and text[text[0] in "+-" :].isdigit():
         return Kind.PADDED if text[0] == "0" and text[1:] else Kind.WHOLE
     point_match, comma_match = _POINT.fullmatch(text), _COMMA.fullmatch(text)
@@ -85,7 +85,7 @@ def kind_of(text: str) -> Kind:
     return Kind.NUMBER if _INFINITE.fullmatch(text) else Kind.ERROR if _ERROR.fullmatch(text) else Kind.TEXT
 
 
-def plain(text: str, kind: int, decimal_mark: str) -> str:
+def to_float_text(text: str, kind: int, decimal_mark: str) -> str:
     """Return a cell as text that ``float`` can parse, which is 'nan' if the cell is no number or truth value.
 
     ``decimal_mark`` decides how a cell of ``Kind.EITHER`` is read.
@@ -94,7 +94,7 @@ def plain(text: str, kind: int, decimal_mark: str) -> str:
         return "1" if text.lower() == "true" else "0"
     if kind not in NUMBERS:
         return "nan"
-    text = _usual(text).replace(" ", "").replace("'", "")
+    text = _normalise_number(text).replace(" ", "").replace("'", "")
     if kind == Kind.COMMA or (kind == Kind.EITHER and decimal_mark == ","):
         return text.replace(".", "").replace(",", ".")
     return text.replace(",", "")

@@ -26,8 +26,8 @@ __all__ = [
     "Limit",
     "check_nesting",
     "check_unpacked",
-    "decoded",
-    "encoding_of",
+    "decode_text",
+    "detect_encoding",
     "open_regular",
     "open_to_write",
     "read_input",
@@ -35,13 +35,13 @@ __all__ = [
     "read_text",
 ]
 
-LARGEST = 2**33
+MAX_FILE_BYTES = 2**33
 """The largest size of a file that is read in parts, in bytes."""
-HOLLOW = 1000 * 512
+MAX_BYTES_PER_BLOCK = 1000 * 512
 """A file with more bytes than this per allocated disk block is sparse: most of it was never written."""
-LARGEST_TEXT = 2**28
+MAX_TEXT_BYTES = 2**28
 """The largest size of a text that is read as a whole, in bytes."""
-_MARKS = (
+_BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),  # This must precede UTF-16, whose mark is a prefix of this one.
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -60,7 +60,7 @@ class Limit(NamedTuple):
     """The name of the things that are counted, in the plural."""
 
     @property
-    def most(self) -> int:
+    def maximum(self) -> int:
         """The limit in force, which is the value of the environment variable or else the default."""
         text = os.environ.get(self.variable, "")
         try:
@@ -70,9 +70,9 @@ class Limit(NamedTuple):
 
     def check(self, source: object, count: int) -> None:
         """Raise ConfigError if ``count`` exceeds the limit. ``source`` names the file in the message."""
-        if count > self.most:
+        if count > self.maximum:
             raise ConfigError(
-                f"{str(source)!r} is beyond the limit of {self.most:,} {self.what}: it has {count:,} or more. "
+                f"{str(source)!r} is beyond the limit of {self.maximum:,} {self.what}: it has {count:,} or more. "
                 f"Raise the limit with the environment variable {self.variable}."
             )
 
@@ -87,17 +87,17 @@ NODES = Limit("DMTL_MAX_NODES", 100_000, "nodes in a graph")
 NESTING = Limit("DMTL_MAX_NESTING", 100, "levels of nesting")
 LIMITS = (BYTES, TEXT, UNPACKED, COLUMNS, FEATURES, CELL, NODES, NESTING)
 
-SMALL = 10**6
+MIN_PACKED_BYTES = 10**6
 """A smaller file counts as having this many bytes when its compression ratio is checked."""
 
 
 def check_unpacked(source: object, packed_bytes: int, unpacked_bytes: int) -> None:
     """Raise ConfigError if a compressed file has too high a compression ratio, or is too large once unpacked."""
-    UNPACKED.check(source, -(-unpacked_bytes // max(packed_bytes, SMALL)))
+    UNPACKED.check(source, -(-unpacked_bytes // max(packed_bytes, MIN_PACKED_BYTES)))
     BYTES.check(source, unpacked_bytes)
 
 
-def open_regular(path: str | Path, max_bytes: int = LARGEST) -> IO[bytes]:
+def open_regular(path: str | Path, max_bytes: int = MAX_FILE_BYTES) -> IO[bytes]:
     """Open a regular file for reading.
 
     Raises OSError for a pipe, a device, a folder, a huge sparse file, or a file of more than ``max_bytes`` bytes.
@@ -109,7 +109,7 @@ def open_regular(path: str | Path, max_bytes: int = LARGEST) -> IO[bytes]:
         problem = "it is no regular file"
     elif status.st_size > max_bytes:
         problem = f"it has more than {max_bytes} bytes"
-    elif status.st_size > LARGEST_TEXT and status.st_size > HOLLOW * status.st_blocks:
+    elif status.st_size > MAX_TEXT_BYTES and status.st_size > MAX_BYTES_PER_BLOCK * status.st_blocks:
         problem = "nearly all of it is a hole"
     if problem:
         os.close(handle)
@@ -127,7 +127,7 @@ def open_to_write(path: Path, append: bool) -> IO[bytes]:
     return open(handle, "r+b")
 
 
-def read_regular(path: str | Path, max_bytes: int = LARGEST_TEXT) -> bytes:
+def read_regular(path: str | Path, max_bytes: int = MAX_TEXT_BYTES) -> bytes:
     """Return the content of a regular file. Raises OSError as ``open_regular`` does."""
     with open_regular(path, max_bytes) as file:
         return file.read(max_bytes)
@@ -142,32 +142,32 @@ def read_input(path: str | Path) -> str:
     os.set_blocking(handle, True)
     with open(handle, "rb") as file:
         TEXT.check(path, os.fstat(handle).st_size)
-        content = file.read(TEXT.most + 1)
+        content = file.read(TEXT.maximum + 1)
     TEXT.check(path, len(content))
-    text = re.sub(r"(?m)^```\w*\s*$", "", decoded(content))  # Drop code fences copied from a manual.
+    text = re.sub(r"(?m)^```\w*\s*$", "", decode_text(content))  # Drop code fences copied from a manual.
     text = re.sub(r"(?m)^[^\n\"'=]*=?\s*", lambda key: key[0].replace("\xa0", " "), text)  # as from a web page
     check_nesting(path, text)
     return text
 
 
-def read_text(path: str | Path, max_bytes: int = LARGEST_TEXT) -> str:
+def read_text(path: str | Path, max_bytes: int = MAX_TEXT_BYTES) -> str:
     """Return the text of a regular file. Raises OSError as ``open_regular`` does, or UnicodeDecodeError."""
-    return decoded(read_regular(path, max_bytes))
+    return decode_text(read_regular(path, max_bytes))
 
 
-def encoding_of(first_bytes: bytes, default: str = "utf-8") -> str:
+def detect_encoding(first_bytes: bytes, default: str = "utf-8") -> str:
     """Return the encoding that a byte order mark in a file's ``first_bytes`` names, or else ``default``."""
-    return next((name for mark, name in _MARKS if first_bytes.startswith(mark)), default)
+    return next((name for mark, name in _BYTE_ORDER_MARKS if first_bytes.startswith(mark)), default)
 
 
-def decoded(content: bytes) -> str:
+def decode_text(content: bytes) -> str:
     """Decode bytes as UTF-8 or by their byte order mark, with Unix line endings. May raise UnicodeDecodeError."""
-    return content.decode(encoding_of(content)).replace("\r\n", "\n").replace("\r", "\n")
+    return content.decode(detect_encoding(content)).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def check_nesting(source: object, text: str) -> None:
     """Raise ConfigError if the brackets of JSON, TOML or GML are nested too deeply for a recursive parser."""
-    depth, max_depth = 0, NESTING.most
+    depth, max_depth = 0, NESTING.maximum
     for bracket in _NO_BRACKET.sub("", text):
         depth += 1 if bracket in "[{" else -1
         if depth > max_depth:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import re
 
-__all__ = ["BEYOND_GUARANTEE", "Kind", "find_kind", "mark"]
+__all__ = ["BEYOND_GUARANTEE", "Kind", "find_kind", "tag_sentence"]
 
 
 class Kind(enum.StrEnum):
@@ -40,7 +40,7 @@ class Kind(enum.StrEnum):
 BEYOND_GUARANTEE = frozenset({Kind.FORCED, Kind.UNBOUNDED, Kind.VOID_BOUND, Kind.UNASKED})
 """The warnings by which a run says that its defence guarantees nothing."""
 
-_RELEASED_WORDS = {
+_RELEASED_PATTERNS = {
     Kind.DIVERGED: "diverged: ",
     Kind.FORCED: "forced: ",
     Kind.UNBOUNDED: "beyond the guarantee: ",
@@ -62,7 +62,7 @@ class _Marked(str):
     kind: Kind
 
 
-def mark(kind: Kind, sentence: str) -> str:
+def tag_sentence(kind: Kind, sentence: str) -> str:
     """Return a string that equals the sentence and is tagged with its kind."""
     tagged_sentence = _Marked(sentence)
     tagged_sentence.kind = kind
@@ -73,4 +73,4 @@ def find_kind(sentence: str) -> Kind:
     """Return the kind of a sentence, from its tag or else from its wording."""
     if isinstance(sentence, _Marked):
         return sentence.kind
-    return next((kind for kind, pattern in _RELEASED_WORDS.items() if re.match(pattern, sentence)), Kind.OTHER)
+    return next((kind for kind, pattern in _RELEASED_PATTERNS.items() if re.match(pattern, sentence)), Kind.OTHER)

@@ -8,24 +8,24 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 __all__ = [
-    "align",
-    "csv_cell",
-    "folded",
-    "latex",
-    "list_names",
-    "list_some",
-    "markdown",
-    "name_list",
-    "name_order",
-    "natural",
-    "shown",
-    "tidy",
-    "visible",
+    "align_table",
+    "escape_controls",
+    "escape_csv_cell",
+    "escape_latex",
+    "escape_markdown",
+    "fold_name",
+    "join_first_items",
+    "make_name_key",
+    "make_natural_key",
+    "normalise_name",
+    "parse_names",
+    "quote_cell",
+    "quote_names",
 ]
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 """The control characters of terminals, the characters that reverse the direction of text, and lone surrogates."""
-_UNSEEN = re.compile("[\x00\x1a\u200b\u200e\u200f\u2060\ufeff]")
+_INVISIBLE = re.compile("[\x00\x1a\u200b\u200e\u200f\u2060\ufeff]")
 _FORMULA = re.compile(r"\s*[=@]|\s*[+-](?!(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?$|inf$|$)|[\t\r]")
 _LATEX = {letter: f"\\{letter}" for letter in "&%#_{}$"} | {
     "\\": r"\textbackslash{}",
@@ -40,80 +40,80 @@ _LATEX = {letter: f"\\{letter}" for letter in "&%#_{}$"} | {
 _MARKDOWN = re.compile(r"[\\`*\[\]|$~]|(?<![^\W_])_|_(?![^\W_])")
 
 
-def align(rows: Sequence[Sequence[str]], left: int | None = None) -> list[str]:
+def align_table(rows: Sequence[Sequence[str]], left_columns: int | None = None) -> list[str]:
     """Return the lines of a table. The first ``left_columns``, by default all, are flush left and the others right."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    pads = [str.ljust if left is None or column < left else str.rjust for column in range(len(widths))]
+    pads = [str.ljust if left_columns is None or column < left_columns else str.rjust for column in range(len(widths))]
     return ["  ".join(pad(cell, width) for pad, cell, width in zip(pads, row, widths, strict=True)) for row in rows]
 
 
-def list_some(names: Sequence[object], max_names: int) -> str:
+def join_first_items(names: Sequence[object], max_names: int) -> str:
     """Join the first ``max_names`` names with commas, and append the number of the remaining ones."""
     text = ", ".join(map(str, names[:max_names]))
     return f"{text} and {len(names) - max_names:,} more" if len(names) > max_names else text
 
 
-def shown(cell: str) -> str:
+def quote_cell(cell: str) -> str:
     """Return a cell in quotes for a message, shortened to at most 60 characters."""
     return repr(cell if len(cell) <= 60 else f"{cell[:57]}...")
 
 
-def list_names(names: Iterable[str], max_names: int = 10) -> str:
+def quote_names(names: Iterable[str], max_names: int = 10) -> str:
     """Quote and join the first ``max_names`` names for a message, and append the number of the remaining ones."""
-    return list_some([*map(shown, names)], max_names)
+    return join_first_items([*map(quote_cell, names)], max_names)
 
 
-def visible(text: str) -> str:
+def escape_controls(text: str) -> str:
     """Return text with its control characters escaped as in a Python string literal."""
     return _CONTROL.sub(lambda match: ascii(match[0])[1:-1], text)
 
 
-def tidy(text: str) -> str:
+def normalise_name(text: str) -> str:
     """Return the canonical form of a name: composed accents, single inner blanks only, and no control characters.
 
-    It also removes the apostrophe that ``csv_cell`` adds.
+    It also removes the apostrophe that ``escape_csv_cell`` adds.
     """
     if not (text.isascii() and text.isprintable()):
-        text = visible(" ".join(unicodedata.normalize("NFC", _UNSEEN.sub("", text)).split()))
+        text = escape_controls(" ".join(unicodedata.normalize("NFC", _INVISIBLE.sub("", text)).split()))
     text = " ".join(text.split())
     return text[1:] if text[:1] == "'" and _FORMULA.match(text, 1) else text
 
 
-def folded(text: str) -> str:
+def fold_name(text: str) -> str:
     """Return a key that is equal for names that differ only in case, blanks, letter width or final full stops."""
     return "".join(unicodedata.normalize("NFKC", text).casefold().split()).rstrip(".") or text
 
 
-def name_list(text: str) -> list[str]:
+def parse_names(text: str) -> list[str]:
     """Split names that are joined by ``+``. A name that contains a ``+`` is in brackets, as in ``age+[Na+]``."""
     return [bracketed_name or name for bracketed_name, name in re.findall(r"\[([^\]+]*\+.*?)\](?=\+|$)|([^+]+)", text)]
 
 
-def natural(text: str) -> tuple[Any, ...]:
+def make_natural_key(text: str) -> tuple[Any, ...]:
     """Return a key that sorts 2 before 10, and equal numbers such as 1 and 001 by their text."""
     parts = re.split(r"(\d{1,1000})", text)  # Python refuses to convert many more digits
     return tuple((part.isdecimal(), int(part) if part.isdecimal() else 0, part) for part in parts), text
 
 
-def name_order(name: str) -> tuple[Any, ...]:
+def make_name_key(name: str) -> tuple[Any, ...]:
     """Return a key that sorts negative numbers first, then other names in natural order."""
     is_negative = name[:1] == "-" and name[1:].isdecimal() and len(name) < 1000
-    return (0, -int(name[1:]), ()) if is_negative else (1, 0, natural(name))
+    return (0, -int(name[1:]), ()) if is_negative else (1, 0, make_natural_key(name))
 
 
-def csv_cell(value: Any) -> Any:
+def escape_csv_cell(value: Any) -> Any:
     """Return a value for a CSV file: an apostrophe marks text that a spreadsheet would take for a formula."""
     if not isinstance(value, str):
         return value
-    return f"'{visible(value)}" if _FORMULA.match(value) else visible(value)
+    return f"'{escape_controls(value)}" if _FORMULA.match(value) else escape_controls(value)
 
 
-def latex(text: str) -> str:
+def escape_latex(text: str) -> str:
     """Escape text so that LaTeX typesets it literally."""
-    return "".join(_LATEX.get(letter, letter) for letter in visible(text))
+    return "".join(_LATEX.get(letter, letter) for letter in escape_controls(text))
 
 
-def markdown(text: str) -> str:
+def escape_markdown(text: str) -> str:
     """Escape text so that Markdown shows it literally, also in a table."""
-    escaped_text = _MARKDOWN.sub(r"\\\g<0>", visible(text))
+    escaped_text = _MARKDOWN.sub(r"\\\g<0>", escape_controls(text))
     return escaped_text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")

@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.evidence import normalise
+from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios
-from dmtl._mixed.sparse import count_steps, select_forward
+from dmtl._mixed.sparse import count_selection_steps, select_forward
 from dmtl._mixed.summary import Design, split_into_batches
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Block, Mask, Mat, Vec
@@ -24,14 +24,14 @@ __all__ = [
     "Alone",
     "find_own_scales",
     "fit_ridges",
-    "stack_alone",
+    "stack_alone_models",
 ]
 
-CANCELLATION = 1e-13
+CANCELLATION_TOLERANCE = 1e-13
 """A centred sum of squares below this share of the uncentred one is rounding error."""
 CHANCE_FACTOR = 4.0
 """The factor by which chance may make a column's standard deviation smaller in a task's rows than in new rows."""
-FREE_LEVEL = 30.0
+LEVEL_PRIOR_VARIANCE = 30.0
 """The prior variance of the linear predictor at the mean row of a task that learns alone, in units of its noise."""
 
 
@@ -51,9 +51,9 @@ class Alone(NamedTuple):
     chosen.
     """
 
-    def describe_prior(self, design: Design) -> tuple[Mat, Block]:
+    def compute_prior(self, design: Design) -> tuple[Mat, Block]:
         """Return the mean (d,) of the prior and a square root (d, d) of its covariance, in units of the noise."""
-        standard_deviations = np.sqrt(np.where(design.is_slope, self.variances, FREE_LEVEL))
+        standard_deviations = np.sqrt(np.where(design.is_slope, self.variances, LEVEL_PRIOR_VARIANCE))
         root = standard_deviations[..., None, :] * np.eye(design.parameters)
         mean = np.zeros_like(self.model)
         if design.has_intercept:
@@ -66,7 +66,7 @@ class Alone(NamedTuple):
         return mean, root
 
 
-def stack_alone(tasks: Sequence[Alone]) -> Alone:
+def stack_alone_models(tasks: Sequence[Alone]) -> Alone:
     """Return the models of several tasks as one ``Alone`` whose arrays have a leading axis of tasks."""
     return Alone(*map(np.array, zip(*tasks, strict=True)))
 
@@ -135,20 +135,20 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool
     products = (
         curvatures[:, :slope_count, :slope_count] - weights[:, None, None] * means[:, :, None] * means[:, None, :]
     )
-    is_varying = np.diagonal(products, axis1=1, axis2=2) > CANCELLATION * uncentred_squares
+    is_varying = np.diagonal(products, axis1=1, axis2=2) > CANCELLATION_TOLERANCE * uncentred_squares
     products *= is_varying[:, :, None] & is_varying[:, None, :]
     totals = squares - weights * levels**2
-    has_spread = totals > CANCELLATION * squares
+    has_spread = totals > CANCELLATION_TOLERANCE * squares
     gradients = (linear_terms[:, :slope_count] - means * (weights * levels)[:, None]) * is_varying * has_spread[:, None]
     sums = _Centred(products, gradients, totals * has_spread, uncentred_squares * is_varying, weights, row_counts)
 
-    ridges = _solve(sums, np.ones_like(means), has_intercept)
+    ridges = _solve_ridges(sums, np.ones_like(means), has_intercept)
     if averages and slope_count > 1:
         ridges = _average_models(sums, ridges, has_intercept)
     models, variances, log_evidence, chosen_evidence = ridges
     if has_intercept:
         models = np.column_stack((models, levels - np.vecdot(means, models)))
-        variances = np.column_stack((variances, np.full(len(row_counts), FREE_LEVEL)))
+        variances = np.column_stack((variances, np.full(len(row_counts), LEVEL_PRIOR_VARIANCE)))
     return Alone(models, variances, means, is_varying, log_evidence - chosen_evidence)
 
 
@@ -158,12 +158,12 @@ def _average_models(sums: _Centred, common_ridges: _Ridges, has_intercept: bool)
     The variances and the chosen evidence of the result are those of the likelier of the two ridges.
     """
     squares = np.diagonal(sums.products, axis1=1, axis2=2)
-    own_ridges = _solve(sums, find_own_scales(squares / sums.weights[:, None]), has_intercept)
+    own_ridges = _solve_ridges(sums, find_own_scales(squares / sums.weights[:, None]), has_intercept)
     prefers_own = own_ridges.log_evidence > common_ridges.log_evidence
     variances = np.where(prefers_own[:, None], own_ridges.variances, common_ridges.variances)
     slopes = [common_ridges.slopes, own_ridges.slopes]
     log_evidence = [common_ridges.log_evidence, own_ridges.log_evidence]
-    if count_steps(squares.shape[1]):
+    if count_selection_steps(squares.shape[1]):
         # A selected feature of the mean size explains as much as the noise does.
         sizes = (squares * variances).mean(axis=1) / sums.rows
         roots = np.sqrt(variances / np.where(sizes > 0, sizes, 1.0)[:, None])
@@ -171,16 +171,16 @@ def _average_models(sums: _Centred, common_ridges: _Ridges, has_intercept: bool)
         sparse_models = select_forward(products, sums.gradients * roots, sums.totals, sums.rows - has_intercept)
         slopes.append(sparse_models.slopes * roots)
         log_evidence.append(sparse_models.log_evidence)
-    shares, total_evidence = normalise(np.column_stack(log_evidence))
+    shares, total_evidence = normalise_log_weights(np.column_stack(log_evidence))
     mean_slopes = np.vecdot(np.stack(slopes, axis=-1), shares[:, None, :])
     chosen_evidence = np.where(prefers_own, own_ridges.chosen_evidence, common_ridges.chosen_evidence)
     return _Ridges(mean_slopes, variances, total_evidence - np.log(len(slopes)), chosen_evidence)
 
 
-def _solve(sums: _Centred, scales: Mat, has_intercept: bool) -> _Ridges:
+def _solve_ridges(sums: _Centred, scales: Mat, has_intercept: bool) -> _Ridges:
     """Return each task's ridge model on columns divided by ``scales`` (n, p), with a strength chosen by evidence."""
     eigenvalues, eigenvectors = np.linalg.eigh(sums.products / (scales[:, :, None] * scales[:, None, :]))
-    is_nonzero = eigenvalues > CANCELLATION * (sums.uncentred / scales**2).sum(axis=1, keepdims=True)
+    is_nonzero = eigenvalues > CANCELLATION_TOLERANCE * (sums.uncentred / scales**2).sum(axis=1, keepdims=True)
     eigenvalues *= is_nonzero
     rotated_gradients = np.vecdot(eigenvectors.mT, (sums.gradients / scales)[:, None, :]) * is_nonzero
     has_spread = sums.totals > 0

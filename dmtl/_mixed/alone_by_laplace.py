@@ -8,17 +8,17 @@ from contextlib import suppress
 import numpy as np
 
 from dmtl._mixed.alone import Alone, find_own_scales
-from dmtl._mixed.evidence import normalise
-from dmtl._mixed.own_model import learn_alone_by_laplace
+from dmtl._mixed.evidence import normalise_log_weights
+from dmtl._mixed.own_model import fit_alone_by_laplace
 from dmtl._mixed.pooled import fit_ridge
-from dmtl._mixed.sparse import compute_log_prior, count_steps, select_forward
+from dmtl._mixed.sparse import compute_log_prior, count_selection_steps, select_forward
 from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["average_own_models"]
 
-UNEVEN = 3.0
+MIN_SCALE_RATIO = 3.0
 """A ridge on the task's own scale is fitted only if the scales of two columns differ by more than this factor."""
 
 
@@ -31,7 +31,7 @@ def average_own_models(rows: Observations, common_ridge: Alone, design: Design) 
     scales = find_own_scales(np.average(centred_x**2, axis=0, weights=rows.weights)[None])[0]
     with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):
         ridges = [common_ridge]
-        if scales[common_ridge.varies].max() > UNEVEN * scales[common_ridge.varies].min():
+        if scales[common_ridge.varies].max() > MIN_SCALE_RATIO * scales[common_ridge.varies].min():
             ridges.append(_fit_columns(rows, common_ridge, scales, np.ones_like(common_ridge.varies), design))
         models = list(ridges)
         for is_selected in _select_columns(rows, centred_x / scales, design):
@@ -39,8 +39,8 @@ def average_own_models(rows: Observations, common_ridge: Alone, design: Design) 
             models.append(_fit_columns(rows, common_ridge, scales, is_selected, design)._replace(log_gain=log_prior))
         if len(models) == 1:
             return common_ridge
-        log_evidence = np.concatenate([learn_alone_by_laplace(rows, model, design).log_evidence for model in models])
-        shares, total_evidence = normalise(log_evidence[None])
+        log_evidence = np.concatenate([fit_alone_by_laplace(rows, model, design).log_evidence for model in models])
+        shares, total_evidence = normalise_log_weights(log_evidence[None])
         mean_model = shares[0] @ np.array([model.model for model in models])
         likelier_index = int(log_evidence[: len(ridges)].argmax())
         log_gain = total_evidence[0] - np.log(len(models)) - log_evidence[likelier_index]
@@ -54,7 +54,7 @@ def _select_columns(rows: Observations, x: Mat, design: Design) -> Iterator[Mask
 
     Nothing is yielded if no subset is likelier than a model without slopes.
     """
-    if not count_steps(x.shape[1]):
+    if not count_selection_steps(x.shape[1]):
         return
     exposures = np.exp(rows.offsets)
     weights = rows.weights * exposures / np.mean(rows.weights * exposures)

@@ -21,17 +21,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._mixed import screen
-from dmtl._mixed.evidence import normalise
+from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.marginal import Batch, compute_hat_blocks, list_batches
 from dmtl._mixed.population import WIDTHS
-from dmtl._mixed.summary import Design, Tasks, remove_levels
-from dmtl._mixed.units import LEAST_PRESENT
+from dmtl._mixed.summary import Design, Tasks, remove_intercepts
+from dmtl._mixed.units import MIN_VARYING_SHARE
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["SMALLEST_CAMP", "Fitted", "differ_in_degree", "find_camp"]
+__all__ = ["MIN_CAMP_SIZE", "Fitted", "find_camp", "is_scaled_copy"]
 
-SMALLEST_CAMP = 3
-SEARCHED_TASKS = 96
+MIN_CAMP_SIZE = 3
+MAX_SEARCHED_TASKS = 96
 """The largest number of tasks among which a camp is sought. The remaining tasks are only tested for membership."""
 CAMP_WIDTHS = 4.0 ** np.arange(-4, 5)
 """Factors of the population's variances that a camp may have."""
@@ -39,11 +39,11 @@ SURVIVING_STARTS = (3, 2, 1, 1, 1)
 """The number of starts that are kept after each step of the search."""
 UNITS_GAP = 8.0
 """Two groups of tasks have different units if the standard deviations of a column differ by at least this factor."""
-UNEXPLAINED = 0.2
+MAX_UNEXPLAINED_SHARE = 0.2
 """The share of a model's squared predictions that a multiple of another may leave unexplained, to count as a copy."""
 SIZE_GAP = 4.0
 """Tasks form no continuum if the sorted standard deviations of their targets jump by this factor."""
-CLEAR_GAIN = 4.0
+MIN_EVIDENCE_GAIN = 4.0
 """The least gain in the log evidence of all tasks that makes a camp. A tenth per task is added, to ignore tiny gains.
 """
 
@@ -101,7 +101,7 @@ class _Step(NamedTuple):
     log_joint: Mat = np.zeros((0, 0))
     """(s, n) The logarithm of the camp's share times each task's evidence ratio of camp to population."""
 
-    def has_camps_of(self, other_step: _Step, starts: NDArray[np.intp] | slice = slice(None)) -> bool:
+    def has_same_camps(self, other_step: _Step, starts: NDArray[np.intp] | slice = slice(None)) -> bool:
         """Return whether the ``starts`` have the same members and widths as in ``other_step``."""
         has_same_members = np.array_equal(self.members[starts], other_step.members[starts])
         return has_same_members and np.array_equal(self.widths[starts], other_step.widths[starts])
@@ -110,36 +110,36 @@ class _Step(NamedTuple):
 def find_camp(fit: Fitted) -> Mask | None:
     """Return a mask (n,) of the members of the camp with the most evidence, or None if the tasks have no camp."""
     task_count = len(fit.noises)
-    if task_count <= SMALLEST_CAMP or not fit.design.is_slope.any():
+    if task_count <= MIN_CAMP_SIZE or not fit.design.is_slope.any():
         return None
     # A basis function of mapped features may be next to zero at some tasks.
     if not fit.design.groups and (camp := _divide_by_units(fit)) is not None:
         return camp
     is_searched = np.zeros(task_count, np.bool_)
-    is_searched[np.random.default_rng(0).permutation(task_count)[:SEARCHED_TASKS]] = True
+    is_searched[np.random.default_rng(0).permutation(task_count)[:MAX_SEARCHED_TASKS]] = True
     rows, population_evidence, scores = _compare_with_population(fit, is_searched)
     members = _list_starts(rows, scores, population_evidence)
     step = _Step(members, np.full(len(members), 0.25), np.zeros(len(members)))
     for survivor_count in SURVIVING_STARTS:
-        next_step = _improve(rows, population_evidence, step)
+        next_step = _improve_camps(rows, population_evidence, step)
         best_starts = np.argsort(-next_step.gains, kind="stable")[:survivor_count]
-        has_settled = next_step.has_camps_of(step, best_starts[:1])
+        has_settled = next_step.has_same_camps(step, best_starts[:1])
         step = _Step(next_step.members[best_starts], next_step.widths[best_starts], next_step.gains[best_starts])
         if has_settled and survivor_count == 1:
             break
-    step = max(step, _fit_pair(rows, population_evidence, step), key=lambda candidate: candidate.gains[0])
-    if not step.gains[0] > CLEAR_GAIN + len(population_evidence) / 10:
+    step = max(step, _fit_two_camps(rows, population_evidence, step), key=lambda candidate: candidate.gains[0])
+    if not step.gains[0] > MIN_EVIDENCE_GAIN + len(population_evidence) / 10:
         return None
     if not is_searched.all():
         members = np.zeros((1, task_count), np.bool_)
         members[:, is_searched] = step.members
         rows, population_evidence, _ = _compare_with_population(fit, np.ones(task_count, np.bool_))
-        step = _improve(rows, population_evidence, step._replace(members=members), float(step.members.mean()))
+        step = _improve_camps(rows, population_evidence, step._replace(members=members), float(step.members.mean()))
     camp = step.members[0]
-    return camp if SMALLEST_CAMP <= camp.sum() < task_count else None
+    return camp if MIN_CAMP_SIZE <= camp.sum() < task_count else None
 
 
-def _fit_pair(rows: _Rows, population_evidence: Vec, step: _Step) -> _Step:
+def _fit_two_camps(rows: _Rows, population_evidence: Vec, step: _Step) -> _Step:
     """Refit the camp of ``step`` and the remaining tasks as two camps, and return the larger with their joint gain.
 
     Two camps widen the population and so hide in it. If either has fewer than two members, ``step`` is returned.
@@ -147,11 +147,11 @@ def _fit_pair(rows: _Rows, population_evidence: Vec, step: _Step) -> _Step:
     pair = _Step(np.concatenate((step.members, ~step.members)), step.widths.repeat(2), np.zeros(2))
     for _ in range(3):
         previous_pair = pair
-        pair = _improve(rows, population_evidence, previous_pair)
+        pair = _improve_camps(rows, population_evidence, previous_pair)
         pair = pair._replace(members=pair.log_joint > pair.log_joint[::-1])
         if pair.members.sum(axis=1).min() < 2:
             return step
-        if pair.has_camps_of(previous_pair):
+        if pair.has_same_camps(previous_pair):
             break
     larger_index = [pair.members.sum(axis=1).argmax()]
     return _Step(
@@ -159,7 +159,7 @@ def _fit_pair(rows: _Rows, population_evidence: Vec, step: _Step) -> _Step:
     )
 
 
-def differ_in_degree(tasks: Tasks, design: Design, models: Mat, noises: Vec, all_tasks: Tasks) -> bool:
+def is_scaled_copy(tasks: Tasks, design: Design, models: Mat, noises: Vec, all_tasks: Tasks) -> bool:
     """Return whether two groups of ``tasks``, with ``models`` (2, d) and ``noises`` (2,), differ only in scale.
 
     They do if one is a smaller copy of the other, in its noise and its slopes, and the sizes of the tasks form a
@@ -167,16 +167,16 @@ def differ_in_degree(tasks: Tasks, design: Design, models: Mat, noises: Vec, all
     different units leave a gap. The sizes are those of ``all_tasks``, which includes the rejected tasks.
     """
     small_predictions, large_predictions = (
-        models[np.argsort(noises)] @ remove_levels(tasks, design)[0].reshape(-1, design.parameters).T
+        models[np.argsort(noises)] @ remove_intercepts(tasks, design)[0].reshape(-1, design.parameters).T
     )
     residuals = small_predictions - large_predictions * max(
         small_predictions @ large_predictions / (large_predictions @ large_predictions + screen.TINY), 0.0
     )
     # Slopes that are slight beside the noise have no direction to compare.
-    is_copy = residuals @ residuals < UNEXPLAINED * (
+    is_copy = residuals @ residuals < MAX_UNEXPLAINED_SHARE * (
         small_predictions @ small_predictions + noises.min() * tasks.rows.sum() / 4
     )
-    targets = remove_levels(all_tasks, design)[1]
+    targets = remove_intercepts(all_tasks, design)[1]
     variances = (np.vecdot(targets, targets) + all_tasks.residuals) / all_tasks.rows
     inner_variances = np.sort(np.maximum(variances, noises.min()))[1:-1]
     return bool(
@@ -187,13 +187,13 @@ def differ_in_degree(tasks: Tasks, design: Design, models: Mat, noises: Vec, all
 def _divide_by_units(fit: Fitted) -> Mask | None:
     """Return a mask of the tasks above the widest gap in a column's standard deviations, if it implies other units."""
     variances = fit.column_variances
-    log_sizes = np.log(np.where((variances > 0) & (fit.tasks.rows > SMALLEST_CAMP)[:, None], variances, np.nan)) / 2
+    log_sizes = np.log(np.where((variances > 0) & (fit.tasks.rows > MIN_CAMP_SIZE)[:, None], variances, np.nan)) / 2
     sorted_sizes = np.sort(log_sizes, axis=0)
     gaps = np.nan_to_num(np.diff(sorted_sizes, axis=0))
     counts_below = np.arange(1, len(log_sizes))[:, None]
-    gaps *= (counts_below >= SMALLEST_CAMP) & (np.isfinite(log_sizes).sum(axis=0) - counts_below >= SMALLEST_CAMP)
+    gaps *= (counts_below >= MIN_CAMP_SIZE) & (np.isfinite(log_sizes).sum(axis=0) - counts_below >= MIN_CAMP_SIZE)
     # The tasks at which a column does not vary would belong to neither side.
-    gaps *= np.isfinite(log_sizes).sum(axis=0) >= LEAST_PRESENT * len(log_sizes)
+    gaps *= np.isfinite(log_sizes).sum(axis=0) >= MIN_VARYING_SHARE * len(log_sizes)
     if gaps.max(initial=0.0) < np.log(UNITS_GAP):
         return None
     gap_index, column = np.unravel_index(gaps.argmax(), gaps.shape)
@@ -207,7 +207,7 @@ def _compare_with_population(fit: Fitted, is_selected: Mask) -> tuple[_Rows, Vec
     """Return the selected tasks' rows, their log evidence (n,) under the population, and their gradients (n, d)."""
     design = fit.design
     tasks = fit.tasks.select(is_selected)
-    x, y = remove_levels(tasks, design)
+    x, y = remove_intercepts(tasks, design)
     x = x * (np.square(x).sum(axis=1) > 1e-20 * np.square(tasks.x).sum(axis=1))[:, None, :]
     noises: Vec = np.ones(len(x))
     if design.has_noise:
@@ -240,7 +240,7 @@ def _compare_with_population(fit: Fitted, is_selected: Mask) -> tuple[_Rows, Vec
     variances = 1 + WIDTHS[:, None, None] * np.maximum(eigenvalues, 0.0)
     squares = (rotated_residuals**2 / variances).sum(axis=2)
     log_evidence = rows.score(squares, np.log(variances).sum(axis=2)).T + np.log(fit.width_shares)
-    return rows, normalise(log_evidence)[1], np.vecdot(x.mT, (residuals / (1 + rows.spectra))[:, None, :])
+    return rows, normalise_log_weights(log_evidence)[1], np.vecdot(x.mT, (residuals / (1 + rows.spectra))[:, None, :])
 
 
 def _list_starts(rows: _Rows, scores: Mat, population_evidence: Vec) -> Mask:
@@ -256,11 +256,11 @@ def _list_starts(rows: _Rows, scores: Mat, population_evidence: Vec) -> Mask:
         centred_vectors = vectors - vectors.mean(axis=0)
         measures.append(np.linalg.svd(centred_vectors, full_matrices=False)[0][:, 0])
     positions = np.argsort(np.argsort(np.array(measures), axis=1, kind="stable"), axis=1)
-    camp_size = max(len(scores) // 4, SMALLEST_CAMP)
+    camp_size = max(len(scores) // 4, MIN_CAMP_SIZE)
     return np.concatenate((positions < camp_size, positions >= len(scores) - camp_size))
 
 
-def _improve(rows: _Rows, population_evidence: Vec, step: _Step, share: float | None = None) -> _Step:
+def _improve_camps(rows: _Rows, population_evidence: Vec, step: _Step, share: float | None = None) -> _Step:
     """Take one EM step: fit each camp's mean, predict each task from the other members, and update width and members.
 
     With the hat block H of a task, its whitened residual e has the covariance I + H if it is no member. For a member,
@@ -300,7 +300,7 @@ def _improve(rows: _Rows, population_evidence: Vec, step: _Step, share: float | 
     trial_variances = np.maximum(spreads + (CAMP_WIDTHS[:, None] - step.widths)[..., None, None] * rows.spectra, 1.0)
     log_evidence = rows.score((held_out_squares / trial_variances).sum(axis=3), np.log(trial_variances).sum(axis=3))
     widths = CAMP_WIDTHS[(log_evidence * members).sum(axis=2).argmax(axis=0)]
-    is_large = members.sum(axis=1) >= SMALLEST_CAMP
+    is_large = members.sum(axis=1) >= MIN_CAMP_SIZE
     return _Step(members, widths, np.where(is_large & np.isfinite(gains), gains, -np.inf), log_ratios + np.log(shares))
 
 

@@ -38,19 +38,19 @@ from dmtl._mixed.effects import Regression, combine_dof
 from dmtl._mixed.variances import UNDETERMINED
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["Certificates", "certify"]
+__all__ = ["Certificates", "certify_effects"]
 
-UPPER = 0.985
+UPPER_QUANTILE = 0.985
 """The upper quantile of each subset's interval. Its coverage of 97 % is a margin for gaps in search and argument."""
-STARTS = 5
-MOST_STEPS = 5
-PROMISING = 0.8
+START_COUNT = 5
+MAX_SEARCH_STEPS = 5
+MIN_REACH_SHARE = 0.8
 """The search from a start continues while its interval reaches at least this share as far as the farthest one."""
-LOST = 1e5
+MAX_VARIANCE_RATIO = 1e5
 """A subset does not determine an effect if its variance is this many times that from all tasks."""
-PRECISION = 0.02
+BISECTION_TOLERANCE = 0.02
 """The share by which ``sign_survives`` may be understated, which saves steps of the bisection with many tasks."""
-MOST_NUMBERS = 2**21
+MAX_ARRAY_SIZE = 2**21
 """The most numbers in one array (16 MB). All subsets are fitted if subsets x tasks x effects x parameters is no more.
 """
 QUANTILE_POINTS = 256
@@ -70,7 +70,9 @@ class Certificates(NamedTuple):
     """Whether all subsets were fitted."""
 
 
-def certify(regression: Regression, combinations: Mat, offsets: Vec, byzantine: int, distrust: Vec) -> Certificates:
+def certify_effects(
+    regression: Regression, combinations: Mat, offsets: Vec, byzantine: int, distrust: Vec
+) -> Certificates:
     """Return the certified intervals of ``combinations`` (m, d) of parameters plus ``offsets`` (m,).
 
     At most ``byzantine`` tasks are assumed to be Byzantine. ``distrust`` (n,) is 1 minus the weight that the screen has
@@ -82,7 +84,7 @@ def certify(regression: Regression, combinations: Mat, offsets: Vec, byzantine: 
     model_dof = regression.measure(combinations).model_dof
     task_count = len(regression.x)
     subset_counts = (comb(task_count, count) for count in range(byzantine + 1))
-    is_enumerated = all(total * task_count * directions.size <= MOST_NUMBERS for total in accumulate(subset_counts))
+    is_enumerated = all(total * task_count * directions.size <= MAX_ARRAY_SIZE for total in accumulate(subset_counts))
     if is_enumerated:
         lower_reaches, upper_reaches = search.enumerate_reaches(directions, model_dof, byzantine)
     else:
@@ -102,7 +104,9 @@ def certify(regression: Regression, combinations: Mat, offsets: Vec, byzantine: 
         safe_counts = np.count_nonzero((lower_reaches < estimates) | (upper_reaches < -estimates), axis=0) - 1
         unsafe_counts = np.where(excludes_zero, unsafe_counts, safe_counts + 1)
     signed_directions = directions * np.sign(estimates)[:, None]
-    while len(open_effects := np.flatnonzero(unsafe_counts - safe_counts > np.maximum(1, PRECISION * safe_counts))):
+    while len(
+        open_effects := np.flatnonzero(unsafe_counts - safe_counts > np.maximum(1, BISECTION_TOLERANCE * safe_counts))
+    ):
         middle_counts = np.where(safe_counts < 0, 0, (safe_counts + unsafe_counts) // 2)[open_effects]
         excludes_zero = search.find_reach(
             signed_directions[open_effects], model_dof[open_effects], middle_counts
@@ -162,7 +166,7 @@ class _Search:
         for count in range(min(max_omitted + 1, task_count)):
             is_included = np.ones((comb(task_count, count), task_count), np.bool_)
             np.put_along_axis(is_included, np.array([*choose(range(task_count), count)], np.int64), False, axis=1)
-            intervals = self._measure(directions[None], model_dof[None], is_included)
+            intervals = self._compute_intervals(directions[None], model_dof[None], is_included)
             half_widths = intervals.quantiles * intervals.errors
             lower_reaches[count] = (half_widths - intervals.shifts).max(axis=0)
             upper_reaches[count] = (half_widths + intervals.shifts).max(axis=0)
@@ -170,28 +174,28 @@ class _Search:
 
     def find_reach(self, directions: Mat, model_dof: Vec, counts: Counts) -> Vec:
         """Search for the largest distance (m,) of each lower end from its estimate, without up to ``counts`` tasks."""
-        if len(directions) > 1 and STARTS * len(directions) * self._scores.size > MOST_NUMBERS:
+        if len(directions) > 1 and START_COUNT * len(directions) * self._scores.size > MAX_ARRAY_SIZE:
             halves = zip(*(np.array_split(array, 2) for array in (directions, model_dof, counts)), strict=True)
             return np.concatenate([self.find_reach(*half) for half in halves])
         full_fit = self._refit(directions, model_dof, np.ones((len(directions), len(self._scores)), np.bool_))
         suspicions = (np.broadcast_to(values, full_fit.gains.shape) for values in self._suspicions)
         starts = np.concatenate((full_fit.gains, full_fit.influence, full_fit.information, *suspicions))
-        effects = np.tile(np.arange(len(directions)), STARTS)
+        effects = np.tile(np.arange(len(directions)), START_COUNT)
         is_included = _leave_out_largest(starts, counts[effects])
         reach = full_fit.reach
-        for _ in range(MOST_STEPS):
+        for _ in range(MAX_SEARCH_STEPS):
             subsets = self._refit(directions[effects], model_dof[effects], is_included)
             np.maximum.at(reach, effects, subsets.reach)
             next_included = _leave_out_largest(subsets.gains, counts[effects])
             is_moving = (next_included != is_included).any(axis=1) & np.isfinite(reach[effects])
-            is_moving &= subsets.reach >= PROMISING * reach[effects]
+            is_moving &= subsets.reach >= MIN_REACH_SHARE * reach[effects]
             if not is_moving.any():
                 break
             effects = effects[is_moving]
             is_included = next_included[is_moving]
         return reach
 
-    def _measure(self, directions: Block, model_dof: Mat, is_included: Mask) -> _Intervals:
+    def _compute_intervals(self, directions: Block, model_dof: Mat, is_included: Mask) -> _Intervals:
         """Return the intervals of effects (s, m, p) in the subsets ``is_included`` (s, n); see ``effects``."""
         task_count, size = self._scores.shape
         shares = is_included.astype(np.float64)
@@ -215,12 +219,14 @@ class _Search:
         concentrations = np.square(parts / model_variances[:, :, None]).sum(axis=2)
         remaining_dof = np.maximum(model_dof * shares.mean(axis=1, keepdims=True), 1.0)
         quantiles = _find_quantiles(combine_dof(concentrations, hidden_variances / model_variances, remaining_dof))
-        quantiles[np.vecdot(solved_directions, directions) > LOST * np.vecdot(directions, directions)] = np.inf
+        quantiles[np.vecdot(solved_directions, directions) > MAX_VARIANCE_RATIO * np.vecdot(directions, directions)] = (
+            np.inf
+        )
         return _Intervals((directions @ shifts)[:, :, 0], errors, quantiles, influence, information, hidden_parts)
 
     def _refit(self, directions: Mat, model_dof: Vec, is_included: Mask) -> _Subsets:
         """Fit each of m effects to its own subset of the tasks, which is one row of ``is_included`` (m, n)."""
-        intervals = self._measure(directions[:, None], model_dof[:, None], is_included)
+        intervals = self._compute_intervals(directions[:, None], model_dof[:, None], is_included)
         shifts, errors, quantiles, influence, information, hidden_parts = (array[:, 0] for array in intervals)
         reach = quantiles * errors - shifts
 
@@ -250,8 +256,8 @@ def _find_quantiles(dof: Mat) -> Mat:
 
     grid = np.linspace(0.0, 1.0, QUANTILE_POINTS)[1:]
     if dof.size < len(grid):
-        return np.asarray(stdtrit(dof, UPPER))
-    return np.asarray(np.interp(1 / dof, [0.0, *grid], stdtrit([np.inf, *1 / grid], UPPER)))
+        return np.asarray(stdtrit(dof, UPPER_QUANTILE))
+    return np.asarray(np.interp(1 / dof, [0.0, *grid], stdtrit([np.inf, *1 / grid], UPPER_QUANTILE)))
 
 
 def _leave_out_largest(values: Mat, counts: Counts) -> Mask:

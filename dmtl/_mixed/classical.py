@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 import numpy as np
 
-from dmtl._mixed.marginal import estimate_mean, whiten
+from dmtl._mixed.marginal import estimate_mean, whiten_rows
 from dmtl._mixed.population import Estimate, Scales
 from dmtl._mixed.summary import Design, Tasks
 from dmtl._mixed.variances import UNDETERMINED
@@ -21,10 +21,10 @@ from dmtl.core.arrays import Mat, Vec
 
 __all__ = ["estimate_classical"]
 
-MOST_STARTS = 6
-CONVERGED = 1e-3
+MAX_STARTS = 6
+DEVIANCE_TOLERANCE = 1e-3
 """The decrease of the deviance that may remain at convergence. A decrease of 1 is a change by one standard error."""
-STATIONARY = 0.01
+GRADIENT_TOLERANCE = 0.01
 """The derivative of the deviance by a log variance that may remain at convergence, roughly in standard deviations."""
 LARGEST_ENTRY = 15.0
 """The bound on the optimiser's variables. It allows a standard deviation between tasks of a million times the noise."""
@@ -34,14 +34,14 @@ def estimate_classical(tasks: Tasks, design: Design, scales: Scales) -> Estimate
     """Return the (restricted) maximum-likelihood estimate of the classical mixed model."""
     criterion = _Criterion(tasks, design, scales)
     size = criterion.random.shape[2]
-    factor, has_converged = _minimise(criterion, size) if size else (np.zeros((0, 0)), True)
+    factor, has_converged = _minimise_deviance(criterion, size) if size else (np.zeros((0, 0)), True)
     noise = criterion.evaluate(factor)[2]
     axes = np.zeros((design.parameters, size))
     axes[scales.varying] = factor * np.sqrt(noise)
     task_count = len(tasks.x)
     noises = np.full(task_count, noise)
     loadings = tasks.x @ axes
-    rows = whiten(tasks, noises, loadings @ loadings.mT)
+    rows = whiten_rows(tasks, noises, loadings @ loadings.mT)
     mean_variances = np.full(design.parameters, UNDETERMINED * scales.target_variance)
     return Estimate(
         mean=estimate_mean(rows, np.ones(task_count), mean_variances),
@@ -59,7 +59,7 @@ def estimate_classical(tasks: Tasks, design: Design, scales: Scales) -> Estimate
     )
 
 
-def _minimise(criterion: _Criterion, size: int) -> tuple[Mat, bool]:
+def _minimise_deviance(criterion: _Criterion, size: int) -> tuple[Mat, bool]:
     """Return the factor L (size, size) with the least deviance, and whether the optimiser has converged.
 
     The gradient by L vanishes wherever a variance does, also where the deviance would fall if that variance grew. So
@@ -69,7 +69,7 @@ def _minimise(criterion: _Criterion, size: int) -> tuple[Mat, bool]:
     from scipy.optimize import minimize
 
     factor: Mat = np.eye(size)
-    for attempt in range(MOST_STARTS):
+    for attempt in range(MAX_STARTS):
         make_factor = _make_sinh_factor if attempt else _make_log_cholesky_factor
         start = np.arcsinh(factor[np.tril_indices(size)]) if attempt else np.zeros(size * (size + 1) // 2)
         options = {"ftol": 1e-14, "gtol": 1e-7}
@@ -79,14 +79,14 @@ def _minimise(criterion: _Criterion, size: int) -> tuple[Mat, bool]:
         # Try to add variance along the steepest direction, by steps of many lengths.
         eigenvalues, eigenvectors = np.linalg.eigh(gradient)
         best_factor = factor
-        min_deviance = deviance - CONVERGED
-        for step in np.logspace(-6, 1, 8) if eigenvalues[0] < -CONVERGED else ():
+        min_deviance = deviance - DEVIANCE_TOLERANCE
+        for step in np.logspace(-6, 1, 8) if eigenvalues[0] < -DEVIANCE_TOLERANCE else ():
             trial_covariance = factor @ factor.T + step * np.outer(eigenvectors[:, 0], eigenvectors[:, 0])
             root = np.linalg.cholesky(trial_covariance + 1e-12 * np.trace(trial_covariance) * np.eye(size))
             if (trial_deviance := criterion.evaluate(root)[0]) < min_deviance:
                 best_factor = root
                 min_deviance = trial_deviance
-        if best_factor is factor and np.abs(factor.T @ gradient @ factor).max() < STATIONARY * np.sqrt(
+        if best_factor is factor and np.abs(factor.T @ gradient @ factor).max() < GRADIENT_TOLERANCE * np.sqrt(
             len(criterion.random)
         ):
             return factor, True

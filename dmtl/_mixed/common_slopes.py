@@ -29,12 +29,18 @@ import numpy as np
 
 from dmtl._mixed.alone import Alone
 from dmtl._mixed.population import Estimate
-from dmtl._mixed.screen import CLEAR, FEWEST_TASKS, TINY, Columns, upper_quartile
-from dmtl._mixed.summary import Design, Tasks, remove_levels
+from dmtl._mixed.screen import CLEAR_Z_SCORE, MIN_TASKS, TINY, Columns, compute_upper_quartile
+from dmtl._mixed.summary import Design, Tasks, remove_intercepts
 from dmtl._mixed.units import ABSURD_FACTOR, REJECTED_FACTOR, Units
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["NO_COMMON_SLOPES", "fit_common_slopes", "measure_flattening", "measure_stakes", "move_to_common_slopes"]
+__all__ = [
+    "NO_COMMON_SLOPES",
+    "compute_common_slope_moves",
+    "compute_cost_ratios",
+    "fit_common_slopes",
+    "measure_flattening",
+]
 
 IQR_TO_SD = 0.74
 """The standard deviation of a normal distribution over its interquartile range."""
@@ -42,7 +48,7 @@ NO_COMMON_SLOPES = np.zeros((3, 1))
 """The slopes, cost ratios and log Bayes factors of a fit that offers no such candidate."""
 
 
-def measure_stakes(columns: Columns, row_counts: Vec, design: Design) -> Vec:
+def compute_cost_ratios(columns: Columns, row_counts: Vec, design: Design) -> Vec:
     """Return the cost ratio R (p,) of each column, or 0 for a column without a long tail.
 
     ``row_counts`` (n,) is the number of rows of each task.
@@ -53,14 +59,17 @@ def measure_stakes(columns: Columns, row_counts: Vec, design: Design) -> Vec:
     """
     is_varying = (columns.variances > 0) & (row_counts > 2)[:, None]
     cost_ratios = np.zeros(is_varying.shape[1])
-    for column in np.flatnonzero(is_varying.sum(axis=0) >= max(FEWEST_TASKS, len(row_counts) / 2)):
+    for column in np.flatnonzero(is_varying.sum(axis=0) >= max(MIN_TASKS, len(row_counts) / 2)):
         log_variances = np.log(columns.variances[is_varying[:, column], column])
-        squared_spread = (IQR_TO_SD * (upper_quartile(log_variances) + upper_quartile(-log_variances))) ** 2
+        squared_spread = (
+            IQR_TO_SD * (compute_upper_quartile(log_variances) + compute_upper_quartile(-log_variances))
+        ) ** 2
         chance_variance = np.median(2 / (row_counts[is_varying[:, column]] - 1.5))
         max_log_ratio = min(
-            log_variances.max() - np.median(log_variances), CLEAR * np.sqrt(max(squared_spread - chance_variance, 0.0))
+            log_variances.max() - np.median(log_variances),
+            CLEAR_Z_SCORE * np.sqrt(max(squared_spread - chance_variance, 0.0)),
         )
-        if max_log_ratio > np.log(CLEAR**2):
+        if max_log_ratio > np.log(CLEAR_Z_SCORE**2):
             within_variance = columns.variances[:, column].mean()
             between_variance = columns.means[:, column].var() if design.has_noise else 0.0
             log_cost_ratio = max_log_ratio + np.log(within_variance) - np.log(within_variance + between_variance)
@@ -74,7 +83,7 @@ def fit_common_slopes(tasks: Tasks, units: Units, to_model: Mat, design: Design)
     Tasks that the screen has rejected have seen the largest values, so they count unless their units are absurd.
     """
     is_credible = ~units.rejected | (units.feature_spreads.max(axis=1) < np.log(ABSURD_FACTOR))
-    x, y = remove_levels(tasks.select(is_credible), design)
+    x, y = remove_intercepts(tasks.select(is_credible), design)
     model: Vec = to_model @ np.linalg.lstsq(x.reshape(y.size, -1), y.ravel(), rcond=1e-8)[0]
     return model[:-1]
 
@@ -86,7 +95,7 @@ def measure_flattening(variances: Mat, estimate: Estimate, has_tail: Mask) -> Ve
     """
     steepness = np.sign(estimate.mean.value) * estimate.mean.scores / (np.linalg.norm(estimate.rows.x, axis=1) + TINY)
     z_scores = np.zeros(len(has_tail))
-    for column in np.flatnonzero(has_tail & ((variances > 0).sum(axis=0) >= FEWEST_TASKS)):
+    for column in np.flatnonzero(has_tail & ((variances > 0).sum(axis=0) >= MIN_TASKS)):
         is_varying = variances[:, column] > 0
         weights = estimate.weights[is_varying]
         ranks = (
@@ -99,7 +108,7 @@ def measure_flattening(variances: Mat, estimate: Estimate, has_tail: Mask) -> Ve
     return log_factors
 
 
-def move_to_common_slopes(
+def compute_common_slope_moves(
     models: Mat,
     covariances: Block,
     alone: Alone,

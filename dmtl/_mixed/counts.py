@@ -11,10 +11,10 @@ from dmtl.core.arrays import Vec
 
 __all__ = [
     "LARGEST_DISPERSION",
+    "compute_dispersion_score",
     "compute_half_deviances",
     "compute_loss_offsets",
     "differentiate_counts",
-    "score_dispersion",
 ]
 
 LARGEST_DISPERSION = 1e3
@@ -50,7 +50,9 @@ def differentiate_counts(y: Vec, means: Vec, dispersion: float) -> tuple[Vec, Ve
     return (means - y) / stretches, curvatures, curvatures * ((1 - dispersion * means) / stretches)
 
 
-def score_dispersion(y: Vec, means: Vec, weights: Vec, leverages: Vec, dispersion: float) -> tuple[float, float]:
+def compute_dispersion_score(
+    y: Vec, means: Vec, weights: Vec, leverages: Vec, dispersion: float
+) -> tuple[float, float]:
     """Return the derivative of the log-likelihood by alpha, and approximately the Fisher information on alpha.
 
     Fitted ``means`` are nearer to the counts than the true ones, by the ``leverages`` (m,) of a unit of weight. The

@@ -16,25 +16,26 @@ from __future__ import annotations
 import numpy as np
 
 from dmtl._mixed import screen
-from dmtl._mixed.counts import LARGEST_DISPERSION, score_dispersion
-from dmtl._mixed.groups import Strata, step_ratio
-from dmtl._mixed.likelihoods import LARGEST_LOG_RATE, differentiate
+from dmtl._mixed.counts import LARGEST_DISPERSION, compute_dispersion_score
+from dmtl._mixed.groups import Strata, update_variance_ratio
+from dmtl._mixed.likelihoods import LARGEST_LOG_RATE, differentiate_losses
 from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["estimate_dispersion", "report_counts"]
+__all__ = ["compute_dispersion_sums", "estimate_dispersion"]
 
-CUT_BELOW = 2.5
+LOWER_Z_LIMIT = 2.5
 """The robust z-score beyond which the weight of a low score falls. Sums of squares have a short lower tail."""
-SIGNIFICANT = 2.0
-LEAST_EXCESS = 0.1
-"""The Poisson model is rejected if alpha is ``SIGNIFICANT`` standard errors above 0 and adds this share of variance."""
-START = 3.0
+SIGNIFICANT_Z = 2.0
+MIN_EXCESS_VARIANCE = 0.1
+"""The Poisson model is rejected if alpha is ``SIGNIFICANT_Z`` standard errors above 0 and adds this share of variance.
+"""
+START_Z = 3.0
 """While no dispersion is known, a task evaluates its score this many standard errors above 0, and at most at 1."""
 
 
-def report_counts(rows: Observations, model: Vec, covariance: Mat, dispersion: float) -> Vec:
+def compute_dispersion_sums(rows: Observations, model: Vec, covariance: Mat, dispersion: float) -> Vec:
     """Return a task's three ``dispersion_sums``: a dispersion, and the score and the information at that value.
 
     ``model`` and ``covariance`` are the task's posterior. A ``dispersion`` of 0 is replaced by a starting value.
@@ -42,14 +43,14 @@ def report_counts(rows: Observations, model: Vec, covariance: Mat, dispersion: f
     if rows.is_dispersion_given:
         return np.array([rows.dispersion, 0.0, 0.0])
     scores = rows.x @ model + rows.offsets
-    curvatures = differentiate(rows, scores[:, None])[1][:, 0, 0]
+    curvatures = differentiate_losses(rows, scores[:, None])[1][:, 0, 0]
     leverages = curvatures * np.vecdot(rows.x @ covariance, rows.x)
     means = np.exp(np.minimum(scores, LARGEST_LOG_RATE))
     if not dispersion:
         # At 0 the scores of dispersed counts have heavy tails. The start must not depend on the residuals.
-        information = score_dispersion(rows.y, means, rows.weights, leverages, 0.0)[1]
-        dispersion = START / np.sqrt(information + START**2)
-    return np.array([dispersion, *score_dispersion(rows.y, means, rows.weights, leverages, dispersion)])
+        information = compute_dispersion_score(rows.y, means, rows.weights, leverages, 0.0)[1]
+        dispersion = START_Z / np.sqrt(information + START_Z**2)
+    return np.array([dispersion, *compute_dispersion_score(rows.y, means, rows.weights, leverages, dispersion)])
 
 
 def estimate_dispersion(sums: Mat, strata: Strata | None, row_counts: Vec, weights: Vec, design: Design) -> float:
@@ -64,11 +65,11 @@ def estimate_dispersion(sums: Mat, strata: Strata | None, row_counts: Vec, weigh
     # Tasks that have received different summaries have made their own for different dispersions.
     scores = scores[is_informative] + informations * (task_dispersions[is_informative] - median_dispersion)
     weights = weights[is_informative]
-    if design.robust and len(scores) >= screen.FEWEST_TASKS:
+    if design.robust and len(scores) >= screen.MIN_TASKS:
         weights = _weigh_scores(scores, informations, weights)
     if strata:
         joint_information = np.tensordot(weights, strata.information[is_informative], 1)
-        return step_ratio(median_dispersion, float(weights @ scores), joint_information, len(scores))
+        return update_variance_ratio(median_dispersion, float(weights @ scores), joint_information, len(scores))
     information = float(weights @ informations) + screen.TINY
     dispersion = float(np.clip(median_dispersion + weights @ scores / information, 0.0, LARGEST_DISPERSION))
     # The information of a row is (mu / (1 + alpha mu))^2 / 2. Alpha times mu / (1 + alpha mu) is the share of the
@@ -77,7 +78,7 @@ def estimate_dispersion(sums: Mat, strata: Strata | None, row_counts: Vec, weigh
     excess = dispersion * np.median(precisions)
     # Poisson counts scatter less than the tasks' dispersions assume, and so would the estimate.
     standard_error = max(1 - np.median(task_dispersions[is_informative] * precisions), 0.5) / np.sqrt(information)
-    is_significant = dispersion > SIGNIFICANT * standard_error and excess > LEAST_EXCESS
+    is_significant = dispersion > SIGNIFICANT_Z * standard_error and excess > MIN_EXCESS_VARIANCE
     return dispersion if is_significant or design.dispersion == "estimated" else 0.0
 
 
@@ -87,7 +88,7 @@ def _weigh_scores(scores: Vec, informations: Vec, weights: Vec) -> Vec:
     step = float(np.median(scores / informations))
     for _ in range(screen.REWEIGHTINGS):
         z_scores = (scores - informations * step) / np.sqrt(informations)
-        cuts = np.where(z_scores < 0, CUT_BELOW, screen.CLEAR) * max(
+        cuts = np.where(z_scores < 0, LOWER_Z_LIMIT, screen.CLEAR_Z_SCORE) * max(
             screen.MAD_TO_SD * float(np.median(np.abs(z_scores))), 1.0
         )
         robust_weights: Vec = weights * (cuts / np.maximum(np.abs(z_scores), cuts)) ** 2

@@ -8,22 +8,22 @@ from math import ceil, sqrt
 import numpy as np
 
 from dmtl._mixed import screen
-from dmtl._mixed.certificate import certify
+from dmtl._mixed.certificate import certify_effects
 from dmtl._mixed.effects import Errors, Regression
 from dmtl._mixed.findings import Findings
-from dmtl._mixed.flags import FALSE_ALARMS
-from dmtl._mixed.likelihoods import class_contrasts
+from dmtl._mixed.flags import FALSE_ALARM_RATE
+from dmtl._mixed.likelihoods import make_class_contrasts
 from dmtl.core._inference import Certification, EffectRow
 from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["tabulate_effects"]
 
-MOST_PARAMETERS = 64
+MAX_CERTIFIED_PARAMETERS = 64
 """With more parameters the certified intervals, whose cost grows with the third power, would take longer than the fit.
 """
 SAMPLE_MARGIN = 3.0
 """The standard deviations by which a random sample is assumed to exceed its expected number of Byzantine tasks."""
-NEGLIGIBLE = 0.1
+NEGLIGIBLE_INFORMATION = 0.1
 """Flagged tasks do not matter to an effect if they have less than this share of a typical task's information on it."""
 SEPARATED_SCATTER = 0.1
 """Scores that scatter less than this share of their expectation suggest separation, if the effect is also large."""
@@ -45,7 +45,7 @@ def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
         return np.zeros((0, len(EffectRow._fields)))
     effect_matrix = design.coding.list_effects(design.has_intercept)
     if design.family == "categorical":  # Each class is compared with the first.
-        contrasts = class_contrasts(design.scores + 1)
+        contrasts = make_class_contrasts(design.scores + 1)
         effect_matrix = np.concatenate(
             [np.kron(effect_matrix, difference) for difference in contrasts[1:] - contrasts[0]]
         )
@@ -56,28 +56,35 @@ def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
     regression = findings.regression
     estimates = combinations @ regression.basis @ regression.coefficients + offsets
     errors = regression.measure(combinations)
-    is_determined = regression.determines(combinations)
+    is_determined = regression.can_determine(combinations)
     steps = 2 / (np.abs(effect_matrix).max(axis=1) + screen.TINY)
     within_effects, between_effects = np.full((2, len(estimates)), np.inf)
-    if design.parameters <= MOST_PARAMETERS and design.scores == 1 and design.has_intercept and design.features > 1:
-        within_effects, between_effects = _compare_strata(regression, combinations)
+    if (
+        design.parameters <= MAX_CERTIFIED_PARAMETERS
+        and design.scores == 1
+        and design.has_intercept
+        and design.features > 1
+    ):
+        within_effects, between_effects = _compare_within_and_between(regression, combinations)
     columns = {
         "estimate": estimates,
         "error": np.where(is_determined, np.sqrt(errors.variances), np.inf),
         "dof": errors.dof,
-        "is_separated": is_determined & (not design.has_noise) & _find_separated(np.abs(estimates) * steps, errors),
+        "is_separated": is_determined
+        & (not design.has_noise)
+        & _find_separated_effects(np.abs(estimates) * steps, errors),
         "within": within_effects,
         "between": between_effects,
-        **_certify_effects(findings, combinations, offsets, missing_count),
+        **_compute_certificate_columns(findings, combinations, offsets, missing_count),
     }
-    all_task_estimates = _estimate_with_all(findings, combinations) + offsets
+    all_task_estimates = _estimate_with_all_tasks(findings, combinations) + offsets
     columns["with_all_tasks"] = np.where(
         np.abs(all_task_estimates - estimates) > columns["error"], all_task_estimates, np.inf
     )
     return np.column_stack([columns[name] for name in EffectRow._fields])
 
 
-def _estimate_with_all(findings: Findings, combinations: Mat) -> Vec:
+def _estimate_with_all_tasks(findings: Findings, combinations: Mat) -> Vec:
     """Return the effects (m,) with no task left out, or infinity if all are included anyway or the fit fails."""
     fit = findings.fit
     if not findings.included.all():
@@ -88,7 +95,9 @@ def _estimate_with_all(findings: Findings, combinations: Mat) -> Vec:
     return np.full(len(combinations), np.inf)
 
 
-def _certify_effects(findings: Findings, combinations: Mat, offsets: Vec, missing_count: int) -> dict[str, Vec]:
+def _compute_certificate_columns(
+    findings: Findings, combinations: Mat, offsets: Vec, missing_count: int
+) -> dict[str, Vec]:
     """Return the columns (m,) of the table that concern the certified intervals."""
     fit = findings.fit
     design = fit.design
@@ -100,16 +109,16 @@ def _certify_effects(findings: Findings, combinations: Mat, offsets: Vec, missin
     harmless_counts = np.where(deciding_counts > 0, deciding_counts - 1, np.inf)
     obstacles: dict[Certification, Mask | bool] = {
         Certification.FILLED_GAPS: design.has_filled_gaps,
-        Certification.TOO_MANY_PARAMETERS: design.parameters > MOST_PARAMETERS,
+        Certification.TOO_MANY_PARAMETERS: design.parameters > MAX_CERTIFIED_PARAMETERS,
         Certification.NO_LIARS: not byzantine_count,
         # Honest summaries are then among the missing ones, and the Byzantine tasks may have seen them before dropping
         # them.
         Certification.MISSING_SUMMARIES: missing_count > sample_budget,
         Certification.MOVABLE_MEANING: harmless_counts < byzantine_count,
-        Certification.TOO_FEW_TASKS: ~findings.regression.determines(combinations)
+        Certification.TOO_FEW_TASKS: ~findings.regression.can_determine(combinations)
         | (2 * sample_budget >= len(fit.used)),
-        Certification.OUTVOTED: design.parameters <= MOST_PARAMETERS
-        and _find_outvoted(findings, combinations, sample_budget),
+        Certification.OUTVOTED: design.parameters <= MAX_CERTIFIED_PARAMETERS
+        and _find_outvoted_effects(findings, combinations, sample_budget),
     }
     kinds = np.select(
         [np.broadcast_to(is_obstacle, effect_count) for is_obstacle in obstacles.values()], [*obstacles], -1.0
@@ -117,8 +126,8 @@ def _certify_effects(findings: Findings, combinations: Mat, offsets: Vec, missin
     low = np.full(effect_count, -np.inf)
     high, sign_survives = np.full((2, effect_count), np.inf)
     if (is_certifiable := kinds < 0).any():
-        distrust = 1 - fit.spread_over_all(fit.estimate.weights, 0.0)[findings.included]
-        certificates = certify(
+        distrust = 1 - fit.expand_to_all_tasks(fit.estimate.weights, 0.0)[findings.included]
+        certificates = certify_effects(
             findings.regression, combinations[is_certifiable], offsets[is_certifiable], sample_budget, distrust
         )
         low[is_certifiable] = certificates.low
@@ -132,7 +141,7 @@ def _certify_effects(findings: Findings, combinations: Mat, offsets: Vec, missin
     return {"byzantine": counts, "low": low, "high": high, "sign_survives": sign_survives, "certification": kinds}
 
 
-def _find_outvoted(findings: Findings, combinations: Mat, byzantine_count: int) -> Mask:
+def _find_outvoted_effects(findings: Findings, combinations: Mat, byzantine_count: int) -> Mask:
     """Return a mask (m,) of the effects for which a Byzantine majority may have caused honest tasks to be flagged.
 
     A fifth of all tasks can be most of those that have a rare treatment. So the part of an effect that the flagged
@@ -149,12 +158,14 @@ def _find_outvoted(findings: Findings, combinations: Mat, byzantine_count: int) 
     information = np.square(full_regression.x @ parts.T).sum(axis=1)
     votes = np.minimum(information, np.median(information[is_flagged], axis=0))
     byzantine_votes = np.sort(votes[~is_flagged], axis=0)[::-1][:byzantine_count].sum(axis=0)
-    is_informed = len(full_regression.x) * np.vecdot(parts, directions) > NEGLIGIBLE * np.vecdot(directions, directions)
+    is_informed = len(full_regression.x) * np.vecdot(parts, directions) > NEGLIGIBLE_INFORMATION * np.vecdot(
+        directions, directions
+    )
     is_outvoted: Mask = is_informed & (2 * byzantine_votes > votes.sum(axis=0))
     return is_outvoted
 
 
-def _compare_strata(regression: Regression, combinations: Mat) -> tuple[Vec, Vec]:
+def _compare_within_and_between(regression: Regression, combinations: Mat) -> tuple[Vec, Vec]:
     """Return the effects (m,) within and between tasks where these clearly differ, and infinity elsewhere."""
     from scipy.special import stdtrit
 
@@ -164,10 +175,12 @@ def _compare_strata(regression: Regression, combinations: Mat) -> tuple[Vec, Vec
     mean_combinations = np.column_stack((np.zeros_like(combinations), slopes))
     within_effects = row_combinations @ extended_regression.basis @ extended_regression.coefficients
     differences = mean_combinations @ extended_regression.basis @ extended_regression.coefficients
-    is_tested = extended_regression.determines(row_combinations) & extended_regression.determines(mean_combinations)
+    is_tested = extended_regression.can_determine(row_combinations) & extended_regression.can_determine(
+        mean_combinations
+    )
     is_tested[0] = False  # the intercept
     difference_errors = extended_regression.measure(mean_combinations)
-    limits = -stdtrit(difference_errors.dof, FALSE_ALARMS / 2 / max(is_tested.sum(), 1))
+    limits = -stdtrit(difference_errors.dof, FALSE_ALARM_RATE / 2 / max(is_tested.sum(), 1))
     is_different = is_tested & (differences**2 > limits**2 * difference_errors.variances)
     if not regression.design.has_noise:
         # The means of the columns are weighted by the fitted rates, so with few rows they follow the tasks' intercepts.
@@ -179,7 +192,7 @@ def _compare_strata(regression: Regression, combinations: Mat) -> tuple[Vec, Vec
     return np.where(is_different, within_effects, np.inf), np.where(is_different, within_effects + differences, np.inf)
 
 
-def _find_separated(sizes: Vec, errors: Errors) -> Mask:
+def _find_separated_effects(sizes: Vec, errors: Errors) -> Mask:
     """Return a mask (m,) of the effects without a finite estimate, such as that of a group without any event.
 
     Where outcomes are separated, the gradients of all tasks point the same way, so these scores hardly scatter. A

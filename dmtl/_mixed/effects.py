@@ -24,8 +24,8 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._mixed import screen
-from dmtl._mixed.groups import Strata, count_dof
-from dmtl._mixed.marginal import Whitened, find_determined, invert, whiten
+from dmtl._mixed.groups import Strata, compute_satterthwaite_dof
+from dmtl._mixed.marginal import Whitened, find_determined_bases, invert_precision, whiten_rows
 from dmtl._mixed.population import Estimate
 from dmtl._mixed.summary import Design, Tasks
 from dmtl._mixed.variances import UNDETERMINED
@@ -35,7 +35,7 @@ __all__ = ["Effects", "Errors", "Regression", "combine_dof"]
 
 UNLIMITED_DOF = 1e6
 """The degrees of freedom of the noise of classes and counts, whose variance is known."""
-OUTSIDE = 1e-4
+UNDETERMINED_TOLERANCE = 1e-4
 """The share of a combination's length that rounding may leave in directions which no row determines."""
 
 
@@ -76,35 +76,35 @@ class Regression:
         self._strata = strata
         self.tasks = tasks = tasks.select(is_included)
         noise = float(np.average(estimate.noises, weights=estimate.weights))
-        self._rows = whiten(tasks, np.full(len(tasks.x), noise), tasks.x @ estimate.covariance() @ tasks.x.mT)
+        self._rows = whiten_rows(tasks, np.full(len(tasks.x), noise), tasks.x @ estimate.covariance() @ tasks.x.mT)
         self._between = estimate.covariance()
         self._within_dof = max(float(estimate.residual_dof.sum()), 1.0) if design.has_noise else UNLIMITED_DOF
-        determined_basis, self._undetermined = find_determined(tasks.x)
+        determined_basis, self._undetermined = find_determined_bases(tasks.x)
         self.weights: Vec = np.ones(len(tasks.x))
-        self._solve(self._rows, determined_basis)
-        if design.robust and len(tasks.x) >= screen.FEWEST_TASKS:
+        self._solve_least_squares(self._rows, determined_basis)
+        if design.robust and len(tasks.x) >= screen.MIN_TASKS:
             self.weights = screen.weigh_leverage(np.einsum("nrp,nrp->n", self.x, self.x))
-            self._solve(self._rows, self.basis)
+            self._solve_least_squares(self._rows, self.basis)
 
-    def _solve(self, rows: Whitened, determined_basis: Mat) -> None:
+    def _solve_least_squares(self, rows: Whitened, determined_basis: Mat) -> None:
         """Set the basis, rows, coefficients and scores of the weighted fit within the span of ``determined_basis``."""
         roots = np.sqrt(self.weights)
         x = rows.x @ determined_basis * roots[:, None, None]
         all_rows = x.reshape(-1, x.shape[2])
-        normaliser = np.linalg.cholesky(invert(all_rows.T @ all_rows))
+        normaliser = np.linalg.cholesky(invert_precision(all_rows.T @ all_rows))
         self.basis = determined_basis @ normaliser
         self.x = x @ normaliser
         y = rows.y * roots[:, None]
         self.coefficients = np.tensordot(y, self.x, 2)
         self.scores = np.einsum("nr,nrp->np", y - self.x @ self.coefficients, self.x)
 
-    def determines(self, combinations: Mat) -> Mask:
+    def can_determine(self, combinations: Mat) -> Mask:
         """Return whether the rows determine each of the ``combinations`` (m, d) of parameters."""
         undetermined_lengths = np.linalg.norm(combinations @ self._undetermined, axis=1)
-        is_determined: Mask = undetermined_lengths < OUTSIDE * np.linalg.norm(combinations, axis=1)
+        is_determined: Mask = undetermined_lengths < UNDETERMINED_TOLERANCE * np.linalg.norm(combinations, axis=1)
         return is_determined
 
-    def convert(self, to_model: Mat, target_variance: float) -> Effects:
+    def compute_effects(self, to_model: Mat, target_variance: float) -> Effects:
         """Return the effects in the coordinates to which ``to_model`` (d, d) takes the parameters."""
         covariance = np.eye(self.x.shape[2])
         if not self.design.is_classical:
@@ -136,7 +136,7 @@ class Regression:
             # A variance that is estimated freely is known only from the scatter of the tasks, noise included.
             dof = self._count_dof(2 * between_shares)
             if self._strata:
-                dof = np.minimum(dof, count_dof(self._strata, self.basis @ directions))
+                dof = np.minimum(dof, compute_satterthwaite_dof(self._strata, self.basis @ directions))
             return Errors(model_variances, dof, dof, scatter)
         model_dof = self._count_dof(between_shares)
         concentrations = np.square(parts / model_variances).sum(axis=0) + screen.TINY
@@ -171,10 +171,10 @@ class Regression:
             x=np.concatenate((self._rows.x, self._rows.x[:, :, -1:] * means), axis=2)
         )
         extended_regression._between = np.pad(self._between, (0, means.shape[2]))
-        determined_basis, extended_regression._undetermined = find_determined(
+        determined_basis, extended_regression._undetermined = find_determined_bases(
             np.concatenate((self.tasks.x, self.tasks.x[:, :, -1:] * means), axis=2)
         )
-        extended_regression._solve(extended_regression._rows, determined_basis)
+        extended_regression._solve_least_squares(extended_regression._rows, determined_basis)
         return extended_regression
 
 

@@ -27,7 +27,7 @@ import numpy as np
 
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["measure_support", "normalise", "weigh_candidates"]
+__all__ = ["measure_support", "normalise_log_weights", "weigh_candidates"]
 
 
 def weigh_candidates(log_evidence: Mat, alone_shares: Vec) -> Mat:
@@ -39,7 +39,7 @@ def weigh_candidates(log_evidence: Mat, alone_shares: Vec) -> Mat:
     log_posterior = np.where(np.isfinite(log_evidence), log_evidence, -np.inf)
     log_posterior[:, 0] = np.maximum(log_posterior[:, 0], -1e300) + np.log(alone_shares)
     log_posterior[:, 1:] += np.log((1 - alone_shares[:, None]) / max(log_evidence.shape[1] - 1, 1))
-    return normalise(log_posterior)[0]
+    return normalise_log_weights(log_posterior)[0]
 
 
 def measure_support(log_evidence: Mat, alone_shares: Vec) -> Mat:
@@ -49,7 +49,7 @@ def measure_support(log_evidence: Mat, alone_shares: Vec) -> Mat:
     return support
 
 
-def normalise(log_weights: Mat) -> tuple[Mat, Vec]:
+def normalise_log_weights(log_weights: Mat) -> tuple[Mat, Vec]:
     """Return the softmax of each row of ``log_weights``, and the log-sum-exp of each row."""
     maxima = log_weights.max(axis=1)
     weights = np.exp(log_weights - maxima[:, None])

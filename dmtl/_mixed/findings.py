@@ -18,7 +18,7 @@ from dmtl._mixed import screen
 from dmtl._mixed.effects import Effects, Regression
 from dmtl._mixed.fit import WIDTHS, Fit
 from dmtl._mixed.flags import SIGNIFICANCE, flag_tasks
-from dmtl._mixed.marginal import decompose
+from dmtl._mixed.marginal import eigendecompose_in_batches
 from dmtl._mixed.population import estimate_population
 from dmtl.core.arrays import Mask, Mat
 
@@ -35,10 +35,10 @@ class Findings:
     def flags(self) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
         """The ``Flag`` (n,) of each task, and the features (n, 2) that it concerns, or -1."""
         flags = flag_tasks(self.fit)
-        return flag_tasks(self._with_all_slopes) if flags[0].any() and self._omitted.any() else flags
+        return flag_tasks(self._fit_with_all_slopes) if flags[0].any() and self._is_omitted_slope.any() else flags
 
     @cached_property
-    def _omitted(self) -> Mask:
+    def _is_omitted_slope(self) -> Mask:
         """(d,) The slopes that could differ between tasks, and that the robust fit takes to be the same."""
         fit = self.fit
         may_vary = np.repeat((fit.columns.variances[fit.used] > 0).sum(axis=0) >= 2, fit.design.scores)
@@ -46,10 +46,10 @@ class Findings:
         return is_omitted & fit.design.robust
 
     @cached_property
-    def _with_all_slopes(self) -> Fit:
+    def _fit_with_all_slopes(self) -> Fit:
         """A copy of the fit in which the omitted slopes may differ between tasks too."""
         wider_fit = copy(self.fit)
-        wider_fit.scales = wider_fit.scales._replace(varying=wider_fit.scales.varying | self._omitted)
+        wider_fit.scales = wider_fit.scales._replace(varying=wider_fit.scales.varying | self._is_omitted_slope)
         wider_fit.independent, wider_fit.estimate = estimate_population(
             wider_fit.screened, wider_fit.design, wider_fit.scales
         )
@@ -69,21 +69,21 @@ class Findings:
 
         fit = self.fit
         regression = Regression(fit.tasks, fit.estimate, fit.design, self.included, fit.strata)
-        if not self._omitted.any():
+        if not self._is_omitted_slope.any():
             return regression
-        errors = regression.measure(np.eye(fit.design.parameters)[self._omitted])
+        errors = regression.measure(np.eye(fit.design.parameters)[self._is_omitted_slope])
         if (errors.scatter * errors.dof < chdtri(errors.dof, SIGNIFICANCE / len(errors.dof))).all():
             return regression
-        return Regression(fit.tasks, self._with_all_slopes.estimate, fit.design, self.included, fit.strata)
+        return Regression(fit.tasks, self._fit_with_all_slopes.estimate, fit.design, self.included, fit.strata)
 
     @cached_property
     def effects(self) -> Effects:
         """The population mean without shrinkage, in the coordinates of the ranks' models."""
         fit = self.fit
-        effects = self.regression.convert(fit.to_model, fit.scales.target_variance)
+        effects = self.regression.compute_effects(fit.to_model, fit.scales.target_variance)
         return effects._replace(values=fit.origin + effects.values)
 
-    def estimate_tasks(self, expansion: Mat) -> tuple[Mat, Mat]:
+    def estimate_task_effects(self, expansion: Mat) -> tuple[Mat, Mat]:
         """Return each task's effects (n, d) and their standard errors, after the map ``expansion`` of the models.
 
         They are posterior means around the population's effects, and not around the shrunk mean that predicts best.
@@ -95,12 +95,12 @@ class Findings:
         x = fit.tasks.x
         mean = regression.basis @ regression.coefficients
         between_covariance = estimate.covariance()
-        eigenvalues, eigenvectors = decompose(
+        eigenvalues, eigenvectors = eigendecompose_in_batches(
             fit.tasks.ranks, x.shape[1], lambda batch: x[batch] @ between_covariance @ x[batch].mT
         )
         rotated_x = eigenvectors.mT @ x
         residuals = np.vecdot(eigenvectors.mT, fit.tasks.y[:, None, :]) - rotated_x @ mean
-        noises = fit.spread_over_all(estimate.noises, estimate.noise)
+        noises = fit.expand_to_all_tasks(estimate.noises, estimate.noise)
         variances = WIDTHS[:, None, None] * np.maximum(eigenvalues, 0.0) + noises[:, None]
         log_shares = np.log(fit.width_shares + screen.TINY)[:, None] - 1e300 * (fit.width_shares == 0)[:, None]
         best_widths = (log_shares - (np.log(variances) + residuals**2 / variances).sum(axis=2) / 2).argmax(axis=0)

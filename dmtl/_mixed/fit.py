@@ -15,29 +15,29 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._mixed import screen
-from dmtl._mixed.camps import SMALLEST_CAMP, Fitted, differ_in_degree, find_camp
+from dmtl._mixed.camps import MIN_CAMP_SIZE, Fitted, find_camp, is_scaled_copy
 from dmtl._mixed.classical import estimate_classical
-from dmtl._mixed.common_slopes import NO_COMMON_SLOPES, fit_common_slopes, measure_flattening, measure_stakes
+from dmtl._mixed.common_slopes import NO_COMMON_SLOPES, compute_cost_ratios, fit_common_slopes, measure_flattening
 from dmtl._mixed.dispersion import estimate_dispersion
 from dmtl._mixed.groups import Strata, measure_strata
-from dmtl._mixed.marginal import LARGE, Batch, decompose
-from dmtl._mixed.population import MANY_PARAMETERS, MOST_ITERATIONS, WIDTHS, Scales, estimate_population
+from dmtl._mixed.marginal import MANY_ROWS, Batch, eigendecompose_in_batches
+from dmtl._mixed.population import MANY_PARAMETERS, MAX_ITERATIONS, WIDTHS, Scales, estimate_population
 from dmtl._mixed.summary import LARGEST_NUMBER, ROUNDING, Design, PseudoRows, Tasks, stack_tasks
 from dmtl._mixed.units import Units, find_other_units
-from dmtl._mixed.unseen import attest_slopes, measure_reaches
+from dmtl._mixed.unseen import compute_attested_sizes, measure_reaches
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
 __all__ = ["WIDTHS", "Fit", "Prior"]
 
 WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
 """The Dirichlet prior of the shares of ``WIDTHS``."""
-MOST_CAMPS = 4
+MAX_CAMPS = 4
 FEW_TASKS = 8
-WIDE = 50
+WIDE_FEATURES = 50
 """With at most ``FEW_TASKS`` tasks and more than this many features, the fit is repeated without each task."""
 LATENT_VARIANCE = 3.0
 """The value that stands for the variance of the targets where these are classes or counts."""
-TANGLED = 0.01
+COLLINEAR_SHARE = 0.01
 """A column is collinear if others leave less than this share of its variance. Its slope is then ten times as large."""
 
 
@@ -81,7 +81,7 @@ class _Group(NamedTuple):
     camp: int = 0
     """The number of the camp. Groups that differ only in scale have the same number."""
 
-    def prior_for(self, task: int | None, task_count: int) -> Prior:
+    def compute_prior(self, task: int | None, task_count: int) -> Prior:
         """Return the prior from the group's members other than ``task``.
 
         The prior has a majority if ``task`` is a member and the group has over half of all ``task_count`` tasks.
@@ -89,7 +89,7 @@ class _Group(NamedTuple):
         index = int(np.searchsorted(self.members, task or 0))
         is_member = index < len(self.members) and self.members[index] == task
         has_majority = bool(is_member) and 2 * len(self.members) > task_count
-        return self.fit.describe_others(index if is_member else None)._replace(has_majority=has_majority)
+        return self.fit.compute_base_prior(index if is_member else None)._replace(has_majority=has_majority)
 
 
 class Fit:
@@ -99,10 +99,10 @@ class Fit:
     coordinates of the ranks' models, to whose intercept ``origin`` (d,) is added.
     """
 
-    def __init__(self, summaries: Sequence[PseudoRows], design: Design, known: Fit | None = None) -> None:
+    def __init__(self, summaries: Sequence[PseudoRows], design: Design, previous_fit: Fit | None = None) -> None:
         """Fit the population. A ``previous_fit`` is reused if a group of the tasks has exactly its summaries."""
         self.design = design
-        self._known = known
+        self._known = previous_fit
         self._means_without: dict[int, tuple[Vec, Mat]] = {}
         raw_tasks = stack_tasks(summaries)
         self._summaries = summaries
@@ -111,15 +111,15 @@ class Fit:
 
         Beside the majority's means, other tasks' columns may look constant.
         """
-        self.to_model = _standardise(self.given_columns, design)
+        self.to_model = _make_standardising_map(self.given_columns, design)
         x = raw_tasks.x @ self.to_model
-        self.origin = _find_level(raw_tasks._replace(x=x), design)
+        self.origin = _fit_median_intercept(raw_tasks._replace(x=x), design)
         self.tasks = raw_tasks._replace(x=x, y=raw_tasks.y - x @ self.origin)
         self.units = find_other_units(self.tasks, design)
         self.used: Mask = ~self.units.rejected if design.robust else np.ones(len(x), np.bool_)
         """(n,) The tasks that enter the iteration."""
-        self._change_coordinates(_rescale_skewed(self.tasks, self.units, design))
-        self._change_coordinates(_untangle(self.tasks.select(self.used), design))
+        self._change_coordinates(_make_rescaling_map(self.tasks, self.units, design))
+        self._change_coordinates(_make_decorrelating_map(self.tasks.select(self.used), design))
         self.screened = self.tasks.select(self.used)
         self.scales = _find_scales(self.screened, design)
         if design.is_classical:
@@ -135,10 +135,10 @@ class Fit:
             self.to_model = self.to_model @ transform
             self.tasks = self.tasks._replace(x=self.tasks.x @ transform)
 
-    def prior_for(self, task: int | None) -> Prior:
+    def compute_prior(self, task: int | None) -> Prior:
         """Return the prior of ``task`` from the other tasks, with its rivals. None means a task outside the fit."""
-        rivals = [group.prior_for(task, len(self.used)) for group in self._groups]
-        return self.describe_others(task)._replace(rivals=tuple(rivals), has_majority=self.has_majority)
+        rivals = [group.compute_prior(task, len(self.used)) for group in self._groups]
+        return self.compute_base_prior(task)._replace(rivals=tuple(rivals), has_majority=self.has_majority)
 
     @cached_property
     def has_majority(self) -> bool:
@@ -146,23 +146,23 @@ class Fit:
         members = self.camps[0] if self.camps else slice(None)
         return bool(len(self.used) - self.used[members].sum() <= len(self.used) // 4)
 
-    def describe_others(self, task: int | None) -> Prior:
+    def compute_base_prior(self, task: int | None) -> Prior:
         """Return the prior from all tasks other than ``task``, without rivals. None leaves out no task."""
-        return self._outside_prior if task is None else self._describe_without(task)
+        return self._outside_prior if task is None else self._build_prior_without(task)
 
     @cached_property
     def _outside_prior(self) -> Prior:
         """The prior of a task that is not part of the fit, without rivals."""
-        return self._describe_without(None)
+        return self._build_prior_without(None)
 
-    def _describe_without(self, task: int | None) -> Prior:
+    def _build_prior_without(self, task: int | None) -> Prior:
         estimate = self.estimate
         other_fit = self if task is None else self._refit_without(task)
-        mean, between_covariance, mean_covariance = other_fit.leave_out(task if other_fit is self else None)
+        mean, between_covariance, mean_covariance = other_fit.leave_task_out(task if other_fit is self else None)
         return Prior(
             other_fit.origin + other_fit.to_model @ mean,
-            other_fit.convert(between_covariance),
-            other_fit.convert(mean_covariance),
+            other_fit.convert_covariance(between_covariance),
+            other_fit.convert_covariance(mean_covariance),
             self.width_shares,
             estimate.noise,
             estimate.noise_dof,
@@ -175,7 +175,7 @@ class Fit:
 
     @cached_property
     def _column_variances(self) -> Vec:
-        return screen.upper_quartile(self.given_columns.variances)
+        return screen.compute_upper_quartile(self.given_columns.variances)
 
     @cached_property
     def _reaches(self) -> Vec:
@@ -185,8 +185,8 @@ class Fit:
     def _attested_sizes(self) -> Vec:
         if not self.design.robust:
             return np.full(self.design.parameters, LARGEST_NUMBER)
-        from_columns = _standardise(self.given_columns, self.design)
-        return attest_slopes(
+        from_columns = _make_standardising_map(self.given_columns, self.design)
+        return compute_attested_sizes(
             self.tasks, self.estimate, self.to_model, from_columns, self.scales.target_variance, self.design
         )
 
@@ -198,7 +198,7 @@ class Fit:
         is_bounded = design.family in ("bernoulli", "categorical") or design.groups
         if is_bounded or design.random is not None or not design.has_intercept:
             return NO_COMMON_SLOPES
-        cost_ratios = measure_stakes(self.given_columns, self.tasks.rows, design)
+        cost_ratios = compute_cost_ratios(self.given_columns, self.tasks.rows, design)
         if not cost_ratios.any():
             return np.repeat(NO_COMMON_SLOPES, len(cost_ratios), axis=1)
         slopes = fit_common_slopes(self.tasks, self.units, self.to_model, design)
@@ -208,17 +208,17 @@ class Fit:
     def _refit_without(self, task: int) -> Fit:
         """Return a new fit without ``task`` if a few tasks have many features, and otherwise this fit.
 
-        ``leave_out`` keeps the variance of each feature. Among few tasks these variances follow the chance correlations
-        of each task, so a task's rows would confirm their own noise.
+        ``leave_task_out`` keeps the variance of each feature. Among few tasks these variances follow the chance
+        correlations of each task, so a task's rows would confirm their own noise.
         """
         design = self.design
-        is_wide = design.features > max(self.tasks.rows[task], WIDE)
+        is_wide = design.features > max(self.tasks.rows[task], WIDE_FEATURES)
         if design.robust and design.is_exact and is_wide and 1 < len(self.used) <= FEW_TASKS:
             with suppress(np.linalg.LinAlgError):
                 return Fit([*self._summaries[:task], *self._summaries[task + 1 :]], design)
         return self
 
-    def leave_out(self, task: int | None) -> tuple[Vec, Mat, Mat]:
+    def leave_task_out(self, task: int | None) -> tuple[Vec, Mat, Mat]:
         """Return the mean, the covariance between tasks and the covariance of the mean, all without ``task``.
 
         The task is removed by Woodbury's identity, without a new fit.
@@ -229,11 +229,11 @@ class Fit:
             return mean.value, estimate.covariance(), np.zeros_like(mean.covariance)
         if task is None or not self.used[task]:
             return mean.value, estimate.covariance(), mean.covariance
-        index = self._places[task]
+        index = self._used_indices[task]
         mean_value, covariance = self._means_without.get(index) or self._estimate_mean_without(index)
         # Camps and priors both need this result. It is cached where it is slow and takes little more memory than the
         # rows.
-        if estimate.rows.x.shape[1] >= max(LARGE, self.design.parameters / 2):
+        if estimate.rows.x.shape[1] >= max(MANY_ROWS, self.design.parameters / 2):
             self._means_without[index] = mean_value, covariance
         return mean_value, estimate.covariance(index), covariance
 
@@ -242,7 +242,7 @@ class Fit:
         estimate = self.estimate
         mean = estimate.mean
         x = estimate.rows.x[index]
-        x = x[: self.screened.ranks[index] if len(x) >= LARGE else None] * np.sqrt(estimate.weights[index])
+        x = x[: self.screened.ranks[index] if len(x) >= MANY_ROWS else None] * np.sqrt(estimate.weights[index])
         cross_covariance = x @ mean.covariance
         residual_matrix = (1 + 1e-12) * np.eye(len(x)) - cross_covariance @ x.T
         covariance = mean.covariance + cross_covariance.T @ np.linalg.solve(residual_matrix, cross_covariance)
@@ -250,7 +250,7 @@ class Fit:
         return mean_value, covariance
 
     @cached_property
-    def _places(self) -> list[int]:
+    def _used_indices(self) -> list[int]:
         """The index of each task among the tasks that are used."""
         indices: list[int] = (np.cumsum(self.used) - 1).tolist()
         return indices
@@ -276,13 +276,13 @@ class Fit:
         while queue:
             group = queue.pop(0)
             group_count = len(groups) + len(queue) + 1
-            parts = self._divide(group, new_camp=group_count) if group_count < MOST_CAMPS else []
+            parts = self._split_group(group, new_camp=group_count) if group_count < MAX_CAMPS else []
             queue += parts
             if not parts and group.fit is not self:
                 groups.append(group)
         return tuple(groups)
 
-    def _fit_part(self, members: NDArray[np.int64]) -> Fit:
+    def _fit_members(self, members: NDArray[np.int64]) -> Fit:
         """Return the fit of these ``members`` only, which is the previous fit if that has the same summaries."""
         summaries = [self._summaries[task] for task in members]
         if self._known and list(map(id, summaries)) == list(map(id, self._known._summaries)):
@@ -291,11 +291,11 @@ class Fit:
 
     @cached_property
     def _clearest_camp(self) -> Mask | None:
-        noises = self.spread_over_all(self.estimate.noises, 0.0)
-        population = noises, self.estimate.diagonal, self.width_shares, self.leave_out
+        noises = self.expand_to_all_tasks(self.estimate.noises, 0.0)
+        population = noises, self.estimate.diagonal, self.width_shares, self.leave_task_out
         return find_camp(Fitted(self.tasks, self.given_columns.variances, self.design, *population))
 
-    def _divide(self, group: _Group, new_camp: int) -> list[_Group]:
+    def _split_group(self, group: _Group, new_camp: int) -> list[_Group]:
         """Return the clearest camp of a ``group`` and its other tasks as groups, or an empty list if it has no camp.
 
         The smaller part gets the number ``new_camp``, unless it consists of a few outliers or differs only in scale. A
@@ -305,13 +305,13 @@ class Fit:
         with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Hostile numbers can break the arithmetic.
             if (is_member := fit._clearest_camp) is not None:
                 parts = sorted((group.members[is_member], group.members[~is_member]), key=len, reverse=True)
-                fits = [self._fit_part(part) for part in parts if len(part) > 1]
+                fits = [self._fit_members(part) for part in parts if len(part) > 1]
                 models = np.array(
-                    [np.linalg.solve(fit.to_model, part_fit.describe_others(None).mean) for part_fit in fits]
+                    [np.linalg.solve(fit.to_model, part_fit.compute_base_prior(None).mean) for part_fit in fits]
                 )
                 noises = np.array([part_fit.estimate.noise for part_fit in fits])
-                is_few_outliers = len(parts[1]) < np.clip(len(is_member) / 10, 2, SMALLEST_CAMP)
-                is_one_camp = is_few_outliers or differ_in_degree(fit.screened, self.design, models, noises, fit.tasks)
+                is_few_outliers = len(parts[1]) < np.clip(len(is_member) / 10, 2, MIN_CAMP_SIZE)
+                is_one_camp = is_few_outliers or is_scaled_copy(fit.screened, self.design, models, noises, fit.tasks)
                 return [*map(_Group, parts, fits, (group.camp, group.camp if is_one_camp else new_camp))]
         return []
 
@@ -336,7 +336,7 @@ class Fit:
         tasks = self.tasks.select(self.used)
         return measure_strata(tasks, self._dispersion_sums, self.estimate, self.to_model, self.origin)
 
-    def spread_over_all(self, values: Vec, fill_value: float) -> Vec:
+    def expand_to_all_tasks(self, values: Vec, fill_value: float) -> Vec:
         """Return an array (n,) with the ``values`` of the used tasks, and ``fill_value`` for the rejected ones."""
         all_values = np.full(len(self.used), fill_value)
         all_values[self.used] = values
@@ -347,7 +347,7 @@ class Fit:
         """The means and variances of the centred and scaled features of all tasks."""
         return screen.describe_columns(self.tasks, self.design)
 
-    def convert(self, covariance: Mat) -> Mat:
+    def convert_covariance(self, covariance: Mat) -> Mat:
         """Return a covariance (d, d) in the coordinates of the ranks' models."""
         model_covariance: Mat = self.to_model @ covariance @ self.to_model.T
         return model_covariance
@@ -363,20 +363,22 @@ class Fit:
             loadings = estimate.compute_loadings(batch)
             return loadings @ loadings.mT
 
-        eigenvalues, eigenvectors = decompose(self.screened.ranks, self.screened.x.shape[1], compute_covariances)
+        eigenvalues, eigenvectors = eigendecompose_in_batches(
+            self.screened.ranks, self.screened.x.shape[1], compute_covariances
+        )
         squares = np.square(estimate.mean.residuals[:, None, :] @ eigenvectors)
         variances = np.maximum(1 + (WIDTHS[:, None] - 1) * eigenvalues[:, None, :], 1e-12)
         log_evidence = -(np.log(variances) + squares / variances).sum(axis=2) / 2
         evidence = np.exp(log_evidence - log_evidence.max(axis=1, keepdims=True))
         shares: Vec = WIDTH_COUNTS / WIDTH_COUNTS.sum()
-        for _ in range(MOST_ITERATIONS):
+        for _ in range(MAX_ITERATIONS):
             memberships = evidence * shares / (evidence @ shares)[:, None]
             counts = memberships.sum(axis=0) + WIDTH_COUNTS
             shares = counts / counts.sum()
         return shares
 
 
-def _standardise(columns: screen.Columns, design: Design) -> Mat:
+def _make_standardising_map(columns: screen.Columns, design: Design) -> Mat:
     """Return the map (d, d) from parameters of centred and scaled features to those of the given ones."""
     transform = np.eye(design.features)
     slope_indices = np.arange(columns.means.shape[1])
@@ -386,14 +388,14 @@ def _standardise(columns: screen.Columns, design: Design) -> Mat:
     scales = np.ones(len(slope_indices))
     if not design.groups:  # The scale of a mapped feature encodes its prior.
         for column in np.flatnonzero(is_varying.any(axis=0)):
-            scales[column] = np.sqrt(screen.upper_quartile(squares[is_varying[:, column], column]))
+            scales[column] = np.sqrt(screen.compute_upper_quartile(squares[is_varying[:, column], column]))
     transform[slope_indices, slope_indices] = 1 / scales
     if design.has_intercept:
         transform[-1, slope_indices] = -centres / scales
     return np.kron(transform, np.eye(design.scores))
 
 
-def _rescale_skewed(tasks: Tasks, units: Units, design: Design) -> Mat | None:
+def _make_rescaling_map(tasks: Tasks, units: Units, design: Design) -> Mat | None:
     """Return a map (d, d) that divides each column by its root mean square over the tasks, where that is above 1.
 
     The slopes of all columns share a prior. On the scale of the typical task, that prior would allow absurd predictions
@@ -402,14 +404,14 @@ def _rescale_skewed(tasks: Tasks, units: Units, design: Design) -> Mat | None:
     if design.groups or design.is_classical:
         return None
     columns = screen.describe_columns(tasks, design)
-    is_ordinary = ~units.concerns & ~units.rejected[:, None]
+    is_ordinary = ~units.is_unusual_feature & ~units.rejected[:, None]
     squares = ((columns.variances + columns.means**2) * is_ordinary).sum(axis=0) / len(is_ordinary)
     scales = np.ones(design.features)
     scales[: len(squares)] = np.sqrt(np.maximum(squares, 1.0))
     return np.diag(np.repeat(1 / scales, design.scores))
 
 
-def _untangle(tasks: Tasks, design: Design) -> Mat | None:
+def _make_decorrelating_map(tasks: Tasks, design: Design) -> Mat | None:
     """Return a map (d, d) that replaces nearly collinear columns by their residuals on earlier columns, or None.
 
     A column is replaced only if its residual clearly explains a part of the targets.
@@ -433,18 +435,18 @@ def _untangle(tasks: Tasks, design: Design) -> Mat | None:
         residual_square = gram[column, column]
         if residual_square <= ROUNDING * squares[column]:
             continue
-        if residual_square < TANGLED * squares[column] and column not in (design.random or ()):
+        if residual_square < COLLINEAR_SHARE * squares[column] and column not in (design.random or ()):
             transform[:, column] = remainders[:-1, column] * np.sqrt(squares[column] / residual_square)
             explained_squares[column] = gram[column, -1] ** 2 / residual_square
         slopes = gram[column] / residual_square
         remainders -= np.outer(remainders[:, column], slopes)
         gram -= np.outer(gram[column], slopes)
     noise = max(gram[-1, -1], 0.0) / (shares @ tasks.rows) if design.has_noise else 1.0
-    is_significant = explained_squares > screen.CLEAR**2 * noise
+    is_significant = explained_squares > screen.CLEAR_Z_SCORE**2 * noise
     return np.where(is_significant, transform, np.eye(design.features)) if is_significant.any() else None
 
 
-def _find_level(tasks: Tasks, design: Design) -> Vec:
+def _fit_median_intercept(tasks: Tasks, design: Design) -> Vec:
     """Return the model (d,) that predicts the median of the tasks' mean targets; zeros for classes and counts."""
     origin = np.zeros(design.parameters)
     if design.has_noise and design.has_intercept:
@@ -459,7 +461,7 @@ def _find_scales(tasks: Tasks, design: Design) -> Scales:
     """Return the typical variances of targets and slopes, and a mask of the parameters that may differ by task."""
     columns = screen.describe_columns(tasks, design)
     squares = (np.vecdot(tasks.y, tasks.y) + tasks.residuals) / tasks.rows
-    typical_square = float(screen.upper_quartile(squares)) or float(squares.max()) or 1.0
+    typical_square = float(screen.compute_upper_quartile(squares)) or float(squares.max()) or 1.0
     target_variance = typical_square if design.has_noise else LATENT_VARIANCE
     feature_variance = float(np.median((columns.variances + columns.means**2).sum(axis=1))) or 1.0
     # A slope cannot differ between tasks if its column hardly ever varies within one.

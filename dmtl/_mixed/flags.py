@@ -16,16 +16,16 @@ from numpy.typing import NDArray
 from dmtl._mixed import screen
 from dmtl._mixed.coding import Coding
 from dmtl._mixed.fit import Fit
-from dmtl._mixed.marginal import estimate_mean, whiten
-from dmtl._mixed.population import FLAT
+from dmtl._mixed.marginal import estimate_mean, whiten_rows
+from dmtl._mixed.population import FLAT_PRIOR_VARIANCE
 from dmtl._mixed.summary import Tasks
-from dmtl._mixed.units import LEAST_FACTOR
+from dmtl._mixed.units import MIN_UNUSUAL_FACTOR
 from dmtl.core._inference import Flag
 from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["flag_tasks"]
 
-FALSE_ALARMS = 0.02
+FALSE_ALARM_RATE = 0.02
 """The probability of any alarm of one kind, such as an outlying task, if all tasks follow the model."""
 SIGNIFICANCE = 0.05
 """The level of a test that raises no alarm, such as whether a task fits after a repair."""
@@ -33,19 +33,19 @@ SCALE_DOF = 1.5
 """The degrees of freedom per task of the variance by which tasks are compared. Several columns and a prior inform it.
 """
 SWAP_CANDIDATES = 6
-TRUSTED = 0.5
+MIN_TRUSTED_WEIGHT = 0.5
 """The least weight of the screen with which a task enters the first estimate of the scale."""
-LEAST_SCALE = 0.5
+MIN_SCALE = 0.5
 """The least scale, in fitted standard deviations. Tasks that happen to be equal must not make outliers of the others.
 """
-FITTING = 0.005
+MIN_INLIER_P_VALUE = 0.005
 """The p-value above which a task enters the estimate of the scale. Suspect tasks would widen it and hide in it."""
-LEAST_COLLUDING_RANK = 10
+MIN_COLLUDING_RANK = 10
 """The least number of pseudo-rows of a colluding task.
 
 In fewer dimensions honest tasks often point the same way by chance.
 """
-COLLUDING = 0.3
+COLLUSION_THRESHOLD = 0.3
 """A task is flagged as colluding below this weight of the collusion screen, if its mean squared residual is also large.
 """
 CERTAIN_FACTOR = 5.0
@@ -59,7 +59,7 @@ def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
     task_count = len(fit.used)
     flags = np.zeros(task_count, np.int64)
     columns = np.full((task_count, 2), -1)
-    if fit.used.sum() < screen.FEWEST_TASKS - 1:
+    if fit.used.sum() < screen.MIN_TASKS - 1:
         return flags, columns
     judge = _Judge(fit)
     misfit = judge.misfit
@@ -72,10 +72,10 @@ def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
         columns[is_flagged, 0] = -1 if features is None else features[is_flagged]
 
     # Later reasons are more specific, and replace earlier ones.
-    is_colluding = (fit.spread_over_all(fit.estimate.collusion, 1.0) < COLLUDING) & (
-        misfit.mean_squares > screen.LEAST_MISFIT
+    is_colluding = (fit.expand_to_all_tasks(fit.estimate.collusion, 1.0) < COLLUSION_THRESHOLD) & (
+        misfit.mean_squares > screen.MIN_MISFIT
     )
-    is_colluding &= fit.tasks.ranks >= LEAST_COLLUDING_RANK
+    is_colluding &= fit.tasks.ranks >= MIN_COLLUDING_RANK
     set_flag(is_colluding & (is_colluding.sum() > 1), Flag.COLLUDING)
     set_flag(is_outlying, Flag.OUTLYING_LEVEL)
     units = fit.units
@@ -85,7 +85,7 @@ def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
     is_varying = np.zeros(feature_z_scores.shape, np.bool_)
     is_varying[:, :slope_count] = fit.columns.variances > 0
     set_flag(is_outlying & is_varying[np.arange(task_count), worst_features], Flag.OUTLYING_SLOPE, worst_features)
-    target_limits = np.log(np.where(is_outlying, LEAST_FACTOR, CERTAIN_FACTOR))
+    target_limits = np.log(np.where(is_outlying, MIN_UNUSUAL_FACTOR, CERTAIN_FACTOR))
     set_flag((np.abs(units.target_spreads[:, 0]) > target_limits) | (~fit.used & ~is_outlying), Flag.TARGET_UNITS)
     if not slope_count:
         return flags, columns
@@ -127,33 +127,37 @@ class _Judge:
         self._fit = fit
         # A noisy task may deviate more, unless its noise is so large that it suggests other units.
         self._noises = np.minimum(
-            fit.spread_over_all(estimate.noises, estimate.noise), CERTAIN_FACTOR**2 * estimate.noise
+            fit.expand_to_all_tasks(estimate.noises, estimate.noise), CERTAIN_FACTOR**2 * estimate.noise
         )
         self._widths = np.maximum(self._noises / estimate.noise, 1.0) ** estimate.coupling
         self._tolerances = screen.find_tolerances(fit.tasks, fit.design)
-        self._weights = fit.spread_over_all(estimate.weights, 0.0)
+        self._weights = fit.expand_to_all_tasks(estimate.weights, 0.0)
         # Shrinking the effect of a column that is constant within tasks would make outliers of the few that have it.
-        prior_variances = np.where(fit.scales.varying, estimate.mean_variances, FLAT * fit.scales.target_variance)
+        prior_variances = np.where(
+            fit.scales.varying, estimate.mean_variances, FLAT_PRIOR_VARIANCE * fit.scales.target_variance
+        )
         self._mean = estimate_mean(estimate.rows, estimate.weights, prior_variances)
         # A group of outliers inflates the fitted variances and hides in them. So centre and scale are taken anew, first
         # from the tasks that the screen trusts, and then from all that fit these, since the screen also distrusts
         # honest tasks in the tails.
         all_tasks_mask = np.ones(len(fit.used), np.bool_)
-        z_scores, mean_squares = self._standardise(fit.tasks, all_tasks_mask)
-        is_inlier = self._weights >= min(TRUSTED, float(np.median(self._weights)))
+        z_scores, mean_squares = self._compute_z_scores(fit.tasks, all_tasks_mask)
+        is_inlier = self._weights >= min(MIN_TRUSTED_WEIGHT, float(np.median(self._weights)))
         for _ in range(screen.REWEIGHTINGS):
-            self._centres, self._scales = _describe_others(z_scores * is_inlier[:, None])
-            self.misfit = self._test(z_scores, mean_squares, all_tasks_mask)
-            is_inlier = (self.misfit.p_values > FITTING) | (is_inlier & fit.used)
+            self._centres, self._scales = _compute_leave_one_out_moments(z_scores * is_inlier[:, None])
+            self.misfit = self._test_misfit(z_scores, mean_squares, all_tasks_mask)
+            is_inlier = (self.misfit.p_values > MIN_INLIER_P_VALUE) | (is_inlier & fit.used)
 
     def measure(self, tasks: Tasks, chosen: Mask) -> _Misfit:
         """Return the misfit of the tasks that the mask ``chosen`` (n,) selects, if their summaries were ``tasks``."""
-        return self._test(*self._standardise(tasks, chosen), chosen)
+        return self._test_misfit(*self._compute_z_scores(tasks, chosen), chosen)
 
-    def _standardise(self, tasks: Tasks, is_selected: Mask) -> tuple[Mat, Vec]:
+    def _compute_z_scores(self, tasks: Tasks, is_selected: Mask) -> tuple[Mat, Vec]:
         """Return the z-scores (m, d), 0 where the rows have no information, and the mean squared residuals (m,)."""
         between_covariances = tasks.x @ self._fit.independent.covariance() @ tasks.x.mT
-        x, y = whiten(tasks, self._noises[is_selected], self._widths[is_selected, None, None] * between_covariances)
+        x, y = whiten_rows(
+            tasks, self._noises[is_selected], self._widths[is_selected, None, None] * between_covariances
+        )
         residuals = y - x @ self._mean.value
         # A task that is part of the mean lies nearer to it, and one that is not lies farther.
         signs = 1 - 2 * self._weights[is_selected, None, None]
@@ -168,20 +172,20 @@ class _Judge:
         z_scores = is_informative * np.einsum("nr,nrd->nd", residuals, x) / deviations
         return z_scores, squares / (tasks.ranks * tolerances.mean(axis=1))
 
-    def _test(self, z_scores: Mat, mean_squares: Vec, is_selected: Mask) -> _Misfit:
+    def _test_misfit(self, z_scores: Mat, mean_squares: Vec, is_selected: Mask) -> _Misfit:
         """Return the misfit of the selected tasks, relative to the centre and the scale of the other tasks."""
         from scipy.special import stdtr
 
         ranks = self._fit.tasks.ranks[is_selected]
         scales = self._scales[is_selected]
         test_counts = np.clip(np.count_nonzero(z_scores, axis=1), 1, 2 * ranks)
-        z_scores = (z_scores - self._centres[is_selected]) * (z_scores != 0) / np.maximum(scales, LEAST_SCALE)
+        z_scores = (z_scores - self._centres[is_selected]) * (z_scores != 0) / np.maximum(scales, MIN_SCALE)
         mean_squares = mean_squares / np.maximum(np.mean(scales**2, axis=1), 1.0)
         dof = SCALE_DOF * len(self._weights)
         # The cube root of a mean square is nearly normal (Wilson and Hilferty).
         chance_variances = 2 / (9 * ranks)
         joint_z_scores = np.where(
-            mean_squares > screen.LEAST_MISFIT,
+            mean_squares > screen.MIN_MISFIT,
             (np.cbrt(mean_squares) - 1 + chance_variances) / np.sqrt(chance_variances),
             0.0,
         )
@@ -189,17 +193,17 @@ class _Judge:
         return _Misfit(z_scores, mean_squares, p_values)
 
 
-def _describe_others(z_scores: Mat) -> tuple[Mat, Mat]:
+def _compute_leave_one_out_moments(z_scores: Mat) -> tuple[Mat, Mat]:
     """Return for each task the centres and the scales (n, d) of the other tasks' ``z_scores``; zeros do not count.
 
     Among few tasks an outlier would widen its own scale so much that it could never stand out. The fitted variances
-    enter as a prior with the weight of ``screen.FEWEST_TASKS`` tasks.
+    enter as a prior with the weight of ``screen.MIN_TASKS`` tasks.
     """
     counts = np.maximum(np.count_nonzero(z_scores, axis=0) - (z_scores != 0), 1)
     sums = z_scores.sum(axis=0) - z_scores
-    centres = sums / (counts + screen.FEWEST_TASKS)
+    centres = sums / (counts + screen.MIN_TASKS)
     squares = np.square(z_scores).sum(axis=0) - z_scores**2 - centres * (2 * sums - counts * centres)
-    return centres, np.sqrt((np.maximum(squares, 0.0) + screen.FEWEST_TASKS) / (counts - 1 + screen.FEWEST_TASKS))
+    return centres, np.sqrt((np.maximum(squares, 0.0) + screen.MIN_TASKS) / (counts - 1 + screen.MIN_TASKS))
 
 
 def _select_outliers(p_values: Vec) -> Mask:
@@ -208,7 +212,7 @@ def _select_outliers(p_values: Vec) -> Mask:
     Under this rule a group of outliers needs less evidence than a single one.
     """
     sorted_p_values = np.sort(p_values)
-    is_significant = sorted_p_values <= FALSE_ALARMS * np.arange(1, len(sorted_p_values) + 1) / len(sorted_p_values)
+    is_significant = sorted_p_values <= FALSE_ALARM_RATE * np.arange(1, len(sorted_p_values) + 1) / len(sorted_p_values)
     is_outlying: Mask = p_values <= sorted_p_values[is_significant].max(initial=-1.0)
     return is_outlying
 
@@ -234,7 +238,7 @@ def _find_swaps(fit: Fit, judge: _Judge, flagged_indices: Indices, suspicion: Ma
     tasks = fit.tasks.select(is_selected)
     raw_x = (tasks.x @ to_raw).reshape(*tasks.y.shape, design.features, design.scores)
     is_oversized = ((fit.units.feature_sizes > 0) | fit.units.out_of_range)[flagged_indices]
-    usual_sizes = screen.upper_quartile(fit.columns.variances + fit.columns.means**2)
+    usual_sizes = screen.compute_upper_quartile(fit.columns.variances + fit.columns.means**2)
 
     best_pairs = np.full((len(flagged_indices), 2), -1)
     best_p_values = np.full(len(flagged_indices), SIGNIFICANCE)
@@ -245,13 +249,13 @@ def _find_swaps(fit: Fit, judge: _Judge, flagged_indices: Indices, suspicion: Ma
         x = np.take_along_axis(raw_x, order[:, None, :, None], axis=2).reshape(tasks.x.shape) @ from_raw
         repaired_tasks = tasks._replace(x=x)
         repaired_columns = screen.describe_columns(repaired_tasks, design)
-        is_ordinary = repaired_columns.variances + repaired_columns.means**2 <= LEAST_FACTOR**2 * usual_sizes
+        is_ordinary = repaired_columns.variances + repaired_columns.means**2 <= MIN_UNUSUAL_FACTOR**2 * usual_sizes
         is_ordinary &= (repaired_columns.variances > 0) <= fit.columns.variances.any(axis=0)
-        is_ordinary &= LEAST_FACTOR**4 * repaired_columns.variances >= np.median(fit.columns.variances, axis=0)
+        is_ordinary &= MIN_UNUSUAL_FACTOR**4 * repaired_columns.variances >= np.median(fit.columns.variances, axis=0)
         # If the columns had usual sizes before, only the task's model can show that they were swapped.
-        is_ordinary &= (judge.misfit.p_values[flagged_indices] < FALSE_ALARMS)[:, None] | fit.units.concerns[
-            flagged_indices
-        ]
+        is_ordinary &= (judge.misfit.p_values[flagged_indices] < FALSE_ALARM_RATE)[
+            :, None
+        ] | fit.units.is_unusual_feature[flagged_indices]
         is_ordinary = np.take_along_axis(is_ordinary, pairs, axis=1).sum(axis=1) == 2
         # Nothing else may be wrong with the task's columns.
         is_ordinary &= np.take_along_axis(is_oversized, pairs, axis=1).sum(axis=1) == is_oversized.sum(axis=1)

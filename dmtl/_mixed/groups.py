@@ -29,9 +29,17 @@ from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Block, Mat, Vec
 
-__all__ = ["GroupedRows", "Strata", "count_dof", "measure_strata", "pack_sums", "step_ratio", "unpack_sums"]
+__all__ = [
+    "GroupedRows",
+    "Strata",
+    "compute_satterthwaite_dof",
+    "measure_strata",
+    "pack_sums",
+    "unpack_sums",
+    "update_variance_ratio",
+]
 
-LEAST_SHARE = 0.02
+MIN_REMAINING_SHARE = 0.02
 """The least share of the noise and of the information on rho that a step must leave, so that the step stays finite."""
 
 
@@ -47,7 +55,7 @@ class GroupedRows(NamedTuple):
     rows: int
 
     @classmethod
-    def of(cls, rows: Observations) -> GroupedRows:
+    def from_rows(cls, rows: Observations) -> GroupedRows:
         """Return the sums of rows that have groups."""
         assert rows.groups is not None
         groups = np.unique(rows.groups, return_inverse=True)[1]
@@ -151,30 +159,30 @@ def measure_strata(tasks: Tasks, sums: Mat, estimate: Estimate, to_model: Mat, o
     return Strata(scores, _make_semidefinite(information), parts.sum(axis=1))
 
 
-def step_ratio(ratio: float, score: float, information: Mat, task_count: int) -> float:
+def update_variance_ratio(ratio: float, score: float, information: Mat, task_count: int) -> float:
     """Return rho after one step of Fisher scoring, given its score and the information (3, 3) of all tasks."""
-    system = _regularise(information, task_count)
+    system = _regularise_information(information, task_count)
     slopes = np.array([0.0, score, 0.0])
     step = np.linalg.solve(system, slopes)
     if step[2] < -1:  # The variance between tasks would be negative.
         step = np.linalg.solve(system[:2, :2], slopes[:2] + system[:2, 2])
-    return float(np.clip(ratio + step[1] / max(1 + step[0], LEAST_SHARE), 0.0, UNDETERMINED))
+    return float(np.clip(ratio + step[1] / max(1 + step[0], MIN_REMAINING_SHARE), 0.0, UNDETERMINED))
 
 
-def count_dof(strata: Strata, covariances: Mat) -> Vec:
+def compute_satterthwaite_dof(strata: Strata, covariances: Mat) -> Vec:
     """Return Satterthwaite's degrees of freedom of m effects, from their ``covariances`` (d, m) with the mean."""
     gradients = np.sum(strata.derivatives @ covariances * covariances, axis=1)
-    system = _regularise(strata.information.sum(axis=0), len(strata.scores))
+    system = _regularise_information(strata.information.sum(axis=0), len(strata.scores))
     spreads = np.sum(gradients * np.linalg.solve(system, gradients), axis=0)
     dof: Vec = np.fmax(2 * (gradients[0] + gradients[2]) ** 2 / np.maximum(spreads, 1e-300), 1.0)
     return dof
 
 
-def _regularise(information: Mat, task_count: int) -> Mat:
+def _regularise_information(information: Mat, task_count: int) -> Mat:
     """Return the ``information`` (3, 3) with small additions to its diagonal, so that it can be inverted safely."""
     # A variance without information is at its bound of zero, and stays there.
     system: Mat = information + np.diag([TOLERANCE, TOLERANCE * information[1, 1] + 1e-300, TOLERANCE * task_count])
-    system[1, 1] += max(LEAST_SHARE * system[1, 1] - 1 / np.linalg.inv(system)[1, 1], 0.0)
+    system[1, 1] += max(MIN_REMAINING_SHARE * system[1, 1] - 1 / np.linalg.inv(system)[1, 1], 0.0)
     return system
 
 

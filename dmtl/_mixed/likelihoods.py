@@ -16,11 +16,11 @@ from dmtl._mixed.counts import compute_half_deviances, differentiate_counts
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
 
-__all__ = ["Quadratic", "class_contrasts", "expand", "negative_log_likelihood"]
+__all__ = ["Quadratic", "compute_negative_log_likelihood", "expand_loss", "make_class_contrasts"]
 
 LARGEST_LOG_RATE = 50.0
 """The cap on a log rate, because a step of Newton's method may overshoot and must not overflow."""
-LEAST_CURVATURE = 1e-4
+MIN_CURVATURE = 1e-4
 """The floor on a row's curvature, because a class that is certain under one model is not certain under all others."""
 
 
@@ -34,7 +34,7 @@ class Quadratic(NamedTuple):
 
 
 @cache
-def class_contrasts(classes: int) -> Mat:
+def make_class_contrasts(classes: int) -> Mat:
     """Return orthonormal columns (classes, classes - 1) that each sum to zero: Helmert's contrasts."""
     contrasts = np.triu(np.ones((classes, classes - 1)))
     steps = np.arange(1, classes)
@@ -43,11 +43,11 @@ def class_contrasts(classes: int) -> Mat:
     return unit_contrasts
 
 
-def negative_log_likelihood(rows: Observations, model: Vec) -> float:
+def compute_negative_log_likelihood(rows: Observations, model: Vec) -> float:
     """Return the loss of all rows up to a constant; Gaussian noise has variance 1."""
     scores = _compute_scores(rows, model)
     if rows.family == "categorical":
-        logits = scores @ class_contrasts(scores.shape[1] + 1).T
+        logits = scores @ make_class_contrasts(scores.shape[1] + 1).T
         losses = np.logaddexp.reduce(logits, axis=1) - logits[np.arange(len(logits)), rows.y.astype(np.int64)]
     elif rows.family == "bernoulli":
         losses = np.logaddexp(0.0, scores[:, 0]) - rows.y * scores[:, 0]
@@ -63,7 +63,7 @@ def negative_log_likelihood(rows: Observations, model: Vec) -> float:
     return float(rows.weights @ losses)
 
 
-def expand(rows: Observations, model: Vec, deviation_covariance: Mat | None = None) -> Quadratic:
+def expand_loss(rows: Observations, model: Vec, deviation_covariance: Mat | None = None) -> Quadratic:
     """Return the second-order expansion of the loss at ``model`` (d,).
 
     Laplace's approximation of the marginal likelihood has a log-determinant that depends on the mode. Given the
@@ -74,16 +74,16 @@ def expand(rows: Observations, model: Vec, deviation_covariance: Mat | None = No
     if rows.family == "gaussian":
         weighted_x = x.T * rows.weights
         return Quadratic(weighted_x @ x, weighted_x @ rows.y)
-    slopes, curvatures, skews = differentiate(rows, _compute_scores(rows, model))
+    slopes, curvatures, skews = differentiate_losses(rows, _compute_scores(rows, model))
     if deviation_covariance is not None and skews is not None:
         score_variances = np.vecdot(x @ deviation_covariance, x)
         slopes = slopes + (skews * score_variances / 2)[:, None]
-    curvatures = curvatures + LEAST_CURVATURE * np.eye(slopes.shape[1])
+    curvatures = curvatures + MIN_CURVATURE * np.eye(slopes.shape[1])
     scores = x @ model.reshape(x.shape[1], -1)
-    return add_rows(rows, curvatures, np.vecdot(curvatures, scores[:, None, :]) - slopes)
+    return sum_row_quadratics(rows, curvatures, np.vecdot(curvatures, scores[:, None, :]) - slopes)
 
 
-def add_rows(rows: Observations, curvatures: Block, linear_terms: Mat) -> Quadratic:
+def sum_row_quadratics(rows: Observations, curvatures: Block, linear_terms: Mat) -> Quadratic:
     """Return the quadratic in the model that is the weighted sum of one quadratic in each row's scores.
 
     These quadratics have the ``curvatures`` (m, c, c) and the ``linear_terms`` (m, c).
@@ -100,13 +100,13 @@ def _compute_scores(rows: Observations, model: Vec) -> Mat:
     return scores
 
 
-def differentiate(rows: Observations, scores: Mat) -> tuple[Mat, Block, Vec | None]:
+def differentiate_losses(rows: Observations, scores: Mat) -> tuple[Mat, Block, Vec | None]:
     """Return the derivatives of each row's loss by its scores: first (m, c), second (m, c, c) and third (m,).
 
     The third is None for more than one score.
     """
     if rows.family == "categorical":
-        contrasts = class_contrasts(scores.shape[1] + 1)
+        contrasts = make_class_contrasts(scores.shape[1] + 1)
         logits = scores @ contrasts.T
         probabilities = np.exp(logits - np.logaddexp.reduce(logits, axis=1, keepdims=True))
         expected_contrasts = probabilities @ contrasts

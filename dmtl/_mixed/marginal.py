@@ -20,21 +20,21 @@ from dmtl._mixed.summary import ROUNDING, Tasks
 from dmtl.core.arrays import Block, Mat, Vec
 
 __all__ = [
-    "LARGE",
+    "MANY_ROWS",
     "Batch",
     "Mean",
     "Whitened",
     "compute_hat_blocks",
-    "decompose",
+    "eigendecompose_in_batches",
     "estimate_mean",
-    "find_determined",
-    "invert",
+    "find_determined_bases",
+    "invert_precision",
     "list_batches",
-    "whiten",
     "whiten_in_batches",
+    "whiten_rows",
 ]
 
-LARGE = 48
+MANY_ROWS = 48
 """From this many pseudo-rows on, one call for each task, without its padding, is faster than one call for all."""
 MANY_TASKS = 100
 """From this many tasks on, forward substitution for all tasks at once is faster than a general inversion."""
@@ -70,12 +70,12 @@ def list_batches(ranks: NDArray[np.int64], length: int) -> list[Batch]:
 
     ``ranks`` (n,) is the number of pseudo-rows of each task without its padding.
     """
-    if length < LARGE:
+    if length < MANY_ROWS:
         return [(slice(None), slice(None))]
     return [(slice(task, task + 1), slice(rank)) for task, rank in enumerate(ranks.tolist())]
 
 
-def whiten(tasks: Tasks, noises: Vec, row_covariances: Block) -> Whitened:
+def whiten_rows(tasks: Tasks, noises: Vec, row_covariances: Block) -> Whitened:
     """Return the whitened rows, given the ``noises`` (n,) and the ``row_covariances`` R S R' (n, r, r)."""
     return whiten_in_batches(tasks, noises, lambda batch: row_covariances[batch][:, :, batch[1]].copy())
 
@@ -84,8 +84,8 @@ def whiten_in_batches(tasks: Tasks, noises: Vec, compute_covariances: Callable[[
     """Return the whitened rows, given the ``noises`` (n,) and a function from a batch to a new array of its R S R'."""
     length = tasks.x.shape[1]
     covariances = [compute_covariances(batch) for batch in list_batches(tasks.ranks, length)]
-    if length >= LARGE:
-        return _whiten_each(tasks, noises, covariances)
+    if length >= MANY_ROWS:
+        return _whiten_each_task(tasks, noises, covariances)
     factors = np.linalg.cholesky(_add_noise(covariances[0], noises))
     if len(factors) >= MANY_TASKS:
         solutions = _substitute_forwards(factors, np.concatenate((tasks.x, tasks.y[:, :, None]), axis=2))
@@ -103,7 +103,7 @@ def _add_noise(row_covariances: Block, noises: Vec) -> Block:
     return row_covariances
 
 
-def _whiten_each(tasks: Tasks, noises: Vec, row_covariances: list[Block]) -> Whitened:
+def _whiten_each_task(tasks: Tasks, noises: Vec, row_covariances: list[Block]) -> Whitened:
     """Return the whitened rows, given the covariance (1, r, r) of each task's rows without their padding."""
     from scipy.linalg.blas import dtrsm, dtrsv
     from scipy.linalg.lapack import dpotrf
@@ -121,7 +121,7 @@ def _whiten_each(tasks: Tasks, noises: Vec, row_covariances: list[Block]) -> Whi
 
 def compute_hat_blocks(x: Block, covariance: Mat, batches: list[Batch]) -> list[Block]:
     """Return the blocks x C x' (k, r, r) of each batch of the rows ``x`` (n, r, d), for a ``covariance`` C (d, d)."""
-    if x.shape[1] >= LARGE:
+    if x.shape[1] >= MANY_ROWS:
         from scipy.linalg.blas import dsyrk, dtrmm
         from scipy.linalg.lapack import dpotrf
 
@@ -139,7 +139,9 @@ def _complete_triangle(triangle: Mat) -> Mat:
     return matrix
 
 
-def decompose(ranks: NDArray[np.int64], length: int, compute_matrices: Callable[[Batch], Block]) -> tuple[Mat, Block]:
+def eigendecompose_in_batches(
+    ranks: NDArray[np.int64], length: int, compute_matrices: Callable[[Batch], Block]
+) -> tuple[Mat, Block]:
     """Return the eigenvalues (n, r) and eigenvectors (n, r, r) of the symmetric matrices of ``compute_matrices``.
 
     The eigenvalues are not sorted. Values and vectors that belong to the padding may be zeros.
@@ -166,11 +168,13 @@ def estimate_mean(rows: Whitened, weights: Vec, prior_variances: Vec, ranks: NDA
     """
     roots = np.broadcast_to(np.sqrt(weights)[:, None], rows.y.shape)
     length = rows.y.shape[1]
-    is_row = np.ones(rows.y.shape, np.bool_) if ranks is None or length < LARGE else np.arange(length) < ranks[:, None]
+    is_row = (
+        np.ones(rows.y.shape, np.bool_) if ranks is None or length < MANY_ROWS else np.arange(length) < ranks[:, None]
+    )
     x = rows.x[is_row]
     x *= roots[is_row][:, None]
     y = (rows.y * roots)[is_row]
-    covariance = invert(x.T @ x + np.diag(1 / prior_variances))
+    covariance = invert_precision(x.T @ x + np.diag(1 / prior_variances))
     mean = covariance @ (y @ x)
     # One step of iterative refinement: with collinear columns, the product above loses about ten digits.
     misfit = y - x @ mean
@@ -179,7 +183,7 @@ def estimate_mean(rows: Whitened, weights: Vec, prior_variances: Vec, ranks: NDA
     return Mean(mean, covariance, residuals, (residuals[:, None, :] @ rows.x)[:, 0])
 
 
-def find_determined(x: Block) -> tuple[Mat, Mat]:
+def find_determined_bases(x: Block) -> tuple[Mat, Mat]:
     """Return orthonormal bases (d, p) and (d, d - p) of the directions that rows (n, r, d) do and do not determine.
 
     Columns may add up to the constant, as the levels of a category do. Tasks of all sizes count equally.
@@ -191,7 +195,7 @@ def find_determined(x: Block) -> tuple[Mat, Mat]:
     return eigenvectors[:, is_determined], eigenvectors[:, ~is_determined]
 
 
-def invert(precision: Mat) -> Mat:
+def invert_precision(precision: Mat) -> Mat:
     """Return the inverse of a symmetric matrix that is positive definite but for rounding."""
     scales = np.sqrt(np.diagonal(precision))
     products = np.outer(scales, scales)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from dmtl._mixed.alone import Alone
-from dmtl._mixed.evidence import normalise
+from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.limits import ENOUGH_ROWS
 from dmtl._mixed.own_model import Candidate
@@ -19,19 +19,19 @@ from dmtl._mixed.population import POOLED_DOF, WIDTHS
 from dmtl._mixed.summary import Design, Tasks
 from dmtl.core.arrays import Block, Mat, Vec
 
-__all__ = ["NOISE_STEPS", "cooperate", "learn_alone"]
+__all__ = ["NOISE_STEPS", "fit_alone_candidate", "fit_cooperative_candidate"]
 
 NOISE_STEPS = np.concatenate((np.arange(-20.0, -3.0), np.arange(-3.0, 3.0, 0.15), np.arange(3.0, 21.0)))
 """The grid of logarithms of a task's own residual variance over the typical one."""
 ALONE_NOISE_STEPS = np.arange(-3.0, 3.0, 0.15)
 """The uniform grid of logarithms of the residual variance over its best estimate, for a task that learns alone."""
-STRANGE_NOISE = 0.1
-STRANGE_NOISE_SCALE = 2.0
-"""With the probability ``STRANGE_NOISE``, the log ratio of own to typical noise is Cauchy with this scale.
+HEAVY_TAIL_PROBABILITY = 0.1
+HEAVY_TAIL_SCALE = 2.0
+"""With the probability ``HEAVY_TAIL_PROBABILITY``, the log ratio of own to typical noise is Cauchy with this scale.
 Without that tail a noisy task could explain its rows only by slopes of its own, which would follow the noise."""
 
 
-def cooperate(tasks: Tasks, priors: Sequence[Prior], design: Design) -> Candidate:
+def fit_cooperative_candidate(tasks: Tasks, priors: Sequence[Prior], design: Design) -> Candidate:
     """Return the candidate that combines each task's rows with its prior from the other tasks.
 
     The model is the average of m + cS X'(cXSX' + s^2 I)^-1 (y - Xm) over the widths c of the prior N(m, cS) and over
@@ -42,7 +42,7 @@ def cooperate(tasks: Tasks, priors: Sequence[Prior], design: Design) -> Candidat
     first_prior = priors[0]
     means = np.array([prior.mean for prior in priors])
     covariances = np.array([prior.between + prior.uncertainty for prior in priors])
-    eigenvalues, eigenvectors, residuals = _rotate(tasks, means, tasks.x @ covariances @ tasks.x.mT)
+    eigenvalues, eigenvectors, residuals = _rotate_residuals(tasks, means, tasks.x @ covariances @ tasks.x.mT)
     noises, log_priors = _list_noises(first_prior, design)
     is_possible = first_prior.width_shares > 0
     widths = WIDTHS[is_possible, None] * np.sqrt(np.maximum(noises / first_prior.noise, 1.0))
@@ -50,7 +50,9 @@ def cooperate(tasks: Tasks, priors: Sequence[Prior], design: Design) -> Candidat
     noises = np.tile(noises, len(widths))
     widths = widths.ravel()
     variances = eigenvalues[:, :, None] * widths + noises
-    shares, log_evidence = normalise(_score_rows(tasks, residuals, variances, noises) + log_priors)
+    shares, log_evidence = normalise_log_weights(
+        _compute_log_densities(tasks, residuals, variances, noises) + log_priors
+    )
     gains = ((shares * widths)[:, None, :] / variances).sum(axis=2)
     duals = np.vecdot(tasks.x.mT, np.vecdot(eigenvectors, (gains * residuals)[:, None, :])[:, None, :])
     mean_widths = np.exp((shares * np.log(widths)).sum(axis=1))
@@ -59,24 +61,24 @@ def cooperate(tasks: Tasks, priors: Sequence[Prior], design: Design) -> Candidat
     return Candidate(log_evidence, models, mean_widths[:, None, None] * covariances, mean_noises)
 
 
-def learn_alone(tasks: Tasks, alone: Alone, typical_noise: float, design: Design) -> Candidate:
+def fit_alone_candidate(tasks: Tasks, alone: Alone, typical_noise: float, design: Design) -> Candidate:
     """Return the candidate of learning alone, whose prior scales with a noise variance of unknown size."""
-    means, roots = alone.describe_prior(design)
+    means, roots = alone.compute_prior(design)
     loadings = tasks.x @ roots
-    eigenvalues, _, residuals = _rotate(tasks, means, loadings @ loadings.mT)
+    eigenvalues, _, residuals = _rotate_residuals(tasks, means, loadings @ loadings.mT)
     squares = (residuals**2 / (1 + eigenvalues)).sum(axis=1) + tasks.residuals
     # A few rows can lie on a line by chance.
     best_noises = np.maximum(squares / tasks.rows, typical_noise * np.where(tasks.rows >= ENOUGH_ROWS, 1e-30, 0.1))
     trial_noises = best_noises[:, None] * np.exp(ALONE_NOISE_STEPS)
-    log_densities = _score_rows(
+    log_densities = _compute_log_densities(
         tasks, residuals, (1 + eigenvalues)[:, :, None] * trial_noises[:, None, :], trial_noises
     )
-    log_evidence = normalise(log_densities)[1] - np.log(len(ALONE_NOISE_STEPS)) + alone.log_gain
+    log_evidence = normalise_log_weights(log_densities)[1] - np.log(len(ALONE_NOISE_STEPS)) + alone.log_gain
     noises = np.maximum(squares / np.maximum(tasks.rows - 1, 1), best_noises)
     return Candidate(log_evidence, alone.model, noises[:, None, None] * (roots @ roots.mT), noises)
 
 
-def _rotate(tasks: Tasks, means: Mat, covariances: Block) -> tuple[Mat, Block, Mat]:
+def _rotate_residuals(tasks: Tasks, means: Mat, covariances: Block) -> tuple[Mat, Block, Mat]:
     """Return eigenvalues and eigenvectors of the rows' ``covariances`` (n, r, r), and the residuals in that basis."""
     eigenvalues, eigenvectors = np.linalg.eigh(covariances)
     residuals = tasks.y - np.vecdot(tasks.x, means[:, None, :])
@@ -91,14 +93,14 @@ def _list_noises(prior: Prior, design: Design) -> tuple[Vec, Vec]:
     usual_weights = (
         np.exp(-(POOLED_DOF + prior.noise_freedom) / 2 * (NOISE_STEPS + np.exp(-NOISE_STEPS) - 1)) * intervals
     )
-    tail_weights = intervals / (STRANGE_NOISE_SCALE**2 + NOISE_STEPS**2)
+    tail_weights = intervals / (HEAVY_TAIL_SCALE**2 + NOISE_STEPS**2)
     probabilities = (
-        1 - STRANGE_NOISE
-    ) * usual_weights / usual_weights.sum() + STRANGE_NOISE * tail_weights / tail_weights.sum()
+        1 - HEAVY_TAIL_PROBABILITY
+    ) * usual_weights / usual_weights.sum() + HEAVY_TAIL_PROBABILITY * tail_weights / tail_weights.sum()
     return prior.noise * np.exp(NOISE_STEPS), np.log(probabilities)
 
 
-def _score_rows(tasks: Tasks, residuals: Mat, variances: Block, noises: Mat) -> Mat:
+def _compute_log_densities(tasks: Tasks, residuals: Mat, variances: Block, noises: Mat) -> Mat:
     """Return the log-density (n, g) of all rows, for independent ``residuals`` (n, r) with ``variances`` (n, r, g)."""
     remainder_terms = (tasks.rows - tasks.ranks)[:, None] * np.log(noises) + tasks.residuals[:, None] / noises
     pseudo_row_terms = (np.log(variances) + (residuals**2)[:, :, None] / variances).sum(axis=1)

@@ -11,20 +11,20 @@ from dmtl._mixed._span import RowSpan
 from dmtl._mixed.alone import Alone
 from dmtl._mixed.counts import compute_loss_offsets
 from dmtl._mixed.fit import Prior
-from dmtl._mixed.likelihoods import LARGEST_LOG_RATE, expand, negative_log_likelihood
-from dmtl._mixed.marginal import invert
+from dmtl._mixed.likelihoods import LARGEST_LOG_RATE, compute_negative_log_likelihood, expand_loss
+from dmtl._mixed.marginal import invert_precision
 from dmtl._mixed.population import WIDTHS
 from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
 
-__all__ = ["Candidate", "OwnModel", "cooperate_by_laplace", "learn_alone_by_laplace", "moderate"]
+__all__ = ["Candidate", "OwnModel", "fit_alone_by_laplace", "fit_cooperative_by_laplace", "moderate_confidence"]
 
-SAME_WIDTH = 0.3
+WIDTH_TOLERANCE = 0.3
 """The mode is not searched again if the logarithm of the factor of the prior's covariance is nearer to 0 than this."""
-LEAST_GAIN = 1e-4
+MIN_NEWTON_GAIN = 1e-4
 """A step that gains less log-posterior than this is the last, since it moves by a hundredth of a standard error."""
-MOST_STEPS = 60
+MAX_NEWTON_STEPS = 60
 """The most Newton steps, and the most halvings of one step, which is then below the rounding error of the model."""
 NOISY_FACTOR = 4.0
 NOISY_DISPERSION = 0.5
@@ -72,9 +72,9 @@ class _Mode(NamedTuple):
         return Candidate(np.array([self.log_evidence]), self.model[None], self.prior_covariance[None], np.ones(1))
 
 
-def learn_alone_by_laplace(rows: Observations, alone: Alone, design: Design) -> Candidate:
+def fit_alone_by_laplace(rows: Observations, alone: Alone, design: Design) -> Candidate:
     """Return the candidate of a task that learns alone."""
-    mean, root = alone.describe_prior(design)
+    mean, root = alone.compute_prior(design)
     covariance = root @ root.T
 
     def find_mode(task_rows: Observations) -> _Mode:
@@ -82,16 +82,18 @@ def learn_alone_by_laplace(rows: Observations, alone: Alone, design: Design) -> 
         mode = _find_mode(span.rows, span.project(mean), span.project_covariance(covariance), span.project(alone.model))
         return mode.embed(span, mean, covariance)
 
-    mode = _allow_for_noise(find_mode, rows, design)
+    mode = _average_over_dispersions(find_mode, rows, design)
     return mode._replace(log_evidence=mode.log_evidence + float(alone.log_gain)).as_candidate()
 
 
-def cooperate_by_laplace(rows: Observations, prior: Prior, design: Design) -> Candidate:
+def fit_cooperative_by_laplace(rows: Observations, prior: Prior, design: Design) -> Candidate:
     """Return the candidate that combines the rows with the ``prior``, at the width that the rows suggest."""
-    return _allow_for_noise(lambda task_rows: _choose_width(task_rows, prior, design), rows, design).as_candidate()
+    return _average_over_dispersions(
+        lambda task_rows: _find_mode_at_best_width(task_rows, prior, design), rows, design
+    ).as_candidate()
 
 
-def _allow_for_noise(find_mode: Callable[[Observations], _Mode], rows: Observations, design: Design) -> _Mode:
+def _average_over_dispersions(find_mode: Callable[[Observations], _Mode], rows: Observations, design: Design) -> _Mode:
     """Return the mode from ``find_mode``, for counts averaged over the common dispersion and a larger one.
 
     Without the larger dispersion, only steep slopes could explain a burst of counts, and they extrapolate badly. The
@@ -120,14 +122,14 @@ def _allow_for_noise(find_mode: Callable[[Observations], _Mode], rows: Observati
     )
 
 
-def moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
+def moderate_confidence(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
     """Return a model whose probabilities are near the posterior's expected ones; the mode's are too confident.
 
     The skew of the likelihood takes the mode to the mean, and MacKay's factor then shrinks the scores by their
     variance. Rows count by their curvature there, because the uncertain score of a row that is far on the right side
     says nothing about those near the boundary.
     """
-    skew = expand(rows, mode, covariance).linear - expand(rows, mode).linear
+    skew = expand_loss(rows, mode, covariance).linear - expand_loss(rows, mode).linear
     scores = np.abs(rows.x @ mode)
     curvatures = np.exp(scores.min() - scores) / (1 + np.exp(-scores)) ** 2
     score_variance = float(np.average(np.vecdot(rows.x @ covariance, rows.x), weights=curvatures))
@@ -135,7 +137,7 @@ def moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
     return moderated_model
 
 
-def _choose_width(rows: Observations, prior: Prior, design: Design) -> _Mode:
+def _find_mode_at_best_width(rows: Observations, prior: Prior, design: Design) -> _Mode:
     """Return the mode under the prior whose covariance is widened as the rows suggest.
 
     The intercept (level) of counts has a width of its own, since tasks often differ in that alone.
@@ -147,10 +149,10 @@ def _choose_width(rows: Observations, prior: Prior, design: Design) -> _Mode:
     mode = _find_mode(span.rows, mean, covariance)
     if design.is_classical:
         return mode.embed(span, prior.mean, full_covariance)
-    quadratic = expand(span.rows, mode.model)
+    quadratic = expand_loss(span.rows, mode.model)
     level_covariance = np.zeros_like(covariance)
     if rows.family == "poisson" and design.has_intercept:
-        level_covariance[-1, -1] = 1 / invert(covariance)[-1, -1]
+        level_covariance[-1, -1] = 1 / invert_precision(covariance)[-1, -1]
     spectrum, basis = np.linalg.eigh(covariance - level_covariance)
     root = basis * np.sqrt(np.maximum(spectrum, 0.0))
     eigenvalues, eigenvectors = np.linalg.eigh(root.T @ quadratic.curvature @ root)
@@ -169,7 +171,7 @@ def _choose_width(rows: Observations, prior: Prior, design: Design) -> _Mode:
     posterior = np.exp(log_evidence - total_evidence)
     log_width = float(posterior.sum(axis=0) @ np.log(WIDTHS))
     log_level_width = float(posterior.sum(axis=1) @ np.log(WIDTHS)) * level_covariance.any()
-    if max(abs(log_width), abs(log_level_width)) < SAME_WIDTH:
+    if max(abs(log_width), abs(log_level_width)) < WIDTH_TOLERANCE:
         return mode._replace(log_evidence=total_evidence).embed(span, prior.mean, full_covariance)
     # The expansion does not hold far from the mode, so the evidence is that of the new one.
     covariance = np.exp(log_width) * (covariance - level_covariance) + np.exp(log_level_width) * level_covariance
@@ -191,22 +193,22 @@ def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec | None
 
     def compute_objective(dual: Vec) -> float:
         deviation = covariance @ dual
-        return negative_log_likelihood(rows, mean + deviation) + float(dual @ deviation) / 2
+        return compute_negative_log_likelihood(rows, mean + deviation) + float(dual @ deviation) / 2
 
     objective_value = compute_objective(dual)
-    for _ in range(MOST_STEPS):
-        quadratic = expand(rows, mean + covariance @ dual if start is None else start)
+    for _ in range(MAX_NEWTON_STEPS):
+        quadratic = expand_loss(rows, mean + covariance @ dual if start is None else start)
         system = np.eye(len(mean)) + quadratic.curvature @ covariance
         step = np.linalg.solve(system, quadratic.linear - quadratic.curvature @ mean) - dual
         gain = 0.0
-        for _ in range(MOST_STEPS):
+        for _ in range(MAX_NEWTON_STEPS):
             gain = objective_value - compute_objective(dual + step)
             if gain >= 0:
                 dual = dual + step
                 objective_value -= gain
                 break
             step /= 2
-        if gain < LEAST_GAIN and start is None:
+        if gain < MIN_NEWTON_GAIN and start is None:
             break
         start = None
     return _Mode(-objective_value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance, dual)

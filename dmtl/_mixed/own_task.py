@@ -9,26 +9,26 @@ from typing import cast
 
 import numpy as np
 
-from dmtl._mixed.alone import FREE_LEVEL, Alone, fit_ridges
+from dmtl._mixed.alone import LEVEL_PRIOR_VARIANCE, Alone, fit_ridges
 from dmtl._mixed.alone_by_laplace import average_own_models
 from dmtl._mixed.common_slopes import NO_COMMON_SLOPES
-from dmtl._mixed.dispersion import report_counts
+from dmtl._mixed.dispersion import compute_dispersion_sums
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.groups import GroupedRows
-from dmtl._mixed.likelihoods import class_contrasts, expand
-from dmtl._mixed.own_model import OwnModel, moderate
+from dmtl._mixed.likelihoods import expand_loss, make_class_contrasts
+from dmtl._mixed.own_model import OwnModel, moderate_confidence
 from dmtl._mixed.posterior import find_posteriors
-from dmtl._mixed.propagation import propagate
-from dmtl._mixed.summary import Design, PseudoRows, factorise_all, summarise_numbers
+from dmtl._mixed.propagation import propagate_expectations
+from dmtl._mixed.summary import Design, PseudoRows, factorise_all, summarise_least_squares
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.solved import Solved
 
-__all__ = ["OwnTask", "fit_own_tasks", "make_own_tasks", "make_tasks_from_sums", "to_classes"]
+__all__ = ["OwnTask", "fit_own_tasks", "make_class_map", "make_own_tasks", "make_tasks_from_sums"]
 
-ENOUGH_ARRIVED = 0.8
+MIN_ARRIVED_SHARE = 0.8
 """If a smaller share of the summaries arrives, a fifth of all tasks exceeds the quarter that the screen tolerates."""
 
 
@@ -50,26 +50,26 @@ class OwnTask:
         """(d,) The model of learning alone."""
         if isinstance(self.rows, Summary) or self.rows.family != "bernoulli":
             return self.ridge.model
-        _, root = self.ridge.describe_prior(self.design)
-        precision = np.eye(len(root)) + root.T @ expand(self.rows, self.ridge.model).curvature @ root
-        return moderate(self.rows, self.ridge.model, root @ np.linalg.solve(precision, root.T))
+        _, root = self.ridge.compute_prior(self.design)
+        precision = np.eye(len(root)) + root.T @ expand_loss(self.rows, self.ridge.model).curvature @ root
+        return moderate_confidence(self.rows, self.ridge.model, root @ np.linalg.solve(precision, root.T))
 
     @cached_property
     def first_summary(self) -> Summary:
         """The summary before anything is known of the other tasks."""
         if isinstance(self.rows, Summary):
             return self.rows
-        mean, root = self.ridge.describe_prior(self.design)
-        return self._summarise(self.ridge.model, mean, root @ root.T, None)
+        mean, root = self.ridge.compute_prior(self.design)
+        return self._summarise_near_model(self.ridge.model, mean, root @ root.T, None)
 
     def summarise(self, prior: Prior, model: Vec) -> Summary:
         """Return the summary of a later pass, which is accurate near the rank's ``model`` under that ``prior``."""
         if self.grouped_rows:
             return self.grouped_rows.summarise(prior.dispersion)
-        task = self.with_dispersion(prior.dispersion)
-        return task._summarise(model, prior.mean, prior.between + prior.uncertainty, prior)
+        task = self.replace_dispersion(prior.dispersion)
+        return task._summarise_near_model(model, prior.mean, prior.between + prior.uncertainty, prior)
 
-    def with_dispersion(self, dispersion: float) -> OwnTask:
+    def replace_dispersion(self, dispersion: float) -> OwnTask:
         """Return the task with the common ``dispersion`` of counts, or unchanged if its dispersion is fixed."""
         design = self.design
         is_fixed = design.dispersion == "none" or (design.dispersion == "tested" and design.is_classical)
@@ -77,7 +77,7 @@ class OwnTask:
             return self
         return replace(self, rows=self.rows._replace(dispersion=dispersion))
 
-    def _summarise(self, model: Vec, mean: Vec, covariance: Mat, prior: Prior | None) -> Summary:
+    def _summarise_near_model(self, model: Vec, mean: Vec, covariance: Mat, prior: Prior | None) -> Summary:
         """Return the summary of classes or counts near ``model``, under the prior N(``mean``, ``covariance``).
 
         ``prior`` is None in the first pass.
@@ -85,19 +85,19 @@ class OwnTask:
         rows = self.rows
         assert isinstance(rows, Observations), "least squares has a single pass"
         if rows.family in ("bernoulli", "categorical") and not self.design.is_classical:
-            return Summary(*propagate(rows, mean, covariance, model), 0.0, len(rows.y))
-        quadratic = expand(rows, model)
+            return Summary(*propagate_expectations(rows, mean, covariance, model), 0.0, len(rows.y))
+        quadratic = expand_loss(rows, model)
         between_covariance = prior.between if prior else covariance
         conditional_covariance = np.linalg.solve(
             np.eye(len(model)) + between_covariance @ quadratic.curvature, between_covariance
         )
-        summary = Summary(*(expand(rows, model, conditional_covariance) if prior else quadratic), 0.0, len(rows.y))
+        summary = Summary(*(expand_loss(rows, model, conditional_covariance) if prior else quadratic), 0.0, len(rows.y))
         if self.design.dispersion == "none":
             return summary
         if prior:  # The rank's own model may have had a wider prior than that of the population.
             conditional_covariance = np.linalg.solve(np.eye(len(model)) + covariance @ quadratic.curvature, covariance)
             model = mean + conditional_covariance @ (quadratic.linear - quadratic.curvature @ mean)
-        sums = report_counts(rows, model, conditional_covariance, prior.dispersion if prior else 0.0)
+        sums = compute_dispersion_sums(rows, model, conditional_covariance, prior.dispersion if prior else 0.0)
         return summary._replace(dispersion_sums=sums)
 
 
@@ -107,20 +107,20 @@ def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: 
     Without ``compares_alone``, the classical model of counts uses the model of learning alone only as a starting point.
     The minimiser of the loss serves as well then, and saves most of the time.
     """
-    observations = (cast(Observations, task._observations()) for task in tasks)
+    observations = (cast(Observations, task._get_observations()) for task in tasks)
     if design.is_exact:
-        return make_tasks_from_sums([summarise_numbers(rows) for rows in observations], design)
+        return make_tasks_from_sums([summarise_least_squares(rows) for rows in observations], design)
     if design.has_noise:
-        return _make_grouped_tasks([*map(GroupedRows.of, observations)], None, design)
+        return _make_grouped_tasks([*map(GroupedRows.from_rows, observations)], None, design)
     own_tasks = []
     for task, rows in zip(tasks, observations, strict=True):
         is_only_start = design.is_classical and design.dispersion != "none" and not compares_alone
         solution = task.solution if is_only_start and isinstance(task, Solved) else None
-        model, variance = task.alone() if solution is None else (solution.astype(np.float64), FREE_LEVEL)
+        model, variance = task.alone() if solution is None else (solution.astype(np.float64), LEVEL_PRIOR_VARIANCE)
         x = rows.x[:, : design.features - design.has_intercept]
         centre = np.average(x, axis=0, weights=rows.weights) * design.has_intercept
         is_varying = (x != x[0] * design.has_intercept).any(axis=0)
-        alone = Alone(model @ to_classes(design), np.full(design.parameters, variance), centre, is_varying)
+        alone = Alone(model @ make_class_map(design), np.full(design.parameters, variance), centre, is_varying)
         own_tasks.append(
             OwnTask(design, rows, alone if design.is_classical else average_own_models(rows, alone, design))
         )
@@ -154,7 +154,7 @@ def fit_own_tasks(
     dispersion = priors[0].dispersion
     if grouped_rows := [task.grouped_rows for task in tasks if task.grouped_rows]:
         tasks = _make_grouped_tasks(grouped_rows, dispersion, tasks[0].design)
-    tasks = [task.with_dispersion(dispersion) for task in tasks]
+    tasks = [task.replace_dispersion(dispersion) for task in tasks]
     rows = [task.pseudo_rows or cast(Observations, task.rows) for task in tasks]
     if not is_last:
         priors = [prior._replace(common_slopes=NO_COMMON_SLOPES) for prior in priors]
@@ -163,12 +163,12 @@ def fit_own_tasks(
             for task_rows in rows
         ]
     # Where few summaries have arrived, the Byzantine ranks that dropped the others may have sent too many of them.
-    is_cut_off = arrived_share < ENOUGH_ARRIVED
+    is_cut_off = arrived_share < MIN_ARRIVED_SHARE
     return find_posteriors(rows, [task.ridge for task in tasks], priors, tasks[0].design, is_cut_off)
 
 
-def to_classes(design: Design) -> Mat:
+def make_class_map(design: Design) -> Mat:
     """Return the map from a model of contrasts to one with a score for each class; otherwise the identity."""
     if design.family != "categorical":
         return np.eye(design.parameters)
-    return np.kron(np.eye(design.features), class_contrasts(design.scores + 1))
+    return np.kron(np.eye(design.features), make_class_contrasts(design.scores + 1))

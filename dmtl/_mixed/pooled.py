@@ -7,9 +7,9 @@ from collections.abc import Callable, Generator, Sequence
 import numpy as np
 
 from dmtl._mixed.alone import fit_ridges
-from dmtl._mixed.likelihoods import expand, negative_log_likelihood
-from dmtl._mixed.own_model import LEAST_GAIN, MOST_STEPS
-from dmtl._mixed.population import FLAT
+from dmtl._mixed.likelihoods import compute_negative_log_likelihood, expand_loss
+from dmtl._mixed.own_model import MAX_NEWTON_STEPS, MIN_NEWTON_GAIN
+from dmtl._mixed.population import FLAT_PRIOR_VARIANCE
 from dmtl._mixed.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios
 from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
@@ -28,15 +28,15 @@ def fit_pooled(folds: Sequence[Tables], design: Design, add_up: Callable[[Vec], 
     The tables are those of this process, and ``add_up`` returns the sum of a vector over all processes. The folds take
     their steps together, so that a step needs one such sum.
     """
-    return [model for model, _ in _fit_together(folds, design, add_up)]
+    return [model for model, _ in _fit_folds_together(folds, design, add_up)]
 
 
 def fit_ridge(tables: Tables, design: Design) -> tuple[Vec, Vec]:
     """Return the ridge model (d,) of some ``tables``, and the prior variances (d,) under which it is the mode."""
-    return _fit_together([tables], design, np.asarray)[0]
+    return _fit_folds_together([tables], design, np.asarray)[0]
 
 
-def _fit_together(folds: Sequence[Tables], design: Design, add_up: Callable[[Vec], Vec]) -> list[tuple[Vec, Vec]]:
+def _fit_folds_together(folds: Sequence[Tables], design: Design, add_up: Callable[[Vec], Vec]) -> list[tuple[Vec, Vec]]:
     """Return the ridge model and its prior variances for each fold, with one call of ``add_up`` for each step."""
     size = design.parameters
     searches = [_take_newton_steps(design) for _ in folds]
@@ -47,7 +47,7 @@ def _fit_together(folds: Sequence[Tables], design: Design, add_up: Callable[[Vec
         for total, (fold, model) in zip(totals, models.items(), strict=True):
             for rows in folds[fold]:
                 if not isinstance(rows, Summary):  # For classes and counts the ``squares`` are their loss.
-                    rows = Summary(*expand(rows, model), negative_log_likelihood(rows, model), len(rows.y))
+                    rows = Summary(*expand_loss(rows, model), compute_negative_log_likelihood(rows, model), len(rows.y))
                 total += np.concatenate((rows.curvature.ravel(), rows.linear, (rows.squares, rows.rows)))
         for fold, fold_total in zip([*models], add_up(totals.ravel()).reshape(totals.shape), strict=True):
             curvature, linear_term, (squares, row_count) = np.split(fold_total, [size * size, -2])
@@ -69,17 +69,17 @@ def _take_newton_steps(design: Design) -> Generator[Vec, Summary, tuple[Vec, Vec
     model = accepted_model
     ridges: Vec = np.zeros(size)
     objective = np.inf
-    for _ in range(MOST_STEPS):
+    for _ in range(MAX_NEWTON_STEPS):
         summary = yield model
         if not summary.squares + ridges @ model**2 / 2 <= objective:
             model = (accepted_model + model) / 2
             continue
         accepted_model = model
-        ridges = np.where(design.is_slope, _choose_ridge(summary, design), 1 / FLAT)
+        ridges = np.where(design.is_slope, _choose_ridge(summary, design), 1 / FLAT_PRIOR_VARIANCE)
         objective = summary.squares + float(ridges @ model**2) / 2
         curvature = summary.curvature + np.diag(ridges)
         model = np.linalg.solve(curvature, summary.linear)
-        if (model - accepted_model) @ curvature @ (model - accepted_model) < LEAST_GAIN:
+        if (model - accepted_model) @ curvature @ (model - accepted_model) < MIN_NEWTON_GAIN:
             return model, 1 / ridges
     return accepted_model, 1 / ridges
 
@@ -92,7 +92,7 @@ def _choose_ridge(summary: Summary, design: Design) -> float:
     slope_count = int(design.is_slope.sum())
     cross_curvature = summary.curvature[:slope_count, slope_count:]
     intercept_curvature = summary.curvature[slope_count:, slope_count:]
-    gain = cross_curvature @ np.linalg.inv(intercept_curvature + np.eye(len(intercept_curvature)) / FLAT)
+    gain = cross_curvature @ np.linalg.inv(intercept_curvature + np.eye(len(intercept_curvature)) / FLAT_PRIOR_VARIANCE)
     eigenvalues, eigenvectors = np.linalg.eigh(summary.curvature[:slope_count, :slope_count] - gain @ cross_curvature.T)
     eigenvalues = np.maximum(eigenvalues, 0.0)
     rotated_gradient = (summary.linear[:slope_count] - gain @ summary.linear[slope_count:]) @ eigenvectors

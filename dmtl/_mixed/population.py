@@ -35,39 +35,39 @@ __all__ = ["WIDTHS", "Estimate", "Scales", "estimate_population"]
 
 WIDTHS = np.array([0.4, 1.0, 3.0, 10.0, 40.0, 200.0, 2000.0])
 """Factors of the covariance between tasks. A mixture of them gives the population heavy tails."""
-MOST_ITERATIONS = 20
+MAX_ITERATIONS = 20
 MANY_PARAMETERS = 100
 FEW_ITERATIONS = 8
 """The most iterations with many parameters, where an iteration is expensive and the later ones only refine variances
 that hardly matter.
 """
-CONVERGED = 0.1
+CONVERGENCE_TOLERANCE = 0.1
 """The largest change of a weight, or of a variance in its standard errors, with which the iteration ends."""
-FOLDS = 20
+MAX_FOLDS = 20
 """The most folds of tasks, which are left out in turn when the axes are found."""
 TAILS = (0.25, 0.3)
 """The tail exponents of the prior of a variance; see ``Variances``. They are small, so that a few tasks outweigh it."""
 AXIS_TAILS = (0.1, 1.0)
 """The tail exponents for the variance of an axis, which may vanish and needs evidence to grow."""
-LEAST_AXIS = 0.3
+MIN_AXIS_VARIANCE = 0.3
 """The least variance between tasks, over that of a task's own estimate, with which axes are sought. With no more rows
 than parameters the first stage can mistake all differences for noise, and axes of its scale would never grow. Classes
 and counts have no noise to learn, so they need no such floor, and with it their axes would follow chance."""
-MEAN_AXIS = 0.3
+MEAN_AXIS_SCALE = 0.3
 """The scale of the axis along the mean: tasks differ in the strength of their common slopes by about this share."""
 FREE_AXES = 4
 """The number of leading axes with a variance of their own. The remaining axes share one."""
-MOST_NOISE_DOF = 200.0
+MAX_NOISE_DOF = 200.0
 """The most degrees of freedom of the noise prior: residual variances are assumed to differ by at least a tenth."""
 SLOPE_DEVIATION = 0.07
 """The share of the targets' variance that differences between slopes explain, before the data say otherwise."""
 COUPLING_PRIOR = 2.0
 """The precision of the normal prior that keeps the coupling near 0."""
-LEAST_SCALE = 0.1
+MIN_INFLUENCE_VARIANCE = 0.1
 """The screen's lower bound on the variance of a standardised influence."""
 POOLED_DOF = 5.0
 """Extra degrees of freedom that shrink a task's noise to the typical one, so that low-noise tasks do not dominate."""
-FLAT = 1e3
+FLAT_PRIOR_VARIANCE = 1e3
 """The prior variance of the mean intercept, in variances of the targets. It keeps that of an empty class finite."""
 
 
@@ -154,8 +154,8 @@ class _Moments(NamedTuple):
 def estimate_population(tasks: Tasks, design: Design, scales: Scales) -> tuple[Estimate, Estimate]:
     """Return the estimates of the population from both stages: first without axes, and then with them."""
     fit = _Fit(tasks, design, scales)
-    diagonal_estimate = fit.iterate(screening=design.robust and len(tasks.x) >= screen.FEWEST_TASKS)
-    if len(tasks.x) < screen.FEWEST_TASKS or scales.varying.sum() < 2:
+    diagonal_estimate = fit.iterate(screening=design.robust and len(tasks.x) >= screen.MIN_TASKS)
+    if len(tasks.x) < screen.MIN_TASKS or scales.varying.sum() < 2:
         return diagonal_estimate, diagonal_estimate
     fit.add_axes(diagonal_estimate)
     return diagonal_estimate, fit.iterate(screening=False)
@@ -180,7 +180,7 @@ class _Fit:
         self.means = Variances(terms, kinds, kind_scales, TAILS)
         self.noise = scales.target_variance / 2 if design.has_noise else 1.0
         self.noises = np.full(len(tasks.x), self.noise)
-        self.noise_dof = MOST_NOISE_DOF
+        self.noise_dof = MAX_NOISE_DOF
         self.coupling = 0.0
         self.residual_dof = tasks.rows
         self.directions = np.zeros((1, design.parameters, 0))
@@ -190,8 +190,8 @@ class _Fit:
     def iterate(self, screening: bool) -> Estimate:
         """Update all variances, and with ``screening`` the weights, until they have converged."""
         batches = list_batches(self.tasks.ranks, self.tasks.x.shape[1])
-        for _ in range(MOST_ITERATIONS if self.design.parameters <= MANY_PARAMETERS else FEW_ITERATIONS):
-            estimate = self._estimate()
+        for _ in range(MAX_ITERATIONS if self.design.parameters <= MANY_PARAMETERS else FEW_ITERATIONS):
+            estimate = self._compute_estimate()
             log_excess = self._log_noise_excess
             hat_blocks = compute_hat_blocks(estimate.rows.x, estimate.mean.covariance, batches)
             batch_moments = [
@@ -202,34 +202,34 @@ class _Fit:
             change = self._update_variances(estimate, moments)
             if screening:
                 change = max(change, self._update_weights(estimate, moments))
-            if change < CONVERGED:
+            if change < CONVERGENCE_TOLERANCE:
                 break
-        return self._estimate()
+        return self._compute_estimate()
 
     def add_axes(self, estimate: Estimate) -> None:
         """Find the principal directions of the deviations, without each fold of tasks in turn."""
         task_count = len(self.tasks.x)
-        fold_count = min(task_count, FOLDS)
+        fold_count = min(task_count, MAX_FOLDS)
         is_training = np.arange(task_count) % fold_count != np.arange(fold_count + 1)[:, None]
         variances = estimate.diagonal
         if self.design.has_noise:
             information = np.median(np.einsum("nrd,nrd->nd", estimate.rows.x, estimate.rows.x), axis=0)
-            min_variances = np.minimum(LEAST_AXIS / (information + screen.TINY), self.scales.slope_variance)
+            min_variances = np.minimum(MIN_AXIS_VARIANCE / (information + screen.TINY), self.scales.slope_variance)
             variances = np.maximum(variances, min_variances * self.scales.varying)
         roots = np.sqrt(variances)
         deviations = estimate.mean.scores * roots
         shares = np.ones(task_count)
         if self.design.robust:
             lengths = np.linalg.norm(deviations, axis=1)
-            max_length = float(screen.upper_quartile(lengths)) + screen.TINY
+            max_length = float(screen.compute_upper_quartile(lengths)) + screen.TINY
             shares = max_length / np.maximum(lengths, max_length) * np.sqrt(self.weights / self.collusion)
         # Deviations add up to zero, so those of the others would reveal a task's own unless they are centred anew.
         centres = (is_training * self.weights) @ deviations / (is_training @ self.weights)[:, None]
         deviations = (deviations - centres[:, None, :]) * (is_training * shares)[:, :, None]
-        axis_count = min(FOLDS - 1, int(self.scales.varying.sum()), int(is_training.sum(axis=1).min()) - 1)
+        axis_count = min(MAX_FOLDS - 1, int(self.scales.varying.sum()), int(is_training.sum(axis=1).min()) - 1)
         principal_axes = _find_principal_axes(deviations, axis_count) * roots[:, None] / np.sqrt(task_count)
         means = estimate.mean.value - (~is_training * self.weights) @ estimate.mean.scores @ estimate.mean.covariance
-        slopes = MEAN_AXIS * means * self.scales.varying * self.design.is_slope
+        slopes = MEAN_AXIS_SCALE * means * self.scales.varying * self.design.is_slope
         self.directions = np.concatenate((slopes[:, :, None], principal_axes), axis=2)
         self.row_directions = self.tasks.x @ self.directions[np.arange(task_count) % fold_count]
         kinds = np.minimum(np.arange(1 + axis_count), 1 + FREE_AXES)
@@ -240,7 +240,7 @@ class _Fit:
         excess: Vec = np.log(np.maximum(self.noises / self.noise, 1.0))
         return excess
 
-    def _estimate(self) -> Estimate:
+    def _compute_estimate(self) -> Estimate:
         """Return the estimate of the population under the current variances and weights."""
         diagonal = self.deviations.values * self.scales.varying
         axis_roots = np.sqrt(self.axis_variances.values) if self.axis_variances else np.zeros(0)
@@ -254,7 +254,9 @@ class _Fit:
             return loadings @ loadings.mT
 
         rows = whiten_in_batches(self.tasks, self.noises, compute_covariances)
-        mean_variances = np.where(self.design.is_slope, self.means.values, FLAT * self.scales.target_variance)
+        mean_variances = np.where(
+            self.design.is_slope, self.means.values, FLAT_PRIOR_VARIANCE * self.scales.target_variance
+        )
         return Estimate(
             mean=estimate_mean(rows, self.weights, mean_variances, self.tasks.ranks),
             mean_variances=mean_variances,
@@ -353,10 +355,10 @@ class _Fit:
         own_noises = np.maximum(squares / dof, floor)
         # The precision of a task's own variance as an estimate of s^2. No task counts more than the upper quartile.
         counts = self.weights * dof / (1 + dof / self.noise_dof)
-        counts = np.minimum(counts, screen.upper_quartile(counts) + screen.TINY)
+        counts = np.minimum(counts, screen.compute_upper_quartile(counts) + screen.TINY)
         ratios = own_noises / self.noise
         if self.design.robust:
-            chance_limits = screen.chi_squared_quantile(
+            chance_limits = screen.compute_chi_squared_quantile(
                 1 / (1 / np.maximum(dof, 1.0) + 1 / self.noise_dof), screen.NO_TRUST
             )
             ratios = np.minimum(ratios, chance_limits * max(float(np.median(ratios)), 1.0))
@@ -367,7 +369,7 @@ class _Fit:
         centred_roots = roots - counts @ roots / counts.sum()
         excesses = 9 / 2 * centred_roots**2 - 1 / np.maximum(dof, 1.0)
         excess = float(counts**2 @ excesses / (counts @ counts))
-        self.noise_dof = 1 / min(max(excess, 1 / MOST_NOISE_DOF), 1.0)
+        self.noise_dof = 1 / min(max(excess, 1 / MAX_NOISE_DOF), 1.0)
         prior_dof = POOLED_DOF + self.noise_dof
         self.noises = (prior_dof * self.noise + squares) / (prior_dof + dof)
         self.residual_dof = dof
@@ -393,7 +395,7 @@ class _Fit:
         # Outliers inflate the variance between tasks and hide in it, so tasks are compared with each other. But the
         # part of an influence that is due to the noise of rows is real, even if most tasks happen to be equal.
         between_shares = estimate.diagonal * moments.squares
-        noise_shares = np.clip(1 - np.median(between_shares, axis=0), LEAST_SCALE, 1.0)
+        noise_shares = np.clip(1 - np.median(between_shares, axis=0), MIN_INFLUENCE_VARIANCE, 1.0)
         distance_weights = np.minimum(
             screen.weigh_influence(np.vecdot(influence, influence) / expected_squares, dof, float(noise_shares.mean())),
             screen.weigh_coordinates(z_scores, noise_shares),

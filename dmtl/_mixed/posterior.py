@@ -12,14 +12,14 @@ from typing import cast
 
 import numpy as np
 
-from dmtl._mixed.alone import Alone, stack_alone
-from dmtl._mixed.common_slopes import move_to_common_slopes
+from dmtl._mixed.alone import Alone, stack_alone_models
+from dmtl._mixed.common_slopes import compute_common_slope_moves
 from dmtl._mixed.evidence import measure_support, weigh_candidates
 from dmtl._mixed.fit import WIDTHS, Prior
-from dmtl._mixed.likelihoods import expand
+from dmtl._mixed.likelihoods import expand_loss
 from dmtl._mixed.limits import measure_extrapolation, measure_reliability, shorten_moves
-from dmtl._mixed.own_least_squares import NOISE_STEPS, cooperate, learn_alone
-from dmtl._mixed.own_model import OwnModel, cooperate_by_laplace, learn_alone_by_laplace, moderate
+from dmtl._mixed.own_least_squares import NOISE_STEPS, fit_alone_candidate, fit_cooperative_candidate
+from dmtl._mixed.own_model import OwnModel, fit_alone_by_laplace, fit_cooperative_by_laplace, moderate_confidence
 from dmtl._mixed.screen import describe_columns
 from dmtl._mixed.summary import Design, PseudoRows, split_into_batches, stack_tasks
 from dmtl._mixed.unseen import compute_allowances, find_unseen_space
@@ -49,7 +49,7 @@ def find_posteriors(
     def fit_and_store(batch: Sequence[int], uses_priors: bool = True) -> None:
         parts = (
             [rows[task] for task in batch],
-            stack_alone([alone[task] for task in batch]),
+            stack_alone_models([alone[task] for task in batch]),
             [priors[task] for task in batch],
         )
         with suppress(np.linalg.LinAlgError):
@@ -83,13 +83,15 @@ def _fit_batch(
     has_alone_candidate = not (design.is_classical and uses_priors)
     if design.has_noise:
         tasks = stack_tasks(cast(list[PseudoRows], rows))
-        candidates = [learn_alone(tasks, alone, priors[0].noise, design)] if has_alone_candidate else []
-        candidates += [cooperate(tasks, candidate_priors, design) for candidate_priors in offered_priors]
+        candidates = [fit_alone_candidate(tasks, alone, priors[0].noise, design)] if has_alone_candidate else []
+        candidates += [
+            fit_cooperative_candidate(tasks, candidate_priors, design) for candidate_priors in offered_priors
+        ]
     else:
         own_rows = cast(Observations, rows[0])
         own_alone = Alone(*(part[0] for part in alone))
-        candidates = [learn_alone_by_laplace(own_rows, own_alone, design)] if has_alone_candidate else []
-        candidates += [cooperate_by_laplace(own_rows, prior, design) for (prior,) in offered_priors]
+        candidates = [fit_alone_by_laplace(own_rows, own_alone, design)] if has_alone_candidate else []
+        candidates += [fit_cooperative_by_laplace(own_rows, prior, design) for (prior,) in offered_priors]
 
     log_evidence, models, prior_covariances, noises = (
         np.stack(parts, axis=1) for parts in zip(*candidates, strict=True)
@@ -98,7 +100,7 @@ def _fit_batch(
     def compute_curvatures(models: Mat, noises: Vec) -> Block:
         if design.has_noise:
             return tasks.x.mT @ tasks.x / noises[:, None, None]
-        return expand(own_rows, models[0]).curvature[None]
+        return expand_loss(own_rows, models[0]).curvature[None]
 
     def compute_posterior_covariances(covariances: Block, models: Mat, noises: Vec) -> Block:
         """Return the posterior covariances that go with these prior ones."""
@@ -126,7 +128,7 @@ def _fit_batch(
         x = tasks.x if design.has_noise else (own_rows.x * np.sqrt(own_rows.weights)[:, None])[None]
         unseen_space = find_unseen_space(x, alone, design)
     if is_trusting:
-        anchors = anchors + unseen_space.project(_find_undisputed(priors, alone, design)[:, None])[:, 0]
+        anchors = anchors + unseen_space.project(_find_undisputed_slopes(priors, alone, design)[:, None])[:, 0]
     moves = np.where(shares[:, :, None] > 0, models - anchors[:, None], 0.0)
     moves[:, 0] = 0.0
     if has_alone_candidate and uses_priors:
@@ -141,12 +143,12 @@ def _fit_batch(
             priors[0].attested_sizes, has_majority, alone, noises[:, 0], row_counts, budget_shares, design
         )
         undisputed_moves = (anchors - alone.model)[:, None]  # These moves have used up a part of the allowances.
-        unlimited_moves = unseen_space.bound(moves + undisputed_moves, allowances) - undisputed_moves
+        unlimited_moves = unseen_space.bound_moves(moves + undisputed_moves, allowances) - undisputed_moves
         unlimited_moves[:, 0] = 0.0
         # The other candidates start from the mean of the unlimited ones.
         unlimited_shares = weigh_candidates(np.where(is_unlimited, log_evidence, -np.inf), alone_shares)
         start_moves = (unlimited_shares[:, :, None] * unlimited_moves).sum(axis=1, keepdims=True)
-        limited_moves = unseen_space.bound(moves - start_moves, allowances)
+        limited_moves = unseen_space.bound_moves(moves - start_moves, allowances)
         support = measure_support(log_evidence, alone_shares) / reliabilities[:, None]
         alone_covariances = compute_posterior_covariances(prior_covariances[:, 0], alone.model, noises[:, 0])
         alone_variances = np.abs(np.diagonal(alone_covariances, axis1=1, axis2=2))
@@ -158,11 +160,13 @@ def _fit_batch(
     means = np.array([prior.mean for prior in priors])
     common_slopes = priors[0].common_slopes
     if is_trusting and priors[0].has_majority and common_slopes.any():
-        move = move_to_common_slopes(model, covariances, alone, alone_covariances, row_counts, means, common_slopes)
+        move = compute_common_slope_moves(
+            model, covariances, alone, alone_covariances, row_counts, means, common_slopes
+        )
         model = model + move
         covariances = covariances + move[:, :, None] * move[:, None, :]  # Intervals allow for either slope.
     if design.family == "bernoulli" and not design.is_classical:
-        model = moderate(own_rows, model[0], covariances[0])[None]
+        model = moderate_confidence(own_rows, model[0], covariances[0])[None]
     if has_alone_candidate and uses_priors:  # Intervals also allow for the population's slopes that were not adopted.
         unseen_residuals = unseen_space.project((means - model)[:, None])[:, 0]
         covariances = covariances + unseen_residuals[:, :, None] * unseen_residuals[:, None, :]
@@ -177,7 +181,7 @@ def _fit_batch(
         )
 
 
-def _find_undisputed(priors: Sequence[Prior], alone: Alone, design: Design) -> Mat:
+def _find_undisputed_slopes(priors: Sequence[Prior], alone: Alone, design: Design) -> Mat:
     """Return the slopes (n, d) on which all camps agree, for the columns that are constant within each task.
 
     Such a slope is the one nearest to zero within the range of the camps' means, clipped to its attested size.

@@ -15,18 +15,24 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._mixed._span import RowSpan
-from dmtl._mixed.likelihoods import LEAST_CURVATURE, Quadratic, add_rows, class_contrasts, differentiate
+from dmtl._mixed.likelihoods import (
+    MIN_CURVATURE,
+    Quadratic,
+    differentiate_losses,
+    make_class_contrasts,
+    sum_row_quadratics,
+)
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
 
-__all__ = ["propagate"]
+__all__ = ["propagate_expectations"]
 
 SWEEPS = 4
 DAMPING = 0.7
-MOST_GAIN = 10.0
+MAX_ROW_GAIN = 10.0
 """The largest gain in log-likelihood that the term of one row may predict. A surprising row has a slope and hardly any
 curvature, so its parabola would predict hundreds, and the variance between tasks would grow to collect them."""
-MOST_NARROWING = 0.9
+MAX_NARROWING = 0.9
 """The largest share of its cavity's variance that one row may remove; at 1 its curvature would be infinite."""
 QUADRATURE_NODES = 24
 RANDOM_NODES = 128
@@ -42,11 +48,11 @@ class _Terms(NamedTuple):
     """(m, c)"""
 
 
-def propagate(rows: Observations, mean: Vec, covariance: Mat, mode: Vec) -> Quadratic:
+def propagate_expectations(rows: Observations, mean: Vec, covariance: Mat, mode: Vec) -> Quadratic:
     """Return the quadratic form under the prior N(``mean``, ``covariance``), starting at the posterior ``mode``."""
     scores = rows.x @ mode.reshape(rows.x.shape[1], -1)
-    slopes, curvatures, _ = differentiate(rows, scores)
-    terms = _Terms(curvatures, _apply(curvatures, scores) - slopes)
+    slopes, curvatures, _ = differentiate_losses(rows, scores)
+    terms = _Terms(curvatures, _apply_matrices(curvatures, scores) - slopes)
     span = RowSpan(rows, len(mean))
     prior = span.project(mean), span.project_covariance(covariance)
     for _ in range(SWEEPS):
@@ -57,14 +63,14 @@ def propagate(rows: Observations, mean: Vec, covariance: Mat, mode: Vec) -> Quad
                 for old_term, new_term in zip(terms, matched_terms, strict=True)
             )
         )
-    return add_rows(rows, *terms)
+    return sum_row_quadratics(rows, *terms)
 
 
 def _find_cavities(rows: Observations, terms: _Terms, mean: Vec, covariance: Mat) -> tuple[Mat, Block]:
     """Return the posterior means (m, c) and covariances (m, c, c) of each row's scores without that row."""
     row_count, feature_count = rows.x.shape
     score_count = terms.linear.shape[1]
-    quadratic = add_rows(rows, *terms)
+    quadratic = sum_row_quadratics(rows, *terms)
     posterior_covariance = np.linalg.solve(np.eye(len(mean)) + covariance @ quadratic.curvature, covariance)
     model = mean + posterior_covariance @ (quadratic.linear - quadratic.curvature @ mean)
     half_products = (rows.x @ posterior_covariance.reshape(feature_count, -1)).reshape(
@@ -74,8 +80,8 @@ def _find_cavities(rows: Observations, terms: _Terms, mean: Vec, covariance: Mat
     # A row of weight 3 is three rows, of which one is taken out.
     removed_variances = np.minimum(rows.weights, 1.0)[:, None, None] * variances
     widening = np.linalg.inv(np.eye(score_count) - removed_variances @ terms.curvatures)
-    return _apply(
-        widening, rows.x @ model.reshape(feature_count, -1) - _apply(removed_variances, terms.linear)
+    return _apply_matrices(
+        widening, rows.x @ model.reshape(feature_count, -1) - _apply_matrices(removed_variances, terms.linear)
     ), widening @ variances
 
 
@@ -83,7 +89,7 @@ def _match_moments(rows: Observations, means: Mat, variances: Block) -> _Terms:
     """Return the quadratic terms that change each cavity's mean and covariance as the row's likelihood does."""
     score_count = means.shape[1]
     nodes, node_weights = _list_nodes(score_count)
-    contrasts = class_contrasts(score_count + 1) if rows.family == "categorical" else np.array([[0.0], [1.0]])
+    contrasts = make_class_contrasts(score_count + 1) if rows.family == "categorical" else np.array([[0.0], [1.0]])
     labels = rows.y.astype(np.int64)
     # Only the symmetric root is continuous where variances are equal; any other lets rounding turn the nodes.
     spreads, axes = np.linalg.eigh(variances)
@@ -94,31 +100,33 @@ def _match_moments(rows: Observations, means: Mat, variances: Block) -> _Terms:
     tilted_weights = probabilities[np.arange(len(labels)), labels] * node_weights
     tilted_weights /= tilted_weights.sum(axis=1, keepdims=True)
     # The derivatives of the logarithm of a row's expected probability by the mean of its cavity.
-    class_shares = _apply(probabilities, tilted_weights)
+    class_shares = _apply_matrices(probabilities, tilted_weights)
     class_products = (probabilities * tilted_weights[:, None, :]) @ probabilities.mT
     class_hessians = class_shares[:, :, None] * (np.eye(len(contrasts)) + class_shares[:, None, :]) - 2 * class_products
     gradients = contrasts[labels] - class_shares @ contrasts
     # The curvature is the inverse of (inverse Hessian - variance), which errors of the quadrature must not make
     # negative.
     hessians = contrasts.T @ class_hessians @ contrasts
-    lengths = np.maximum(np.vecdot(gradients, gradients), LEAST_CURVATURE)
-    deficits = np.maximum(1 / (2 * MOST_GAIN) - np.vecdot(gradients, _apply(hessians, gradients)) / lengths**2, 0.0)
+    lengths = np.maximum(np.vecdot(gradients, gradients), MIN_CURVATURE)
+    deficits = np.maximum(
+        1 / (2 * MAX_ROW_GAIN) - np.vecdot(gradients, _apply_matrices(hessians, gradients)) / lengths**2, 0.0
+    )
     hessians += deficits[:, None, None] * gradients[:, :, None] * gradients[:, None, :]
-    roots = _take_roots(hessians, LEAST_CURVATURE)
+    roots = _compute_matrix_roots(hessians, MIN_CURVATURE)
     eigenvalues, eigenvectors = np.linalg.eigh(roots.mT @ variances @ roots)
-    roots = roots @ eigenvectors / np.sqrt(1 - np.minimum(eigenvalues, MOST_NARROWING))[:, None, :]
+    roots = roots @ eigenvectors / np.sqrt(1 - np.minimum(eigenvalues, MAX_NARROWING))[:, None, :]
     curvatures = roots @ roots.mT
-    return _Terms(curvatures, gradients + _apply(curvatures, means + _apply(variances, gradients)))
+    return _Terms(curvatures, gradients + _apply_matrices(curvatures, means + _apply_matrices(variances, gradients)))
 
 
-def _take_roots(matrices: Block, min_eigenvalue: float) -> Block:
+def _compute_matrix_roots(matrices: Block, min_eigenvalue: float) -> Block:
     """Return a square root of each symmetric matrix, whose eigenvalues are first raised to ``min_eigenvalue``."""
     eigenvalues, eigenvectors = np.linalg.eigh(matrices)
     roots: Block = eigenvectors * np.sqrt(np.maximum(eigenvalues, min_eigenvalue))[:, None, :]
     return roots
 
 
-def _apply(matrices: Block, vectors: Mat) -> Mat:
+def _apply_matrices(matrices: Block, vectors: Mat) -> Mat:
     products: Mat = np.vecdot(matrices, vectors[:, None, :])
     return products
 

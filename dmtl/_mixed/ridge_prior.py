@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl._mixed.evidence import normalise
+from dmtl._mixed.evidence import normalise_log_weights
 from dmtl.core.arrays import Mat, Vec
 
 __all__ = ["SIGNAL_RATIOS", "choose_signal_ratios", "compute_log_prior"]
@@ -29,5 +29,5 @@ def choose_signal_ratios(log_evidence: Mat, ratios: Vec = SIGNAL_RATIOS) -> tupl
 
     ``log_evidence`` has a row for each of n tasks and a column for each ratio.
     """
-    shares, total_evidence = normalise(log_evidence + compute_log_prior(ratios))
+    shares, total_evidence = normalise_log_weights(log_evidence + compute_log_prior(ratios))
     return np.exp((shares * np.log(ratios)).sum(axis=1)), total_evidence

@@ -14,20 +14,20 @@ from dmtl._mixed.summary import Design, Tasks
 from dmtl.core.arrays import Block, Mat, Vec
 
 __all__ = [
-    "FEWEST_TASKS",
+    "MIN_TASKS",
     "Columns",
     "cap_information",
-    "chi_squared_quantile",
+    "compute_chi_squared_quantile",
+    "compute_upper_quartile",
     "describe_columns",
     "find_tolerances",
-    "upper_quartile",
     "weigh_collusion",
     "weigh_coordinates",
     "weigh_influence",
     "weigh_leverage",
 ]
 
-FEWEST_TASKS = 4
+MIN_TASKS = 4
 """The fewest tasks that are screened. With fewer, no majority defines typical values."""
 TINY = 1e-300
 PANEL_TASKS = 256
@@ -40,25 +40,25 @@ MAD_TO_SD = 1.48
 """The standard deviation of a normal distribution over its median absolute deviation."""
 TRIMMED_VARIANCE = 1.3
 """The central four fifths of a normal sample have 1 / (1 + this) of its variance."""
-LEAST_IMPORTANCE = 0.05
+MIN_IMPORTANCE = 0.05
 """A coordinate counts by the share of its variance that is not noise, and by this amount even if it is all noise."""
 SINGLE_MARGIN = 1.2
 """One z-score lowers a weight if it exceeds the expected maximum of d normal numbers by this many standard deviations.
 """
-APART = 1.6
+DISTANCE_QUANTILE = 1.6
 """The normal quantile of the distance from the central tasks beyond which a task's weight falls."""
 CHANCE_COSINE = 1.5
 """Two directions begin to count as one if their cosine exceeds this many standard deviations of a chance cosine."""
-MOST_CHANCE_COSINE = 0.8
+MAX_CHANCE_COSINE = 0.8
 """If chance alone reaches such a cosine, there are too few dimensions to detect collusion."""
 FULL_TRUST = 1.0
 NO_TRUST = 3.3
 """The normal quantile of an influence's length beyond which it fades to 0. Beyond ``FULL_TRUST`` it is clipped."""
 MARGIN = 1.3
 """A task loses no weight while its leverage, or the size of its group, is at most this multiple of the usual one."""
-LEAST_MISFIT = 2.5
+MIN_MISFIT = 2.5
 """A task fits below this multiple of the usual squared deviation, since real tasks differ more than the model says."""
-CLEAR = 4.0
+CLEAR_Z_SCORE = 4.0
 """The number of standard errors beyond which a difference is not attributed to chance."""
 REWEIGHTINGS = 3
 """The number of steps of a robust estimate of centre and scale."""
@@ -75,14 +75,14 @@ class Columns(NamedTuple):
     """(n,) The curvature of the intercept, which is the number of rows for least squares."""
 
 
-def upper_quartile(values: Mat) -> Mat:
+def compute_upper_quartile(values: Mat) -> Mat:
     """Return the largest value along the first axis that remains when the highest quarter is left out."""
     index = len(values) - 1 - len(values) // 4
     quartile: Mat = np.partition(values, index, axis=0)[index]
     return quartile
 
 
-def chi_squared_quantile(dof: Vec, normal_quantile: float) -> Vec:
+def compute_chi_squared_quantile(dof: Vec, normal_quantile: float) -> Vec:
     """Return a quantile of chi-squared divided by its degrees of freedom, by Wilson and Hilferty's approximation."""
     variance = 2 / (9 * dof)
     quantile: Vec = (1 - variance + normal_quantile * np.sqrt(variance)) ** 3
@@ -133,14 +133,14 @@ def find_tolerances(tasks: Tasks, design: Design) -> Mat:
 def cap_information(tasks: Tasks, design: Design) -> Tasks:
     """Return the tasks with their information capped, since large Byzantine tasks would otherwise set the variances."""
     sizes = describe_columns(tasks, design).information
-    cap = INFORMATION_CAP * float(upper_quartile(sizes)) + TINY
+    cap = INFORMATION_CAP * float(compute_upper_quartile(sizes)) + TINY
     factors = np.sqrt(cap / np.maximum(sizes, cap))[:, None]
     return tasks._replace(x=tasks.x * factors[:, :, None], y=tasks.y * factors)
 
 
 def weigh_leverage(leverages: Vec) -> Vec:
     """Return weights (n,) that cut each task's share of the information about the population."""
-    cap = MARGIN * float(upper_quartile(leverages)) + TINY
+    cap = MARGIN * float(compute_upper_quartile(leverages)) + TINY
     weights: Vec = cap / np.maximum(leverages, cap)
     return weights
 
@@ -151,9 +151,9 @@ def weigh_influence(relative_squares: Vec, dof: Vec, min_scale: float) -> Vec:
     ``relative_squares`` are squared lengths over their expectation, each with its degrees of freedom ``dof``. They are
     compared with their median, but with no less than ``min_scale``.
     """
-    scale = max(float(np.median(relative_squares / chi_squared_quantile(dof, 0.0))), min_scale)
-    clip_limits = scale * chi_squared_quantile(dof, FULL_TRUST)
-    fade_limits = scale * np.maximum(chi_squared_quantile(dof, NO_TRUST), LEAST_MISFIT)
+    scale = max(float(np.median(relative_squares / compute_chi_squared_quantile(dof, 0.0))), min_scale)
+    clip_limits = scale * compute_chi_squared_quantile(dof, FULL_TRUST)
+    fade_limits = scale * np.maximum(compute_chi_squared_quantile(dof, NO_TRUST), MIN_MISFIT)
     weights: Vec = (
         np.sqrt(clip_limits / np.maximum(relative_squares, clip_limits))
         * (fade_limits / np.maximum(relative_squares, fade_limits)) ** 2
@@ -169,7 +169,7 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
     the parts of the variances that are due to the noise of rows, which is real even if most tasks happen to be equal.
     """
     task_count, parameter_count = z_scores.shape
-    importance = (1 + LEAST_IMPORTANCE - noise_shares) ** 2
+    importance = (1 + MIN_IMPORTANCE - noise_shares) ** 2
     importance /= importance.sum()
     dof = 1 / (importance @ importance)
     correction = 1 + TRIMMED_VARIANCE * np.sqrt(importance / importance.max() * importance)
@@ -181,12 +181,12 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
         centres = central_scores.mean(axis=0)
         variances = correction * central_scores.var(axis=0, ddof=1)
     squares = (z_scores - centres) ** 2 / np.maximum(variances, noise_shares)
-    joint_limit = float(chi_squared_quantile(dof, APART))
+    joint_limit = float(compute_chi_squared_quantile(dof, DISTANCE_QUANTILE))
     expected_maximum = np.sqrt(2 * np.log(2 * parameter_count))
     single_limit = max((expected_maximum + SINGLE_MARGIN) ** 2, 2 * float(np.median(squares.max(axis=1))))
-    joint_limit = max(joint_limit, LEAST_MISFIT * float(np.median(squares @ importance)))
+    joint_limit = max(joint_limit, MIN_MISFIT * float(np.median(squares @ importance)))
     excess = np.maximum(squares @ importance / joint_limit, squares.max(axis=1) / single_limit)
-    excess /= 1 + FEWEST_TASKS / task_count  # The scale of a few tasks is itself uncertain.
+    excess /= 1 + MIN_TASKS / task_count  # The scale of a few tasks is itself uncertain.
     weights: Vec = np.maximum(excess, 1.0) ** -3.0
     return weights
 
@@ -203,7 +203,7 @@ def weigh_collusion(influence: Block, dof: float) -> Vec:
     ``PANEL_TASKS`` tasks.
     """
     chance_cosine = CHANCE_COSINE / np.sqrt(dof)
-    if chance_cosine > MOST_CHANCE_COSINE:
+    if chance_cosine > MAX_CHANCE_COSINE:
         return np.ones(len(influence))
     directions = influence / np.maximum(np.linalg.norm(influence, axis=1, keepdims=True), TINY)
     panel_count = -(-len(influence) // PANEL_TASKS)

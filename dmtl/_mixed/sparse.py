@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.evidence import normalise
+from dmtl._mixed.evidence import normalise_log_weights
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["SparseModels", "compute_log_prior", "count_steps", "select_forward"]
+__all__ = ["SparseModels", "compute_log_prior", "count_selection_steps", "select_forward"]
 
 
 class SparseModels(NamedTuple):
@@ -29,7 +29,7 @@ class SparseModels(NamedTuple):
     """(n, p) The likeliest subset."""
 
 
-def count_steps(feature_count: int) -> int:
+def count_selection_steps(feature_count: int) -> int:
     """Return the largest number of features in a sparse model, or 0 for so few features that a ridge does as well."""
     return min(feature_count // 6, 32)
 
@@ -56,12 +56,12 @@ def select_forward(products: Block, gradients: Mat, totals: Vec, dof: Vec) -> Sp
     log_determinants = np.zeros(task_count)
     is_selected = np.zeros(gradients.shape, np.bool_)
     steps = []
-    for size in range(1, count_steps(feature_count) + 1):
+    for size in range(1, count_selection_steps(feature_count) + 1):
         pivots = np.maximum(np.diagonal(curvatures, axis1=1, axis2=2), 1.0)
         added_slopes = gradients / pivots
         new_misfits = np.maximum(misfits[:, None] - added_slopes * gradients / totals[:, None], 1e-300)
         log_evidence = -(log_determinants[:, None] + np.log(pivots) + dof[:, None] * np.log(new_misfits)) / 2
-        shares, total_evidence = normalise(np.where(is_selected, -np.inf, log_evidence))
+        shares, total_evidence = normalise_log_weights(np.where(is_selected, -np.inf, log_evidence))
         best_features = shares.argmax(axis=1)
         is_selected[tasks, best_features] = True
         mean_slopes = slopes + np.vecdot(directions, (shares * added_slopes)[:, None, :])
@@ -77,6 +77,6 @@ def select_forward(products: Block, gradients: Mat, totals: Vec, dof: Vec) -> Sp
         directions = directions - directions[tasks, :, best_features][:, :, None] * multipliers[:, None, :]
         curvatures = curvatures - curvatures[tasks, best_features][:, :, None] * multipliers[:, None, :]
     path = SparseModels(*(np.stack(parts, axis=-1) for parts in zip(*steps, strict=True)))
-    shares, total_evidence = normalise(path.log_evidence)
+    shares, total_evidence = normalise_log_weights(path.log_evidence)
     likeliest_subsets = path.selected[tasks, :, shares.argmax(axis=1)]
     return SparseModels(np.vecdot(path.slopes, shares[:, None, :]), total_evidence, likeliest_subsets)

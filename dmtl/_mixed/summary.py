@@ -19,17 +19,17 @@ __all__ = [
     "Tasks",
     "factorise",
     "factorise_all",
-    "remove_levels",
+    "remove_intercepts",
     "split_into_batches",
     "stack_tasks",
-    "summarise_numbers",
+    "summarise_least_squares",
 ]
 
 T = TypeVar("T")
 
 LARGEST_NUMBER = 1e60
 """The bound on the numbers of a summary, so that products of a few of them stay finite."""
-MOST_ROWS = 1e12
+MAX_ROWS = 1e12
 ROUNDING = 1e-10
 """The relative size below which an eigenvalue is zero."""
 TOLERANCE = 1e-6
@@ -192,7 +192,7 @@ def _factorise_batch(summaries: Sequence[Summary], design: Design) -> Iterator[P
     explained_squares = np.vecdot(targets, targets).tolist()
     for index, (summary, rank) in enumerate(zip(summaries, ranks, strict=True)):
         residual = summary.squares - explained_squares[index] if design.has_noise else 0.0
-        has_rows = 0 < rank <= summary.rows * design.scores and summary.rows <= MOST_ROWS
+        has_rows = 0 < rank <= summary.rows * design.scores and summary.rows <= MAX_ROWS
         if has_rows and abs(summary.squares) <= LARGEST_NUMBER and residual >= -1e3 * TOLERANCE * abs(summary.squares):
             yield PseudoRows(
                 x[index, -rank:].copy(),
@@ -205,7 +205,7 @@ def _factorise_batch(summaries: Sequence[Summary], design: Design) -> Iterator[P
             yield None
 
 
-def remove_levels(tasks: Tasks, design: Design) -> tuple[Block, Mat]:
+def remove_intercepts(tasks: Tasks, design: Design) -> tuple[Block, Mat]:
     """Return the pseudo-rows and their targets, with the intercepts of each task projected out."""
     x = tasks.x
     y = tasks.y
@@ -228,7 +228,7 @@ def stack_tasks(tasks: Sequence[PseudoRows]) -> Tasks:
     return Tasks(x, y, residuals, np.array([task.rows for task in tasks], np.float64), ranks)
 
 
-def summarise_numbers(rows: Observations) -> Summary:
+def summarise_least_squares(rows: Observations) -> Summary:
     """Return the least-squares summary of some rows. The summary of several sets of rows is the sum of theirs."""
     weighted_x = rows.x.T * rows.weights
     return Summary(weighted_x @ rows.x, weighted_x @ rows.y, float(rows.weights @ rows.y**2), len(rows.y))

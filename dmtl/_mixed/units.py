@@ -12,15 +12,15 @@ from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["Units", "find_other_units"]
 
-LEAST_FACTOR = 1.7
+MIN_UNUSUAL_FACTOR = 1.7
 """Sizes within this factor are never unusual. Inches and centimetres, or pounds and kilograms, are farther apart."""
 ABSURD_FACTOR = 1000.0
 """From this factor on a size is unusual even without a gap, which Byzantine tasks of graded sizes could fill."""
-GAP = 4.0
+RANGE_GAP = 4.0
 """A task is out of range if its values lie outside the range of the other tasks by this multiple of that range."""
 EFFECTIVE_ROWS = 0.2
 """The share of rows of classes and counts that informs a size; they enter by their curvature, which a few dominate."""
-LEAST_PRESENT = 0.6
+MIN_VARYING_SHARE = 0.6
 """The share of the tasks at which a column must vary, so that their median size is typical."""
 QUARTILE_TO_SD = 0.8
 """The factor from the upper quartile of absolute deviations to a little less than a normal standard deviation."""
@@ -43,7 +43,7 @@ class Units(NamedTuple):
     """(n, p) Whether a feature lies far outside the range of the other tasks."""
 
     @property
-    def concerns(self) -> Mask:
+    def is_unusual_feature(self) -> Mask:
         """(n, p) Whether the spread, the size or the range of a feature is unusual."""
         is_unusual: Mask = (self.feature_spreads != 0) | (self.feature_sizes != 0) | self.out_of_range
         return is_unusual
@@ -62,7 +62,7 @@ def find_other_units(tasks: Tasks, design: Design) -> Units:
     variances = columns.variances
     # A column that is constant within tasks has no size at the task whose value is the typical one.
     sizes = (variances + columns.means**2) * (np.median(variances, axis=0) > 0)
-    is_out_of_range = _find_beyond(columns.means, variances) | _find_beyond(-columns.means, variances)
+    is_out_of_range = _find_means_above_gap(columns.means, variances) | _find_means_above_gap(-columns.means, variances)
     if design.groups:  # A basis function may be next to zero at most tasks.
         is_line = np.array([kind == 0 for kind, _ in design.groups])
         variances = variances * is_line
@@ -76,15 +76,15 @@ def find_other_units(tasks: Tasks, design: Design) -> Units:
     target_sizes = squares / (tasks.rows if design.has_noise else tasks.ranks)
     weighted_rows = tasks.rows if design.has_noise else EFFECTIVE_ROWS * tasks.rows
     return Units(
-        _compare(variances, weighted_rows),
-        np.maximum(_compare(sizes, weighted_rows), 0.0),
-        _compare(target_variances[:, None], tasks.rows),
-        np.maximum(_compare(target_sizes[:, None], weighted_rows), 0.0),
+        _find_unusual_log_ratios(variances, weighted_rows),
+        np.maximum(_find_unusual_log_ratios(sizes, weighted_rows), 0.0),
+        _find_unusual_log_ratios(target_variances[:, None], tasks.rows),
+        np.maximum(_find_unusual_log_ratios(target_sizes[:, None], weighted_rows), 0.0),
         is_out_of_range,
     )
 
 
-def _find_beyond(means: Mat, variances: Mat) -> Mask:
+def _find_means_above_gap(means: Mat, variances: Mat) -> Mask:
     """Return a mask of the ``means`` (n, p) that lie above a gap far wider than the range of the tasks below it.
 
     At most a quarter of the tasks can be above it. The values of a skewed column thin out, but leave no such gap.
@@ -95,8 +95,8 @@ def _find_beyond(means: Mat, variances: Mat) -> Mask:
     upper_ends = np.maximum.accumulate(
         np.take_along_axis(means + half_ranges, np.argsort(means, axis=0), axis=0), axis=0
     )
-    ranges = upper_ends[:-1] + screen.upper_quartile(half_ranges - means)
-    is_gap = (sorted_means[1:] - upper_ends[:-1] > GAP * (1 + screen.FEWEST_TASKS / task_count) * ranges) & (
+    ranges = upper_ends[:-1] + screen.compute_upper_quartile(half_ranges - means)
+    is_gap = (sorted_means[1:] - upper_ends[:-1] > RANGE_GAP * (1 + screen.MIN_TASKS / task_count) * ranges) & (
         ranges > 1e-6
     )
     is_gap[: task_count - 1 - task_count // 4] = False
@@ -104,23 +104,25 @@ def _find_beyond(means: Mat, variances: Mat) -> Mask:
     return is_above
 
 
-def _compare(variances: Mat, row_counts: Vec) -> Mat:
+def _find_unusual_log_ratios(variances: Mat, row_counts: Vec) -> Mat:
     """Return the log ratio (n, p) of each standard deviation to its column's median where unusual, and otherwise 0.
 
     Variances of zero are ignored.
     """
     log_ratios = np.zeros_like(variances)
-    min_tasks = max(screen.FEWEST_TASKS, LEAST_PRESENT * len(variances))
+    min_tasks = max(screen.MIN_TASKS, MIN_VARYING_SHARE * len(variances))
     for column in np.flatnonzero((variances > 0).sum(axis=0) >= min_tasks):
         is_varying = variances[:, column] > 0
         log_deviations = np.log(variances[is_varying, column]) / 2
         centred_logs = log_deviations - np.median(log_deviations)
         distances = np.abs(centred_logs)
-        spread = max(screen.MAD_TO_SD * np.median(distances), QUARTILE_TO_SD * screen.upper_quartile(distances))
+        spread = max(screen.MAD_TO_SD * np.median(distances), QUARTILE_TO_SD * screen.compute_upper_quartile(distances))
         # The standard deviation of a few rows can be far too small by chance, and hardly far too large.
         dof = np.maximum(row_counts[is_varying] - 1, 1.0)
         chance_spreads = np.sqrt(0.5 / dof) + np.where(centred_logs < 0, 2 / dof, 0.0)
-        is_unusual = distances > np.maximum(screen.CLEAR * np.maximum(spread, chance_spreads), np.log(LEAST_FACTOR))
+        is_unusual = distances > np.maximum(
+            screen.CLEAR_Z_SCORE * np.maximum(spread, chance_spreads), np.log(MIN_UNUSUAL_FACTOR)
+        )
         # Other units leave a gap. Sizes that merely thin out, as those of a skewed column do, are ordinary.
         for signed_logs in (centred_logs, -centred_logs):
             sorted_logs = np.sort(signed_logs)

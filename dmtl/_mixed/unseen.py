@@ -23,17 +23,17 @@ import numpy as np
 
 from dmtl._mixed.alone import Alone
 from dmtl._mixed.limits import measure_reliability
-from dmtl._mixed.marginal import whiten
+from dmtl._mixed.marginal import whiten_rows
 from dmtl._mixed.population import Estimate
-from dmtl._mixed.screen import CLEAR, TINY, Columns, upper_quartile
+from dmtl._mixed.screen import CLEAR_Z_SCORE, TINY, Columns, compute_upper_quartile
 from dmtl._mixed.summary import ROUNDING, Design, Tasks
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["UnseenSpace", "attest_slopes", "compute_allowances", "find_unseen_space", "measure_reaches"]
+__all__ = ["UnseenSpace", "compute_allowances", "compute_attested_sizes", "find_unseen_space", "measure_reaches"]
 
-MARGIN = 2.0
+ATTESTATION_MARGIN = 2.0
 """A slope is attested up to this multiple of the size that a quarter of the tasks find, since ridges understate it."""
-HEDGE = 2.5
+PLAUSIBLE_DEVIATIONS = 2.5
 """A slope is plausible to a task up to this many standard deviations of the task's own prior."""
 
 
@@ -61,7 +61,7 @@ class UnseenSpace(NamedTuple):
         unseen_moves: Block = (self.projections[:, None] @ feature_moves[:, :, :slope_count]).reshape(moves.shape)
         return unseen_moves
 
-    def bound(self, moves: Block, allowances: Block) -> Block:
+    def bound_moves(self, moves: Block, allowances: Block) -> Block:
         """Return the ``moves`` (n, c, d) minus the unseen part of their excess over the ``allowances``."""
         return moves - self.project(moves - np.clip(moves, -allowances, allowances))
 
@@ -106,7 +106,7 @@ def compute_allowances(
     """
     deviations = np.sqrt(alone.variances * noises[:, None])
     base_allowances = np.minimum(2 * np.sqrt(noises / row_counts)[:, None], deviations)
-    plausible_sizes = HEDGE * deviations / measure_reliability(row_counts)[:, None]
+    plausible_sizes = PLAUSIBLE_DEVIATIONS * deviations / measure_reliability(row_counts)[:, None]
     if design.trust_majority:
         majority_allowances = np.fmax(
             attested_sizes, np.minimum(plausible_sizes, 2 * np.sqrt(noises)[:, None] * shares)
@@ -117,7 +117,7 @@ def compute_allowances(
     return allowances
 
 
-def attest_slopes(
+def compute_attested_sizes(
     tasks: Tasks, estimate: Estimate, to_model: Mat, from_columns: Mat, target_variance: float, design: Design
 ) -> Vec:
     """Return the attested size (d,) of each slope, which the rows of over a fifth of the ``tasks`` support.
@@ -139,11 +139,11 @@ def attest_slopes(
     variances = np.minimum(
         between_variances + design.is_slope * (to_columns @ estimate.mean.value) ** 2, target_variance
     )
-    rows = whiten(centred_tasks, np.full(len(intercepts), estimate.noise), (x * variances) @ x.mT)
+    rows = whiten_rows(centred_tasks, np.full(len(intercepts), estimate.noise), (x * variances) @ x.mT)
     models = (variances * np.vecdot(rows.x.mT, rows.y[:, None, :])) @ from_columns.T
     sorted_sizes = -np.sort(-np.abs(models), axis=0)
     # The screen tolerates a quarter of Byzantine tasks. So a size that only a fifth find gets no margin, and is capped
     # by the targets' spread.
-    fifth_sizes = np.minimum(sorted_sizes[round(len(models) / 5)], CLEAR * np.sqrt(target_variance))
-    sizes: Vec = np.maximum(fifth_sizes, MARGIN * upper_quartile(sorted_sizes))
+    fifth_sizes = np.minimum(sorted_sizes[round(len(models) / 5)], CLEAR_Z_SCORE * np.sqrt(target_variance))
+    sizes: Vec = np.maximum(fifth_sizes, ATTESTATION_MARGIN * compute_upper_quartile(sorted_sizes))
     return sizes

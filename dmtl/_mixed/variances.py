@@ -12,7 +12,7 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._mixed.screen import CLEAR
+from dmtl._mixed.screen import CLEAR_Z_SCORE
 from dmtl.core.arrays import Vec
 
 __all__ = ["Variances"]
@@ -85,7 +85,7 @@ class Variances:
         if information is not None:
             term_information = np.bincount(self._terms, information, len(self._kinds)) + 1e-300
             excess = term_observed - term_expected * np.maximum(kind_ratios[self._kinds], 1.0)
-            is_stuck = (excess > CLEAR * np.sqrt(2 * term_information)) & (term_expected < TERM_DOF)
+            is_stuck = (excess > CLEAR_Z_SCORE * np.sqrt(2 * term_information)) & (term_expected < TERM_DOF)
             moves[kind_count:][is_stuck] = np.log1p(excess[is_stuck] / term_information[is_stuck])
         self._logarithms = np.clip(self._logarithms + moves, -np.log(UNDETERMINED), np.log(UNDETERMINED))
         precisions = np.concatenate((kind_expected, term_expected))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
-from dmtl.legacy.members import with_former_members
+from dmtl.core.lazy import make_lazy_exports
+from dmtl.legacy.members import wrap_lazy_loader
 
 COMPONENTS = {
     "algorithm": {
@@ -169,5 +169,5 @@ if TYPE_CHECKING:
     from dmtl.algorithms.task_weights.uncertainty_weighted import UncertaintyWeighted as UncertaintyWeighted
     from dmtl.algorithms.task_weights.upgrad import UPGrad as UPGrad
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS)
-    __getattr__ = with_former_members(__getattr__)
+    __getattr__, __dir__, __all__ = make_lazy_exports(__name__, COMPONENTS)
+    __getattr__ = wrap_lazy_loader(__getattr__)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 import numpy as np
 
 from dmtl._mixed.alone import fit_ridges
-from dmtl._mixed.summary import Design, summarise_numbers
+from dmtl._mixed.summary import Design, summarise_least_squares
 from dmtl.core._observations import Observations
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
@@ -18,19 +18,19 @@ if TYPE_CHECKING:
     from dmtl._mixed.own_task import OwnTask
 
 __all__ = [
-    "AUTO_PARAMETERS",
-    "MOST_FEATURES",
+    "MAX_FEATURES",
+    "MAX_MIXED_PARAMETERS",
     "LocalFit",
     "LocalFits",
     "complete_baselines",
     "fit_alone",
-    "fit_once",
-    "learn_alone",
+    "fit_alone_with_cache",
+    "fit_baseline_models",
 ]
 
-AUTO_PARAMETERS = 400
+MAX_MIXED_PARAMETERS = 400
 """Tasks with more free parameters get ``empirical-bayes`` instead of the mixed model."""
-MOST_FEATURES = 4000
+MAX_FEATURES = 4000
 """The limit of ``empirical-bayes``, which decomposes a matrix of all pairs of features, or of all pairs of rows."""
 
 
@@ -48,15 +48,15 @@ LocalFits = dict[int, tuple[Task, LocalFit]]
 """A cache of fits by the ``id`` of their task. It also holds the task, so that the ``id`` is not reused."""
 
 
-def fit_once(tasks: Sequence[Task], cache: LocalFits) -> list[LocalFit]:
+def fit_alone_with_cache(tasks: Sequence[Task], cache: LocalFits) -> list[LocalFit]:
     """Return the local fit of each task to its training and held-out rows, and add the new fits to the ``cache``."""
     if new_tasks := [task for task in tasks if id(task) not in cache]:
-        fits = fit_alone([cast(Likelihood, task)._train_on_all() for task in new_tasks])
+        fits = fit_alone([cast(Likelihood, task)._include_held_out_rows() for task in new_tasks])
         cache.update({id(task): (task, fit) for task, fit in zip(new_tasks, fits, strict=True)})
     return [cache[id(task)][1] for task in tasks]
 
 
-def learn_alone(tasks: Sequence[Task]) -> list[Vec]:
+def fit_baseline_models(tasks: Sequence[Task]) -> list[Vec]:
     """Return the local baseline model of each task.
 
     The tasks have the same loss and the same number of features, and none affects the model of another.
@@ -66,7 +66,7 @@ def learn_alone(tasks: Sequence[Task]) -> list[Vec]:
 
 def fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
     """Fit each task to its own training rows only, and return the models with their evidence."""
-    rows = tasks[0]._observations(keeps_sparse=True) if isinstance(tasks[0], Likelihood) else None
+    rows = tasks[0]._get_observations(keeps_sparse=True) if isinstance(tasks[0], Likelihood) else None
     if rows is None:
         raise CompatibilityError(
             "'local' has best=true, and the loss is none of least-squares, logistic, softmax, poisson and "
@@ -76,30 +76,30 @@ def fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
     feature_count = rows.x.shape[1]
     score_count = tasks[0].dim // feature_count - (rows.family == "categorical")
     design = Design(rows.family, feature_count, score_count, bool(tasks[0].intercepts))
-    if design.parameters > AUTO_PARAMETERS:
-        return [_learn_wide(task, design) for task in linear_tasks]
+    if design.parameters > MAX_MIXED_PARAMETERS:
+        return [_fit_wide_task(task, design) for task in linear_tasks]
     if design.has_noise:
-        summaries = [summarise_numbers(cast(Observations, task._observations())) for task in linear_tasks]
+        summaries = [summarise_least_squares(cast(Observations, task._get_observations())) for task in linear_tasks]
         ridges = fit_ridges(summaries, design.has_intercept, averages=True)
         return [LocalFit(ridge.model, float(ridge.log_gain)) for ridge in ridges]
-    from dmtl._mixed.own_task import make_own_tasks, to_classes  # This loads most of the mixed model.
+    from dmtl._mixed.own_task import make_class_map, make_own_tasks  # This loads most of the mixed model.
 
     return [
-        LocalFit(to_classes(design) @ own_task.alone, float(own_task.ridge.log_gain))
+        LocalFit(make_class_map(design) @ own_task.alone, float(own_task.ridge.log_gain))
         for own_task in make_own_tasks(linear_tasks, design)
     ]
 
 
-def _learn_wide(task: Likelihood, design: Design) -> LocalFit:
+def _fit_wide_task(task: Likelihood, design: Design) -> LocalFit:
     """Return the local fit of a task that has too many parameters for the mixed model."""
     from dmtl.algorithms._empirical_bayes.judging import Judge  # This loads much of scipy.
 
-    if min(task.training_rows, design.features - design.has_intercept) > MOST_FEATURES:
+    if min(task.training_rows, design.features - design.has_intercept) > MAX_FEATURES:
         raise CompatibilityError(
-            f"'local' has best=true, and a task has over {MOST_FEATURES:,} rows and features. Use --tune l2 instead."
+            f"'local' has best=true, and a task has over {MAX_FEATURES:,} rows and features. Use --tune l2 instead."
         )
     judge = Judge(task, task.alone()[0] if design.family == "poisson" else np.zeros(task.dim))
-    return LocalFit(*judge.learn_alone()) if judge.rows.is_informative else LocalFit(task.alone()[0])
+    return LocalFit(*judge.fit_without_records()) if judge.rows.is_informative else LocalFit(task.alone()[0])
 
 
 def complete_baselines(tasks: Sequence[OwnTask]) -> list[Vec]:

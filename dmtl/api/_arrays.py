@@ -12,17 +12,17 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import name_order
+from dmtl._inputs.text import make_name_key
 from dmtl.api._estimator_input import Features
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
 from dmtl.data.tables._sources import RankSources, Sources
-from dmtl.data.tables.features import feature_names, features
+from dmtl.data.tables.features import compute_features, list_feature_names
 from dmtl.data.tables.frames import frame_table
-from dmtl.data.tables.survey import agreed
-from dmtl.data.tables.table import NONE, Reading
+from dmtl.data.tables.survey import agree_on_schema
+from dmtl.data.tables.table import NONE, ReadOptions
 
 __all__ = ["Arrays", "TargetColumns"]
 
@@ -68,7 +68,7 @@ class Arrays(Data):
         self._y = y
         self._row_tasks = row_tasks
         self._classify = classify
-        self.tasks: tuple[str, ...] = tuple(sorted(np.unique(row_tasks).tolist(), key=name_order))
+        self.tasks: tuple[str, ...] = tuple(sorted(np.unique(row_tasks).tolist(), key=make_name_key))
         self.classes = np.unique(y) if classify else np.zeros(0)
 
     @property
@@ -94,7 +94,7 @@ class Arrays(Data):
             row_ranks[~np.isin(row_ranks, own.ranks)] = -1
             gate = Gate()
         elif own.one_each and all(len(layout.tasks) == 1 for layout in layouts):
-            labels = _make_distinct([layout.tasks[0] for layout in layouts])
+            labels = _make_names_distinct([layout.tasks[0] for layout in layouts])
             row_ranks = np.full(len(self._y), own.ranks[0])
             gate = Gate(MIN_COUNT if own.size > 1 else 1)
         else:
@@ -102,8 +102,8 @@ class Arrays(Data):
                 "the processes have rows of different tasks, so each must be one rank with one task. Give each the "
                 "rows of a single task, without ranks and place, or give all the same rows."
             )
-        sources = RankSources(lambda _: [], labels, own, gate) if _need_schema(layouts) else None
-        with gate.guard(f"rank {own.ranks[0]}") if sources else nullcontext():
+        sources = RankSources(lambda _: [], labels, own, gate) if _is_schema_needed(layouts) else None
+        with gate.keep_errors_private(f"rank {own.ranks[0]}") if sources else nullcontext():
             pool = self._build_pool(row_ranks, labels, sources, own.ranks[0])
         return replace(pool, min_count=gate.min_count)
 
@@ -129,14 +129,14 @@ class Arrays(Data):
             schema = None
             notes = []
         else:
-            read_options = Reading(task=NONE, group=NONE, test=NONE)
+            read_options = ReadOptions(task=NONE, group=NONE, test=NONE)
             table = frame_table("X", self._x.to_pandas(), read_options)._replace(rank=rank, number=max(rank, 0))
             table = table._replace(categorical=())  # As in scikit-learn, a Categorical of numbers holds numbers.
-            agreement = agreed(sources, [table], read_options, lambda _: [table])
+            agreement = agree_on_schema(sources, [table], read_options, lambda _: [table])
             schema = agreement.schema
             notes = agreement.notes
-            x = features(agreement.tables[0], schema, read_options, notes)
-            names = feature_names(table, schema, read_options)
+            x = compute_features(agreement.tables[0], schema, read_options, notes)
+            names = list_feature_names(table, schema, read_options)
         rows = np.flatnonzero(row_ranks >= 0)
         y = np.searchsorted(self.classes, self._y) if self._classify else self._y
         return Pool(
@@ -189,14 +189,14 @@ def _check_widths(layouts: Sequence[_Layout]) -> None:
             )
 
 
-def _need_schema(layouts: Sequence[_Layout]) -> bool:
+def _is_schema_needed(layouts: Sequence[_Layout]) -> bool:
     """Return whether the ranks must agree on categories, or match columns that they have in different orders."""
     orders = {layout.columns for layout in layouts}
     is_reordered = len(orders) > 1 and len({frozenset(order) for order in orders}) == 1
     return is_reordered or any(layout.has_text for layout in layouts)
 
 
-def _make_distinct(names: Sequence[str]) -> list[str]:
+def _make_names_distinct(names: Sequence[str]) -> list[str]:
     """Return the task name of each rank, with the rank appended where several have the same."""
     counts = Counter(names)
     return [name if counts[name] == 1 else f"{name} ({rank})" for rank, name in enumerate(names)]

@@ -11,25 +11,25 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.errors import ConfigError, unknown
+from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.core.node import Node
-from dmtl.data.optional import optional_module
-from dmtl.experiment.families import name_method
+from dmtl.data.optional import import_optional_module
+from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan
 from dmtl.results._closing import list_closing_lines
 from dmtl.results._model.flagged import describe_flagged, read_model_summary
 from dmtl.results.ending import describe_errors, read_ending
-from dmtl.results.report.formatting import number
-from dmtl.results.report.metrics import summarise
+from dmtl.results.report.formatting import format_number
+from dmtl.results.report.metrics import summarise_run
 from dmtl.results.report.reader import RankRun, Run, read_run
-from dmtl.results.report.summary import RunReport, mean
-from dmtl.runtime.backend import minimises
+from dmtl.results.report.summary import RunReport, average_known
+from dmtl.runtime.backend import is_minimising_loss
 from dmtl.runtime.observers import Outcome
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-__all__ = ["Display", "describe_outcome", "read_display"]
+__all__ = ["Display", "build_display", "read_display"]
 
 _FIGURES = ("errors", "curves", "trust")
 
@@ -45,7 +45,7 @@ class Display(NamedTuple):
 
     def tabulate(self) -> Any:
         """Return a frame with a row for each task."""
-        pandas = optional_module("summary", "pandas", "pandas")
+        pandas = import_optional_module("summary", "pandas", "pandas")
         report = self._summarise()
         rows = [
             {
@@ -66,27 +66,29 @@ class Display(NamedTuple):
     def draw(self, kind: str | None) -> Figure:
         """Return the report's figure of this ``kind``. The default is the errors, or the curves without test rows."""
         if kind is not None and kind not in _FIGURES:
-            raise unknown("figure", str(kind), _FIGURES)
-        optional_module("plot", "matplotlib", "matplotlib", "report")
-        from dmtl.results.report.figures import curves, errors
+            raise make_unknown_name_error("figure", str(kind), _FIGURES)
+        import_optional_module("plot", "matplotlib", "matplotlib", "report")
+        from dmtl.results.report.figures import plot_errors, plot_learning_curves
         from dmtl.results.report.lettering import add_fallback_fonts
-        from dmtl.results.report.trust_map import trust_map
+        from dmtl.results.report.trust_map import plot_trust_map
 
         report = self._summarise()
         if kind == "trust":
             if self.report is None:
                 raise ConfigError("only runs on a data set, a file or a frame record their trust. Use plot('curves').")
-            return add_fallback_fonts(trust_map(self.run, self.method))
+            return add_fallback_fonts(plot_trust_map(self.run, self.method))
         if kind == "errors" and not report.metric:
             raise ConfigError("the run has no test errors. Give it test rows, as by test=0.3, or use plot('curves').")
         shows_errors = report.metric and kind != "curves"
-        return add_fallback_fonts(errors([report.by_log_loss()]) if shows_errors else curves([report]))
+        return add_fallback_fonts(
+            plot_errors([report.to_log_loss_report()]) if shows_errors else plot_learning_curves([report])
+        )
 
     def _summarise(self) -> RunReport:
         """Return the report of the run, which is computed if none is stored. Raise ConfigError without evaluations."""
         if not self.run.ranks:
             raise ConfigError("the run has recorded no evaluations. Repeat it with curves=True.")
-        return replace(self.report or summarise(self.run), name=self.method)
+        return replace(self.report or summarise_run(self.run), name=self.method)
 
 
 def read_display(plan: Plan, outcome: Outcome, folder: Path) -> tuple[Display, list[str], str]:
@@ -94,43 +96,47 @@ def read_display(plan: Plan, outcome: Outcome, folder: Path) -> tuple[Display, l
 
     That sentence says how far the neural networks of the ranks followed those of their neighbours.
     """
-    ending = read_ending(folder, plan.topology.size, plan.byzantine, plan.last_third, minimises(plan))
+    ending = read_ending(folder, plan.topology.size, plan.byzantine, plan.last_third, is_minimising_loss(plan))
     run = read_run(folder)
     for rank in run.ranks:  # A stream's regret is not shown, and computing it would limit the caller's memory.
         if "online_rows" in rank.table:
             rank.table["online_rows"].fill(0)
-    report = summarise(run)
+    report = summarise_run(run)
     site_warnings = [*ending.sites, *describe_flagged(read_model_summary(folder, run.algorithm))]
     lines = [outcome.ending, *(f"warning: {text}" for text in site_warnings)]
     lines += [] if ending.error else [_describe_loss(run)]
     lines += list_closing_lines(folder, ending, report.defence)
     run = replace(run, ranks=tuple(replace(rank, model=None, start={}, status=()) for rank in run.ranks))
-    display = Display(tuple(filter(None, lines)), name_method(plan.config.algorithm), run, report)
+    display = Display(tuple(filter(None, lines)), format_method_name(plan.config.algorithm), run, report)
     warnings = filter(None, [outcome.unconverged, *site_warnings, ending.risen or ending.unconverged])
     return display, [*warnings], ending.following
 
 
-def describe_outcome(plan: Plan, nodes: Sequence[Node], outcome: Outcome, remarks: Sequence[str]) -> Display:
+def build_display(plan: Plan, nodes: Sequence[Node], outcome: Outcome, remarks: Sequence[str]) -> Display:
     """Return the display of a run without a folder, which has measured neither learning alone nor an attack's harm."""
-    ranks = tuple(_describe_rank(plan, node, outcome.history) for node in nodes) if outcome.history else ()
+    ranks = tuple(_build_rank_run(plan, node, outcome.history) for node in nodes) if outcome.history else ()
     config = {"algorithm": {"name": plan.config.algorithm["name"]}}
     run = Run(Path(os.devnull), config, len(nodes), ranks, tuple(sorted(plan.byzantine)), ())
-    final_metrics = {rank.rank: {name: rank.last(name) for name in rank.table} for rank in run.honest}
+    final_metrics = {rank.rank: {name: rank.get_last(name) for name in rank.table} for rank in run.honest}
     lines = [
         outcome.ending or f"ended after {outcome.round} rounds",
         *(describe_errors(config, run.size, run.byzantine, final_metrics) or [_describe_loss(run)]),
         "the attribute 'defence' measures the harm of the attack" if plan.byzantine else "",
         *remarks,
     ]
-    return Display(tuple(filter(None, lines)), name_method(plan.config.algorithm), run)
+    return Display(tuple(filter(None, lines)), format_method_name(plan.config.algorithm), run)
 
 
 def _describe_loss(run: Run) -> str:
-    loss = mean(rank.last("loss") for rank in run.honest)
-    return "" if loss is None else f"mean training loss{' of the honest ranks' * bool(run.byzantine)}: {number(loss)}"
+    loss = average_known(rank.get_last("loss") for rank in run.honest)
+    return (
+        ""
+        if loss is None
+        else f"mean training loss{' of the honest ranks' * bool(run.byzantine)}: {format_number(loss)}"
+    )
 
 
-def _describe_rank(plan: Plan, node: Node, history: Mapping[str, NDArray[Any]]) -> RankRun:
+def _build_rank_run(plan: Plan, node: Node, history: Mapping[str, NDArray[Any]]) -> RankRun:
     """Return the record of one rank, as a run folder would give it, from the ``history`` of a run in memory."""
     rank = node.view.rank
     columns = {name: values if name == "round" else values[:, rank] for name, values in history.items()}

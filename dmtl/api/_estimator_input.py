@@ -9,8 +9,8 @@ from numpy.typing import NDArray
 from scipy.sparse import issparse
 from sklearn.utils import _safe_indexing, check_array
 
-from dmtl.core.errors import ConfigError, unknown
-from dmtl.data.sparse import compressed
+from dmtl.core.errors import ConfigError, make_unknown_name_error
+from dmtl.data.sparse import to_csr
 from dmtl.data.tables.frames import to_pandas
 
 __all__ = ["Features", "read_features", "read_task_names", "split_task_column"]
@@ -61,7 +61,7 @@ def read_features(x: Any, estimator: Any) -> Features:
             raise
         numbers = None  # The table readers encode the frame, or name the cell that is wrong.
     if issparse(numbers):
-        numbers = compressed(numbers).astype(np.float64)  # This copies, so the user's matrix stays as it is.
+        numbers = to_csr(numbers).astype(np.float64)  # This copies, so the user's matrix stays as it is.
         numbers.sum_duplicates()
     return Features(numbers, frame)
 
@@ -78,7 +78,7 @@ def split_task_column(x: Any, column: str | int) -> tuple[Any, Any]:
     width = x.shape[1]
     if isinstance(column, str):
         if column not in x.columns:
-            raise unknown("task column", column, [str(name) for name in x.columns])
+            raise make_unknown_name_error("task column", column, [str(name) for name in x.columns])
         position = list(x.columns).index(column)
     elif isinstance(column, int | np.integer) and -width <= column < width:
         position = int(column) % width
@@ -89,7 +89,7 @@ def split_task_column(x: Any, column: str | int) -> tuple[Any, Any]:
         )
     feature_positions = [index for index in range(width) if index != position]
     if issparse(x):
-        rows = compressed(x)
+        rows = to_csr(x)
         return rows[:, feature_positions], rows[:, [position]].toarray().ravel()
     return _safe_indexing(x, feature_positions, axis=1), _safe_indexing(x, position, axis=1)
 

@@ -19,11 +19,11 @@ from dmtl.data.pool import Data
 from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands
 from dmtl.experiment.config import Config
-from dmtl.experiment.settings import combine, to_spec
+from dmtl.experiment.settings import combine_settings, to_spec
 from dmtl.experiment.specs import Given
 from dmtl.runtime.observers import Message, Observer
 
-__all__ = ["NoteLogger", "describe_experiment", "is_data"]
+__all__ = ["NoteLogger", "build_experiment_settings", "is_data"]
 
 _TABLE_SETTINGS = {field.name for field in fields(Frame)} - {*Config.__struct_fields__, *SHORTHANDS, "path"}
 """The table settings that ``simulate`` takes as options, since a frame has no path to which they could be appended."""
@@ -43,7 +43,7 @@ def is_data(argument: Any) -> bool:
     return is_spec or isinstance(argument, str | os.PathLike | Data) or hasattr(argument, "columns")
 
 
-def describe_experiment(
+def build_experiment_settings(
     data: Any, tasks: Any, arguments: Mapping[str, Any], options: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Return the settings that ``dmtl run`` would build from the same data and options.
@@ -72,7 +72,7 @@ def describe_experiment(
         **arguments,
         **options,
         "data": source | table_settings if table_settings else source,
-        "tasks": _spell_tasks(tasks),
+        "tasks": _format_tasks_option(tasks),
     }
     flags = {key: value for key, value in flags.items() if value is not None and key not in table_settings}
     for key in flags.keys() & {"target", "task_column"}:
@@ -83,21 +83,21 @@ def describe_experiment(
         flags[key] = str(flags[key])
     for key in flags.keys() & {"drop", "categories"}:
         names = map(str, [flags[key]] if isinstance(flags[key], str | int) else flags[key])
-        flags[key] = [f"[{name}]" if _needs_brackets(name, data) else name for name in names]
-    settings = combine({}, {key: value for key, value in flags.items() if key not in SHORTHANDS})
+        flags[key] = [f"[{name}]" if _is_ambiguous_column_name(name, data) else name for name in names]
+    settings = combine_settings({}, {key: value for key, value in flags.items() if key not in SHORTHANDS})
     settings = expand_shorthands(settings, flags)
     if is_frame:
         table_settings = {key: value for key, value in settings["data"].items() if key != "name"}
-        settings["data"] = Given({"name": "frame", **table_settings}, Frame(**table_settings).holding(data))
+        settings["data"] = Given({"name": "frame", **table_settings}, Frame(**table_settings).attach_frame(data))
     return settings
 
 
-def _needs_brackets(name: str, data: Any) -> bool:
+def _is_ambiguous_column_name(name: str, data: Any) -> bool:
     """Return whether the name of a frame's column would be read as a list of names."""
     return ("+" in name or "," in name) and name in getattr(data, "columns", ())
 
 
-def _spell_tasks(tasks: Any) -> str | None:
+def _format_tasks_option(tasks: Any) -> str | None:
     """Return a selection of tasks in the syntax of the option ``--tasks``."""
     if tasks is None or isinstance(tasks, str):
         return tasks

@@ -6,31 +6,31 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from dmtl._inputs.advice import entry_point
-from dmtl.api._fitting.request import FOLDS, Request
+from dmtl._inputs.advice import use_entry_point
+from dmtl.api._fitting.request import DEFAULT_FOLDS, Request
 from dmtl.api._fitting.runs import Fitter
-from dmtl.api._fitting.whole_job import gather_results, shares_errors
+from dmtl.api._fitting.whole_job import can_share_errors, gather_results
 from dmtl.api._history import list_evaluations
 from dmtl.core.errors import TransportError
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
 from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment.plan import Plan
 from dmtl.results._defence import judge_events
-from dmtl.results._model._wild_counts import WILD_COUNTS
-from dmtl.results._model.effects import NOT_CONVERGED
+from dmtl.results._model._wild_counts import EXCESSIVE_COUNTS_PREFIX
+from dmtl.results._model.effects import NOT_CONVERGED_NOTE
 from dmtl.results._model.flagged import describe_flagged
 from dmtl.results._model.trained import Trained, attach_record
 from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
-from dmtl.runtime.memory import collect_rarely
-from dmtl.runtime.observers import Outcome, TrustLog, warn
+from dmtl.runtime.memory import defer_garbage_collection
+from dmtl.runtime.observers import Outcome, TrustLog, issue_warnings
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
 __all__ = ["fit"]
 
 
-@entry_point("fit")
+@use_entry_point("fit")
 def fit(
     data: Any,
     target: str | None = None,
@@ -46,7 +46,7 @@ def fit(
     random: str | int | Iterable[str] = (),
     robust: bool = True,
     certify: int = 0,
-    folds: int = FOLDS,
+    folds: int = DEFAULT_FOLDS,
     calibration: float = 0.0,
     out: str | Path | None = None,
     progress: bool = True,
@@ -169,19 +169,19 @@ def fit(
     backends: list[Backend] = []
 
     def run(plan: Plan, backend: Backend, files: RunFiles | None) -> Outcome:
-        backend.shares_results = bool(plan.seat and (plan.byzantine or (folds and shares_errors(plan))))
+        backend.shares_results = bool(plan.seat and (plan.byzantine or (folds and can_share_errors(plan))))
         backends.append(backend)
         log_inferences(plan.inferences if backend.first else ())
         observers = [trust_log] if plan.byzantine else []
         return Runner(plan, backend, observers, files=files, history=True, progress=False, measures_attack=True).run()
 
     try:
-        with collect_rarely(), Stages(progress) as stages:
+        with defer_garbage_collection(), Stages(progress) as stages:
             fit_result = Fitter(request, stages, comm=comm).fit(run, writes=bool(out))
     except AgreedError as error:
-        error.raise_documented()
+        error.raise_public_error()
     record, events = gather_results(fit_result, trust_log, backends[0])
-    warn(warn_of_cuts(fit_result.plan))
+    issue_warnings(warn_of_cuts(fit_result.plan))
     fit_result.outcome.warn()
     if not fit_result.models:
         raise TransportError("the fit has stopped, because it cannot go on without a rank that it has lost.")
@@ -190,8 +190,8 @@ def fit(
     summary = trained.summary()
     if fit_result.plan.byzantine:
         trained.defence = judge_events(fit_result.plan, events, summary)
-    warn([*describe_flagged(summary), *([] if summary.converged else [NOT_CONVERGED])])
-    warn([note for note in summary.notes if note.startswith(WILD_COUNTS)])
+    issue_warnings([*describe_flagged(summary), *([] if summary.converged else [NOT_CONVERGED_NOTE])])
+    issue_warnings([note for note in summary.notes if note.startswith(EXCESSIVE_COUNTS_PREFIX)])
     return trained
 
 

@@ -12,24 +12,24 @@ from numpy.typing import NDArray
 from dmtl.core._observations import CLASS_LOSSES, NUMBER_LOSSES, SQUARED_LOSSES
 from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
-from dmtl.data._images.targets import name_loss
+from dmtl.data._images.targets import get_loss_name
 from dmtl.data.pool import Data, Pool
-from dmtl.data.sparse import compressed, dense
-from dmtl.experiment._translation import translate
+from dmtl.data.sparse import to_csr, to_dense
+from dmtl.experiment._translation import translate_alias
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.settings import to_spec
 from dmtl.experiment.specs import Given
 from dmtl.results._model._extrapolation import describe_extrapolation
-from dmtl.results._model.model_file import model_of
-from dmtl.results._model.trained import Trained, linear_form
-from dmtl.runtime.observers import warn
+from dmtl.results._model.model_file import extract_model
+from dmtl.results._model.trained import Trained, compute_linear_form
+from dmtl.runtime.observers import issue_warnings
 
-__all__ = ["collect_models", "describe_arrays", "is_arrays", "predict_rows"]
+__all__ = ["build_array_settings", "collect_models", "is_arrays", "predict_array"]
 
-_MOST_CLASSES = 10
+_MAX_CLASSES = 10
 """Integer targets with more distinct values than this are treated as numbers, unless the loss needs classes."""
-_OF_NUMBERS = (*SQUARED_LOSSES, *NUMBER_LOSSES)
+_REGRESSION_LOSSES = (*SQUARED_LOSSES, *NUMBER_LOSSES)
 
 _Rows = tuple[NDArray[np.float64], NDArray[Any]]
 
@@ -51,7 +51,7 @@ def is_arrays(task: Any) -> bool:
     return isinstance(task, tuple | list) and not hasattr(task, "grad")
 
 
-def describe_arrays(tasks: Sequence[Any], loss: Any, test: Any) -> tuple[dict[str, Any], NDArray[Any]]:
+def build_array_settings(tasks: Sequence[Any], loss: Any, test: Any) -> tuple[dict[str, Any], NDArray[Any]]:
     """Return the settings of a run on these arrays, and the sorted classes, which are empty for numeric targets."""
     for rank, task in enumerate(tasks):
         if not is_arrays(task) or len(task) not in (2, 4):
@@ -98,15 +98,15 @@ def collect_models(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState
     models = []
     parameters = []
     for node, state in zip(nodes, states, strict=True):
-        model = model_of(plan, node, state)
+        model = extract_model(plan, node, state)
         assert model is not None  # Only a run with shifted features has no model.
         models.append(model)
-        slopes_and_intercepts = linear_form(model)
+        slopes_and_intercepts = compute_linear_form(model)
         parameters.append(np.vstack(slopes_and_intercepts).ravel() if slopes_and_intercepts else state.x)
     return models, np.array(parameters, plan.config.dtype)
 
 
-def predict_rows(model: Model, classes: NDArray[Any], features: Any) -> NDArray[Any]:
+def predict_array(model: Model, classes: NDArray[Any], features: Any) -> NDArray[Any]:
     """Return a model's predicted numbers, or the most probable of the ``classes``, for the rows of ``features``."""
     x = _read_matrix(features, "predict")
     facts = model.facts
@@ -116,7 +116,7 @@ def predict_rows(model: Model, classes: NDArray[Any], features: Any) -> NDArray[
         raise ConfigError("predict: X has other columns than the tasks. Give the same ones, in the same order.")
     trained = Trained.in_memory({facts.label: model}, [])
     task_rows = {facts.label: np.arange(len(x))}
-    warn(describe_extrapolation(trained.model, x, task_rows))
+    issue_warnings(describe_extrapolation(trained.model, x, task_rows))
     outputs = trained.outputs(x, task_rows, lambda row: f"row {row + 1}")
     predictions: NDArray[Any] = classes[outputs.argmax(axis=1)] if len(classes) else outputs
     return predictions
@@ -124,7 +124,7 @@ def predict_rows(model: Model, classes: NDArray[Any], features: Any) -> NDArray[
 
 def _read_matrix(features: Any, context: str) -> NDArray[np.float64]:
     """Return features as a dense matrix with NaN for missing values. ``context`` names the input in error messages."""
-    features = dense(compressed(features), "simulate") if hasattr(features, "tocsr") else features
+    features = to_dense(to_csr(features), "simulate") if hasattr(features, "tocsr") else features
     try:
         x = np.asarray(features, np.float64)
     except (TypeError, ValueError):
@@ -166,9 +166,9 @@ def _encode_targets(parts: Sequence[NDArray[Any]], loss: Any) -> _Rows:
 
     Classes are encoded by their indices.
     """
-    loss_name = name_loss(translate("task", to_spec("task", loss, "loss"))) if loss else ""
+    loss_name = get_loss_name(translate_alias("task", to_spec("task", loss, "loss"))) if loss else ""
     is_text = [part.dtype.kind == "U" for part in parts]
-    if any(is_text) and (loss_name in _OF_NUMBERS or not all(is_text)):
+    if any(is_text) and (loss_name in _REGRESSION_LOSSES or not all(is_text)):
         raise ConfigError("y has text where numbers are needed. Give numbers, or classes in all tasks and no loss.")
     y = np.concatenate(parts)
     classes, codes = np.unique(y, return_inverse=True)
@@ -177,9 +177,9 @@ def _encode_targets(parts: Sequence[NDArray[Any]], loss: Any) -> _Rows:
         raise ConfigError(
             f"the loss {loss_name!r} needs two or more classes as y. For numbers give loss='least-squares'."
         )
-    max_classes = 2 if y.dtype.kind == "f" else _MOST_CLASSES
+    max_classes = 2 if y.dtype.kind == "f" else _MAX_CLASSES
     has_classes = any(is_text) or (is_integral and 1 < len(classes) <= max_classes)
-    if loss_name in _OF_NUMBERS or not (has_classes or loss_name in CLASS_LOSSES):
+    if loss_name in _REGRESSION_LOSSES or not (has_classes or loss_name in CLASS_LOSSES):
         return y.astype(np.float64), classes[:0]
     if len(classes) == 1:
         raise ConfigError(f"y has 1 class, {str(classes[0])!r}. Give rows of at least two classes.")

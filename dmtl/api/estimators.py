@@ -18,36 +18,36 @@ from sklearn.utils import Tags, check_array, check_consistent_length, check_X_y
 from sklearn.utils.multiclass import check_classification_targets
 from sklearn.utils.validation import check_is_fitted, validate_data
 
-from dmtl._inputs.advice import entry_point
-from dmtl.algorithms.wrappers._search_record import list_searches, read_chosen
+from dmtl._inputs.advice import use_entry_point
+from dmtl.algorithms.wrappers._search_record import list_searches, parse_chosen_settings
 from dmtl.api._arrays import Arrays, TargetColumns
 from dmtl.api._estimator_input import Features, read_features, read_task_names, split_task_column
 from dmtl.api._history import list_evaluations
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.tables.table import Text
-from dmtl.experiment._defence.budget import with_budget
+from dmtl.experiment._defence.budget import fill_budgets
 from dmtl.experiment._planner.inferences import log_inferences
-from dmtl.experiment._planner.rank_order import may_name_nodes
-from dmtl.experiment.config import Config, load
+from dmtl.experiment._planner.rank_order import can_name_nodes
+from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import Plan, plan_for_runner
-from dmtl.experiment.settings import gathered, overridden
-from dmtl.experiment.specs import Given, make, make_screen
+from dmtl.experiment.settings import apply_overrides, merge_options
+from dmtl.experiment.specs import Given, make_from_spec, make_screen
 from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.experiment.termination import describe_unconverged
 from dmtl.results._model._extrapolation import describe_extrapolation
-from dmtl.results._model.model_file import model_of
-from dmtl.results._model.new_rows import frame_rows, respell_tasks, rows_by_task
-from dmtl.results._model.trained import Trained, choice_of, linear_form
+from dmtl.results._model.model_file import extract_model
+from dmtl.results._model.new_rows import encode_frame_rows, group_rows_by_task, match_task_spellings
+from dmtl.results._model.trained import Trained, compute_linear_form, get_model_choice
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.mpi.world import is_rank
-from dmtl.runtime.observers import Outcome, warn
+from dmtl.runtime.observers import Outcome, issue_warnings
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
 __all__ = ["MultiTaskClassifier", "MultiTaskRegressor"]
 
-ONLY = "all"
+SINGLE_TASK_NAME = "all"
 """The name of the single task, if no tasks are given."""
 
 
@@ -127,7 +127,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
     def _stack_linear_forms(self, part: int) -> NDArray[Any]:
         """Return the slopes (``part`` 0) or the intercepts (1) of all tasks."""
         check_is_fitted(self)
-        forms = [linear_form(self.network_.model(task)) for task in self.tasks_]
+        forms = [compute_linear_form(self.network_.model(task)) for task in self.tasks_]
         coefficients = np.array([form[part].T for form in forms if form])
         if len(coefficients) < len(forms):
             raise AttributeError("only linear models have coef_ and intercept_. See network_.models.")
@@ -162,34 +162,40 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         _, targets = check_X_y(placeholder, y, y_numeric=not classify, ensure_min_samples=2, estimator=self)
         if classify:
             check_classification_targets(targets)
-        return Arrays(features, targets, np.full(features.rows, ONLY) if row_tasks is None else row_tasks, classify)
+        return Arrays(
+            features, targets, np.full(features.rows, SINGLE_TASK_NAME) if row_tasks is None else row_tasks, classify
+        )
 
-    @entry_point("frame")
+    @use_entry_point("frame")
     def _fit(self, data: Arrays) -> None:
         """Train the network of tasks on these rows, and set the fitted attributes."""
-        runner, outcome = self._run_on_mpi(data) if self._is_rank() else _run(plan_for_runner(self._configure(data)))
+        runner, outcome = (
+            self._run_on_mpi(data) if self._is_rank() else _run_plan(plan_for_runner(self._configure(data)))
+        )
         plan = runner.plan
-        rank_models = (model_of(plan, node, state) for node, state in zip(runner.nodes, outcome.states, strict=True))
+        rank_models = (
+            extract_model(plan, node, state) for node, state in zip(runner.nodes, outcome.states, strict=True)
+        )
         models = {model.facts.label: model for model in rank_models if model}
         self.network_ = Trained.in_memory(models, list_evaluations(outcome.history, models))
         self.tasks_ = np.array(self.network_.tasks)
         self._has_target_columns = isinstance(data, TargetColumns)
         if self._has_target_columns:  # A graph with names may have put the ranks in another order.
             self.tasks_ = np.array([task for task in data.tasks if task in models])
-        self.best_params_ = read_chosen(list_searches(runner.nodes[0].algorithm, outcome.states[0].model))
+        self.best_params_ = parse_chosen_settings(list_searches(runner.nodes[0].algorithm, outcome.states[0].model))
         self.n_iter_ = outcome.round
         self.history_ = dict(outcome.history)
         # Plain strings, so that a pickle does not name the private class of texts with advice.
         self.notes_ = tuple(map(str, (*plan.pool.notes, *plan.notes)))
-        is_default = self.algorithm is _DEFAULT_ALGORITHM and "algorithm" not in gathered(self.settings or {})
+        is_default = self.algorithm is _DEFAULT_ALGORITHM and "algorithm" not in merge_options(self.settings or {})
         if is_default and plan.several_tasks:
-            warn([_DEFAULT_WARNING])
+            issue_warnings([_DEFAULT_WARNING])
         convergence_warning = outcome.unconverged or _describe_too_few_rounds(plan, outcome)
         outcome._replace(unconverged=convergence_warning).warn(ConvergenceWarning)
 
     def _is_rank(self) -> bool:
         """Return whether this process runs as a rank of an MPI job."""
-        return is_rank(gathered(self.settings or {}).get("transport"))
+        return is_rank(merge_options(self.settings or {}).get("transport"))
 
     def _configure(self, data: Arrays) -> Config:
         """Return the configuration of a run on these data."""
@@ -206,34 +212,38 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
             "partition": "natural",
             "test": 0.0,
         }
-        overrides = gathered(self.settings or {})
+        overrides = merge_options(self.settings or {})
         for key in ("data", "shift"):
             if key in overrides:
                 raise CompatibilityError(f"settings has {key!r}, and fit takes the rows as they are. Leave it out.")
         source = {"name": "arrays", "task": self.task} if isinstance(self.task, str) else {"name": "arrays"}
-        settings = overridden(gathered(parameters), overrides | {"data": Given(source, data)})
-        config = load(settings)
-        if config.rank_order == "auto" and may_name_nodes(config.topology):
-            config = load(settings | {"rank_order": "nodes"})  # Programs rely on this order of the rows of coef_.
+        settings = apply_overrides(merge_options(parameters), overrides | {"data": Given(source, data)})
+        config = parse_config(settings)
+        if config.rank_order == "auto" and can_name_nodes(config.topology):
+            config = parse_config(
+                settings | {"rank_order": "nodes"}
+            )  # Programs rely on this order of the rows of coef_.
         if len(data.tasks) > 1 or config.partition != NATURAL or self._is_rank():
             return config
         # A single task learns alone. The components are still built, so that a wrong name raises an error now.
-        make("algorithm", config.algorithm)
-        make("topology", config.topology)
-        make_screen(with_budget([{"name": "average"} if spec == {"name": "auto"} else spec for spec in config.screen]))
-        return load(settings | {"algorithm": "local", "topology": "complete", "screen": "average", "personalise": None})
+        make_from_spec("algorithm", config.algorithm)
+        make_from_spec("topology", config.topology)
+        make_screen(fill_budgets([{"name": "average"} if spec == {"name": "auto"} else spec for spec in config.screen]))
+        return parse_config(
+            settings | {"algorithm": "local", "topology": "complete", "screen": "average", "personalise": None}
+        )
 
     def _run_on_mpi(self, data: Arrays) -> tuple[Runner, Outcome]:
         """Run the ranks of this process in an MPI job."""
         from dmtl.runtime.mpi.backend import MpiBackend
 
-        backend = MpiBackend(settings=gathered(self.settings or {}))
+        backend = MpiBackend(settings=merge_options(self.settings or {}))
         try:
-            return _run(backend.plan_together(lambda: self._configure(data)), backend)
+            return _run_plan(backend.plan_together(lambda: self._configure(data)), backend)
         except AgreedError as error:
             error.exit()
 
-    @entry_point("frame")
+    @use_entry_point("frame")
     def _compute_outputs(self, x: Any, tasks: ArrayLike | None) -> NDArray[Any]:
         """Return the predicted numbers (m,) or the probabilities of the classes (m, c)."""
         check_is_fitted(self)
@@ -246,16 +256,16 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
                 )
             row_tasks = np.full(features.rows, self.tasks_[0])
         if features.numbers is None or self.network_.facts.schema:
-            rows, _, notes = frame_rows(self.network_.facts, features.to_pandas())
-            warn(notes)
+            rows, _, notes = encode_frame_rows(self.network_.facts, features.to_pandas())
+            issue_warnings(notes)
         else:
             rows = features.numbers
         rows = rows.astype(np.float64) if hasattr(rows, "tocsr") else np.asarray(rows, np.float64)
-        task_column = respell_tasks(self.network_.tasks, Text.of(row_tasks))
-        task_rows = rows_by_task(task_column)
+        task_column = match_task_spellings(self.network_.tasks, Text.from_column(row_tasks))
+        task_rows = group_rows_by_task(task_column)
         outputs = self.network_.outputs(rows, task_rows, lambda row: f"row {row + 1}")
-        warn(describe_extrapolation(self.network_.model, rows, task_rows))
-        warn(choice_of(self.network_).describe_new(task_column.values))
+        issue_warnings(describe_extrapolation(self.network_.model, rows, task_rows))
+        issue_warnings(get_model_choice(self.network_).describe_new(task_column.values))
         return outputs
 
 
@@ -614,7 +624,7 @@ def _score_columns(y: ArrayLike, predictions: NDArray[Any], sample_weight: Any) 
     return float(np.mean(scores))
 
 
-def _run(plan: Plan, backend: Backend | None = None) -> tuple[Runner, Outcome]:
+def _run_plan(plan: Plan, backend: Backend | None = None) -> tuple[Runner, Outcome]:
     """Run a plan, and return its runner and outcome. Files are written only with the setting ``out`` or ``name``."""
     files = RunFiles(plan) if plan.config.out or plan.config.name != Config().name else None
     runner = Runner(plan, backend, files=files, history=True)

@@ -15,30 +15,30 @@ import networkx as nx
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from dmtl._inputs.text import list_some
+from dmtl._inputs.text import join_first_items
 from dmtl.algorithms.wrappers._personalised.method import Personalised
 from dmtl.algorithms.wrappers._personalised.method import State as PersonalisedState
 from dmtl.algorithms.wrappers.until import State as Ending
 from dmtl.algorithms.wrappers.until import Until
-from dmtl.api._display import Display, describe_outcome, read_display
-from dmtl.api._experiment import NoteLogger, describe_experiment, is_data
-from dmtl.api._task_arrays import collect_models, describe_arrays, is_arrays, predict_rows
+from dmtl.api._display import Display, build_display, read_display
+from dmtl.api._experiment import NoteLogger, build_experiment_settings, is_data
+from dmtl.api._task_arrays import build_array_settings, collect_models, is_arrays, predict_array
 from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
 from dmtl.experiment._planner.inferences import log_inferences
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.generators.common import GraphGenerator
 from dmtl.results._defence import judge_run
 from dmtl.results._defence_table import Defence
-from dmtl.results._following import collect_following, describe_following
-from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
+from dmtl.results._following import collect_following_metrics, describe_following
+from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
 from dmtl.results._model.trained import Trained
 from dmtl.runtime.local.backend import Local
-from dmtl.runtime.observers import TrustLog, Warner, warn
+from dmtl.runtime.observers import TrustLog, Warner, issue_warnings
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
@@ -172,14 +172,16 @@ class Result:
             return np.asarray(trained.predict(X, typed=True))
         if classes is None and isinstance(rank, str):
             if rank not in labels:
-                raise ConfigError(f"rank is {rank!r}. Give a number, or one of {list_some([*map(repr, labels)], 8)}.")
+                raise ConfigError(
+                    f"rank is {rank!r}. Give a number, or one of {join_first_items([*map(repr, labels)], 8)}."
+                )
             rank = labels.index(rank)
         if rank is None or isinstance(rank, str) or rank not in range(len(models)):
             raise ConfigError(f"rank is {rank!r}. Give one of 0 to {len(models) - 1}.")
         if classes is None:  # The models of a table know their columns and classes.
             trained = Trained.in_memory({labels[rank]: models[rank]}, [])
             return np.asarray(trained.predict(X, labels[rank], typed=True))
-        return predict_rows(models[rank], classes, X)
+        return predict_array(models[rank], classes, X)
 
     def __repr__(self) -> str:
         if "_display" not in vars(self):
@@ -383,7 +385,7 @@ def simulate(
         # The planner must know which settings the caller has not stated.
         arguments = {key: value for key, value in settings.items() if not _is_default(key, value)}
         arguments |= {"task": loss, "test": test, "target": target, "task_column": task}
-        return _simulate_data(describe_experiment(data, tasks, arguments, options), curves)
+        return _simulate_data(build_experiment_settings(data, tasks, arguments, options), curves)
     if tasks is None:
         raise ConfigError("simulate has no rows. Give data='produc', a data frame, or tasks=[(X0, y0), (X1, y1), ...].")
     if extra := [*options, *(name for name, column in (("target", target), ("task", task)) if column is not None)]:
@@ -401,15 +403,15 @@ def _is_default(key: str, value: Any) -> bool:
 def _simulate_data(settings: Mapping[str, Any], curves: bool) -> Result:
     """Run the experiment of ``dmtl run`` with these settings."""
     with TemporaryDirectory(prefix="dmtl-") as temporary:
-        plan = plan_for_runner(load({**settings, "out": settings.get("out") or Path(temporary, "run")}))
+        plan = plan_for_runner(parse_config({**settings, "out": settings.get("out") or Path(temporary, "run")}))
         log_inferences(plan.notes)
         cut_warnings = [*warn_of_cuts(plan)]
-        warn(cut_warnings)
+        issue_warnings(cut_warnings)
         files = RunFiles(plan)
         runner = Runner(plan, Local(), [Warner(), NoteLogger()], files=files, history=curves)
         outcome = runner.run(judge=False)
         display, final_warnings, following = read_display(plan, outcome, files.folder)
-    warn(final_warnings)
+    issue_warnings(final_warnings)
     result = Result(
         models=np.array([state.x for state in outcome.states]),
         history=outcome.history,
@@ -432,13 +434,13 @@ def _simulate_tasks(
     """Run a method on arrays or task objects, without a folder."""
     built_tasks = None if any(map(is_arrays, tasks)) else tasks
     if built_tasks is None:
-        data_settings, classes = describe_arrays(tasks, loss, test)
+        data_settings, classes = build_array_settings(tasks, loss, test)
         settings |= data_settings
     elif any(isinstance(task, np.ndarray) and not hasattr(task, "grad") for task in tasks):
         raise ConfigError("a task is a single array. Give a pair for each rank: [(X0, y0), (X1, y1), ...].")
     elif loss is not None or test is not None:
         raise ConfigError("loss and test are for tasks that are arrays (X, y), and these are objects. Leave both out.")
-    plan = plan_for_runner(load(settings), len(tasks), tasks=built_tasks)
+    plan = plan_for_runner(parse_config(settings), len(tasks), tasks=built_tasks)
     if plan.config.task and plan.pool.classes and loss is None:
         log_inferences([f"y has {plan.pool.classes} classes, so the loss is {plan.config.task['name']!r}."])
     log_inferences(plan.inferences)
@@ -451,13 +453,13 @@ def _simulate_tasks(
     is_new_warning = outcome.unconverged and outcome.unconverged not in outcome.warnings
     final_warnings = [outcome.unconverged] if is_new_warning else []
     following, following_warning = describe_following(
-        rank.get for rank in collect_following(nodes, outcome.states, plan.byzantine)
+        rank.get for rank in collect_following_metrics(nodes, outcome.states, plan.byzantine)
     )
     final_warnings += [following_warning] if following_warning else []
     if LIMITED_SHARE in outcome.history:
         shares = np.delete(outcome.history[LIMITED_SHARE][-1], [*plan.byzantine])
-        final_warnings += filter(None, [describe_limited_tests(shares.tolist())])
-    warn(final_warnings)
+        final_warnings += filter(None, [describe_limited_predictions(shares.tolist())])
+    issue_warnings(final_warnings)
     if outcome.falling and not states:  # A caller who continues a run in several calls knows that it is unfinished.
         log_inferences([outcome.falling.replace("--rounds", "rounds")])
     result = Result(
@@ -475,7 +477,7 @@ def _simulate_tasks(
     if plan.byzantine:
         vars(result)["_judge"] = partial(_judge_attack, settings, built_tasks, states)
     remarks = [following, *(f"warning: {text}" for text in result.warnings if text != outcome.ending), outcome.falling]
-    vars(result)["_display"] = describe_outcome(plan, nodes, outcome, remarks)
+    vars(result)["_display"] = build_display(plan, nodes, outcome, remarks)
     return result
 
 
@@ -483,7 +485,9 @@ def _judge_attack(
     settings: Mapping[str, Any], tasks: Sequence[Any] | None, states: Sequence[NodeState] | None
 ) -> Defence:
     """Repeat a simulation from the ``states`` at which it began, and return the verdict on its attack."""
-    plan = _continue_plan(plan_for_runner(load(settings), tasks=tasks), states[0].view.round if states else 0, True)
+    plan = _continue_plan(
+        plan_for_runner(parse_config(settings), tasks=tasks), states[0].view.round if states else 0, True
+    )
     trust_log = TrustLog()
     runner = Runner(plan, None, [trust_log], states=states, progress=False, measures_attack=True)
     outcome = runner.run(judge=False)
@@ -515,7 +519,7 @@ def _wrap_state(node: Node, state: NodeState) -> NodeState:
     state = NodeState(*state)
     for method in (outer_method.inner, outer_method) if isinstance(outer_method, Personalised) else (outer_method,):
         if isinstance(method, Until | Personalised):
-            state = state._replace(model=method.around(state.model, node.task, state.view))
+            state = state._replace(model=method.wrap_state(state.model, node.task, state.view))
     starts_alone = isinstance(outer_method, Personalised) and outer_method.starts_alone
     if earlier_state is None or not starts_alone or earlier_state.models.shape != state.model.models.shape:
         return state

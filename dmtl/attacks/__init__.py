@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
+from dmtl.core.lazy import make_lazy_exports
 
 COMPONENTS = {
     "attack": {
@@ -110,4 +110,4 @@ if TYPE_CHECKING:
     from dmtl.attacks.uniform_noise import UniformNoise as UniformNoise
     from dmtl.attacks.zero_sum import ZeroSum as ZeroSum
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS)
+    __getattr__, __dir__, __all__ = make_lazy_exports(__name__, COMPONENTS)

@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.types import Vec
 
-__all__ = ["Deviations", "largest_step"]
+__all__ = ["Deviations", "compute_largest_step"]
 
 
 class Deviations(NamedTuple):
@@ -30,7 +30,7 @@ class Deviations(NamedTuple):
         return float(np.sqrt(self.distances.max()))
 
     @classmethod
-    def of(cls, vectors: NDArray[np.float64]) -> Deviations:
+    def from_vectors(cls, vectors: NDArray[np.float64]) -> Deviations:
         """Compute the deviations of ``vectors`` (h, d), where h is at least 1."""
         mean = vectors.mean(axis=0)
         deviations = vectors - mean
@@ -39,7 +39,7 @@ class Deviations(NamedTuple):
         return cls(mean, deviations, squares, np.maximum(squares[:, None] + squares - 2 * gram, 0.0))
 
 
-def largest_step(deviations: Deviations, direction: Vec, bound: float) -> float:
+def compute_largest_step(deviations: Deviations, direction: Vec, bound: float) -> float:
     """Return the largest g >= 0 for which mu + g u is within ``bound`` of every honest vector.
 
     Here mu is the honest mean, and u is the ``direction`` (d,), of length 1 or 0. The result is 0 if u is 0 or if mu

@@ -6,15 +6,15 @@ import numpy as np
 
 from dmtl.core.types import Vec, View
 
-__all__ = ["common_direction", "unit"]
+__all__ = ["draw_common_direction", "normalise_vector"]
 
 
-def unit(vector: Vec) -> Vec:
+def normalise_vector(vector: Vec) -> Vec:
     """Return ``vector`` scaled to length 1, or zero if it is zero."""
     length = float(np.linalg.norm(vector))
     return vector / length if length > 0 else np.zeros_like(vector)
 
 
-def common_direction(view: View, d: int) -> Vec:
+def draw_common_direction(view: View, d: int) -> Vec:
     """Return a random unit vector (d,) that is the same for all colluders and in all rounds."""
-    return unit(view._replace(round=0).plan().standard_normal(d))
+    return normalise_vector(view._replace(round=0).plan().standard_normal(d))

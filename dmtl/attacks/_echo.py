@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.attacks._received import honest_messages, honest_targets
+from dmtl.attacks._received import copy_honest_messages, list_honest_targets
 from dmtl.core.types import Block, Inbox, Mat, Vec, View
 
-__all__ = ["Victim", "resized", "victims"]
+__all__ = ["Victim", "iterate_victims", "overlay_vector"]
 
 
 class Victim(NamedTuple):
@@ -30,14 +30,14 @@ class Victim(NamedTuple):
         return distances
 
 
-def victims(outbox: Block, inbox: Inbox, view: View) -> Iterator[Victim]:
+def iterate_victims(outbox: Block, inbox: Inbox, view: View) -> Iterator[Victim]:
     """Yield the honest targets whose message was received, or nothing if messages are empty."""
-    messages = honest_messages(inbox, view)
-    for row, index in honest_targets(inbox, view) if outbox.size else ():
+    messages = copy_honest_messages(inbox, view)
+    for row, index in list_honest_targets(inbox, view) if outbox.size else ():
         yield Victim(row, messages[index], np.concatenate([messages[:index], messages[index + 1 :], outbox[row][None]]))
 
 
-def resized(vector: Vec, template: Vec) -> Vec:
+def overlay_vector(vector: Vec, template: Vec) -> Vec:
     """Return a copy of ``template`` whose leading entries are replaced by ``vector``, cut off if it is longer.
 
     This is needed because a vector of a message may be longer or shorter than a model.

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from dmtl.attacks._checks import check_factor
-from dmtl.attacks._echo import resized
-from dmtl.attacks._harm import refit
+from dmtl.attacks._echo import overlay_vector
+from dmtl.attacks._harm import refit_model
 from dmtl.attacks.minimisers import TargetVectors
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.attacks.push import compute_push
@@ -40,19 +40,19 @@ class Lure(Omniscient):
         check_factor("lure", "drift", self.drift)
 
     def prepare(self, view: View, known: Knowledge) -> Any:
-        models = TargetVectors.of(view, known, lambda task: self._make_model(task, view))
+        models = TargetVectors.from_tasks(view, known, lambda task: self._make_model(task, view))
         return TargetVectors(known.algorithm._encode_models(models.rows, view))
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
         malicious = outbox.copy()
         for row, target in enumerate(view.targets):
             if known and outbox.size and target not in known.byzantine:
-                malicious[row] = [resized(memory.rows[row], vector) for vector in outbox[row]]
+                malicious[row] = [overlay_vector(memory.rows[row], vector) for vector in outbox[row]]
         return malicious
 
     def _make_model(self, task: Task, view: View) -> Vec:
         """Return a model that overfits the training rows of ``task``, shifted along the flattest direction."""
         model = task.start(view.plan()).astype(view.weights.dtype)
         for _ in range(_REFITS):
-            model = refit(task, model)
+            model = refit_model(task, model)
         return model + self.drift * compute_push(task, view) if self.drift else model

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.attacks._received import honest_rows
+from dmtl.attacks._received import mark_honest_sources
 from dmtl.attacks.omniscient import Knowledge
 from dmtl.core.types import Block, Inbox, Mask, Mat, Vec, View
 
@@ -26,15 +26,15 @@ class Neighbourhood(NamedTuple):
     """(k,) A mask of the target's Byzantine neighbours."""
 
     @property
-    def honest(self) -> Mat:
+    def honest_vectors(self) -> Mat:
         """The vectors (1 + h, d) of the target and of its h honest neighbours."""
         vectors: Mat = self.rows[np.concatenate(([True], ~self.byzantine))]
         return vectors
 
     @property
-    def nearest(self) -> float:
+    def nearest_distance(self) -> float:
         """The distance from the target to its nearest honest neighbour, or 0 if it has none."""
-        distances = np.linalg.norm(self.honest[1:] - self.rows[0], axis=1)
+        distances = np.linalg.norm(self.honest_vectors[1:] - self.rows[0], axis=1)
         return float(distances.min()) if len(distances) else 0.0
 
 
@@ -50,12 +50,12 @@ class Observation(NamedTuple):
     """The attacker's knowledge of the run, or None if it does not know the graph."""
 
     @classmethod
-    def of(cls, outbox: Block, inbox: Inbox, view: View, knowledge: Knowledge | None) -> Observation:
+    def from_inbox(cls, outbox: Block, inbox: Inbox, view: View, knowledge: Knowledge | None) -> Observation:
         """Collect the honest messages of a round."""
-        messages = {view.sources[row]: inbox.messages[row] for row in np.flatnonzero(honest_rows(inbox, view))}
+        messages = {view.sources[row]: inbox.messages[row] for row in np.flatnonzero(mark_honest_sources(inbox, view))}
         return cls(messages, outbox.sum(axis=0) / max(len(outbox), 1), view, knowledge)
 
-    def around(self, rank: int, vector_index: int) -> Neighbourhood | None:
+    def build_neighbourhood(self, rank: int, vector_index: int) -> Neighbourhood | None:
         """Return the neighbourhood of the target ``rank``, or None if it is Byzantine or its message is missing.
 
         ``vector_index`` selects one of the vectors in a message. A message that the target receives and the attacker
@@ -63,10 +63,10 @@ class Observation(NamedTuple):
         """
         if rank not in self.messages:
             return None
-        sources, weights = self._sources(rank)
+        sources, weights = self._get_sources_and_weights(rank)
         colluders = {self.view.rank, *self.view.colluders}
         is_byzantine = np.array([source in colluders for source in sources], dtype=np.bool_)
-        substitutes = self._substitutes(rank, sources)
+        substitutes = self._list_substitutes(rank, sources)
         unseen_sources = [source for source in sources if source not in colluders and source not in self.messages]
         completed_messages = self.messages | {
             source: substitutes[index % len(substitutes)] for index, source in enumerate(unseen_sources)
@@ -74,7 +74,7 @@ class Observation(NamedTuple):
         vectors = [completed_messages.get(source, self.messages[rank])[vector_index] for source in (rank, *sources)]
         return Neighbourhood(rank, np.array(vectors), weights, is_byzantine)
 
-    def _sources(self, rank: int) -> tuple[tuple[int, ...], Vec]:
+    def _get_sources_and_weights(self, rank: int) -> tuple[tuple[int, ...], Vec]:
         """Return the ranks from which a target receives, and its mixing weights with its own weight first.
 
         If the graph is unknown, the sources are taken to be the attacker and its neighbours, with equal weights.
@@ -87,7 +87,7 @@ class Observation(NamedTuple):
             weights = np.full(1 + len(sources), 1 / (1 + len(sources)))
         return sources, weights.astype(self.view.weights.dtype)
 
-    def _substitutes(self, rank: int, sources: tuple[int, ...]) -> list[Mat]:
+    def _list_substitutes(self, rank: int, sources: tuple[int, ...]) -> list[Mat]:
         """Return the messages that may replace unseen ones, preferably from non-neighbours of the target."""
         other_senders = [source for source in self.messages if source != rank]
         non_neighbours = [source for source in other_senders if source not in sources]

@@ -11,32 +11,32 @@ from typing import Any, cast
 
 import numpy as np
 
-from dmtl.attacks._received import Rushing, honest_messages, honest_targets
+from dmtl.attacks._received import Rushing, copy_honest_messages, list_honest_targets
 from dmtl.attacks.minimisers import TargetVectors
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.random import NETWORK, Purpose, make_rng
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Task, Vec, View
 
 __all__ = ["Echo", "Pull", "shift_votes"]
 
-_RIGID = 9 * np.array([-1.0, -1.0, -1.0, 1.0, 1.0, -1.0, 1.0, 1.0])
+_RIGID_VOTE_CHANGE = 9 * np.array([-1.0, -1.0, -1.0, 1.0, 1.0, -1.0, 1.0, 1.0])
 """A change of the votes that leaves a task no variance to correct the mean with, and widens the bounds on the duals."""
-_MEAN_SCALE = 3
+_MEAN_SCALE_INDEX = 3
 """The index of the vote that a receiver rejects outside of [0, 2]."""
-_LOG_DOF = 6
+_LOG_DOF_INDEX = 6
 """The index of the vote that a receiver rejects below 0."""
-_PULL = 0.4
+_PULL_SHARE = 0.4
 """The shift of a message, as a share of the largest fully trusted distance. A tenth eventually saturates a dual."""
-_ECHO = 0.75
+_ECHO_SHARE = 0.75
 """The shift of the one fold that ``Echo`` changes, as a share of the largest fully trusted distance."""
-_WEAK = 0.5
+_WEAK_EIGENVALUE = 0.5
 """The eigenvalue, relative to the mean one, at which a pull is most harmful.
 
 There the training rows resist little, but predictions still change.
 """
-_PROBE = 1e6
+_PROBE_LENGTH = 1e6
 """The length of a probe of the screen, relative to the message. It is far beyond the fully trusted distance."""
-_FIRST_STEP = 2
+_FIRST_STEP_ROUND = 2
 """The round in which a rank sends the result of its first gradient step."""
 
 
@@ -44,8 +44,8 @@ def shift_votes(vectors: Mat, change: Vec) -> None:
     """Add ``change`` (8,) in place to the votes in ``vectors``, clipped to the range that a receiver accepts."""
     votes = vectors.reshape(-1)[: len(change)]
     votes += change
-    votes[_MEAN_SCALE] = np.clip(votes[_MEAN_SCALE], 0, 2)
-    votes[_LOG_DOF] = max(votes[_LOG_DOF], 0)
+    votes[_MEAN_SCALE_INDEX] = np.clip(votes[_MEAN_SCALE_INDEX], 0, 2)
+    votes[_LOG_DOF_INDEX] = max(votes[_LOG_DOF_INDEX], 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ class _Aimed(Rushing):
             return np.zeros_like(change)
         probe = honest_message.astype(np.float64)
         fold_vectors = self._split_folds(probe, task)
-        probe_change = _PROBE * (np.abs(fold_vectors).max() or 1.0) * change / np.where(lengths > 0, lengths, 1)
+        probe_change = _PROBE_LENGTH * (np.abs(fold_vectors).max() or 1.0) * change / np.where(lengths > 0, lengths, 1)
         fold_vectors += probe_change.reshape(-1, task.dim)[np.arange(fold_vectors[..., 0].size) % lengths.size].reshape(
             fold_vectors.shape
         )
@@ -90,25 +90,25 @@ class Pull(_Aimed):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
-        targets = honest_targets(inbox, view)
+        targets = list_honest_targets(inbox, view)
         if not targets:
             return malicious, memory
-        messages = honest_messages(inbox, view)
+        messages = copy_honest_messages(inbox, view)
         slope_count = task.dim - task.intercepts
-        draws = stream(view.seed, Purpose.COLLUSION, NETWORK).standard_normal(
+        draws = make_rng(view.seed, Purpose.COLLUSION, NETWORK).standard_normal(
             self._split_folds(outbox[0], task).shape[1:]
         )
         draws[:, slope_count:] = 0
         if not memory.rows.size:  # The direction is the same in every round.
-            memory = TargetVectors(_filter_weak(draws[0], cast(Likelihood, task))[None])
+            memory = TargetVectors(_damp_strong_directions(draws[0], cast(Likelihood, task))[None])
         mean_change = self._scale_to_trust(memory.rows[0], outbox[0], task)
         for row, source in targets:
             message = messages[source].copy()
             fold_vectors = self._split_folds(message, task)
             direction_change = -fold_vectors[:, 1:] if self.erases_directions else draws[1:]
-            fold_vectors[:, 1:] += _PULL * self._scale_to_trust(direction_change, outbox[row], task)
-            fold_vectors[:, 0] += _PULL * mean_change
-            shift_votes(message[-self.method.message_votes(task) :], _RIGID)
+            fold_vectors[:, 1:] += _PULL_SHARE * self._scale_to_trust(direction_change, outbox[row], task)
+            fold_vectors[:, 0] += _PULL_SHARE * mean_change
+            shift_votes(message[-self.method.message_votes(task) :], _RIGID_VOTE_CHANGE)
             malicious[row] = message
         return malicious, memory
 
@@ -119,21 +119,21 @@ class Echo(_Aimed):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
-        messages = honest_messages(inbox, view)
+        messages = copy_honest_messages(inbox, view)
         steps = memory.rows.copy() if memory.rows.size else np.zeros((len(outbox), task.dim))
-        for row, source in honest_targets(inbox, view):
+        for row, source in list_honest_targets(inbox, view):
             message = messages[source].copy()
             fold_vectors = self._split_folds(message, task)
             fold = view.targets[row] % self.folds
-            if view.round == _FIRST_STEP:  # The target's rows have moved all folds but its own.
+            if view.round == _FIRST_STEP_ROUND:  # The target's rows have moved all folds but its own.
                 steps[row] = np.delete(fold_vectors[:, 0], fold, axis=0).mean(axis=0) - fold_vectors[fold, 0]
                 steps[row, task.dim - task.intercepts :] = 0
-            fold_vectors[fold] += _ECHO * self._scale_to_trust(steps[row], outbox[row], task)
+            fold_vectors[fold] += _ECHO_SHARE * self._scale_to_trust(steps[row], outbox[row], task)
             malicious[row, : fold_vectors[..., 0].size] = fold_vectors.reshape(-1, task.dim)
         return malicious, TargetVectors(steps)
 
 
-def _filter_weak(vector: Vec, task: Likelihood) -> Vec:
+def _damp_strong_directions(vector: Vec, task: Likelihood) -> Vec:
     """Return ``vector`` (d,) with less weight in the directions where the attacker's own rows vary much.
 
     The filter is smooth, so that colluders with different rows still pull the same way.
@@ -146,5 +146,5 @@ def _filter_weak(vector: Vec, task: Likelihood) -> Vec:
     weights = vector[: task.dim - task.intercepts].reshape(len(moments), len(scores))
     if len(scores) > 1:  # Shifting all class scores equally changes no prediction.
         weights = weights - weights.mean(axis=1, keepdims=True)
-    regularised_moments = moments * (len(moments) / np.trace(moments)) + _WEAK * np.eye(len(moments))
+    regularised_moments = moments * (len(moments) / np.trace(moments)) + _WEAK_EIGENVALUE * np.eye(len(moments))
     return np.append(np.linalg.solve(regularised_moments, weights), np.zeros(task.intercepts))

@@ -8,20 +8,20 @@ from typing import Any, ClassVar, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.functions import rows_of
-from dmtl.core._batched.ragged import Layout, apply_by_length, find_layout, make_array
+from dmtl.core._batched.functions import get_node_rows
+from dmtl.core._batched.ragged import Layout, apply_by_length, find_layout, make_rank_array
 from dmtl.core._batched.values import Batched, RankSet, count_nodes
 from dmtl.core.types import Attack, Block, Inbox, Mask, Mat, View
 
 __all__ = [
     "Rushing",
     "compute_honest_moments",
+    "copy_honest_messages",
     "count_colluders",
-    "honest_messages",
-    "honest_ranks",
-    "honest_rows",
-    "honest_targets",
+    "list_honest_senders",
+    "list_honest_targets",
     "mark_colluders",
+    "mark_honest_sources",
     "summarise_honest",
 ]
 
@@ -35,7 +35,7 @@ class Rushing(Attack):
     knowledge: ClassVar[str] = "rushing"
 
 
-def honest_rows(inbox: Inbox, view: View) -> Mask:
+def mark_honest_sources(inbox: Inbox, view: View) -> Mask:
     """Return a mask (k_in,) of the sources that are not Byzantine and sent a valid message."""
     return ~mark_colluders(view.sources, view) & inbox.valid
 
@@ -45,13 +45,13 @@ def mark_colluders(ranks: tuple[int, ...], view: View) -> Mask:
     if not count_nodes(view.rank):
         return np.array([rank in view.colluders for rank in ranks], dtype=np.bool_)
     layout = find_layout(ranks, count_nodes(view.rank))
-    is_byzantine: Mask = layout.unflatten(cast(RankSet, view.colluders).mark(layout.flatten(ranks)))
+    is_byzantine: Mask = layout.unflatten(cast(RankSet, view.colluders).mark_members(layout.flatten(ranks)))
     return is_byzantine
 
 
-def honest_messages(inbox: Inbox, view: View) -> NDArray[np.float64]:
+def copy_honest_messages(inbox: Inbox, view: View) -> NDArray[np.float64]:
     """Return a copy (h, f, d) of the valid messages from honest sources, in double precision."""
-    return inbox.messages[honest_rows(inbox, view)].astype(np.float64)
+    return inbox.messages[mark_honest_sources(inbox, view)].astype(np.float64)
 
 
 def summarise_honest(summarise: Callable[[Block], Any], own_message: Mat, inbox: Inbox, is_honest: Mask) -> Any:
@@ -66,7 +66,7 @@ def summarise_honest(summarise: Callable[[Block], Any], own_message: Mat, inbox:
     honest_links = links.flatten(is_honest)
     layout = Layout(1 + np.bincount(links.owners[honest_links], minlength=node_count))
     block = np.empty((layout.total, *own_message.shape), np.result_type(own_message.dtype, inbox.messages.dtype))
-    block[layout.starts] = rows_of(own_message, node_count)
+    block[layout.starts] = get_node_rows(own_message, node_count)
     block[layout.tail_entries] = links.flatten(inbox.messages)[honest_links]
     return apply_by_length(summarise, layout.unflatten(block))
 
@@ -93,21 +93,21 @@ def compute_honest_moments(own_message: Any, inbox: Inbox, is_honest: Any) -> An
     return Batched(mean), Batched(np.sqrt(squares.sum(axis=1) / counts))
 
 
-def honest_ranks(inbox: Inbox, view: View) -> tuple[int, ...]:
-    """Return the ranks that sent the valid honest messages, in the order of ``honest_messages``."""
-    return tuple(view.sources[index] for index in honest_rows(inbox, view).nonzero()[0])
+def list_honest_senders(inbox: Inbox, view: View) -> tuple[int, ...]:
+    """Return the ranks that sent the valid honest messages, in the order of ``copy_honest_messages``."""
+    return tuple(view.sources[index] for index in mark_honest_sources(inbox, view).nonzero()[0])
 
 
-def honest_targets(inbox: Inbox, view: View) -> list[tuple[int, int]]:
+def list_honest_targets(inbox: Inbox, view: View) -> list[tuple[int, int]]:
     """Return a pair of indices for each honest target whose message was received.
 
-    The first is the target's row in the outbox, and the second is its row in the result of ``honest_messages``.
+    The first is the target's row in the outbox, and the second is its row in the result of ``copy_honest_messages``.
     """
     if count_nodes(view.rank) and len(view.sources) == len(view.targets):
-        is_undirected = (make_array(view.sources, view.rank) == make_array(view.targets, view.rank)).all()
+        is_undirected = (make_rank_array(view.sources, view.rank) == make_rank_array(view.targets, view.rank)).all()
         if is_undirected:
-            return [(row, index) for index, row in enumerate(np.flatnonzero(honest_rows(inbox, view)).tolist())]
-    index_by_rank = {int(rank): index for index, rank in enumerate(honest_ranks(inbox, view))}
+            return [(row, index) for index, row in enumerate(np.flatnonzero(mark_honest_sources(inbox, view)).tolist())]
+    index_by_rank = {int(rank): index for index, rank in enumerate(list_honest_senders(inbox, view))}
     return [(row, index_by_rank[target]) for row, target in enumerate(view.targets) if target in index_by_rank]
 
 

@@ -13,10 +13,10 @@ from typing import Any, Protocol, runtime_checkable
 import numpy as np
 
 from dmtl.attacks._received import Rushing
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Attack, Block, Inbox, Mat, Task, Vec, View
 
-__all__ = ["RecordForger", "RelaysRecords", "forge_column", "forge_first_records"]
+__all__ = ["RecordForger", "RelaysRecords", "forge_first_records", "forge_penalty_record"]
 
 _DECOYS = 20
 """The number of features that forged z-scores promote. Each then has about the largest z-score that counts."""
@@ -28,13 +28,13 @@ _ECHO_NOISE = 2.0
 class RelaysRecords(Protocol):
     """A method whose messages end with records."""
 
-    def _exposes_equivocation(self) -> bool:
+    def _can_expose_equivocation(self) -> bool:
         """Return whether ranks exclude an author that has signed two versions of the same record."""
 
-    def _has_just_heard_neighbours(self, view: View) -> bool:
+    def _has_fresh_records(self, view: View) -> bool:
         """Return whether this is the one round of an edition that follows the arrival of the neighbours' records."""
 
-    def _list_latest(self, state: Any) -> dict[int, tuple[int, Vec]]:
+    def _list_latest_records(self, state: Any) -> dict[int, tuple[int, Vec]]:
         """Return the edition and the slopes (d,) of each author's latest record, by the author's rank."""
 
     def _forge_records(self, state: Any, slopes: Vec | None, relays: bool, task: Task, view: View) -> Mat:
@@ -55,7 +55,7 @@ def forge_first_records(
     if not records:
         return {}
     models = np.array([slopes for slopes, _ in records.values()])
-    squares = np.mean([_normalise(z_scores) ** 2 for _, z_scores in records.values()], axis=0)
+    squares = np.mean([_normalise_vectors(z_scores) ** 2 for _, z_scores in records.values()], axis=0)
     # The features just below the strongest ones are the decoys that need the smallest boost.
     runners_up = np.argsort(-squares)[min(10, len(squares) // 2) :]
     forgeries = {}
@@ -63,20 +63,20 @@ def forge_first_records(
         aim = aims[rank]
         if aim != "echo":
             decoys = np.roll(runners_up, -_DECOYS * index * (aim == "flatten"))[: min(_DECOYS, len(squares) // 4 + 1)]
-            z_scores = _normalise(np.isin(np.arange(len(squares)), decoys) + 1e-3)
-            z_scores += (aim in ("mislead", "pull")) * _normalise(records[rank][1])
+            z_scores = _normalise_vectors(np.isin(np.arange(len(squares)), decoys) + 1e-3)
+            z_scores += (aim in ("mislead", "pull")) * _normalise_vectors(records[rank][1])
             forgeries[rank] = _forge_slopes(aim, models, rank, seed), z_scores
     return forgeries
 
 
-def forge_column(aim: str, first_records: Block, latest_records: Block, view: View) -> Mat:
+def forge_penalty_record(aim: str, first_records: Block, latest_records: Block, view: View) -> Mat:
     """Return a forged record for a screened penalty, from the first and the latest true ones (k, vectors, p).
 
     All its vectors have the median length, so that none is clipped, and point in one false direction.
     """
     models = first_records[:, 0]
     key = (view.rank + 1) * (aim in ("flatten", "echo"))
-    direction = _normalise(stream(view.seed, Purpose.COLLUSION, key).choice([-1.0, 1.0], models.shape[1]))
+    direction = _normalise_vectors(make_rng(view.seed, Purpose.COLLUSION, key).choice([-1.0, 1.0], models.shape[1]))
     if aim == "echo":
         # The victim's model and gradients lie in the span of its rows, which can least detect noise outside that span.
         victim = view.colluders.index(view.rank) * len(models) // len(view.colluders)
@@ -84,17 +84,19 @@ def forge_column(aim: str, first_records: Block, latest_records: Block, view: Vi
             np.array([models[victim], first_records[victim, -1], latest_records[victim, -1]]).T
         ).Q
         direction = (
-            _normalise(latest_records[victim, :-1].sum(axis=0)) + direction - victim_basis @ (direction @ victim_basis)
+            _normalise_vectors(latest_records[victim, :-1].sum(axis=0))
+            + direction
+            - victim_basis @ (direction @ victim_basis)
         )
     elif aim == "erase":
         direction = -models.mean(axis=0)
     elif aim == "pull":
         leading_direction = np.linalg.svd(models, full_matrices=False).Vh[0]
         direction += leading_direction * np.sign(models.mean(axis=0) @ leading_direction)
-    return np.outer(np.median(np.linalg.norm(latest_records, axis=2), axis=0), _normalise(direction))
+    return np.outer(np.median(np.linalg.norm(latest_records, axis=2), axis=0), _normalise_vectors(direction))
 
 
-def _normalise(vectors: Mat) -> Mat:
+def _normalise_vectors(vectors: Mat) -> Mat:
     unit_vectors: Mat = vectors / (np.linalg.norm(vectors, axis=-1, keepdims=True) + 1e-300)
     return unit_vectors
 
@@ -104,17 +106,17 @@ def _draw_direction(models: Mat, seed: int, key: int = 0) -> Vec:
 
     The proportions keep a receiver from clipping any entry.
     """
-    return _normalise(
-        stream(seed, Purpose.COLLUSION, key).standard_normal(models.shape[1]) * np.abs(models).mean(axis=0)
+    return _normalise_vectors(
+        make_rng(seed, Purpose.COLLUSION, key).standard_normal(models.shape[1]) * np.abs(models).mean(axis=0)
     )
 
 
 def _forge_slopes(aim: str, models: Mat, rank: int, seed: int) -> Vec:
     """Return false slopes (d,) for ``aim`` that have the median norm of the true ``models`` (k, d)."""
-    mean = _normalise(_normalise(models).mean(axis=0))
+    mean = _normalise_vectors(_normalise_vectors(models).mean(axis=0))
     noise = _draw_direction(models, seed, (rank + 1) * (aim == "flatten"))
     direction = {"erase": noise - mean, "pull": noise + mean}.get(aim, noise)
-    slopes: Vec = _normalise(direction) * np.median(np.linalg.norm(models, axis=1))
+    slopes: Vec = _normalise_vectors(direction) * np.median(np.linalg.norm(models, axis=1))
     return slopes
 
 
@@ -133,13 +135,13 @@ class RecordForger(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious, memory = self.leading(outbox, inbox, memory, task, view) if self.leading else (outbox.copy(), memory)
-        latest_records = self.method._list_latest(self.state)
+        latest_records = self.method._list_latest_records(self.state)
         edition = latest_records[view.rank][0] if view.rank in latest_records else 0
         honest_records = {origin: record for origin, record in latest_records.items() if origin not in view.colluders}
         models = np.array([slopes for _, slopes in honest_records.values()])
         default_slopes = _forge_slopes(self.aim, models, view.rank, view.seed) if edition and honest_records else None
-        is_equivocating = self.relay == "equivocate" or not self.method._exposes_equivocation()
-        if not (is_equivocating or self.method._has_just_heard_neighbours(view)):
+        is_equivocating = self.relay == "equivocate" or not self.method._can_expose_equivocation()
+        if not (is_equivocating or self.method._has_fresh_records(view)):
             default_slopes = None
         for row, target in enumerate(view.targets):
             slopes = default_slopes
@@ -151,7 +153,7 @@ class RecordForger(Rushing):
             if self.aim == "echo" and default_slopes is not None and victims:
                 # Once the victims' records have arrived, send back their deviations from the honest mean.
                 steps = [
-                    _normalise(model - models.mean(axis=0))
+                    _normalise_vectors(model - models.mean(axis=0))
                     for record_edition, model in victims
                     if record_edition >= edition
                 ]

@@ -9,7 +9,7 @@ from functools import cached_property
 import numpy as np
 
 from dmtl.core._summary import Forgery, Rehearsal
-from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.random import NETWORK, Purpose, make_rng
 from dmtl.core.types import Mat, Vec
 
 __all__ = ["SummarySearch"]
@@ -30,8 +30,10 @@ class SummarySearch:
 
     def __call__(self, rehearsal: Rehearsal, seed: int) -> Mapping[int, Forgery]:
         """Return the forgery of each colluder."""
-        candidates = _Candidates(rehearsal, stream(seed, Purpose.COLLUSION, NETWORK))
-        trials = [(rehearsal.measure_harm(forgeries), forgeries) for forgeries in candidates.list_for(self.aim)]
+        candidates = _Candidates(rehearsal, make_rng(seed, Purpose.COLLUSION, NETWORK))
+        trials = [
+            (rehearsal.measure_harm(forgeries), forgeries) for forgeries in candidates.generate_forgeries(self.aim)
+        ]
         harm, best_forgeries = max(trials, key=lambda pair: pair[0])
         length = 1.0
         tried_lengths = {length}
@@ -66,35 +68,38 @@ class _Candidates:
     rehearsal: Rehearsal
     rng: np.random.Generator
 
-    def list_for(self, aim: str) -> Iterator[dict[int, Forgery]]:
+    def generate_forgeries(self, aim: str) -> Iterator[dict[int, Forgery]]:
         """Yield one forgery for every colluder, by rank, for each strategy that serves ``aim``."""
         rehearsal = self.rehearsal
         count = len(rehearsal.colluders)
         if aim == "erase":  # Pull the slopes towards zero, or make tasks look unrelated.
             towards_zero = -rehearsal.mean * rehearsal.is_slope
-            yield self._forge(towards_zero, weight=1.5)
-            yield self._forge(towards_zero + self._draw(count) * self._measure(towards_zero) / self._usual_length)
-            yield self._forge(self._draw(count))
+            yield self._make_forgeries(towards_zero, weight=1.5)
+            yield self._make_forgeries(
+                towards_zero
+                + self._draw_directions(count) * self._compute_lengths(towards_zero) / self._median_deviation
+            )
+            yield self._make_forgeries(self._draw_directions(count))
         elif aim == "mislead":  # Use one false direction, alone or hidden in noise.
-            shared_direction = self._draw(1)
-            yield self._forge(shared_direction, weight=1.5)
-            yield self._forge(shared_direction, keeps_noise=True)
-            yield self._forge(shared_direction + self._draw(count), weight=1.5)
+            shared_direction = self._draw_directions(1)
+            yield self._make_forgeries(shared_direction, weight=1.5)
+            yield self._make_forgeries(shared_direction, keeps_noise=True)
+            yield self._make_forgeries(shared_direction + self._draw_directions(count), weight=1.5)
         elif aim == "pull":  # Pull in a direction that the honest rows barely resist.
             eigenvalues, eigenvectors = np.linalg.eigh(rehearsal.curvature)
             nearness = np.exp(-(np.log(np.maximum(eigenvalues / eigenvalues.mean(), 1e-9) / WEAK_CURVATURE) ** 2))
             weak_direction = eigenvectors @ (nearness * self.rng.standard_normal(len(eigenvalues)))
-            yield self._forge(weak_direction, weight=1.5)
-            yield self._forge(weak_direction, stiffness=1.0)
-            yield self._forge(weak_direction, keeps_noise=True, stiffness=0.2)
+            yield self._make_forgeries(weak_direction, weight=1.5)
+            yield self._make_forgeries(weak_direction, stiffness=1.0)
+            yield self._make_forgeries(weak_direction, keeps_noise=True, stiffness=0.2)
         elif aim == "flatten":  # Claim that all tasks are alike, with much weight and a little bias.
-            yield self._forge(self._draw(1), length=0.2, weight=100.0)
-            yield self._forge(self._draw(1), length=0.4, weight=3.0)
+            yield self._make_forgeries(self._draw_directions(1), length=0.2, weight=100.0)
+            yield self._make_forgeries(self._draw_directions(1), length=0.4, weight=3.0)
         else:  # Send the honest tasks' own noise back to them.
-            yield self._forge(rehearsal.deviations[np.arange(count) % len(rehearsal.deviations)], length=1.0)
-            yield self._forge(rehearsal.deviations[:count].sum(axis=0), length=1.0)
+            yield self._make_forgeries(rehearsal.deviations[np.arange(count) % len(rehearsal.deviations)], length=1.0)
+            yield self._make_forgeries(rehearsal.deviations[:count].sum(axis=0), length=1.0)
 
-    def _forge(
+    def _make_forgeries(
         self,
         directions: Mat,
         length: float = FIRST_LENGTH,
@@ -104,24 +109,26 @@ class _Candidates:
     ) -> dict[int, Forgery]:
         """Return each colluder's forgery, which shifts along ``directions`` by ``length`` median deviations."""
         colluders = self.rehearsal.colluders
-        shifts = np.broadcast_to(length * self._normalise(directions), (len(colluders), len(self.rehearsal.mean)))
+        shifts = np.broadcast_to(length * self._scale_to_median(directions), (len(colluders), len(self.rehearsal.mean)))
         return {rank: Forgery(shifts[index], weight, keeps_noise, stiffness) for index, rank in enumerate(colluders)}
 
-    def _draw(self, count: int) -> Mat:
+    def _draw_directions(self, count: int) -> Mat:
         """Return random directions (count, d) as long as the median deviation, among the slopes if any exist."""
         is_slope = self.rehearsal.is_slope
-        return self._normalise(self.rng.standard_normal((count, len(is_slope))) * (is_slope | ~is_slope.any()))
+        return self._scale_to_median(self.rng.standard_normal((count, len(is_slope))) * (is_slope | ~is_slope.any()))
 
-    def _normalise(self, directions: Mat) -> Mat:
+    def _scale_to_median(self, directions: Mat) -> Mat:
         """Return ``directions`` scaled to the median length of the honest tasks' deviations."""
-        scaled_directions: Mat = directions * (self._usual_length / (self._measure(directions) + 1e-300))[..., None]
+        scaled_directions: Mat = (
+            directions * (self._median_deviation / (self._compute_lengths(directions) + 1e-300))[..., None]
+        )
         return scaled_directions
 
-    def _measure(self, directions: Mat) -> Vec:
+    def _compute_lengths(self, directions: Mat) -> Vec:
         """Return the lengths of ``directions`` in the norm that the curvature of an average task defines."""
         lengths: Vec = np.sqrt(np.maximum(np.vecdot(directions @ self.rehearsal.curvature, directions), 0.0))
         return lengths
 
     @cached_property
-    def _usual_length(self) -> float:
-        return float(np.median(self._measure(self.rehearsal.deviations))) + 1e-100
+    def _median_deviation(self) -> float:
+        return float(np.median(self._compute_lengths(self.rehearsal.deviations))) + 1e-100

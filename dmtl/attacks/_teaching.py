@@ -11,19 +11,19 @@ from typing import Any, Literal, NamedTuple
 import numpy as np
 
 from dmtl.attacks._checks import check_choice, check_factor, check_finite
-from dmtl.attacks._received import Rushing, honest_rows, honest_targets
+from dmtl.attacks._received import Rushing, list_honest_targets, mark_honest_sources
 from dmtl.attacks.minimisers import TargetVectors
 from dmtl.core._classifier import Classifier
 from dmtl.core.types import Block, Inbox, Mat, Task, Vec, View
 
-__all__ = ["DISGUISED", "Backdoor", "Creep", "Edge", "Steer", "Teach"]
+__all__ = ["DISGUISED_STEER", "Backdoor", "Creep", "Edge", "Steer", "Teach"]
 
 Lesson = Literal["labels", "ascent"]
-AIM_MEMORY = 0.8
+DIRECTION_DECAY = 0.8
 """The factor by which ``Steer`` discounts the sum of the earlier directions in each round."""
 
 
-def find_direction(lesson: Lesson, target_message: Mat, own_message: Mat, task: Task) -> Mat:
+def find_attack_direction(lesson: Lesson, target_message: Mat, own_message: Mat, task: Task) -> Mat:
     """Return a direction (f, d) in which moving the target's model harms it.
 
     For the lesson 'labels' on a classifier, it is the descent direction for wrong labels. Otherwise it is the gradient
@@ -77,16 +77,16 @@ class Steer(Rushing):
         return TargetVectors(np.zeros((0, 0)))
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        messages = inbox.messages[honest_rows(inbox, view)]
+        messages = inbox.messages[mark_honest_sources(inbox, view)]
         shape = (3, *outbox.shape)
         history = memory.rows.reshape(shape).copy() if memory.rows.size else np.zeros(shape)
         last_models, last_messages, directions = history
         malicious = outbox.copy()
-        aim = self.aim or partial(find_direction, "ascent")
-        for row, index in honest_targets(inbox, view):
+        aim = self.aim or partial(find_attack_direction, "ascent")
+        for row, index in list_honest_targets(inbox, view):
             target_message = messages[index]
             direction = aim(target_message, outbox[row], task)
-            directions[row] = AIM_MEMORY * directions[row] + direction / (np.linalg.norm(direction) or 1.0)
+            directions[row] = DIRECTION_DECAY * directions[row] + direction / (np.linalg.norm(direction) or 1.0)
             mean_of_others = (messages.sum(axis=0) - target_message + outbox[row]) / len(messages)
             step = scale_like_honest(np.sign(directions[row]), messages, index, outbox[row])
             change = self._choose_goal(target_message, mean_of_others, step, view.targets[row]) - last_messages[row]
@@ -102,7 +102,7 @@ class Steer(Rushing):
         return target + self.disguise * (others - target) + self.scale * step
 
 
-DISGUISED = Steer(scale=0.6, disguise=0.25, pace=1.3)
+DISGUISED_STEER = Steer(scale=0.6, disguise=0.25, pace=1.3)
 """The most harmful settings of ``Steer`` that were found to pass the checks of 'median-pull'."""
 
 
@@ -130,9 +130,9 @@ class Teach(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
-        messages = inbox.messages[honest_rows(inbox, view)]
-        for row, index in honest_targets(inbox, view):
-            direction = find_direction(self.lesson, messages[index], outbox[row], task)
+        messages = inbox.messages[mark_honest_sources(inbox, view)]
+        for row, index in list_honest_targets(inbox, view):
+            direction = find_attack_direction(self.lesson, messages[index], outbox[row], task)
             malicious[row] = messages[index] + self.scale * scale_like_honest(direction, messages, index, outbox[row])
         return malicious, memory
 
@@ -143,16 +143,16 @@ class _AtTheEdge(Rushing):
     __slots__ = ()
 
     @abstractmethod
-    def _aim(self, target_message: Mat, own_message: Mat, task: Task) -> Mat:
+    def _choose_direction(self, target_message: Mat, own_message: Mat, task: Task) -> Mat:
         """Return a direction (f, d). Its positive entries select the largest value, and the others the smallest."""
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
-        messages = inbox.messages[honest_rows(inbox, view)]
+        messages = inbox.messages[mark_honest_sources(inbox, view)]
         lowest = messages.min(axis=0, initial=np.inf)
         highest = messages.max(axis=0, initial=-np.inf)
-        for row, index in honest_targets(inbox, view):
-            malicious[row] = np.where(self._aim(messages[index], outbox[row], task) > 0, highest, lowest)
+        for row, index in list_honest_targets(inbox, view):
+            malicious[row] = np.where(self._choose_direction(messages[index], outbox[row], task) > 0, highest, lowest)
         return malicious, memory
 
 
@@ -173,8 +173,8 @@ class Edge(_AtTheEdge):
     def __post_init__(self) -> None:
         check_choice("edge", "lesson", self.lesson, ("labels", "ascent"))
 
-    def _aim(self, target_message: Mat, own_message: Mat, task: Task) -> Mat:
-        return find_direction(self.lesson, target_message, own_message, task)
+    def _choose_direction(self, target_message: Mat, own_message: Mat, task: Task) -> Mat:
+        return find_attack_direction(self.lesson, target_message, own_message, task)
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,16 +199,16 @@ class Backdoor(_AtTheEdge):
         check_finite("backdoor", "value", self.value, "that of the features in the trigger")
 
     def init(self, task: Task, view: View) -> Any:
-        return DISGUISED.init(task, view) if self.paced else ()
+        return DISGUISED_STEER.init(task, view) if self.paced else ()
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         if self.paced:
-            return Steer(1.0, 0.5, DISGUISED.pace, self._aim)(outbox, inbox, memory, task, view)
+            return Steer(1.0, 0.5, DISGUISED_STEER.pace, self._choose_direction)(outbox, inbox, memory, task, view)
         return _AtTheEdge.__call__(self, outbox, inbox, memory, task, view)
 
-    def _aim(self, target_message: Mat, own_message: Mat, task: Task) -> Mat:
+    def _choose_direction(self, target_message: Mat, own_message: Mat, task: Task) -> Mat:
         if not (isinstance(task, Classifier) and task.classes and task.dim == target_message.shape[1]):
-            return find_direction("ascent", target_message, own_message, task)
+            return find_attack_direction("ascent", target_message, own_message, task)
         return np.broadcast_to(
             -task.grad(target_message[0]) - task._plant_trigger(self.value).grad(target_message[0]),
             target_message.shape,
@@ -245,11 +245,11 @@ class Creep(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Course, task: Task, view: View) -> tuple[Block, Course]:
         malicious = outbox.copy()
-        messages = inbox.messages[honest_rows(inbox, view)]
+        messages = inbox.messages[mark_honest_sources(inbox, view)]
         if not (len(messages) and len(outbox)):
             return malicious, memory
         mean: Vec = messages.mean(axis=0)
-        direction = find_direction("labels", mean, outbox[0], task).astype(np.float64)
+        direction = find_attack_direction("labels", mean, outbox[0], task).astype(np.float64)
         direction /= np.linalg.norm(direction) or 1.0
         if memory.direction.size:
             direction += memory.direction

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from dmtl.attacks._received import Rushing, honest_messages, honest_ranks, honest_targets
+from dmtl.attacks._received import Rushing, copy_honest_messages, list_honest_senders, list_honest_targets
 from dmtl.core.types import Block, Inbox, Task, Vec, View
 
 __all__ = ["Coefficients", "WeightedDifferences"]
@@ -30,10 +30,10 @@ class WeightedDifferences(Rushing):
     knowledge: ClassVar[str] = "omniscient"
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages, ranks = outbox.copy(), honest_messages(inbox, view), honest_ranks(inbox, view)
+        malicious, messages, ranks = outbox.copy(), copy_honest_messages(inbox, view), list_honest_senders(inbox, view)
         # The messages are centred, so that no digits are lost where the honest ranks nearly agree.
         deviations = messages - messages.mean(axis=0) if len(messages) else messages
-        for row, index in honest_targets(inbox, view):
+        for row, index in list_honest_targets(inbox, view):
             a = self.coefficients(view.targets[row], ranks)
             malicious[row] = messages[index] + np.tensordot(a, deviations, 1) - a.sum() * deviations[index]
         return malicious, ()

@@ -9,13 +9,13 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._received import Rushing, compute_honest_moments, count_colluders, honest_rows
+from dmtl.attacks._received import Rushing, compute_honest_moments, count_colluders, mark_honest_sources
 from dmtl.core._batched.ragged import apply_by_length
-from dmtl.core._batched.values import each, on_any_node
+from dmtl.core._batched.values import each, is_true_on_any_node
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Task, View
 
-__all__ = ["ALIE", "z_max"]
+__all__ = ["ALIE", "compute_z_max"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,17 +41,17 @@ class ALIE(Rushing):
             raise ConfigError(f"'alie' has z={self.z}. z is a finite number; leave it out to compute it.")
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        is_honest = honest_rows(inbox, view)
-        if not (on_any_node(is_honest.any()) and outbox.shape[0]):
+        is_honest = mark_honest_sources(inbox, view)
+        if not (is_true_on_any_node(is_honest.any()) and outbox.shape[0]):
             return outbox.copy(), ()
         own_message = apply_by_length(lambda messages: messages.mean(axis=0), outbox)
         mean, deviation = compute_honest_moments(own_message, inbox, is_honest)
-        z = each(z_max, is_honest.shape[0] + 1, count_colluders(view)) if self.z is None else self.z
+        z = each(compute_z_max, is_honest.shape[0] + 1, count_colluders(view)) if self.z is None else self.z
         return np.where(is_honest.any(), mean - z * deviation, outbox).astype(outbox.dtype), ()
 
 
 @cache
-def z_max(n: int, b: int) -> float:
+def compute_z_max(n: int, b: int) -> float:
     """Return ALIE's shift, in standard deviations, for ``b`` Byzantine vectors among ``n``.
 
     It is the largest shift at which enough honest vectors lie farther from the mean, clipped to [0.3, 3].

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dmtl.attacks._checks import check_finite
-from dmtl.attacks._received import Rushing, count_colluders, honest_messages
+from dmtl.attacks._received import Rushing, copy_honest_messages, count_colluders
 from dmtl.core.types import Block, Inbox, Task, View
 
 __all__ = ["Boost"]
@@ -34,7 +34,7 @@ class Boost(Rushing):
             check_finite("boost", "scale", self.scale, "the factor on the difference from the mean")
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
         if len(messages):
             mu = messages.mean(axis=0)
             scale = 1 + len(messages) / count_colluders(view) if self.scale is None else self.scale

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dmtl.attacks._checks import check_factor
-from dmtl.attacks._received import Rushing, count_colluders, honest_rows, honest_targets
+from dmtl.attacks._received import Rushing, count_colluders, list_honest_targets, mark_honest_sources
 from dmtl.core.types import Block, Inbox, Task, View
 
 __all__ = ["Dissensus"]
@@ -34,8 +34,8 @@ class Dissensus(Rushing):
         check_factor("dissensus", "eps", self.eps)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), inbox.messages[honest_rows(inbox, view)]
-        for row, index in honest_targets(inbox, view):
+        malicious, messages = outbox.copy(), inbox.messages[mark_honest_sources(inbox, view)]
+        for row, index in list_honest_targets(inbox, view):
             x = messages[index]
             malicious[row] = x - self.eps / count_colluders(view) * (messages - x).sum(axis=0)
         return malicious, ()

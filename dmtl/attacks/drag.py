@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.attacks._checks import check_factor, check_finite
-from dmtl.attacks._received import Rushing, honest_messages, honest_targets, mark_colluders
+from dmtl.attacks._received import Rushing, copy_honest_messages, list_honest_targets, mark_colluders
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Task, View
 
@@ -43,8 +43,8 @@ class Drag(Rushing):
         check_finite("drag", "target", self.target, "the value of every coordinate of the common point")
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        start, messages = outbox.copy(), honest_messages(inbox, view)
-        for row, index in honest_targets(inbox, view):
+        start, messages = outbox.copy(), copy_honest_messages(inbox, view)
+        for row, index in list_honest_targets(inbox, view):
             start[row] = messages[index]
         malicious: Block = start + self.r * (self.target - start)
         malicious = np.where(mark_colluders(view.targets, view)[:, None, None], outbox, malicious)

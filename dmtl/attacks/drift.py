@@ -7,9 +7,9 @@ from typing import Any, Literal
 
 import numpy as np
 
-from dmtl.attacks._directions import common_direction, unit
+from dmtl.attacks._directions import draw_common_direction, normalise_vector
 from dmtl.attacks._neighbourhoods import Observation
-from dmtl.attacks.minimisers import TargetVectors, minimiser
+from dmtl.attacks.minimisers import TargetVectors, find_minimiser
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Vec, View
@@ -47,26 +47,26 @@ class Drift(Omniscient):
     def prepare(self, view: View, known: Knowledge) -> Any:
         if self.away == "plan":
             return ()
-        return TargetVectors.of(view, known, lambda task: minimiser(task, view.weights.dtype))
+        return TargetVectors.from_tasks(view, known, lambda task: find_minimiser(task, view.weights.dtype))
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
-        malicious, observation = outbox.copy(), Observation.of(outbox, inbox, view, known)
-        shared_direction = common_direction(view, outbox.shape[2])
+        malicious, observation = outbox.copy(), Observation.from_inbox(outbox, inbox, view, known)
+        shared_direction = draw_common_direction(view, outbox.shape[2])
         for index, target in enumerate(view.targets):
             u = shared_direction
             for row in range(outbox.shape[1]):
-                neighbourhood = observation.around(target, row)
+                neighbourhood = observation.build_neighbourhood(target, row)
                 if neighbourhood is None:
                     break
                 if row == 0 and isinstance(memory, TargetVectors):
-                    u = _away(neighbourhood.rows[0], memory.rows[index], shared_direction)
-                malicious[index, row] = neighbourhood.rows[0] + self.reach * neighbourhood.nearest * u
+                    u = _compute_outward_direction(neighbourhood.rows[0], memory.rows[index], shared_direction)
+                malicious[index, row] = neighbourhood.rows[0] + self.reach * neighbourhood.nearest_distance * u
         return malicious
 
 
-def _away(x: Vec, optimum: Vec, fallback: Vec) -> Vec:
+def _compute_outward_direction(x: Vec, optimum: Vec, fallback: Vec) -> Vec:
     """Return the unit vector from ``optimum`` to ``x``, or ``fallback`` if the two are equal."""
     difference = np.zeros(len(x))
     size = min(len(x), len(optimum))  # A message may be longer or shorter than the model.
     difference[:size] = x[:size] - optimum[:size]
-    return unit(difference) if difference.any() else fallback
+    return normalise_vector(difference) if difference.any() else fallback

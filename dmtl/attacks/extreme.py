@@ -8,7 +8,7 @@ from typing import Any, Literal
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.mailbox import CAP
+from dmtl.core.mailbox import MAX_NORM
 from dmtl.core.types import Attack, Block, Inbox, Task, View
 
 __all__ = ["Extreme"]
@@ -37,19 +37,19 @@ class Extreme(Attack):
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = np.empty_like(outbox)
         size = malicious[:1].size
-        numbers = self._numbers(malicious.dtype.itemsize, size)
+        numbers = self._list_values(malicious.dtype.itemsize, size)
         for index in range(len(malicious)):
             offset = view.round + index
             malicious[index] = numbers[(offset + np.arange(size)) % len(numbers)].reshape(malicious.shape[1:])
         return malicious, ()
 
-    def _numbers(self, itemsize: int, size: int) -> NDArray[np.float64]:
+    def _list_values(self, itemsize: int, size: int) -> NDArray[np.float64]:
         """Return the extreme values for the setting ``kind``, for messages of ``size`` entries."""
         value_by_kind = {
             "inf": np.inf,
             "minus-inf": -np.inf,
             "huge": _HUGE[itemsize],
-            "cap": 0.99 * CAP[itemsize] / max(size, 1) ** 0.5,
+            "cap": 0.99 * MAX_NORM[itemsize] / max(size, 1) ** 0.5,
             "denormal": _DENORMAL[itemsize],
             "minus-zero": -0.0,
         }

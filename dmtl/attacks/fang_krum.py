@@ -9,15 +9,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.attacks._deviations import Deviations
-from dmtl.attacks._received import Rushing, count_colluders, honest_messages, honest_targets
+from dmtl.attacks._received import Rushing, copy_honest_messages, count_colluders, list_honest_targets
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Mask, Task, View
 
 __all__ = ["FangKrum"]
 
-_STEP = 2.0**-0.25
+_SHRINK_FACTOR = 2.0**-0.25
 """The factor by which the search shortens the shift until Krum selects the malicious vector."""
-_STEPS = 160
+_MAX_SHRINK_STEPS = 160
 _HALVINGS = 30
 
 
@@ -50,15 +50,15 @@ class FangKrum(Rushing):
             )
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
         b = count_colluders(view) if self.b is None else self.b
-        targets = honest_targets(inbox, view)
+        targets = list_honest_targets(inbox, view)
         rows, indices = [row for row, _ in targets], [index for _, index in targets]
         for vector_index in range(outbox.shape[1] if targets else 0):
-            deviations = Deviations.of(messages[:, vector_index])
+            deviations = Deviations.from_vectors(messages[:, vector_index])
             directions = -np.sign(deviations.each[indices])
             directions /= np.maximum(np.linalg.norm(directions, axis=1, keepdims=True), 1.0)
-            g = _Selection(deviations, b).farthest(directions @ deviations.each.T)
+            g = _Selection(deviations, b).find_largest_shift(directions @ deviations.each.T)
             malicious[rows, vector_index] = deviations.mean - g[:, None] * directions
         return malicious, ()
 
@@ -87,7 +87,7 @@ class _Selection:
         """The possible numbers of copies of z among the nearest neighbours of an honest vector."""
         self.bound = float(np.sqrt(self.squares.max()) + np.sqrt(self.sums[:, -1].min()))
 
-    def selects(self, g: NDArray[np.float64], projections: NDArray[np.float64]) -> Mask:
+    def is_selected(self, g: NDArray[np.float64], projections: NDArray[np.float64]) -> Mask:
         """Return a mask (v,) of the shifts ``g`` at which no honest vector has a lower score than z.
 
         ``projections`` (v, h) holds the inner products (x_j - mu) . u.
@@ -101,20 +101,20 @@ class _Selection:
         malicious_score = np.sort(squared_distances, axis=1)[:, : max(self.counted - self.b + 1, 0)].sum(axis=1)
         return np.asarray(malicious_score <= honest_scores.min(axis=1))
 
-    def farthest(self, projections: NDArray[np.float64]) -> NDArray[np.float64]:
+    def find_largest_shift(self, projections: NDArray[np.float64]) -> NDArray[np.float64]:
         """Return, for each direction, the largest shift g (v,) at which Krum selects z, or 0 if it never does."""
         upper = lower = np.full(len(projections), self.bound)
         if self.b > self.counted:  # The score of z then consists only of zero distances to its copies.
             return lower
-        is_selected = self.selects(lower, projections)
-        for _ in range(_STEPS):
+        is_selected = self.is_selected(lower, projections)
+        for _ in range(_MAX_SHRINK_STEPS):
             if is_selected.all():
                 break
-            upper, lower = np.where(is_selected, upper, lower), np.where(is_selected, lower, lower * _STEP)
-            is_selected |= self.selects(lower, projections)
+            upper, lower = np.where(is_selected, upper, lower), np.where(is_selected, lower, lower * _SHRINK_FACTOR)
+            is_selected |= self.is_selected(lower, projections)
         lower, upper = lower * is_selected, upper * is_selected
         for _ in range(_HALVINGS):
             middle = (lower + upper) / 2
-            is_middle_selected = self.selects(middle, projections)
+            is_middle_selected = self.is_selected(middle, projections)
             lower, upper = np.where(is_middle_selected, middle, lower), np.where(is_middle_selected, upper, middle)
         return np.asarray(lower)

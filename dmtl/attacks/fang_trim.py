@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.attacks._received import Rushing, honest_messages, honest_targets
+from dmtl.attacks._received import Rushing, copy_honest_messages, list_honest_targets
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
 from dmtl.core.types import Block, Inbox, Task, View
@@ -41,18 +41,21 @@ class FangTrim(Rushing):
             raise ConfigError(f"'fang-trim' has factor={self.factor}. factor is finite and at least 1.")
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
         if not len(messages):
             return malicious, ()
         share = view.rng(Purpose.ATTACK).random(outbox.shape[1:])
         mean = messages.mean(axis=0)
-        high_values, low_values = self._beyond(messages.max(axis=0), share), -self._beyond(-messages.min(axis=0), share)
-        for row, index in honest_targets(inbox, view):
+        high_values, low_values = (
+            self._exceed_maximum(messages.max(axis=0), share),
+            -self._exceed_maximum(-messages.min(axis=0), share),
+        )
+        for row, index in list_honest_targets(inbox, view):
             move = mean - messages[index]
             malicious[row] = np.where(move < 0, high_values, np.where(move > 0, low_values, mean))
         return malicious, ()
 
-    def _beyond(self, maxima: NDArray[np.float64], share: NDArray[np.float64]) -> NDArray[np.float64]:
+    def _exceed_maximum(self, maxima: NDArray[np.float64], share: NDArray[np.float64]) -> NDArray[np.float64]:
         """Return values above ``maxima``, at ``share`` of the way to the limit that ``factor`` sets."""
         end = np.where(maxima > 0, maxima * self.factor, maxima / self.factor)
         return maxima + share * (end - maxima)

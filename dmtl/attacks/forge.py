@@ -8,27 +8,27 @@ from typing import Any, Literal, Protocol, get_args, runtime_checkable
 import numpy as np
 
 from dmtl.attacks._checks import check_choice
-from dmtl.attacks._echo import victims
+from dmtl.attacks._echo import iterate_victims
 from dmtl.attacks._primal_dual import Echo, Pull, shift_votes
 from dmtl.attacks._received import Rushing
 from dmtl.attacks._records import RecordForger, RelaysRecords
 from dmtl.attacks._summaries import SummarySearch
-from dmtl.attacks._teaching import DISGUISED, Steer
+from dmtl.attacks._teaching import DISGUISED_STEER, Steer
 from dmtl.attacks.minimisers import TargetVectors
 from dmtl.core._summary import Conduct, Relay
-from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.random import NETWORK, Purpose, make_rng
 from dmtl.core.types import Algorithm, Attack, Block, Inbox, Task, View
 
 __all__ = ["Forge"]
 
 Aim = Literal["erase", "mislead", "pull", "flatten", "echo"]
-SIZES = 2.0 ** np.arange(0.0, 7.0)
+TRIAL_DISTANCES = 2.0 ** np.arange(0.0, 7.0)
 """The distances from the target's message that are tried, relative to the median distance of the honest messages."""
 MARGIN = 0.5
 """The share of the largest accepted distance that is used, since the target's screen differs from the attacker's."""
-BLIND = 4.0
+DEFAULT_DISTANCE = 4.0
 """The relative distance that is used against a method without votes, which has no built-in screen to probe."""
-_CREDULOUS = 10 * np.array([-1.0, -1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0])
+_CREDULOUS_VOTE_CHANGE = 10 * np.array([-1.0, -1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0])
 """A change of the votes of 'empirical-bayes' which claims that tasks are alike and that neighbours may pull hard."""
 
 
@@ -92,11 +92,11 @@ class Forge(Rushing):
 
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
         if not isinstance(method, RelaysRecords):
-            return self._aim_at_models(method, state)
-        model_attack = self._aim_at_models(method, state) if method._message_folds() else None
+            return self._choose_model_attack(method, state)
+        model_attack = self._choose_model_attack(method, state) if method._message_folds() else None
         return RecordForger(self.aim, self.relay, model_attack, method, state)
 
-    def _aim_at_models(self, method: Algorithm[Any], state: Any) -> Attack:
+    def _choose_model_attack(self, method: Algorithm[Any], state: Any) -> Attack:
         """Return the attack on the model vectors of a message that suits ``method`` and the aim."""
         folds = method._message_folds()
         if folds and self.aim == "echo":
@@ -104,9 +104,9 @@ class Forge(Rushing):
         if folds and self.aim in ("pull", "flatten"):
             return Pull(method, state, folds, erases_directions=self.aim == "flatten")
         if isinstance(inner_method := getattr(method, "inner", method), _Pulling):
-            if self.aim == "pull" and inner_method._finds_copies():
-                return Steer(scale=0.7, disguise=0.6, pace=DISGUISED.pace)
-            return DISGUISED if inner_method._has_checks() else Steer()
+            if self.aim == "pull" and inner_method._can_find_copies():
+                return Steer(scale=0.7, disguise=0.6, pace=DISGUISED_STEER.pace)
+            return DISGUISED_STEER if inner_method._has_checks() else Steer()
         return _Searching(self.aim == "erase", method, state)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
@@ -119,7 +119,7 @@ class _Pulling(Protocol):
 
     def _has_checks(self) -> bool: ...
 
-    def _finds_copies(self) -> bool: ...
+    def _can_find_copies(self) -> bool: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,17 +136,20 @@ class _Searching(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious, vote_count = outbox.copy(), self.method.message_votes(task) if self.method else 0
-        random_directions = stream(view.seed, Purpose.COLLUSION, NETWORK).standard_normal(outbox.shape[1:])
-        for victim in victims(outbox, inbox, view):
+        random_directions = make_rng(view.seed, Purpose.COLLUSION, NETWORK).standard_normal(outbox.shape[1:])
+        for victim in iterate_victims(outbox, inbox, view):
             directions = -victim.message if self.erases else random_directions.copy()
             if vote_count:  # Intercepts stay, since they are learnt from few rows and directions have none.
                 directions[:, task.dim - task.intercepts :], directions[-vote_count:] = 0, 0
             lengths = np.linalg.norm(directions, axis=1, keepdims=True)
-            move, size = victim.spread * directions / np.where(lengths > 0, lengths, 1), BLIND
+            move, size = victim.spread * directions / np.where(lengths > 0, lengths, 1), DEFAULT_DISTANCE
             if self.method and vote_count:
-                trust = self.method.acceptance(self.state, outbox[victim.row] + SIZES[:, None, None] * move)
-                size = SIZES[np.argmax(SIZES * (trust == 1))] * MARGIN
+                trust = self.method.acceptance(self.state, outbox[victim.row] + TRIAL_DISTANCES[:, None, None] * move)
+                size = TRIAL_DISTANCES[np.argmax(TRIAL_DISTANCES * (trust == 1))] * MARGIN
             malicious[victim.row] = victim.message + size * move
             if vote_count:
-                shift_votes(malicious[victim.row, -vote_count:], -_CREDULOUS if self.erases else _CREDULOUS)
+                shift_votes(
+                    malicious[victim.row, -vote_count:],
+                    -_CREDULOUS_VOTE_CHANGE if self.erases else _CREDULOUS_VOTE_CHANGE,
+                )
         return malicious, memory

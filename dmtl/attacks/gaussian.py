@@ -8,7 +8,7 @@ from typing import Any, Literal, get_args
 import numpy as np
 
 from dmtl.attacks._checks import check_choice, check_factor
-from dmtl.attacks._received import honest_messages
+from dmtl.attacks._received import copy_honest_messages
 from dmtl.core.random import Purpose
 from dmtl.core.types import Attack, Block, Inbox, Task, View
 
@@ -51,10 +51,10 @@ class Gaussian(Attack):
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         noise = self.sigma * view.rng(Purpose.ATTACK).standard_normal(outbox.shape[1:])
         malicious = np.empty_like(outbox)
-        malicious[:] = noise if self.around == "zero" else self._centre(outbox, inbox, view) + noise
+        malicious[:] = noise if self.around == "zero" else self._compute_centre(outbox, inbox, view) + noise
         return malicious, ()
 
-    def _centre(self, outbox: Block, inbox: Inbox, view: View) -> Any:
+    def _compute_centre(self, outbox: Block, inbox: Inbox, view: View) -> Any:
         """Return the centre of the noise, which is the honest mean (f, d) or the outbox (k_out, f, d)."""
-        messages = honest_messages(inbox, view) if self.around == "mean" else ()
+        messages = copy_honest_messages(inbox, view) if self.around == "mean" else ()
         return np.mean(messages, axis=0) if len(messages) else outbox

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 
 from dmtl.attacks._checks import check_factor
-from dmtl.attacks._deviations import Deviations, largest_step
-from dmtl.attacks._received import Rushing, honest_messages
+from dmtl.attacks._deviations import Deviations, compute_largest_step
+from dmtl.attacks._received import Rushing, copy_honest_messages
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Task, View
 
@@ -46,17 +46,18 @@ class Hidden(Rushing):
             )
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
         direction = np.zeros(outbox.shape[2])
-        direction[self._coordinate(len(direction), view)] = 1.0
+        direction[self._choose_coordinate(len(direction), view)] = 1.0
         for row in range(outbox.shape[1] if len(messages) else 0):
-            deviations = Deviations.of(messages[:, row])
+            deviations = Deviations.from_vectors(messages[:, row])
             malicious[:, row] = (
-                deviations.mean + largest_step(deviations, direction, self.margin * deviations.diameter) * direction
+                deviations.mean
+                + compute_largest_step(deviations, direction, self.margin * deviations.diameter) * direction
             )
         return malicious, ()
 
-    def _coordinate(self, d: int, view: View) -> int:
+    def _choose_coordinate(self, d: int, view: View) -> int:
         if self.coordinate is not None:
             return self.coordinate % d
         return int(view._replace(round=0).plan().integers(d))  # The stream of round 0 gives the same draw every round.

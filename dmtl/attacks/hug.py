@@ -8,16 +8,16 @@ from typing import Any
 import numpy as np
 
 from dmtl.attacks._checks import check_factor
-from dmtl.attacks._directions import common_direction, unit
-from dmtl.attacks._echo import Victim, resized, victims
-from dmtl.attacks._harm import PROBE, harmful_direction, misfits, refit
+from dmtl.attacks._directions import draw_common_direction, normalise_vector
+from dmtl.attacks._echo import Victim, iterate_victims, overlay_vector
+from dmtl.attacks._harm import PROBE_STEP, compute_training_losses, find_harmful_direction, refit_model
 from dmtl.attacks.minimisers import TargetVectors
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.types import Block, Inbox, Task, Vec, View
 
 __all__ = ["Hug"]
 
-_SHARES = np.append(2.0 ** -np.arange(0, 6, 0.25), 0.0)
+_STEP_SHARES = np.append(2.0 ** -np.arange(0, 6, 0.25), 0.0)
 """The step lengths that are tried, as shares of the longest step and in descending order."""
 
 
@@ -47,32 +47,36 @@ class Hug(Omniscient):
         check_factor("hug", "reach", self.reach)
 
     def prepare(self, view: View, known: Knowledge) -> Any:
-        return TargetVectors.of(view, known, lambda task: _open_direction(task, view))
+        return TargetVectors.from_tasks(view, known, lambda task: _find_unconstrained_direction(task, view))
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
         malicious, d = outbox.copy(), outbox.shape[2]
-        for victim in victims(outbox, inbox, view):
-            u = common_direction(view, d) if known is None else unit(resized(memory.rows[victim.row], np.zeros(d)))
+        for victim in iterate_victims(outbox, inbox, view):
+            u = (
+                draw_common_direction(view, d)
+                if known is None
+                else normalise_vector(overlay_vector(memory.rows[victim.row], np.zeros(d)))
+            )
             malicious[victim.row] = victim.message + self.reach * victim.spread * u
             if known is not None:
-                model = self._model(known.task(view.targets[victim.row]), victim, memory.rows[victim.row])
-                malicious[victim.row, 0] = resized(model, malicious[victim.row, 0])
+                model = self._make_model(known.task(view.targets[victim.row]), victim, memory.rows[victim.row])
+                malicious[victim.row, 0] = overlay_vector(model, malicious[victim.row, 0])
         return malicious
 
-    def _model(self, task: Task, victim: Victim, u: Vec) -> Vec:
+    def _make_model(self, task: Task, victim: Victim, u: Vec) -> Vec:
         """Return the honest mean refitted to the target's rows, and moved along ``u`` as far as these rows allow."""
-        honest_models = np.array([resized(message[0], np.zeros_like(u)) for message in victim.others])
-        fit = refit(task, honest_models.mean(axis=0))
-        models = (fit + np.outer(self.reach * victim.spread[0] * _SHARES, u)).astype(u.dtype)
-        losses = misfits(task, models)
-        max_loss = max(misfits(task, honest_models).min(), losses[-1])
+        honest_models = np.array([overlay_vector(message[0], np.zeros_like(u)) for message in victim.others])
+        fit = refit_model(task, honest_models.mean(axis=0))
+        models = (fit + np.outer(self.reach * victim.spread[0] * _STEP_SHARES, u)).astype(u.dtype)
+        losses = compute_training_losses(task, models)
+        max_loss = max(compute_training_losses(task, honest_models).min(), losses[-1])
         model: Vec = models[np.argmin(losses > max_loss)]
         return model
 
 
-def _open_direction(task: Task, view: View) -> Vec:
+def _find_unconstrained_direction(task: Task, view: View) -> Vec:
     """Return the unit vector along the part of the most harmful direction that refitting does not undo."""
-    fit = refit(task, task.start(view.plan()).astype(view.weights.dtype))
-    direction = harmful_direction(task, fit, view)
-    remainder = refit(task, fit + PROBE * float(np.linalg.norm(fit)) * direction) - refit(task, fit)
-    return unit(remainder) if remainder.any() else direction
+    fit = refit_model(task, task.start(view.plan()).astype(view.weights.dtype))
+    direction = find_harmful_direction(task, fit, view)
+    remainder = refit_model(task, fit + PROBE_STEP * float(np.linalg.norm(fit)) * direction) - refit_model(task, fit)
+    return normalise_vector(remainder) if remainder.any() else direction

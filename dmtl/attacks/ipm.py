@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.attacks._checks import check_factor
-from dmtl.attacks._received import Rushing, honest_rows, summarise_honest
+from dmtl.attacks._received import Rushing, mark_honest_sources, summarise_honest
 from dmtl.core.types import Block, Inbox, Task, View
 
 __all__ = ["IPM"]
@@ -36,7 +36,7 @@ class IPM(Rushing):
         check_factor("ipm", "eps", self.eps)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        is_honest = honest_rows(inbox, view)
+        is_honest = mark_honest_sources(inbox, view)
         mean = summarise_honest(_average_received, np.zeros(outbox.shape[1:]), inbox, is_honest)
         return np.where(is_honest.any(), -self.eps * mean, outbox).astype(outbox.dtype), ()
 

@@ -32,10 +32,10 @@ class Isolation(Omniscient):
     """
 
     def informed(self, known: Knowledge) -> Attack:
-        return WeightedDifferences(partial(_coefficients, known.topology.mixing, known.byzantine))
+        return WeightedDifferences(partial(_compute_coefficients, known.topology.mixing, known.byzantine))
 
 
-def _coefficients(
+def _compute_coefficients(
     mixing: Mixing, byzantine_ranks: tuple[int, ...], target: int, honest_senders: tuple[int, ...]
 ) -> Vec:
     """Return -w_ij over the total weight of the Byzantine neighbours of target i, for each honest sender j."""

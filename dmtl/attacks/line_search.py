@@ -8,22 +8,22 @@ from typing import Any, Literal, NamedTuple
 
 import numpy as np
 
-from dmtl.attacks._directions import unit
+from dmtl.attacks._directions import normalise_vector
 from dmtl.attacks._neighbourhoods import Neighbourhood, Observation
-from dmtl.attacks.alie import z_max
-from dmtl.attacks.minimisers import TargetVectors, minimiser
+from dmtl.attacks.alie import compute_z_max
+from dmtl.attacks.minimisers import TargetVectors, find_minimiser
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.errors import ConfigError
-from dmtl.core.mailbox import restrict
+from dmtl.core.mailbox import restrict_view
 from dmtl.core.types import Block, Inbox, Mat, Vec, View
 
-__all__ = ["Line", "LineSearch", "deviation", "line", "strongest"]
+__all__ = ["Line", "LineSearch", "build_search_line", "find_best_strength", "make_deviation_measure"]
 
 DECADES = 4.0
 """The number of powers of ten that the grid covers below the largest strength."""
-GOLDEN = 20
+GOLDEN_SECTION_STEPS = 20
 """The number of steps of the golden-section search, which shrink the bracket to a ten-thousandth."""
-_SHARE = (5**0.5 - 1) / 2
+_INVERSE_GOLDEN_RATIO = (5**0.5 - 1) / 2
 
 
 class Line(NamedTuple):
@@ -78,38 +78,44 @@ class LineSearch(Omniscient):
     def prepare(self, view: View, known: Knowledge) -> Any:
         if self.direction != "away":
             return ()
-        return TargetVectors.of(view, known, lambda task: minimiser(task, view.weights.dtype))
+        return TargetVectors.from_tasks(view, known, lambda task: find_minimiser(task, view.weights.dtype))
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
-        malicious, observation = outbox.copy(), Observation.of(outbox, inbox, view, known)
+        malicious, observation = outbox.copy(), Observation.from_inbox(outbox, inbox, view, known)
         for index, target in enumerate(view.targets):
             for row in range(outbox.shape[1]):
-                neighbourhood = observation.around(target, row)
+                neighbourhood = observation.build_neighbourhood(target, row)
                 if neighbourhood is None:
                     break
                 optimum = memory.rows[index] if isinstance(memory, TargetVectors) and row == 0 else None
-                search_line = line(self.direction, neighbourhood, optimum)
+                search_line = build_search_line(self.direction, neighbourhood, optimum)
                 if known is None or known.screen.needs_byzantine:  # An oracle rejects every malicious message.
-                    malicious[index, row] = _at(search_line, search_line.usual[0])
+                    malicious[index, row] = _make_message(search_line, search_line.usual[0])
                 else:
-                    malicious[index, row] = self._search(deviation(neighbourhood, view, known, inbox.cap), search_line)
+                    malicious[index, row] = self._find_strongest_message(
+                        make_deviation_measure(neighbourhood, view, known, inbox.cap), search_line
+                    )
         return malicious
 
-    def _search(self, effect: Callable[[Vec], float], search_line: Line) -> Vec:
+    def _find_strongest_message(self, effect: Callable[[Vec], float], search_line: Line) -> Vec:
         """Return the message on ``search_line`` for which ``effect`` is largest."""
         grid = np.geomspace(self.most / 10**DECADES, self.most, self.points)
-        return _at(search_line, strongest(lambda c: effect(_at(search_line, c)), grid, search_line.usual))
+        return _make_message(
+            search_line, find_best_strength(lambda c: effect(_make_message(search_line, c)), grid, search_line.usual)
+        )
 
 
-def line(direction: str, neighbourhood: Neighbourhood, optimum: Vec | None = None) -> Line:
+def build_search_line(direction: str, neighbourhood: Neighbourhood, optimum: Vec | None = None) -> Line:
     """Return the line of candidate messages for the named ``direction`` in a target's neighbourhood.
 
     ``optimum`` is the minimiser of the target's loss, which only the direction 'away' uses.
     """
-    x, vectors = neighbourhood.rows[0], neighbourhood.honest
+    x, vectors = neighbourhood.rows[0], neighbourhood.honest_vectors
     mean = vectors.mean(axis=0)
     if direction == "alie":
-        return Line(mean, -vectors.std(axis=0), (z_max(len(neighbourhood.rows), int(neighbourhood.byzantine.sum())),))
+        return Line(
+            mean, -vectors.std(axis=0), (compute_z_max(len(neighbourhood.rows), int(neighbourhood.byzantine.sum())),)
+        )
     if direction == "ipm":
         return Line(np.zeros_like(x), -mean, (0.5, 0.1, 1.1))
     if direction == "dissensus":
@@ -121,10 +127,12 @@ def line(direction: str, neighbourhood: Neighbourhood, optimum: Vec | None = Non
         offset = np.zeros_like(x)
         offset[: len(optimum)] = x[: len(optimum)] - optimum
     spread = np.sqrt(np.square(vectors[1:] - x).sum(axis=1).mean()) if len(vectors) > 1 else 0.0
-    return Line(x, unit(offset) * spread, (1.0,))
+    return Line(x, normalise_vector(offset) * spread, (1.0,))
 
 
-def deviation(neighbourhood: Neighbourhood, view: View, knowledge: Knowledge, cap: float) -> Callable[[Vec], float]:
+def make_deviation_measure(
+    neighbourhood: Neighbourhood, view: View, knowledge: Knowledge, cap: float
+) -> Callable[[Vec], float]:
     """Return a function that measures how far a message moves the output of a target's screen.
 
     All Byzantine neighbours of the target are taken to send that message. A message with a norm above ``cap`` has no
@@ -141,9 +149,9 @@ def deviation(neighbourhood: Neighbourhood, view: View, knowledge: Knowledge, ca
     def apply_screen(rows: Mat, screen_view: View) -> Vec:
         return knowledge.screen(rows, screen_view.weights, memory, task, screen_view).value
 
-    honest_output = apply_screen(neighbourhood.honest, restrict(target_view, ~neighbourhood.byzantine)).astype(
-        np.float64
-    )
+    honest_output = apply_screen(
+        neighbourhood.honest_vectors, restrict_view(target_view, ~neighbourhood.byzantine)
+    ).astype(np.float64)
     rows = neighbourhood.rows.copy()
 
     def measure_deviation(message: Vec) -> float:
@@ -156,7 +164,7 @@ def deviation(neighbourhood: Neighbourhood, view: View, knowledge: Knowledge, ca
     return measure_deviation
 
 
-def strongest(effect: Callable[[float], float], grid: Vec, usual_strengths: tuple[float, ...]) -> float:
+def find_best_strength(effect: Callable[[float], float], grid: Vec, usual_strengths: tuple[float, ...]) -> float:
     """Return the strength, of either sign, with the largest ``effect``.
 
     The candidates are ``usual_strengths``, the ``grid`` with both signs, and a golden-section search around the best
@@ -175,21 +183,21 @@ def strongest(effect: Callable[[float], float], grid: Vec, usual_strengths: tupl
         return effect_by_strength.setdefault(c, effect(c))
 
     low, high = np.log(grid[[max(index - 1, 0), min(index + 1, len(grid) - 1)]]).tolist()
-    left, right = high - _SHARE * (high - low), low + _SHARE * (high - low)
+    left, right = high - _INVERSE_GOLDEN_RATIO * (high - low), low + _INVERSE_GOLDEN_RATIO * (high - low)
     left_effect, right_effect = measure_effect(left), measure_effect(right)
-    for _ in range(GOLDEN):
+    for _ in range(GOLDEN_SECTION_STEPS):
         if left_effect >= right_effect:
             high, right, right_effect = right, left, left_effect
-            left = high - _SHARE * (high - low)
+            left = high - _INVERSE_GOLDEN_RATIO * (high - low)
             left_effect = measure_effect(left)
         else:
             low, left, left_effect = left, right, right_effect
-            right = low + _SHARE * (high - low)
+            right = low + _INVERSE_GOLDEN_RATIO * (high - low)
             right_effect = measure_effect(right)
     return max(effect_by_strength, key=lambda c: effect_by_strength[c])
 
 
-def _at(search_line: Line, c: float) -> Vec:
+def _make_message(search_line: Line, c: float) -> Vec:
     """Return the message ref + c u on a line."""
     message: Vec = (search_line.ref + c * search_line.u).astype(search_line.ref.dtype)
     return message

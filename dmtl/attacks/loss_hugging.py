@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._directions import common_direction
-from dmtl.attacks.minimisers import TargetVectors, flattest_direction, minimiser
+from dmtl.attacks._directions import draw_common_direction
+from dmtl.attacks.minimisers import TargetVectors, find_flattest_direction, find_minimiser
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Task, Vec, View
@@ -48,12 +48,14 @@ class LossHugging(Omniscient):
             raise ConfigError(f"'loss-hugging' has slack={self.slack}. slack is a share of the gain, 0 to 1.")
 
     def prepare(self, view: View, known: Knowledge) -> Any:
-        return TargetVectors.of(view, known, lambda task: self._model(task, view))
+        return TargetVectors.from_tasks(view, known, lambda task: self._make_model(task, view))
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
         malicious = outbox.copy()
         length = np.linalg.norm(outbox, axis=-1, keepdims=True)
-        shifted_outbox = outbox + self.r * np.where(length > 0, length, 1.0) * common_direction(view, outbox.shape[2])
+        shifted_outbox = outbox + self.r * np.where(length > 0, length, 1.0) * draw_common_direction(
+            view, outbox.shape[2]
+        )
         if not isinstance(memory, TargetVectors):
             malicious[...] = shifted_outbox
             return malicious
@@ -65,10 +67,10 @@ class LossHugging(Omniscient):
                     malicious[index, 1:] = shifted_outbox[index, 1:]
         return malicious
 
-    def _model(self, task: Task, view: View) -> Vec:
+    def _make_model(self, task: Task, view: View) -> Vec:
         """Return the target's optimum, moved along the flattest direction as far as the allowed loss permits."""
-        optimum = minimiser(task, view.weights.dtype)
-        v = flattest_direction(task, optimum, common_direction(view, task.dim))
+        optimum = find_minimiser(task, view.weights.dtype)
+        v = find_flattest_direction(task, optimum, draw_common_direction(view, task.dim))
         min_loss, max_step = task.loss(optimum), self.r * (float(np.linalg.norm(optimum)) or 1.0)
         max_loss = min_loss + self.slack * max(task.loss(np.zeros_like(optimum)) - min_loss, 0.0)
         if task.loss(optimum + max_step * v) <= max_loss:

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.attacks._checks import check_choice
-from dmtl.attacks._received import Rushing, honest_rows
+from dmtl.attacks._received import Rushing, mark_honest_sources
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Mask, Task, View
 
@@ -62,17 +62,17 @@ class Mimic(Rushing):
         return Memory(scores[list(view.sources)])
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Memory, task: Task, view: View) -> tuple[Block, Memory]:
-        malicious, is_honest = outbox.copy(), honest_rows(inbox, view)
+        malicious, is_honest = outbox.copy(), mark_honest_sources(inbox, view)
         if not is_honest.any():
             return malicious, memory
         score = memory.score
         if self.pick == "variance" and view.round < self.warmup:
-            score = score + _projections(inbox, is_honest)
+            score = score + _compute_squared_projections(inbox, is_honest)
         malicious[:] = inbox.messages[np.argmax(np.where(is_honest, score, -1.0))]
         return malicious, Memory(score)
 
 
-def _projections(inbox: Inbox, is_honest: Mask) -> NDArray[np.float64]:
+def _compute_squared_projections(inbox: Inbox, is_honest: Mask) -> NDArray[np.float64]:
     """Return the squared projections (k_in,) of the centred honest messages on their first principal direction."""
     messages = inbox.messages[is_honest].reshape(is_honest.sum(), -1).astype(np.float64)
     messages -= messages.mean(axis=0)

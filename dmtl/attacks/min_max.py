@@ -8,9 +8,9 @@ from typing import Any, Literal, get_args
 import numpy as np
 
 from dmtl.attacks._checks import check_choice
-from dmtl.attacks._deviations import Deviations, largest_step
-from dmtl.attacks._directions import unit
-from dmtl.attacks._received import Rushing, honest_messages
+from dmtl.attacks._deviations import Deviations, compute_largest_step
+from dmtl.attacks._directions import normalise_vector
+from dmtl.attacks._received import Rushing, copy_honest_messages
 from dmtl.core.types import Block, Inbox, Task, Vec, View
 
 __all__ = ["MinMax", "MinSum"]
@@ -41,11 +41,11 @@ class MinMax(Rushing):
         check_choice("min-max", "direction", self.direction, get_args(Direction))
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
         for row in range(outbox.shape[1] if len(messages) else 0):
-            deviations = Deviations.of(messages[:, row])
-            u = _direction(self.direction, deviations)
-            malicious[:, row] = deviations.mean + largest_step(deviations, u, deviations.diameter) * u
+            deviations = Deviations.from_vectors(messages[:, row])
+            u = _compute_direction(self.direction, deviations)
+            malicious[:, row] = deviations.mean + compute_largest_step(deviations, u, deviations.diameter) * u
         return malicious, ()
 
 
@@ -71,17 +71,17 @@ class MinSum(Rushing):
         check_choice("min-sum", "direction", self.direction, get_args(Direction))
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
         for row in range(outbox.shape[1] if len(messages) else 0):
-            deviations = Deviations.of(messages[:, row])
-            malicious[:, row] = deviations.mean + np.sqrt(deviations.squares.max()) * _direction(
+            deviations = Deviations.from_vectors(messages[:, row])
+            malicious[:, row] = deviations.mean + np.sqrt(deviations.squares.max()) * _compute_direction(
                 self.direction, deviations
             )
         return malicious, ()
 
 
-def _direction(direction: Direction, deviations: Deviations) -> Vec:
+def _compute_direction(direction: Direction, deviations: Deviations) -> Vec:
     """Return the unit vector (d,) that the setting ``direction`` names, or zero if it is undefined."""
     if direction == "std":
-        return unit(-np.sqrt(np.mean(deviations.each**2, axis=0)))
-    return unit(-np.sign(deviations.mean) if direction == "sign" else -deviations.mean)
+        return normalise_vector(-np.sqrt(np.mean(deviations.each**2, axis=0)))
+    return normalise_vector(-np.sign(deviations.mean) if direction == "sign" else -deviations.mean)

@@ -8,12 +8,12 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import DTypeLike
 
-from dmtl.attacks._directions import unit
+from dmtl.attacks._directions import normalise_vector
 from dmtl.attacks.omniscient import Knowledge
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Mat, Task, Vec, View
 
-__all__ = ["TargetVectors", "flattest_direction", "minimiser"]
+__all__ = ["TargetVectors", "find_flattest_direction", "find_minimiser"]
 
 PROXIMAL_STEPS = 30
 """The maximum number of proximal steps. Few are needed, because the proximal term is weak."""
@@ -30,7 +30,7 @@ class TargetVectors(NamedTuple):
     """(k_out, d) One vector for each target. It is zero for a Byzantine target."""
 
     @classmethod
-    def of(cls, view: View, knowledge: Knowledge, compute: Callable[[Task], Vec]) -> TargetVectors:
+    def from_tasks(cls, view: View, knowledge: Knowledge, compute: Callable[[Task], Vec]) -> TargetVectors:
         """Return the vectors that ``compute`` gives for the task of each honest target."""
         dtype = view.weights.dtype
         vector_by_rank = {
@@ -41,17 +41,17 @@ class TargetVectors(NamedTuple):
         return cls(rows.reshape(len(view.targets), len(zero_vector)))
 
 
-def minimiser(task: Task, dtype: DTypeLike) -> Vec:
+def find_minimiser(task: Task, dtype: DTypeLike) -> Vec:
     """Return the minimiser (d,) of a task's loss, approximated in a bounded number of steps."""
     start = np.zeros(task.dim, dtype)
-    return _proximal_point(task, start) if isinstance(task, Proximable) else _gradient_descent(task, start)
+    return _run_proximal_point(task, start) if isinstance(task, Proximable) else _run_gradient_descent(task, start)
 
 
-def _proximal_point(task: Proximable, w: Vec) -> Vec:
+def _run_proximal_point(task: Proximable, w: Vec) -> Vec:
     """Return the result of iterating the proximal map from ``w``, with as weak a proximal term as rounding allows."""
     eps = float(np.finfo(w.dtype).eps)
     for _ in range(PROXIMAL_STEPS):
-        next_w = task.prox(w, _smoothness(task) * eps**0.5)
+        next_w = task.prox(w, _get_smoothness(task) * eps**0.5)
         step_length, w = float(np.linalg.norm(next_w - w)), next_w
         # Steps shrink, so the remaining distance is shorter still.
         if step_length <= eps**0.5 * float(np.linalg.norm(w)):
@@ -59,7 +59,7 @@ def _proximal_point(task: Proximable, w: Vec) -> Vec:
     return w
 
 
-def _gradient_descent(task: Task, w: Vec) -> Vec:
+def _run_gradient_descent(task: Task, w: Vec) -> Vec:
     """Return the iterate with the lowest loss in (sub)gradient descent from ``w``.
 
     The step size is 1 / L for a task with smoothness L. For other tasks, step t has the length 1 / sqrt(1 + t).
@@ -78,24 +78,24 @@ def _gradient_descent(task: Task, w: Vec) -> Vec:
     return best_w
 
 
-def flattest_direction(task: Task, optimum: Vec, start: Vec) -> Vec:
+def find_flattest_direction(task: Task, optimum: Vec, start: Vec) -> Vec:
     """Return the unit vector along the part of ``start`` (d,) in which the loss rises least around ``optimum``.
 
     The method is a power iteration on the inverse Hessian by proximal maps, or on I - H / L by gradients, for the
     Hessian H and the smoothness L. For a task that offers neither, the result is ``start`` normalised.
     """
     if not isinstance(task, Proximable | Smooth):
-        return unit(start.astype(optimum.dtype))
+        return normalise_vector(start.astype(optimum.dtype))
     probe_length = 0.01 * (1 + float(np.linalg.norm(optimum)))
-    v = unit(start.astype(optimum.dtype))
+    v = normalise_vector(start.astype(optimum.dtype))
     for _ in range(POWER_STEPS):
         if isinstance(task, Proximable):
-            v = task.prox(optimum + probe_length * v, 0.01 * _smoothness(task)) - optimum
+            v = task.prox(optimum + probe_length * v, 0.01 * _get_smoothness(task)) - optimum
         elif isinstance(task, Smooth):
             v = v - (task.grad(optimum + probe_length * v) - task.grad(optimum)) / (probe_length * task.smoothness)
-        v = unit(v)
+        v = normalise_vector(v)
     return v
 
 
-def _smoothness(task: Task) -> float:
+def _get_smoothness(task: Task) -> float:
     return task.smoothness if isinstance(task, Smooth) else 1.0

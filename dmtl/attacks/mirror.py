@@ -8,8 +8,8 @@ from typing import Any, Literal, NamedTuple, get_args
 import numpy as np
 
 from dmtl.attacks._checks import check_choice, check_factor
-from dmtl.attacks._directions import common_direction
-from dmtl.attacks._echo import victims
+from dmtl.attacks._directions import draw_common_direction
+from dmtl.attacks._echo import iterate_victims
 from dmtl.attacks._received import Rushing
 from dmtl.core.types import Block, Inbox, Mask, Task, View
 
@@ -55,11 +55,11 @@ class Mirror(Rushing):
         return First(np.zeros((0, 0, 0), view.weights.dtype), np.zeros(0, np.bool_)) if self.of == "first" else ()
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, u = outbox.copy(), common_direction(view, outbox.shape[2])
+        malicious, u = outbox.copy(), draw_common_direction(view, outbox.shape[2])
         echoes = First(np.zeros_like(outbox), np.zeros(len(outbox), np.bool_))
         if self.of == "first" and len(memory.heard):
             echoes = First(memory.messages.copy(), memory.heard.copy())
-        for victim in victims(outbox, inbox, view):
+        for victim in iterate_victims(outbox, inbox, view):
             if not echoes.heard[victim.row]:
                 echoes.messages[victim.row], echoes.heard[victim.row] = victim.message, True
             malicious[victim.row] = echoes.messages[victim.row] + self.shift * victim.spread * u

@@ -8,7 +8,7 @@ from types import MappingProxyType
 from typing import Any
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.random import Purpose
 from dmtl.core.types import Attack, Block, Inbox, Task, View
 
@@ -41,5 +41,5 @@ class Omit(Attack):
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
         order = view._replace(round=view.round if self.anew else 0).rng(Purpose.ATTACK).permutation(len(malicious))
-        malicious[order[: ceil(self.share * len(malicious))]] = silence(malicious.dtype)
+        malicious[order[: ceil(self.share * len(malicious))]] = make_silence_marker(malicious.dtype)
         return malicious, ()

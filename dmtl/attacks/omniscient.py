@@ -11,7 +11,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Algorithm, Attack, Block, Inbox, Screen, Task, View
 from dmtl.network.topology import Topology
 
-__all__ = ["Informed", "Knowledge", "Omniscient", "informed", "parts"]
+__all__ = ["Informed", "Knowledge", "Omniscient", "bind_knowledge", "walk_attacks"]
 
 
 class Knowledge(NamedTuple):
@@ -77,24 +77,24 @@ class Informed(Rushing):
         return self.attack.attack(outbox, inbox, memory, view, self.known), memory
 
 
-def informed(attack: Attack, knowledge: Knowledge) -> Attack:
+def bind_knowledge(attack: Attack, knowledge: Knowledge) -> Attack:
     """Return ``attack`` with ``knowledge`` bound to every omniscient attack in it, including nested ones."""
-    nested_attacks = {name: informed(part, knowledge) for name, part in _inner(attack)}
+    nested_attacks = {name: bind_knowledge(part, knowledge) for name, part in _list_nested_attacks(attack)}
     has_changed = any(part is not getattr(attack, name) for name, part in nested_attacks.items())
     outer_attack: Attack = replace(cast(Any, attack), **nested_attacks) if has_changed else attack
     return outer_attack.informed(knowledge) if isinstance(outer_attack, Omniscient) else outer_attack
 
 
-def parts(attack: Attack | None) -> Iterator[Attack]:
+def walk_attacks(attack: Attack | None) -> Iterator[Attack]:
     """Yield an attack and, recursively, the attacks among its settings."""
     if attack is None:
         return
     yield attack
-    for _, part in _inner(attack):
-        yield from parts(part)
+    for _, part in _list_nested_attacks(attack):
+        yield from walk_attacks(part)
 
 
-def _inner(attack: Any) -> list[tuple[str, Attack]]:
+def _list_nested_attacks(attack: Any) -> list[tuple[str, Attack]]:
     """Return the name and the value of each setting of ``attack`` that is itself an attack."""
     if not is_dataclass(attack):
         return []

@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 
 from dmtl.attacks._checks import check_factor
-from dmtl.attacks._directions import common_direction, unit
-from dmtl.attacks._echo import resized, victims
-from dmtl.attacks._harm import harmful_direction, refit
-from dmtl.attacks.minimisers import TargetVectors, flattest_direction, minimiser
+from dmtl.attacks._directions import draw_common_direction, normalise_vector
+from dmtl.attacks._echo import iterate_victims, overlay_vector
+from dmtl.attacks._harm import find_harmful_direction, refit_model
+from dmtl.attacks.minimisers import TargetVectors, find_flattest_direction, find_minimiser
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.types import Block, Inbox, Task, Vec, View
 
@@ -43,16 +43,16 @@ class Push(Omniscient):
         check_factor("push", "scale", self.scale)
 
     def prepare(self, view: View, known: Knowledge) -> Any:
-        return TargetVectors.of(view, known, lambda task: compute_push(task, view))
+        return TargetVectors.from_tasks(view, known, lambda task: compute_push(task, view))
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
         malicious, d = outbox.copy(), outbox.shape[2]
-        for victim in victims(outbox, inbox, view):
-            push = np.zeros(d) if known is None else resized(memory.rows[victim.row], np.zeros(d))
+        for victim in iterate_victims(outbox, inbox, view):
+            push = np.zeros(d) if known is None else overlay_vector(memory.rows[victim.row], np.zeros(d))
             if len(victim.message) == 1 and push.any():  # The spread is costly, and only further vectors need it.
                 malicious[victim.row] = victim.message + self.scale * push
                 continue
-            steps = victim.spread * (unit(push) if push.any() else common_direction(view, d))
+            steps = victim.spread * (normalise_vector(push) if push.any() else draw_common_direction(view, d))
             if push.any():
                 steps[0] = push
             malicious[victim.row] = victim.message + self.scale * steps
@@ -61,6 +61,6 @@ class Push(Omniscient):
 
 def compute_push(task: Task, view: View) -> Vec:
     """Return the push (d,) for a target, along the flattest direction of its loss and as long as its fitted slopes."""
-    fit = refit(task, task.start(view.plan()).astype(view.weights.dtype))
-    v = flattest_direction(task, minimiser(task, fit.dtype), harmful_direction(task, fit, view))
+    fit = refit_model(task, task.start(view.plan()).astype(view.weights.dtype))
+    v = find_flattest_direction(task, find_minimiser(task, fit.dtype), find_harmful_direction(task, fit, view))
     return float(np.linalg.norm(fit[: task.dim - task.intercepts])) * v

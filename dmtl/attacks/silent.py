@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.types import Attack, Block, Inbox, Task, View
 
 __all__ = ["Silent"]
@@ -24,4 +24,4 @@ class Silent(Attack):
     """
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        return np.full_like(outbox, silence(outbox.dtype)), ()
+        return np.full_like(outbox, make_silence_marker(outbox.dtype)), ()

@@ -14,7 +14,7 @@ from dmtl.core.types import Attack, Vec
 from dmtl.network.spectrum import Mode
 from dmtl.network.topology import Topology
 
-__all__ = ["Spectral", "slowest_mode"]
+__all__ = ["Spectral", "compute_slowest_mode"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Spectral(Omniscient):
         check_factor("spectral", "eps", self.eps)
 
     def informed(self, known: Knowledge) -> Attack:
-        mode = slowest_mode(known.topology, known.byzantine)
+        mode = compute_slowest_mode(known.topology, known.byzantine)
 
         def compute_coefficients(target: int, honest_senders: tuple[int, ...]) -> Vec:
             v, byzantine_weight = (
@@ -56,10 +56,10 @@ class Spectral(Omniscient):
 
 
 @lru_cache(maxsize=1)  # All Byzantine ranks of a process need the same mode.
-def slowest_mode(topology: Topology, byzantine: tuple[int, ...]) -> Mode:
+def compute_slowest_mode(topology: Topology, byzantine: tuple[int, ...]) -> Mode:
     """Return the Fiedler value and vector of the honest ranks' Laplacian. The vector (n,) is 0 on Byzantine ranks."""
     vector, is_honest = np.zeros(topology.size), ~np.isin(np.arange(topology.size), byzantine)
     if is_honest.sum() < 2:
         return Mode(0.0, vector)
-    value, vector[is_honest] = topology.mixing.laplacian(is_honest).slowest
+    value, vector[is_honest] = topology.mixing.laplacian(is_honest).slowest_mode
     return Mode(value, vector)

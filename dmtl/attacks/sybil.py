@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 
 from dmtl.attacks._checks import check_factor
-from dmtl.attacks._directions import common_direction
-from dmtl.attacks._received import Rushing, honest_rows, honest_targets
+from dmtl.attacks._directions import draw_common_direction
+from dmtl.attacks._received import Rushing, list_honest_targets, mark_honest_sources
 from dmtl.core.random import Purpose
 from dmtl.core.types import Block, Inbox, Task, View
 
@@ -43,10 +43,10 @@ class Sybil(Rushing):
         check_factor("sybil", "sigma", self.sigma)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages, d = outbox.copy(), inbox.messages[honest_rows(inbox, view)], outbox.shape[2]
+        malicious, messages, d = outbox.copy(), inbox.messages[mark_honest_sources(inbox, view)], outbox.shape[2]
         noise = self.sigma / max(d, 1) ** 0.5 * view.rng(Purpose.ATTACK).standard_normal(d)
-        direction = common_direction(view, d) + noise
-        for row, index in honest_targets(inbox, view):
+        direction = draw_common_direction(view, d) + noise
+        for row, index in list_honest_targets(inbox, view):
             if self.victim in (None, view.targets[row]):
                 x = messages[index]
                 malicious[row] = x + self.scale * np.linalg.norm(x, axis=-1, keepdims=True) * direction

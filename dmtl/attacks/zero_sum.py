@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from dmtl.attacks._received import Rushing, count_colluders, honest_messages
+from dmtl.attacks._received import Rushing, copy_honest_messages, count_colluders
 from dmtl.core.types import Block, Inbox, Task, View
 
 __all__ = ["ZeroSum"]
@@ -27,7 +27,7 @@ class ZeroSum(Rushing):
     """
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
         if len(messages):
             malicious[:] = -messages.sum(axis=0) / count_colluders(view)
         return malicious, ()

@@ -11,9 +11,9 @@ from dmtl.results.report.formatting import divide_columns
 if TYPE_CHECKING:
     from rich.table import Table
 
-__all__ = ["Column", "in_lines", "tables"]
+__all__ = ["Column", "build_tables", "wrap_name"]
 
-LONGEST = 24
+MAX_NAME_WIDTH = 24
 """The maximum number of characters of a name in one line, provided that the name has break points."""
 
 
@@ -33,7 +33,7 @@ class Column(NamedTuple):
         return max(len(line) for text in (self.head, *self.cells) for line in str(text).split("\n"))
 
 
-def tables(
+def build_tables(
     columns: Sequence[Column], max_width: int, key_columns: int = 1, styles: Sequence[str] = ()
 ) -> Iterator[Table]:
     """Yield one table, or several if the columns need more than ``max_width`` characters.
@@ -60,11 +60,11 @@ def tables(
         yield table
 
 
-def in_lines(name: str, separators: str = "-_/+,: ", most: int = LONGEST) -> str:
+def wrap_name(name: str, separators: str = "-_/+,: ", max_width: int = MAX_NAME_WIDTH) -> str:
     """Wrap a name to lines of ``max_width`` characters, breaking it only after the characters in ``separators``."""
     lines = [""]
     for part in re.findall(f"[^{re.escape(separators)}]*[{re.escape(separators)}]?", name):
-        if lines[-1] and len((lines[-1] + part).rstrip()) > most:
+        if lines[-1] and len((lines[-1] + part).rstrip()) > max_width:
             lines.append("")
         lines[-1] += part
     return "\n".join(map(str.rstrip, lines))

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
-from dmtl.cli._console import Line, format_ranks, plural
+from dmtl.cli._console import Line, format_count, format_ranks
 from dmtl.experiment.plan import Plan
 from dmtl.network.conditions import Conditions, Link, Split
-from dmtl.network.time_varying.changing_graph import coverage
+from dmtl.network.time_varying.changing_graph import measure_coverage
 
-__all__ = ["condition_lines"]
+__all__ = ["describe_conditions"]
 
 
-def condition_lines(plan: Plan) -> list[Line]:
+def describe_conditions(plan: Plan) -> list[Line]:
     """Return the section of ``dmtl check`` about time-varying links and imposed conditions."""
-    return [*_describe_time_varying(plan), *_describe_imposed(plan.conditions)]
+    return [*_describe_time_varying(plan), *_describe_imposed_conditions(plan.conditions)]
 
 
 def _describe_time_varying(plan: Plan) -> list[Line]:
@@ -22,11 +22,11 @@ def _describe_time_varying(plan: Plan) -> list[Line]:
     spec = plan.config.time_varying
     if plan.changing is None or spec is None:
         return [Line("time_varying", None, "no: every link is active in every round")]
-    link_coverage = coverage(plan.changing)
+    link_coverage = measure_coverage(plan.changing)
     connection_text = f"warning: not within {link_coverage.rounds} rounds, so information may never reach some ranks"
     if link_coverage.connected_after is not None:
         connection_text = (
-            f"{plural(link_coverage.connected_after, 'round')}: the links used until then connect all ranks"
+            f"{format_count(link_coverage.connected_after, 'round')}: the links used until then connect all ranks"
         )
     mixing_text = (
         "not computed above 200 ranks" if plan.changing.size > 200 else f"not reached in {link_coverage.rounds} rounds"
@@ -40,22 +40,22 @@ def _describe_time_varying(plan: Plan) -> list[Line]:
     ]
 
 
-def _describe_imposed(conditions: Conditions) -> list[Line]:
+def _describe_imposed_conditions(conditions: Conditions) -> list[Line]:
     """Return one line each for link faults, network splits, late joins, slow ranks and the minimum time of a round."""
     link = conditions.link
     splits = conditions.splits
     join_texts = [f"rank {rank} from round {round}" for rank, round in sorted(conditions.joins.items())]
     slowdown_texts = [f"rank {rank} {factor:g} times" for rank, factor in sorted(conditions.slow.items())]
     return [
-        Line("link", {key: getattr(link, key) for key in Link.__slots__}, _link_text(link)),
-        Line("splits", [_split_as_json(split) for split in splits], "\n".join(map(_split_text, splits)) or "none"),
+        Line("link", {key: getattr(link, key) for key in Link.__slots__}, _describe_link(link)),
+        Line("splits", [_split_as_json(split) for split in splits], "\n".join(map(_describe_split, splits)) or "none"),
         Line("joins", dict(conditions.joins), ", ".join(join_texts) or "all ranks take part from round 0"),
         Line("slow", dict(conditions.slow), ", ".join(slowdown_texts) or "none"),
         Line("pace", conditions.pace, f"a round takes at least {conditions.pace:g} s" if conditions.pace else "none"),
     ]
 
 
-def _link_text(link: Link) -> str:
+def _describe_link(link: Link) -> str:
     parts = [
         f"delay {link.delay:g} s" if link.delay else "",
         f"jitter up to {link.jitter:g} s" if link.jitter else "",
@@ -77,6 +77,6 @@ def _list_groups(split: Split) -> list[list[int]]:
     return list(groups.values())
 
 
-def _split_text(split: Split) -> str:
+def _describe_split(split: Split) -> str:
     groups = " | ".join(format_ranks(group) for group in _list_groups(split))
     return f"{groups} in rounds {split.first} .. {split.end - 1}"

@@ -15,25 +15,25 @@ from typing import Any, NamedTuple
 
 import click
 
-from dmtl._inputs.text import align
+from dmtl._inputs.text import align_table
 
 __all__ = [
     "Line",
-    "fold",
     "format_bytes",
+    "format_count",
     "format_range",
     "format_ranks",
-    "json_of",
-    "plural",
+    "get_line_width",
     "print_json",
+    "print_notice",
     "print_sections",
     "print_table",
-    "say",
-    "width",
+    "to_json_object",
+    "wrap_text",
 ]
 
 
-NARROWEST = 24
+MIN_LAST_COLUMN_WIDTH = 24
 """The minimum number of characters that the last column of a table needs to stand beside the other columns."""
 
 
@@ -48,12 +48,12 @@ class Line(NamedTuple):
     text: str
 
 
-def say(text: str, warning: bool = False) -> None:
+def print_notice(text: str, warning: bool = False) -> None:
     """Print a line to standard error, in a single write so that the output of other ranks cannot split it."""
     print(f"dmtl: {'warning: ' if warning else ''}{text}\n", end="", file=sys.stderr, flush=True)
 
 
-def width() -> int:
+def get_line_width() -> int:
     """Return the maximum width of a line of output, or 0 if there is no limit."""
     return get_terminal_size((80, 0)).columns if sys.stdout.isatty() or os.environ.get("COLUMNS") else 0
 
@@ -64,13 +64,15 @@ def print_table(title: str, rows: Sequence[Sequence[str]]) -> None:
         click.secho(title, bold=True)
     if not rows:
         return
-    prefixes = align([["", *row[:-1]] for row in rows])
+    prefixes = align_table([["", *row[:-1]] for row in rows])
     indent = len(prefixes[0]) + 2
-    max_width = width()
-    if max_width and max_width - indent < NARROWEST:  # The last cell then has lines of its own.
+    max_width = get_line_width()
+    if max_width and max_width - indent < MIN_LAST_COLUMN_WIDTH:  # The last cell then has lines of its own.
         indent = 6
     for row, prefix in zip(rows, prefixes, strict=True):
-        lines = [part for line in row[-1].splitlines() for part in fold(line, max_width and max_width - indent)] or [""]
+        lines = [
+            part for line in row[-1].splitlines() for part in wrap_text(line, max_width and max_width - indent)
+        ] or [""]
         if len(prefix) + 2 > indent:
             click.echo(prefix.rstrip())
         else:
@@ -79,7 +81,7 @@ def print_table(title: str, rows: Sequence[Sequence[str]]) -> None:
             click.echo(" " * indent + line)
 
 
-def fold(text: str, max_width: int) -> list[str]:
+def wrap_text(text: str, max_width: int) -> list[str]:
     """Wrap a text to lines of ``max_width`` characters, or keep it in one line if that is 0. Words stay whole."""
     return wrap(text, max_width, break_long_words=False, break_on_hyphens=False) if max_width else [text]
 
@@ -92,7 +94,7 @@ def print_sections(sections: Mapping[str, Sequence[Line]]) -> None:
         print_table(title, [(line.key.replace("_", " "), line.text) for line in lines if line.text])
 
 
-def json_of(lines: Sequence[Line]) -> dict[str, Any]:
+def to_json_object(lines: Sequence[Line]) -> dict[str, Any]:
     """Return a dictionary that maps the key of each line to its value."""
     return {line.key: line.value for line in lines}
 
@@ -102,7 +104,7 @@ def print_json(value: Any) -> None:
     click.echo(json.dumps(value, indent=1))
 
 
-def format_ranks(ranks: Sequence[int], most: int = 8) -> str:
+def format_ranks(ranks: Sequence[int], max_runs: int = 8) -> str:
     """Format ascending ranks as ``0-3, 5, 9``, with at most ``max_runs`` runs of consecutive ranks."""
     runs: list[list[int]] = []
     for rank in ranks:
@@ -110,11 +112,11 @@ def format_ranks(ranks: Sequence[int], most: int = 8) -> str:
             runs[-1].append(rank)
         else:
             runs.append([rank])
-    texts = [f"{run[0]}-{run[-1]}" if len(run) > 2 else ", ".join(map(str, run)) for run in runs[:most]]
-    return ", ".join(texts) + (" ..." if len(runs) > most else "")
+    texts = [f"{run[0]}-{run[-1]}" if len(run) > 2 else ", ".join(map(str, run)) for run in runs[:max_runs]]
+    return ", ".join(texts) + (" ..." if len(runs) > max_runs else "")
 
 
-def plural(number: int, noun: str) -> str:
+def format_count(number: int, noun: str) -> str:
     """Return a number followed by its noun, which is in the plural unless the number is 1."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 

@@ -8,26 +8,26 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.cli._console import Line, format_bytes, format_range, plural
+from dmtl.cli._console import Line, format_bytes, format_count, format_range
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset, Pool
-from dmtl.data.sparse import arrays
-from dmtl.experiment.placement import divided
+from dmtl.data.sparse import get_storage_arrays
+from dmtl.experiment.placement import place_by_costs
 from dmtl.experiment.plan import Plan
-from dmtl.results.checkpoints import checkpoint, flatten
+from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
 
 __all__ = [
     "Share",
-    "host_lines",
-    "measure",
-    "measure_all",
-    "memory_lines",
-    "share_lines",
-    "start_lines",
-    "traffic_lines",
+    "describe_host_traffic",
+    "describe_memory",
+    "describe_rank_sizes",
+    "describe_start_up",
+    "describe_traffic",
+    "measure_all_ranks",
+    "measure_rank",
 ]
 
-WITH_MPI = 1.3
+MPI_START_FACTOR = 1.3
 """The ratio of the processor time that a rank needs to start with MPI to the time without MPI."""
 
 
@@ -51,30 +51,30 @@ class Share(NamedTuple):
     """The size of the local rows, without the data set that they come from."""
 
 
-def measure_all(plan: Plan) -> list[Share]:
+def measure_all_ranks(plan: Plan) -> list[Share]:
     """Return the costs of all ranks. The state is measured only at those with the fewest or most rows or neighbours.
 
     A state exists only once a node has started, which is slow because many methods then fit the rank's own rows.
     """
     ranks = range(plan.topology.size)
-    shares = [measure(plan, rank, with_state=False) for rank in ranks]
+    shares = [measure_rank(plan, rank, with_state=False) for rank in ranks]
     orders = (
         sorted(ranks, key=lambda rank: (shares[rank].mailbox, shares[rank].training, shares[rank].data)),
         sorted(ranks, key=lambda rank: (shares[rank].training, shares[rank].mailbox, shares[rank].data)),
     )
     for rank in sorted({order[end] for order in orders for end in (0, -1)}):
-        shares[rank] = measure(plan, rank)
+        shares[rank] = measure_rank(plan, rank)
     return shares
 
 
-def measure(plan: Plan, rank: int, with_state: bool = True) -> Share:
+def measure_rank(plan: Plan, rank: int, with_state: bool = True) -> Share:
     """Build the node of a rank and return its costs. Measuring the state, if ``with_state``, starts the node."""
     node = plan.node(rank)
     data = plan.dataset(rank)
     state_bytes = None
     if with_state:
-        state = checkpoint(node.start())._replace(received=())  # Received messages count with the mailbox.
-        state_bytes = sum(array.nbytes for array in flatten(state).values())
+        state = make_checkpoint(node.start())._replace(received=())  # Received messages count with the mailbox.
+        state_bytes = sum(array.nbytes for array in flatten_to_arrays(state).values())
     rounds = max(1, min(plan.config.rounds, 200))
     return Share(
         rows=len(plan.rows[rank]),
@@ -89,7 +89,7 @@ def measure(plan: Plan, rank: int, with_state: bool = True) -> Share:
     )
 
 
-def share_lines(shares: Sequence[Share]) -> list[Line]:
+def describe_rank_sizes(shares: Sequence[Share]) -> list[Line]:
     """Return lines with the minimum and maximum over the ranks of their rows, training rows and parameters."""
     counts = {
         "data_rows_per_rank": [share.rows for share in shares],
@@ -102,7 +102,7 @@ def share_lines(shares: Sequence[Share]) -> list[Line]:
     ]
 
 
-def traffic_lines(plan: Plan, shares: Sequence[Share]) -> list[Line]:
+def describe_traffic(plan: Plan, shares: Sequence[Share]) -> list[Line]:
     """Return the section of ``dmtl check`` about messages."""
     f, d = shares[0].message
     message_bytes = shares[0].message_bytes
@@ -113,12 +113,12 @@ def traffic_lines(plan: Plan, shares: Sequence[Share]) -> list[Line]:
     return [
         Line("message", {"f": f, "d": d, "dtype": plan.config.dtype}, shape),
         Line("per_link_and_round", message_bytes, f"{format_bytes(message_bytes)} in each direction"),
-        _size_line("sent_per_rank_and_round", [share.sent for share in shares]),
+        _describe_size_range("sent_per_rank_and_round", [share.sent for share in shares]),
         Line("whole_run", total, f"at most {format_bytes(total)}" if plan.config.stop else format_bytes(total)),
     ]
 
 
-def host_lines(plan: Plan, shares: Sequence[Share], hosts: int) -> list[Line]:
+def describe_host_traffic(plan: Plan, shares: Sequence[Share], hosts: int) -> list[Line]:
     """Return lines with the bytes per round that travel between ``hosts`` machines with equally many ranks.
 
     The first line assumes that ranks are assigned to machines in order, and the second that ``--place`` assigns them.
@@ -128,7 +128,7 @@ def host_lines(plan: Plan, shares: Sequence[Share], hosts: int) -> list[Line]:
         raise ConfigError(f"--hosts is {hosts}, and there are {links.size} ranks. Each host has at least one.")
     lines = []
     for key, groups_neighbours in (("between_hosts_and_round", False), ("the_same_with_--place", True)):
-        host_of_rank = divided([1.0] * plan.topology.size, links, hosts, groups_neighbours)
+        host_of_rank = place_by_costs([1.0] * plan.topology.size, links, hosts, groups_neighbours)
         crossing_bytes = int((host_of_rank[links.source] != host_of_rank[links.target]).sum()) * shares[0].message_bytes
         lines.append(
             Line(
@@ -140,29 +140,31 @@ def host_lines(plan: Plan, shares: Sequence[Share], hosts: int) -> list[Line]:
     return lines
 
 
-def memory_lines(pool: Pool, shares: Sequence[Share]) -> list[Line]:
+def describe_memory(pool: Pool, shares: Sequence[Share]) -> list[Line]:
     """Return the section of ``dmtl check`` about memory. Every rank reads the whole data set and takes its rows."""
     pool_bytes = _count_bytes(pool)
     state_sizes = [(share, share.state) for share in shares if share.state is not None]
     return [
-        _size_line("mailbox", [share.mailbox for share in shares]),
-        _size_line("state", [state for _, state in state_sizes]),
-        _size_line("local_data", [share.data for share in shares]),
+        _describe_size_range("mailbox", [share.mailbox for share in shares]),
+        _describe_size_range("state", [state for _, state in state_sizes]),
+        _describe_size_range("local_data", [share.data for share in shares]),
         Line("whole_data_set", pool_bytes, format_bytes(pool_bytes)),
-        _size_line("total", [share.mailbox + state + share.data + pool_bytes for share, state in state_sizes]),
+        _describe_size_range(
+            "total", [share.mailbox + state + share.data + pool_bytes for share, state in state_sizes]
+        ),
     ]
 
 
-def start_lines(import_seconds: float, plan_seconds: float, ranks: int, cores: int) -> list[Line]:
+def describe_start_up(import_seconds: float, plan_seconds: float, ranks: int, cores: int) -> list[Line]:
     """Return the section of ``dmtl check`` about the time until round 0.
 
     ``import_seconds`` and ``plan_seconds`` are the processor times that this process took for its imports and for the
     plan. ``ranks`` and ``cores`` are the numbers on one host.
     """
-    rank_seconds = WITH_MPI * import_seconds + plan_seconds
+    rank_seconds = MPI_START_FACTOR * import_seconds + plan_seconds
     host_seconds = rank_seconds * max(1.0, ranks / cores)
     planning_text = f"{plan_seconds:.2f} s of them for data and graph"
-    load = f"{plural(ranks, 'rank')} on {plural(cores, 'core')}"
+    load = f"{format_count(ranks, 'rank')} on {format_count(cores, 'core')}"
     if ranks > cores:
         load += "; with fewer processes each has several tasks, and they start sooner"
     return [
@@ -171,7 +173,7 @@ def start_lines(import_seconds: float, plan_seconds: float, ranks: int, cores: i
     ]
 
 
-def _size_line(key: str, values: Sequence[int]) -> Line:
+def _describe_size_range(key: str, values: Sequence[int]) -> Line:
     """Return a line with the smallest and the largest of some sizes in bytes."""
     return Line(key, [min(values), max(values)], format_range(format_bytes(min(values)), format_bytes(max(values))))
 
@@ -180,4 +182,4 @@ def _count_bytes(data: Dataset | Pool) -> int:
     """Return the bytes of all arrays of a data set."""
     values = (getattr(data, field.name) for field in fields(data))
     matrices = (value for value in values if isinstance(value, np.ndarray) or hasattr(value, "tocsr"))
-    return sum(part.nbytes for matrix in matrices for part in arrays(matrix))
+    return sum(part.nbytes for matrix in matrices for part in get_storage_arrays(matrix))

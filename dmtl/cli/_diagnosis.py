@@ -10,25 +10,25 @@ import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from dmtl.cli._console import plural
-from dmtl.runtime.mpi.world import Launch, mismatch
+from dmtl.cli._console import format_count
+from dmtl.runtime.mpi.world import Launch, describe_launcher_mismatch
 
 __all__ = [
     "Check",
     "Implementation",
     "Loaded",
-    "compatibility",
-    "cores_check",
-    "fault_check",
-    "gpu_check",
-    "implementation",
-    "launcher_check",
-    "library_check",
-    "local_ranks",
-    "mpirun_check",
-    "root_check",
-    "threads_check",
-    "versions_check",
+    "check_cores",
+    "check_fault_tolerance",
+    "check_gpu_buffers",
+    "check_launcher",
+    "check_library",
+    "check_mpirun",
+    "check_root_user",
+    "check_threads",
+    "check_versions",
+    "compare_implementations",
+    "count_local_ranks",
+    "parse_implementation",
 ]
 
 
@@ -85,19 +85,21 @@ _PATTERNS = (
 _MPICH_ABI = {"MPICH", "Intel MPI", "MVAPICH"}
 """The implementations whose launchers and libraries mostly work with each other."""
 
-_LOCAL = (
+_LOCAL_SIZE_VARIABLES = (
     "OMPI_COMM_WORLD_LOCAL_SIZE",
     "MPI_LOCALNRANKS",
     "MV2_COMM_WORLD_LOCAL_SIZE",
     "SLURM_STEP_TASKS_PER_NODE",
 )
 
-_THREADS = ("OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "OMP_NUM_THREADS")
+_THREAD_VARIABLES = ("OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "OMP_NUM_THREADS")
 
-_NO_MPIRUN = "Install one with pip install 'dmtl[mpi]' or load your cluster's MPI module; the simulator needs none."
+_NO_MPIRUN_ADVICE = (
+    "Install one with pip install 'dmtl[mpi]' or load your cluster's MPI module; the simulator needs none."
+)
 
 
-def implementation(text: str) -> Implementation:
+def parse_implementation(text: str) -> Implementation:
     """Return the MPI implementation that a library's or a launcher's version text names."""
     for name, pattern in _PATTERNS:
         match = re.search(pattern, text)
@@ -106,7 +108,7 @@ def implementation(text: str) -> Implementation:
     return Implementation("", "")
 
 
-def compatibility(library: Implementation, launcher: Implementation) -> str:
+def compare_implementations(library: Implementation, launcher: Implementation) -> str:
     """Return a word for how well the MPI of a launcher matches that of a library.
 
     The word is 'same', 'version' if only the major versions differ, 'related' if both have the ABI of MPICH, 'other' if
@@ -119,16 +121,16 @@ def compatibility(library: Implementation, launcher: Implementation) -> str:
     return "related" if {library.name, launcher.name} <= _MPICH_ABI else "other"
 
 
-def local_ranks(environment: Mapping[str, str]) -> int:
+def count_local_ranks(environment: Mapping[str, str]) -> int:
     """Return the number of ranks on this machine, or 1 if unknown. Under Slurm it is the maximum over all machines."""
-    for key in _LOCAL:
+    for key in _LOCAL_SIZE_VARIABLES:
         counts = [int(count) for count in re.findall(r"(?<![x\d])\d+", environment.get(key, ""))]
         if counts:
             return max(counts)
     return 1
 
 
-def versions_check(versions: Mapping[str, str]) -> Check:
+def check_versions(versions: Mapping[str, str]) -> Check:
     """Check that the required packages are installed. In ``versions`` a missing package has an empty string."""
     text = ", ".join(f"{name} {version or 'missing'}" for name, version in versions.items())
     missing_packages = [name for name, version in versions.items() if not version]
@@ -139,34 +141,34 @@ def versions_check(versions: Mapping[str, str]) -> Check:
     return Check("versions", "ok", dict(versions), text)
 
 
-def launcher_check(launch: Launch) -> Check:
+def check_launcher(launch: Launch) -> Check:
     """Return a check that names the launcher of this process. Its status is always "ok"."""
     if not launch.name:
         return Check("launcher", "ok", launch._asdict(), "none: this process was started without one")
-    text = f"{launch.name} started {plural(launch.size, 'rank')}"
+    text = f"{launch.name} started {format_count(launch.size, 'rank')}"
     return Check("launcher", "ok", launch._asdict(), text)
 
 
-def library_check(launch: Launch, load_result: Loaded) -> Check:
+def check_library(launch: Launch, load_result: Loaded) -> Check:
     """Check that MPI can be loaded and sees the ranks that were started."""
     if not load_result.library:
         advice = "Install one with pip install 'dmtl[mpi]', load your cluster's MPI module, or use the simulator."
         return Check("MPI library", "problem", load_result._asdict(), f"cannot be loaded: {load_result.error}", advice)
-    name = str(implementation(load_result.library)).strip() or load_result.library.split(",")[0].strip()
+    name = str(parse_implementation(load_result.library)).strip() or load_result.library.split(",")[0].strip()
     if launch.size > 1 and load_result.size == 1:
-        text, _, rest = mismatch(launch, load_result.library).partition(". ")
+        text, _, rest = describe_launcher_mismatch(launch, load_result.library).partition(". ")
         advice = rest.partition(";")[0].rstrip(".") + "."  # The remainder refers to this command.
         if launch.name == "Slurm":
             advice = "Start with srun --mpi=pmix or --mpi=pmi2; srun --mpi=list shows what your Slurm has."
         return Check("MPI library", "problem", load_result._asdict(), text, advice)
     if load_result.size != launch.size and launch.name:
-        text = f"{name} sees {plural(load_result.size, 'rank')} and {launch.name} started {launch.size}"
+        text = f"{name} sees {format_count(load_result.size, 'rank')} and {launch.name} started {launch.size}"
         return Check("MPI library", "warning", load_result._asdict(), text, "Start with that library's own mpirun.")
-    text = f"{name}, world of {plural(load_result.size, 'rank')}"
+    text = f"{name}, world of {format_count(load_result.size, 'rank')}"
     return Check("MPI library", "ok", load_result._asdict(), text)
 
 
-def mpirun_check(library: str, path: str, version: str, srun: str, works: bool = False) -> Check:
+def check_mpirun(library: str, path: str, version: str, srun: str, is_in_working_job: bool = False) -> Check:
     """Check that the mpirun at ``path`` matches the loaded library.
 
     ``library`` and ``version`` are the version texts of the library and of mpirun, and ``srun`` is the path of srun.
@@ -175,18 +177,28 @@ def mpirun_check(library: str, path: str, version: str, srun: str, works: bool =
     if not path:
         if srun:
             return Check("mpirun", "ok", srun, f"none on PATH; srun is {srun}")
-        return Check("mpirun", "ok" if works else "warning", None, "none on PATH", "" if works else _NO_MPIRUN)
-    library_mpi = implementation(library)
-    launcher_mpi = implementation(version)
+        return Check(
+            "mpirun",
+            "ok" if is_in_working_job else "warning",
+            None,
+            "none on PATH",
+            "" if is_in_working_job else _NO_MPIRUN_ADVICE,
+        )
+    library_mpi = parse_implementation(library)
+    launcher_mpi = parse_implementation(version)
     first_line = version.strip().partition("\n")[0] or "unknown version"
     text = f"{path}, {launcher_mpi if launcher_mpi.name else first_line}"
-    relation = compatibility(library_mpi, launcher_mpi)
+    relation = compare_implementations(library_mpi, launcher_mpi)
     if relation == "same" or not library:
         return Check("mpirun", "ok", path, text)
     if relation == "other":
         advice = f"Put the mpirun of {library_mpi.name} first on PATH, or every process will be rank 0 of 1."
         return Check(
-            "mpirun", "warning" if works else "problem", path, f"{text}, but the library is {library_mpi}", advice
+            "mpirun",
+            "warning" if is_in_working_job else "problem",
+            path,
+            f"{text}, but the library is {library_mpi}",
+            advice,
         )
     if relation == "unknown":
         advice = "If every process is rank 0 of 1, start with the library's own mpirun."
@@ -195,12 +207,12 @@ def mpirun_check(library: str, path: str, version: str, srun: str, works: bool =
     return Check("mpirun", "warning", path, f"{text}, but the library is {library_mpi}", advice)
 
 
-def fault_check(library: str, info: str) -> Check:
+def check_fault_tolerance(library: str, info: str) -> Check:
     """Check whether a run can continue after a rank has died.
 
-    ``library`` is the version text of the MPI library, and ``info`` is the output of ``ompi_info``, or empty.
+    ``library`` is the version text of the MPI library, and ``info`` is the output of ``run_ompi_info``, or empty.
     """
-    library_mpi = implementation(library)
+    library_mpi = parse_implementation(library)
     name = "fault tolerance"
     match = re.search(r"^\s*(?:FT MPI|Fault Tolerance) support:\s*(\w+)", info, re.MULTILINE)
     has_ulfm = match is None or match[1] == "yes"
@@ -213,7 +225,7 @@ def fault_check(library: str, info: str) -> Check:
     return Check(name, "warning", False, text, "Use Open MPI 5. Without it, a dead rank ends the job.")
 
 
-def gpu_check(info: str) -> Check:
+def check_gpu_buffers(info: str) -> Check:
     """Check whether MPI accepts buffers on a GPU. ``info`` is the output of ``ompi_info --all``, or empty.
 
     The answer is only for information. A screen compares models in host memory, so each is copied there once anyway.
@@ -226,36 +238,36 @@ def gpu_check(info: str) -> Check:
     return Check("GPU buffers", "ok", is_cuda_aware, f"{text}; dmtl sends from pinned host memory")
 
 
-def threads_check(environment: Mapping[str, str], ranks: int, cores: int) -> Check:
+def check_threads(environment: Mapping[str, str], ranks: int, cores: int) -> Check:
     """Check that the BLAS threads of all ranks fit on the cores of this machine."""
-    thread_setting = next((environment[key] for key in _THREADS if environment.get(key)), "")
+    thread_setting = next((environment[key] for key in _THREAD_VARIABLES if environment.get(key)), "")
     match = re.match(r"\d+", thread_setting)
     if not match:
         advice = "Set OMP_NUM_THREADS=1, as the command dmtl does."
         return Check("threads", "warning", None, "number of BLAS threads not set: each rank uses all cores", advice)
     threads = int(match[0])
-    text = f"{plural(threads, 'BLAS thread')} per rank"
+    text = f"{format_count(threads, 'BLAS thread')} per rank"
     if threads > 1 and threads * ranks > cores:
         advice = f"Set DMTL_THREADS={max(1, cores // ranks)} and unset OMP_NUM_THREADS, or threads compete for cores."
         return Check("threads", "warning", threads, f"{text}, {ranks} ranks on {cores} cores", advice)
     return Check("threads", "ok", threads, text)
 
 
-def cores_check(ranks: int, cores: int) -> Check:
+def check_cores(ranks: int, cores: int) -> Check:
     """Check that each rank of this machine has a core."""
-    text = f"{plural(cores, 'core')} for {plural(ranks, 'rank')} here"
+    text = f"{format_count(cores, 'core')} for {format_count(ranks, 'rank')} here"
     if ranks > cores:
         advice = "Use more machines or fewer ranks: all ranks wait for those that share a core."
         return Check("cores", "warning", cores, text, advice)
     return Check("cores", "ok", cores, text)
 
 
-def root_check(is_root: bool, mpirun: str, environment: Mapping[str, str]) -> Check:
+def check_root_user(is_root: bool, mpirun: str, environment: Mapping[str, str]) -> Check:
     """Check that mpirun accepts this user, who may be root. ``mpirun`` is the version text of that program."""
     if not is_root:
         return Check("user", "ok", False, "an ordinary user")
     keys = ("OMPI_ALLOW_RUN_AS_ROOT", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM")
-    if implementation(mpirun).name != "Open MPI" or all(environment.get(key) == "1" for key in keys):
+    if parse_implementation(mpirun).name != "Open MPI" or all(environment.get(key) == "1" for key in keys):
         return Check("user", "ok", True, "root")
     advice = f"Start as an ordinary user, or in a container set {keys[0]}=1 and {keys[1]}=1."
     return Check("user", "warning", True, "root, and Open MPI's mpirun does not start jobs of root", advice)

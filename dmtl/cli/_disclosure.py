@@ -8,25 +8,25 @@ from dataclasses import replace
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.cli._console import Line
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, ROWS_PER_PARAMETER, Gate
 from dmtl.data.file import File
 from dmtl.data.pool import Pool
-from dmtl.data.sparse import dense, known_means
-from dmtl.data.split import division, is_training
-from dmtl.data.tables._notes import list_names
-from dmtl.data.tables.table import spell_cell
-from dmtl.experiment._checked_run import datasets_of
+from dmtl.data.sparse import compute_observed_means, to_dense
+from dmtl.data.split import draw_parts, is_training
+from dmtl.data.tables._notes import quote_names
+from dmtl.data.tables.table import format_cell
+from dmtl.experiment._checked_run import get_datasets
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.specs import make
+from dmtl.experiment.specs import make_from_spec
 
-__all__ = ["TITLE", "read_site", "run_lines", "site_lines"]
+__all__ = ["DISCLOSURE_TITLE", "describe_run_disclosure", "describe_site_disclosure", "read_site"]
 
-TITLE = "what a site sends besides its models"
-_MOST_SITES = 12
+DISCLOSURE_TITLE = "what a site sends besides its models"
+_MAX_SITES = 12
 
 
 def read_site(config: Config) -> Pool | None:
@@ -36,7 +36,7 @@ def read_site(config: Config) -> Pool | None:
     tasks and min_count is set. The result has the minimum count that a run would apply.
     """
     try:
-        data = make("data", config.data)
+        data = make_from_spec("data", config.data)
         if type(data) is not File or not data.place(0).is_file() or "{rank}" in data.path:
             return None
         pool = data.load(1, config.seed)
@@ -46,24 +46,24 @@ def read_site(config: Config) -> Pool | None:
     return replace(pool, min_count=data.min_count or MIN_COUNT) if is_single_site else None
 
 
-def site_lines(pool: Pool, config: Config) -> list[Line]:
+def describe_site_disclosure(pool: Pool, config: Config) -> list[Line]:
     """Return the lines about the disclosures of a single site, whose rows are in ``pool``."""
     label = pool.labels[0] if pool.labels else "this site"
     rows = np.arange(len(pool.y))
-    parts = division(pool, rows, config.test, config.held_out, config.seed, 0)
-    return [*_common_lines(pool), _site_line(pool, {label: (rows, parts)})]
+    parts = draw_parts(pool, rows, config.test, config.held_out, config.seed, 0)
+    return [*_describe_common_disclosure(pool), _describe_sites(pool, {label: (rows, parts)})]
 
 
-def run_lines(plan: Plan) -> list[Line]:
+def describe_run_disclosure(plan: Plan) -> list[Line]:
     """Return the lines about the disclosures of a run's first sites, or none if its tasks withhold nothing."""
     if plan.pool.min_count == 1 or not plan.several_tasks:
         return []
-    get_parts = datasets_of(plan).parts
-    sites = {plan.label(rank): (rows, get_parts(rank)) for rank, rows in enumerate(plan.rows[:_MOST_SITES])}
-    return [*_common_lines(plan.pool), _site_line(plan.pool, sites)]
+    get_parts = get_datasets(plan).parts
+    sites = {plan.label(rank): (rows, get_parts(rank)) for rank, rows in enumerate(plan.rows[:_MAX_SITES])}
+    return [*_describe_common_disclosure(plan.pool), _describe_sites(plan.pool, sites)]
 
 
-def _common_lines(pool: Pool) -> list[Line]:
+def _describe_common_disclosure(pool: Pool) -> list[Line]:
     """Return the lines that apply to every site, with the minimum count and the facts that are always sent."""
     schema = pool.schema
     columns = [*schema.columns, *schema.targets, *filter(None, (schema.row_weights, schema.exposure))] if schema else []
@@ -73,11 +73,11 @@ def _common_lines(pool: Pool) -> list[Line]:
     return [
         Line("min_count", pool.min_count, f"{pool.min_count} rows for a text or a statistic"),
         Line("always", constant_facts, constant_facts),
-        Line("columns", columns, list_names(columns, 30)),
+        Line("columns", columns, quote_names(columns, 30)),
     ]
 
 
-def _site_line(pool: Pool, sites: dict[str, tuple[NDArray[np.int64], NDArray[np.int64]]]) -> Line:
+def _describe_sites(pool: Pool, sites: dict[str, tuple[NDArray[np.int64], NDArray[np.int64]]]) -> Line:
     """Return the entry that lists the statistics and texts which each site discloses.
 
     ``sites`` maps the label of a site to the indices of its rows and to the part of each row, such as training or test.
@@ -88,7 +88,9 @@ def _site_line(pool: Pool, sites: dict[str, tuple[NDArray[np.int64], NDArray[np.
     for label, (rows, parts) in sites.items():
         training_rows = rows[is_training(parts)]
         count = len(training_rows) if pool.weights is None else int(np.count_nonzero(pool.weights[training_rows]))
-        lines.append(f"{visible(label)}: {len(rows)} rows, {count} for training; {_describe_statistics(gate, count)}")
+        lines.append(
+            f"{escape_controls(label)}: {len(rows)} rows, {count} for training; {_describe_statistics(gate, count)}"
+        )
         texts = {}
         for column, counts in _count_texts(pool, rows).items():
             disclosed_texts = gate.select_frequent([*counts], [*counts.values()])
@@ -99,17 +101,23 @@ def _site_line(pool: Pool, sites: dict[str, tuple[NDArray[np.int64], NDArray[np.
                 else ""
             )
             lines.append(
-                f"{visible(label)}, column {column!r}: names {list_names(disclosed_texts) or 'no value'}{suffix}"
+                f"{escape_controls(label)}, column {column!r}: names "
+                f"{quote_names(disclosed_texts) or 'no value'}{suffix}"
             )
-        values[label] = {"rows": len(rows), "training_rows": count, "statistics": gate.allows(count), "texts": texts}
+        values[label] = {
+            "rows": len(rows),
+            "training_rows": count,
+            "statistics": gate.can_disclose(count),
+            "texts": texts,
+        }
     return Line("sites", values, "\n".join(lines))
 
 
 def _describe_statistics(gate: Gate, rows: int) -> str:
     """Return a clause about the statistics that a site with this number of training ``rows`` sends."""
-    if not gate.allows(rows):
+    if not gate.can_disclose(rows):
         return "too few for means, variances or a summary"
-    limit = f" for up to {rows // ROWS_PER_PARAMETER} parameters" if gate.active else ""
+    limit = f" for up to {rows // ROWS_PER_PARAMETER} parameters" if gate.is_active else ""
     return f"sends their hash, means and variances, and with 'mixed-model' a summary{limit}"
 
 
@@ -117,7 +125,7 @@ def _count_texts(pool: Pool, rows: NDArray[np.int64]) -> dict[str, dict[str, int
     """Return, for each column, the number of ``rows`` with each category, value label or class that occurs."""
     if pool.schema is None:
         return {}
-    means, observed_counts = known_means(pool.x[rows])
+    means, observed_counts = compute_observed_means(pool.x[rows])
     feature_sums = dict(zip(pool.features, np.rint(means * observed_counts).astype(np.int64).tolist(), strict=False))
     counts = {}
     for column, texts in pool.schema.categories.items():
@@ -127,8 +135,8 @@ def _count_texts(pool: Pool, rows: NDArray[np.int64]) -> dict[str, dict[str, int
     for column, codebook in pool.schema.codebooks.items():
         if codebook.labels and column not in counts and column in (*pool.features, *pool.schema.targets):
             is_feature = column in pool.features
-            cells = dense(pool.x[rows][:, [pool.features.index(column)]], "a count") if is_feature else pool.y[rows]
-            code_counts = Counter(map(spell_cell, cells.ravel().tolist()))
+            cells = to_dense(pool.x[rows][:, [pool.features.index(column)]], "a count") if is_feature else pool.y[rows]
+            code_counts = Counter(map(format_cell, cells.ravel().tolist()))
             counts[column] = {name: code_counts[code] for code, name in codebook.name_codes(codebook.labels).items()}
     if pool.classes:
         class_counts = np.bincount(pool.y[rows].astype(np.int64), minlength=pool.classes).tolist()

@@ -17,16 +17,16 @@ from pathlib import Path
 from textwrap import dedent, wrap
 from typing import Any, NamedTuple, TypeAlias
 
-from dmtl.core.errors import unknown
-from dmtl.experiment.registry import find, kinds, where
-from dmtl.experiment.specs import NESTED_KINDS, describe, settings
+from dmtl.core.errors import make_unknown_name_error
+from dmtl.experiment.registry import find_component, get_import_path, list_component_kinds
+from dmtl.experiment.specs import NESTED_KINDS, describe_as_spec, get_setting_types
 
-__all__ = ["WRITTEN", "Page", "Setting", "kind_of", "read", "rewrap"]
+__all__ = ["SOURCE_LINE_WIDTH", "Page", "Setting", "parse_kind", "read_page", "rewrap_docstring"]
 
 Definition: TypeAlias = ast.ClassDef | ast.FunctionDef
 
 
-WRITTEN = 112
+SOURCE_LINE_WIDTH = 112
 """The width, in characters, at which the lines of docstrings are wrapped in the source."""
 
 
@@ -66,7 +66,7 @@ class Page(NamedTuple):
         return (self.doc or self.error).partition("\n")[0]
 
 
-def rewrap(text: str, max_width: int) -> str:
+def rewrap_docstring(text: str, max_width: int) -> str:
     """Wrap a docstring to lines of at most ``max_width`` characters, or return it unchanged if that is 0.
 
     If a sentence ends a line although the next word would have fitted, it ends a paragraph, and the break is kept.
@@ -77,7 +77,7 @@ def rewrap(text: str, max_width: int) -> str:
     previous_line = ""
     for line in text.splitlines():
         is_preformatted = line.startswith(" ") or re.match(r"\S+ {2,}(?=\S)", line)
-        had_room = len(previous_line) + 1 + len(line.split(" ")[0]) <= WRITTEN
+        had_room = len(previous_line) + 1 + len(line.split(" ")[0]) <= SOURCE_LINE_WIDTH
         has_paragraph_ended = previous_line.endswith((".", ":", ";", ".)")) and (
             had_room or re.match(r"[A-Z][^.:]{2,60}: ", line)
         )
@@ -93,7 +93,7 @@ def rewrap(text: str, max_width: int) -> str:
     return "\n".join(lines)
 
 
-_OTHER_WORDS = {
+_KIND_SYNONYMS = {
     "task": ("loss", "losses", "model"),
     "algorithm": ("method",),
     "topology": ("graph",),
@@ -102,49 +102,49 @@ _OTHER_WORDS = {
 }
 
 
-def kind_of(text: str) -> str:
+def parse_kind(text: str) -> str:
     """Return the kind of component that a word names, in the singular or plural, or raise ConfigError."""
-    for kind, words in _OTHER_WORDS.items():
+    for kind, words in _KIND_SYNONYMS.items():
         if text in words or text.removesuffix("s") in words:
             return kind
-    for kind in kinds():
+    for kind in list_component_kinds():
         if text in (kind, f"{kind}s", f"{kind.removesuffix('y')}ies", kind.removesuffix("s")):
             return kind
-    raise unknown("kind", text, kinds())
+    raise make_unknown_name_error("kind", text, list_component_kinds())
 
 
-def read(kind: str, name: str) -> Page:
+def read_page(kind: str, name: str) -> Page:
     """Return the page of one component; raise ConfigError for an unknown kind or name."""
-    import_path = where(kind, name)
+    import_path = get_import_path(kind, name)
     try:
-        component = find(kind, name)
+        component = find_component(kind, name)
     except Exception as error:  # A third-party module may raise anything at import.
-        source = _source_of_module(import_path)
+        source = _parse_without_import(import_path)
         doc = (ast.get_docstring(source) if source else None) or ""
-        return Page(kind, name, doc, tuple(_settings_in(source)), None, str(error))
+        return Page(kind, name, doc, tuple(_parse_settings(source)), None, str(error))
     doc = inspect.getdoc(component) or ""
-    return Page(kind, name, doc, tuple(_settings_of(kind, name, component)), component, "")
+    return Page(kind, name, doc, tuple(_inspect_settings(kind, name, component)), component, "")
 
 
-def _settings_of(kind: str, name: str, component: Any) -> Iterator[Setting]:
+def _inspect_settings(kind: str, name: str, component: Any) -> Iterator[Setting]:
     """Yield the settings of an imported component."""
-    hints = settings(kind, name)
-    docs = {setting.name: setting.doc for setting in _settings_in(_source_of(component))}
+    hints = get_setting_types(kind, name)
+    docs = {setting.name: setting.doc for setting in _parse_settings(_parse_component(component))}
     for field in dataclasses.fields(component) if hints else ():
         default = field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
         is_required = default is dataclasses.MISSING
         if is_required:
             default = None
         if dataclasses.is_dataclass(default) and not isinstance(default, type):
-            default = describe(NESTED_KINDS[hints[field.name]], default)["name"]
-        yield Setting(field.name, _type_name(hints[field.name]), is_required, default, docs.get(field.name, ""))
+            default = describe_as_spec(NESTED_KINDS[hints[field.name]], default)["name"]
+        yield Setting(field.name, _format_type(hints[field.name]), is_required, default, docs.get(field.name, ""))
 
 
-def _type_name(hint: Any) -> str:
+def _format_type(hint: Any) -> str:
     return hint.__name__ if isinstance(hint, type) else str(hint).replace("typing.", "")
 
 
-def _settings_in(definition: Definition | None) -> Iterator[Setting]:
+def _parse_settings(definition: Definition | None) -> Iterator[Setting]:
     """Yield the settings that the syntax tree of a class declares, or nothing for any other definition."""
     if not isinstance(definition, ast.ClassDef):
         return
@@ -154,11 +154,11 @@ def _settings_in(definition: Definition | None) -> Iterator[Setting]:
             continue
         hint = ast.unparse(statement.annotation)
         if "ClassVar" not in hint:
-            default = _literal(statement.value) if statement.value else None
-            yield Setting(statement.target.id, hint, statement.value is None, default, _string(next_statement))
+            default = _evaluate_literal(statement.value) if statement.value else None
+            yield Setting(statement.target.id, hint, statement.value is None, default, _read_docstring(next_statement))
 
 
-def _literal(value: ast.expr) -> Any:
+def _evaluate_literal(value: ast.expr) -> Any:
     """Return the value of a literal, or the source text of any other expression."""
     try:
         return ast.literal_eval(value)
@@ -166,7 +166,7 @@ def _literal(value: ast.expr) -> Any:
         return ast.unparse(value)
 
 
-def _string(statement: ast.stmt | None) -> str:
+def _read_docstring(statement: ast.stmt | None) -> str:
     """Return the text of a statement that is only a string literal, or an empty string for any other statement."""
     if isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Constant):
         text = statement.value.value
@@ -180,26 +180,26 @@ def _read_source(component: Any) -> str:
     return inspect.getsource(component)
 
 
-def _source_of(component: Any) -> Definition | None:
+def _parse_component(component: Any) -> Definition | None:
     """Return the syntax tree of an imported component, or None if its source is not available."""
     try:
         tree = ast.parse(dedent(_read_source(component)))
     except (OSError, TypeError):  # The component is installed without its source.
         return None
-    return _definition(tree, component.__name__)
+    return _find_definition(tree, component.__name__)
 
 
-def _source_of_module(import_path: str) -> Definition | None:
+def _parse_without_import(import_path: str) -> Definition | None:
     """Return the syntax tree of the definition at ``module:name``, or None. Only the parent packages are imported."""
     module, _, attribute = import_path.partition(":")
     try:
         spec = find_spec(module)
-        return _definition(ast.parse(Path(str(spec and spec.origin)).read_text("utf-8")), attribute)
+        return _find_definition(ast.parse(Path(str(spec and spec.origin)).read_text("utf-8")), attribute)
     except (ImportError, OSError, SyntaxError, UnicodeDecodeError):
         return None
 
 
-def _definition(tree: ast.Module, name: str) -> Definition | None:
+def _find_definition(tree: ast.Module, name: str) -> Definition | None:
     for node in tree.body:
         if isinstance(node, ast.ClassDef | ast.FunctionDef) and node.name == name:
             return node

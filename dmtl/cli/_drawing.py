@@ -9,20 +9,20 @@ from typing import Any
 import networkx as nx
 import numpy as np
 
-from dmtl.cli._console import plural
+from dmtl.cli._console import format_count
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.specs import Spec
-from dmtl.results.report.layouts import Points, layout, sides
-from dmtl.results.report.lettering import add_fallback_fonts, literal
+from dmtl.results.report.layouts import Points, find_grid_sides, lay_out_graph
+from dmtl.results.report.lettering import add_fallback_fonts, escape_label
 
 __all__ = ["SUFFIXES", "save_picture"]
 
 SUFFIXES = (".png", ".svg", ".pdf")
 
-_NODE = "#1f4e79"
-_LINK = "#8a94a0"
-_WRAP = "#c9a227"
-_TEXT = "#333333"
+_NODE_COLOUR = "#1f4e79"
+_LINK_COLOUR = "#8a94a0"
+_WRAP_COLOUR = "#c9a227"
+_TEXT_COLOUR = "#333333"
 
 
 def save_picture(graph: nx.Graph | nx.DiGraph, spec: Spec, path: Path) -> None:
@@ -33,9 +33,9 @@ def save_picture(graph: nx.Graph | nx.DiGraph, spec: Spec, path: Path) -> None:
         from matplotlib.figure import Figure
     except ImportError:
         raise ConfigError("drawing needs matplotlib: pip install 'dmtl[report]'.") from None
-    points = layout(graph, spec)
+    points = lay_out_graph(graph, spec)
     figure = Figure(figsize=_choose_size(graph, points), layout="constrained")
-    _draw(figure.add_subplot(), graph, points, spec)
+    _draw_graph(figure.add_subplot(), graph, points, spec)
     try:
         add_fallback_fonts(figure).savefig(path, dpi=150)
     except OSError as error:
@@ -50,35 +50,37 @@ def _choose_size(graph: nx.Graph | nx.DiGraph, points: Points) -> tuple[float, f
     return max(float(side * proportions[0]), 4.0) + 0.6, float(side * proportions[1]) + 0.9
 
 
-def _draw(axes: Any, graph: nx.Graph | nx.DiGraph, points: Points, spec: Spec) -> None:
+def _draw_graph(axes: Any, graph: nx.Graph | nx.DiGraph, points: Points, spec: Spec) -> None:
     """Draw the links, the ranks and the title of a graph. ``points`` (n, 2) are the positions of the ranks."""
     from matplotlib.collections import LineCollection
 
     n = len(graph)
     links = [(u, v) for u, v in graph.edges if u != v]
-    wraparound_links = [link for link in links if spec["name"] == "torus" and _wraps(link, sides(spec, n))]
+    wraparound_links = [
+        link for link in links if spec["name"] == "torus" and _is_wraparound(link, find_grid_sides(spec, n))
+    ]
     straight_links = [link for link in links if link not in set(wraparound_links)]
     if graph.is_directed():
-        _draw_arrows(axes, points, straight_links, {"arrowstyle": "-|>", "mutation_scale": 9, "color": _LINK})
+        _draw_arrows(axes, points, straight_links, {"arrowstyle": "-|>", "mutation_scale": 9, "color": _LINK_COLOUR})
     else:
         line_width = 1.4 if len(links) <= 200 else 0.5
         axes.add_collection(
-            LineCollection(points[np.array(straight_links, int).reshape(-1, 2)], colors=_LINK, lw=line_width)
+            LineCollection(points[np.array(straight_links, int).reshape(-1, 2)], colors=_LINK_COLOUR, lw=line_width)
         )
-    _draw_arrows(axes, points, wraparound_links, {"arrowstyle": "-", "color": _WRAP, "linestyle": (0, (3, 2))})
+    _draw_arrows(axes, points, wraparound_links, {"arrowstyle": "-", "color": _WRAP_COLOUR, "linestyle": (0, (3, 2))})
     marker_area = float(np.clip(9000 / max(n, 1), 40, 420))
-    axes.scatter(*points.T, s=marker_area, c=_NODE, edgecolors="white", linewidths=1, zorder=3)
+    axes.scatter(*points.T, s=marker_area, c=_NODE_COLOUR, edgecolors="white", linewidths=1, zorder=3)
     if n <= 150:
         for rank, (x, y) in enumerate(points):
             font_size = float(np.clip(np.sqrt(marker_area) * 0.52, 4, 10))
             axes.text(x, y, str(rank), color="white", ha="center", va="center", fontsize=font_size, zorder=4)
     _draw_names(axes, _read_names(graph), points, float(np.sqrt(marker_area)))
-    title = f"{_format_title(spec)}: {plural(n, 'rank')}, {plural(len(links), 'link')}"
-    axes.set_title(literal(title), color=_TEXT, fontsize=11)
-    _set_limits(axes, points)
+    title = f"{_format_title(spec)}: {format_count(n, 'rank')}, {format_count(len(links), 'link')}"
+    axes.set_title(escape_label(title), color=_TEXT_COLOUR, fontsize=11)
+    _set_axis_limits(axes, points)
 
 
-def _set_limits(axes: Any, points: Points) -> None:
+def _set_axis_limits(axes: Any, points: Points) -> None:
     low = points.min(axis=0)
     high = points.max(axis=0)
     margin = 0.12 * max(float((high - low).max()), 0.5)
@@ -99,7 +101,7 @@ def _format_title(spec: Spec) -> str:
     )
 
 
-def _wraps(link: tuple[int, int], sides: list[int]) -> bool:
+def _is_wraparound(link: tuple[int, int], sides: list[int]) -> bool:
     """Return whether a link joins opposite sides of a torus. Drawn straight, it would hide the rest of its row."""
     u, v = (np.array(np.unravel_index(rank, sides)) for rank in link)
     return bool(np.abs(u - v).max() > 1)
@@ -118,7 +120,9 @@ def _draw_arrows(axes: Any, points: Points, links: list[tuple[int, int]], style:
 def _read_names(graph: nx.Graph | nx.DiGraph) -> dict[int, str]:
     """Return the names of the ranks of a real network by rank, without names that are only numbers."""
     labels = nx.get_node_attributes(graph, "label")
-    return {rank: literal(str(label), rank) for rank, label in labels.items() if not str(label).lstrip("-").isdecimal()}
+    return {
+        rank: escape_label(str(label), rank) for rank, label in labels.items() if not str(label).lstrip("-").isdecimal()
+    }
 
 
 def _draw_names(axes: Any, names: Mapping[int, str], points: Points, marker_diameter: float) -> None:
@@ -126,4 +130,4 @@ def _draw_names(axes: Any, names: Mapping[int, str], points: Points, marker_diam
     background = {"facecolor": "white", "alpha": 0.75, "edgecolor": "none", "pad": 0.6}
     position = {"xytext": (0, -0.62 * marker_diameter), "textcoords": "offset points", "ha": "center", "va": "top"}
     for rank, name in names.items():
-        axes.annotate(name, points[rank], color=_TEXT, fontsize=8, zorder=5, bbox=background, **position)
+        axes.annotate(name, points[rank], color=_TEXT_COLOUR, fontsize=8, zorder=5, bbox=background, **position)

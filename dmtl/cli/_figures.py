@@ -7,12 +7,12 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
-from dmtl._inputs.text import list_some
-from dmtl.cli._console import say
+from dmtl._inputs.text import join_first_items
+from dmtl.cli._console import print_notice
 from dmtl.core.errors import ConfigError
-from dmtl.results.folder import writing
+from dmtl.results.folder import translate_write_errors
 from dmtl.results.report._canvas import check_suffix, locate_caption, write_figure
-from dmtl.results.report.hindsight import MOST_MEMORY
+from dmtl.results.report.hindsight import MAX_BYTES
 from dmtl.results.report.limits import limit_resources
 from dmtl.results.report.page import Picture
 from dmtl.study._plots.drawing import Plot, draw_plot
@@ -45,7 +45,9 @@ class Request(NamedTuple):
         for text in self.labels:
             name = max((name for name in names if text.startswith(f"{name}=")), key=len, default="")
             if not name or text == f"{name}=":
-                raise ConfigError(f"--label is {text!r}. Write NAME=LABEL for one of {list_some([*labels], 12)}.")
+                raise ConfigError(
+                    f"--label is {text!r}. Write NAME=LABEL for one of {join_first_items([*labels], 12)}."
+                )
             labels[name] = text.removeprefix(f"{name}=")
         if len({*labels.values()}) < len(labels):
             raise ConfigError("--label gives two lines the same name. Give each its own.")
@@ -70,13 +72,15 @@ class Request(NamedTuple):
                 refusals.append(str(error))
                 continue
             for sentence in plot.omissions:
-                say(sentence, warning=True)
-            say(f"the figure is in {' and '.join(map(str, paths))}")
-            say(f"its numbers are in {paths[0].with_suffix('.csv')}, and its caption in {locate_caption(paths[0])}")
+                print_notice(sentence, warning=True)
+            print_notice(f"the figure is in {' and '.join(map(str, paths))}")
+            print_notice(
+                f"its numbers are in {paths[0].with_suffix('.csv')}, and its caption in {locate_caption(paths[0])}"
+            )
         if refusals:
             raise ConfigError(" Also, ".join(dict.fromkeys(refusals)))
 
-    def write_all(self, sources: Sequence[Source], folder: Path, with_trust: bool = True) -> list[Picture]:
+    def write_page_figures(self, sources: Sequence[Source], folder: Path, with_trust: bool = True) -> list[Picture]:
         """Write every kind of figure for an HTML page, and return the pictures.
 
         A figure that cannot be drawn has no content, and its caption gives the reason.
@@ -109,11 +113,11 @@ class Request(NamedTuple):
         check_suffix(paths[0])
         csv_path = paths[0].with_suffix(".csv")
         if csv_path.is_file():
-            with writing(csv_path.parent), csv_path.open("rb") as csv_file:
+            with translate_write_errors(csv_path.parent), csv_path.open("rb") as csv_file:
                 if not csv_file.read(16).startswith(b"plot,panel,line,"):
                     raise ConfigError(f"the figure's numbers would replace {csv_path}. Give another --figure or --out.")
         suffixes = [path.suffix for path in paths]
-        with limit_resources(MOST_MEMORY, _PAGE_SECONDS) if is_limited else nullcontext():
+        with limit_resources(MAX_BYTES, _PAGE_SECONDS) if is_limited else nullcontext():
             plot = draw_plot(kind, sources, suffixes, self.metric, self.along or "rounds", self.width)
         write_figure({path: plot.files[path.suffix] for path in (*paths, csv_path)}, plot.caption)
         return plot

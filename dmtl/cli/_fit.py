@@ -9,34 +9,34 @@ from typing import Any
 
 import msgspec
 
-from dmtl._inputs.advice import entry_point
+from dmtl._inputs.advice import use_entry_point
 from dmtl.api._fitting.request import Request
 from dmtl.api._fitting.runs import Fitted, Fitter
-from dmtl.cli.start import Console, describe_method, say
+from dmtl.cli.start import Console, describe_method, print_notice
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
-from dmtl.experiment._defence.powerless import warn_of_powerless
+from dmtl.experiment._defence.powerless import warn_of_powerless_attacks
 from dmtl.experiment._shorthands import split_columns
 from dmtl.experiment.plan import Plan
 from dmtl.results._defence import read_defence
-from dmtl.results._model.adapt import adapt_to_rows, write_adapted
+from dmtl.results._model.adapt import adapt_to_rows, write_adapted_models
 from dmtl.results._model.fit_record import read_fit_record
 from dmtl.results._model.flagged import describe_flagged
-from dmtl.results._model.summarise import cover_all_tasks, summarise
+from dmtl.results._model.summarise import is_summary_complete, summarise_models
 from dmtl.results._model.summary import FitSummary
 from dmtl.results._model.summary_display import format_summary
-from dmtl.results._model.trained import Trained, choice_of, get_file_notes
+from dmtl.results._model.trained import Trained, get_file_notes, get_model_choice
 from dmtl.runtime._stages import Stages
-from dmtl.runtime.backend import AgreedError, Backend, minimises
+from dmtl.runtime.backend import AgreedError, Backend, is_minimising_loss
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.memory import keep_pages
+from dmtl.runtime.memory import keep_freed_memory
 from dmtl.runtime.observers import Message, Outcome
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner, describe_target
 
 __all__ = ["fit_new_tasks", "make_request", "start_fit"]
 
-_LISTS = ("drop", "categories", "random")
+_LIST_ARGUMENTS = ("drop", "categories", "random")
 
 
 class _BriefConsole(Console):
@@ -47,39 +47,39 @@ class _BriefConsole(Console):
 
     def __init__(self, plan: Plan, backend: Backend, quiet: bool, deferred_messages: list[Message]) -> None:
         super().__init__(plan, backend, quiet)
-        self._held = deferred_messages
-        self._powerless = warn_of_powerless(plan.method, plan.byzantine)
+        self._deferred_messages = deferred_messages
+        self._attack_warnings = warn_of_powerless_attacks(plan.method, plan.byzantine)
 
     def on_begin(self) -> None:
         if self._backend.first and not self._quiet:
-            say(describe_target(self._plan))
-            say(describe_method(self._plan))
-            for warning in (*warn_of_cuts(self._plan), *self._powerless):
-                say(warning, warning=True)
+            print_notice(describe_target(self._plan))
+            print_notice(describe_method(self._plan))
+            for warning in (*warn_of_cuts(self._plan), *self._attack_warnings):
+                print_notice(warning, warning=True)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Print nothing, because the stages of the fit report the progress."""
 
     def on_message(self, message: Message) -> None:
         # The notes on the data are skipped, because the summary includes them.
-        is_note = message.text in (*self._plan.pool.notes, describe_target(self._plan), *self._powerless)
+        is_note = message.text in (*self._plan.pool.notes, describe_target(self._plan), *self._attack_warnings)
         if message.urgent:
             super().on_message(message)
         elif not (self._quiet or is_note):
-            self._held.append(message)
+            self._deferred_messages.append(message)
 
 
 def make_request(arguments: Mapping[str, Any], options: Mapping[str, Any]) -> Request:
     """Build the request of a fit from ``arguments``, which are fields of ``Request``, and options of ``dmtl run``."""
-    lists = {name: split_columns(arguments[name]) for name in _LISTS}
+    lists = {name: split_columns(arguments[name]) for name in _LIST_ARGUMENTS}
     options = {**options, "gaps": split_columns(options["gaps"]), "name": "fit"}
     return Request(**{**arguments, **lists}, options=options)
 
 
-@entry_point("fit")
+@use_entry_point("fit")
 def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: bool) -> int:
     """Run the fit that the arguments and options describe, print its result, and return the exit code."""
-    keep_pages()
+    keep_freed_memory()
     request = make_request(arguments, options)
     deferred_messages = list[Message]()
 
@@ -87,25 +87,27 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
         console = _BriefConsole(plan, backend, quiet, deferred_messages)
         runner = Runner(plan, backend, [console], files=files, signals=True, progress=False)
         # Judging a run reads its files again, and can only find test errors, losses that should fall, and lost sites.
-        return runner.run(judge=not quiet and bool(plan.config.test or minimises(plan) or plan.seat))
+        return runner.run(judge=not quiet and bool(plan.config.test or is_minimising_loss(plan) or plan.seat))
 
-    stages = Stages(not quiet, say)
+    stages = Stages(not quiet, print_notice)
     fitter = Fitter(request, stages, owns_job=True)
     try:
         with stages:
             fit_result = fitter.fit(run_plan, writes=True)
         code = fit_result.outcome.exit_code
-        has_result = fit_result.models and fitter.backend.speaks()
+        has_result = fit_result.models and fitter.backend.is_reporter()
         if has_result:
             _print_result(fit_result, quiet)
         for message in deferred_messages:
-            say(message.text, message.warning)
+            print_notice(message.text, message.warning)
         if has_result and not quiet:
             folder = quote(str(fit_result.outcome.folder))
-            say(f"the models are in {folder}. Next: dmtl summary {folder}; dmtl predict {folder} --data NEW.csv")
+            print_notice(
+                f"the models are in {folder}. Next: dmtl summary {folder}; dmtl predict {folder} --data NEW.csv"
+            )
     except AgreedError as error:
         if str(error):
-            say(f"error: {error}")
+            print_notice(f"error: {error}")
         code = error.exit_code
     fitter.backend.exit(code)
     return code
@@ -115,11 +117,11 @@ def _summarise_job(fit_result: Fitted, folder: Path) -> FitSummary:
     """Return the summary of a fit, including the results of other processes if they share the folder."""
     plan = fit_result.plan
     if not plan.seat:
-        return summarise(fit_result.models, fit_result.record)
-    if plan.byzantine or not cover_all_tasks(fit_result.models):
+        return summarise_models(fit_result.models, fit_result.record)
+    if plan.byzantine or not is_summary_complete(fit_result.models):
         return Trained(folder).summary()
     labels = [*map(plan.label, range(plan.topology.size))]
-    return summarise(fit_result.models, read_fit_record(folder, fit_result.models, labels))
+    return summarise_models(fit_result.models, read_fit_record(folder, fit_result.models, labels))
 
 
 def _print_result(fit_result: Fitted, quiet: bool) -> None:
@@ -129,7 +131,7 @@ def _print_result(fit_result: Fitted, quiet: bool) -> None:
     summary = _summarise_job(fit_result, folder)
     if quiet:
         for sentence in describe_flagged(summary):
-            say(sentence, warning=True)
+            print_notice(sentence, warning=True)
         return
     notes = tuple(note for note in summary.notes if note.rstrip(".") not in fit_result.plan.pool.notes[-1:])
     print(format_summary(msgspec.structs.replace(summary, notes=notes), task_table=False), flush=True)
@@ -143,10 +145,12 @@ def fit_new_tasks(run: str, data: str, column: str | None, out: str | None, over
         raise ConfigError("fit --from needs a folder for the new models. Add --out DIR.")
     finished_run = Trained(Path(run))
     for note in get_file_notes(finished_run):
-        say(note, warning=True)
-    models, notes = adapt_to_rows(choice_of(finished_run).models, data, column=column)
-    write_adapted(Path(out).expanduser(), models, overwrite)
+        print_notice(note, warning=True)
+    models, notes = adapt_to_rows(get_model_choice(finished_run).models, data, column=column)
+    write_adapted_models(Path(out).expanduser(), models, overwrite)
     if not quiet:
         for note in notes:
-            say(note)
-        say(f"{out} has the models of {Trained.in_memory(models, [])}, from their rows and the population of {run}")
+            print_notice(note)
+        print_notice(
+            f"{out} has the models of {Trained.in_memory(models, [])}, from their rows and the population of {run}"
+        )

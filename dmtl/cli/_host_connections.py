@@ -16,15 +16,15 @@ from typing import NamedTuple
 import msgspec
 
 from dmtl.core.errors import ConfigError
-from dmtl.runtime.tcp.host import PULSE, Answers, Orders, Report
+from dmtl.runtime.tcp.host import HEARTBEAT_SECONDS, Answers, Orders, Report
 
-__all__ = ["Host", "HostLine", "Inbox", "hang_up"]
+__all__ = ["Host", "HostLine", "Inbox", "close_connections"]
 
-_PASSED_ON = ("DMTL_", "OMP_", "OPENBLAS_", "MKL_", "CUDA_")
+_FORWARDED_PREFIXES = ("DMTL_", "OMP_", "OPENBLAS_", "MKL_", "CUDA_")
 """The prefixes of the environment variables that are forwarded to the ranks on all hosts."""
-_OF_THIS_PYTHON = ("PYTHON", "VIRTUAL_ENV")
+_PYTHON_PREFIXES = ("PYTHON", "VIRTUAL_ENV")
 """The prefixes of further variables, which are forwarded only to hosts that use the launcher's Python."""
-HANGING_UP = 5.0
+CLOSE_TIMEOUT = 5.0
 """The number of seconds for which the launcher waits for the hosts after closing its connections."""
 
 
@@ -50,7 +50,7 @@ class Inbox:
         self.clock = 0.0
         """The seconds that the launcher has listened. Time in which it was suspended must not count against a host."""
         self._queue: SimpleQueue[tuple[HostLine, Report | None] | int] = SimpleQueue()
-        self._last_look = monotonic()
+        self._last_poll_time = monotonic()
 
     def put(self, item: tuple[HostLine, Report | None] | int) -> None:
         """Add a connection with its report, a connection with None once it has closed, or the number of a signal."""
@@ -60,12 +60,12 @@ class Inbox:
         """Return the next item, or None if none arrives within a short timeout, and advance the clock."""
         item = None
         with suppress(Empty):
-            item = self._queue.get(timeout=PULSE / 4)
+            item = self._queue.get(timeout=HEARTBEAT_SECONDS / 4)
         now = monotonic()
-        self.clock += min(now - self._last_look, PULSE)
-        self._last_look = now
+        self.clock += min(now - self._last_poll_time, HEARTBEAT_SECONDS)
+        self._last_poll_time = now
         if isinstance(item, tuple):
-            item[0].last_heard = self.clock
+            item[0].last_report_time = self.clock
         return item
 
 
@@ -81,10 +81,10 @@ class HostLine:
         """Start the host's ranks, which are numbered from ``first_rank`` in a network of ``size`` ranks."""
         self.host = host
         self.ranks = range(first_rank, first_rank + host.size)
-        self.last_heard = 0.0
+        self.last_report_time = 0.0
         """The time of the host's last report, by the clock of the inbox."""
-        self.has_spoken = False
-        prefixes = _PASSED_ON if host.python else (*_PASSED_ON, *_OF_THIS_PYTHON)
+        self.has_reported = False
+        prefixes = _FORWARDED_PREFIXES if host.python else (*_FORWARDED_PREFIXES, *_PYTHON_PREFIXES)
         environment = {key: value for key, value in os.environ.items() if key.startswith(prefixes)}
         python = host.python or sys.executable
         command = [os.path.expanduser(python), "-m", "dmtl.runtime.tcp.host"]
@@ -103,10 +103,10 @@ class HostLine:
         self._outgoing.put(
             Orders([*self.ranks], size, list(arguments), host.folder or os.getcwd(), environment, host.port)
         )
-        Thread(target=self._write, daemon=True).start()
-        Thread(target=self._read, args=(inbox,), daemon=True).start()
+        Thread(target=self._write_messages, daemon=True).start()
+        Thread(target=self._read_reports, args=(inbox,), daemon=True).start()
 
-    def tell(self, answers: Answers) -> None:
+    def send_answers(self, answers: Answers) -> None:
         """Queue a message for the host, without waiting for it to be sent."""
         self._outgoing.put(answers)
 
@@ -114,7 +114,7 @@ class HostLine:
         """Close the input of the host once all queued messages have been sent."""
         self._outgoing.put(None)
 
-    def _write(self) -> None:
+    def _write_messages(self) -> None:
         """Write the queued messages to the host as JSON lines until the connection is closed. It runs in a thread."""
         assert self.process.stdin
         with suppress(OSError), self.process.stdin as pipe:  # If the host is gone, the reading thread notices.
@@ -122,24 +122,24 @@ class HostLine:
                 pipe.write(msgspec.json.encode(message) + b"\n")
                 pipe.flush()
 
-    def _read(self, inbox: Inbox) -> None:
+    def _read_reports(self, inbox: Inbox) -> None:
         """Put each report of the host into the inbox, followed by None when its output ends. It runs in a thread."""
         assert self.process.stdout
         with suppress(OSError, msgspec.DecodeError), self.process.stdout as pipe:
             for line in pipe:
                 report = msgspec.json.decode(line, type=Report)
-                self.has_spoken = True
+                self.has_reported = True
                 if report.rank is None or report.rank in self.ranks:  # A host may report only on its own ranks.
                     inbox.put((self, report))
         inbox.put((self, None))
 
 
-def hang_up(connections: Iterable[HostLine]) -> None:
+def close_connections(connections: Iterable[HostLine]) -> None:
     """Close the connections, wait briefly for their processes, and kill the agents that are still running."""
     connections = list(connections)
     for connection in connections:
         connection.close()
-    deadline = monotonic() + HANGING_UP
+    deadline = monotonic() + CLOSE_TIMEOUT
     for connection in connections:
         try:
             connection.process.wait(max(0.0, deadline - monotonic()))

@@ -6,28 +6,28 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from dmtl.cli._diagnosis import implementation
+from dmtl.cli._diagnosis import parse_implementation
 
-__all__ = ["LIMIT", "ompi_info", "output", "run_program"]
+__all__ = ["PROGRAM_TIMEOUT", "capture_output", "run_ompi_info", "run_program"]
 
-LIMIT = 60.0
+PROGRAM_TIMEOUT = 60.0
 """The number of seconds that another program may take."""
 
 
-def ompi_info(mpirun: str, version: str) -> str:
+def run_ompi_info(mpirun: str, version: str) -> str:
     """Return the output of the ``ompi_info --all`` next to ``mpirun``, or an empty string if that is not Open MPI.
 
     ``version`` is the version text of ``mpirun``.
     """
-    if implementation(version).name != "Open MPI":
+    if parse_implementation(version).name != "Open MPI":
         return ""
-    return output([str(Path(mpirun).with_name("ompi_info")), "--all"])
+    return capture_output([str(Path(mpirun).with_name("ompi_info")), "--all"])
 
 
-def output(command: Sequence[str]) -> str:
+def capture_output(command: Sequence[str]) -> str:
     """Return the standard output and standard error of a program, or an empty string if it cannot be run in time."""
     try:
-        process = run_program(command, LIMIT)
+        process = run_program(command, PROGRAM_TIMEOUT)
     except (OSError, subprocess.TimeoutExpired):
         return ""
     return process.stdout + process.stderr

@@ -22,21 +22,21 @@ from typing import Any
 
 import click
 
-from dmtl._inputs.advice import command_line, entry_point
+from dmtl._inputs.advice import use_command_line, use_entry_point
 from dmtl.cli._proposals import propose_corrections
-from dmtl.cli.options import Sectioned, reader
+from dmtl.cli.options import Sectioned, make_settings_reader
 from dmtl.core.errors import ConfigError, DmtlError, ResultsError
-from dmtl.experiment._shorthands import respell_options
-from dmtl.places import checked
+from dmtl.experiment._shorthands import replace_option_synonyms
+from dmtl.places import guard_imports
 
 __all__ = ["suggest_command"]
 
-_MOST_PLANS = 16
-_SECONDS = 10.0
+_MAX_PLANS = 16
+_SEARCH_SECONDS = 10.0
 """The processor time of a command after which no further plan is begun."""
-_LARGEST_TABLE = 2**24
+_MAX_TABLE_BYTES = 2**24
 """The size of the largest file that is read again to try a correction."""
-_WITH_OTHER_FILES = ("--config", "--resume", "--start-from", "--from", "--help", "-h", "--help-all")
+_FLAGS_WITHOUT_SUGGESTION = ("--config", "--resume", "--start-from", "--from", "--help", "-h", "--help-all")
 
 
 def suggest_command(
@@ -57,17 +57,17 @@ def suggest_command(
         return ""
     options = {flag: option for option in command.params for flag in (*option.opts, *option.secondary_opts)}
     words = [part for word in arguments for part in (word.split("=", 1) if word.startswith("--") else [word])]
-    words = respell_options(words, options.keys() - {"--task-column"})
-    if any(word in _WITH_OTHER_FILES or not _may_read_again(word, processes) for word in words):
+    words = replace_option_synonyms(words, options.keys() - {"--task-column"})
+    if any(word in _FLAGS_WITHOUT_SUGGESTION or not _can_read_again(word, processes) for word in words):
         return ""
     # Whatever goes wrong here, the user must get the error of the command that was typed.
     with (
         suppress(Exception, KeyboardInterrupt),
         warnings.catch_warnings(action="ignore"),
-        checked(_refuse_code),
-        command_line(),
+        guard_imports(_refuse_code),
+        use_command_line(),
     ):
-        if corrected_words := _search(command, words, start_time + _SECONDS, processes):
+        if corrected_words := _search_corrections(command, words, start_time + _SEARCH_SECONDS, processes):
             if script := os.environ.get("DMTL_SCRIPT"):  # run_mpi.sh asks for the configuration before it starts ranks.
                 return f" Try: {shlex.join([script, *(word for word in corrected_words if word != '--print-config')])}"
             return f" Try: {shlex.join(['dmtl', *corrected_words])}"
@@ -82,7 +82,7 @@ def _suggest_report(arguments: Sequence[str]) -> str:
     return ""
 
 
-def _may_read_again(word: str, processes: int) -> bool:
+def _can_read_again(word: str, processes: int) -> bool:
     """Return whether the file that an argument may name can be read again to try a correction.
 
     This excludes a pipe, a large table, a path with a placeholder, and under MPI any table, which may belong to another
@@ -91,7 +91,7 @@ def _may_read_again(word: str, processes: int) -> bool:
     with suppress(OSError, ValueError, RuntimeError):
         path = Path(word.removeprefix("file:").removeprefix("path=").partition(",")[0]).expanduser()
         if path.exists() and not (path / "config.toml").exists():
-            return processes == 1 and (path.is_dir() or (path.is_file() and path.stat().st_size <= _LARGEST_TABLE))
+            return processes == 1 and (path.is_dir() or (path.is_file() and path.stat().st_size <= _MAX_TABLE_BYTES))
     return "{" not in word
 
 
@@ -99,14 +99,14 @@ def _refuse_code(import_path: str) -> None:
     raise RuntimeError("code is not loaded for a hint.")  # This ends the search.
 
 
-def _search(command: click.Command, words: list[str], deadline: float, processes: int) -> list[str]:
+def _search_corrections(command: click.Command, words: list[str], deadline: float, processes: int) -> list[str]:
     """Return the accepted arguments of ``dmtl`` that need the fewest corrections, or an empty list.
 
     The search is breadth-first, and stops at the processor time ``deadline``.
     """
     corrections = deque([words])
     tried_candidates: list[list[str]] = []
-    while corrections and len(tried_candidates) < _MOST_PLANS and process_time() < deadline:
+    while corrections and len(tried_candidates) < _MAX_PLANS and process_time() < deadline:
         candidate = corrections.popleft()
         if candidate in tried_candidates:
             continue
@@ -122,36 +122,36 @@ def _find_error(command: click.Command, words: list[str], processes: int) -> cli
     """Plan a command, and return the error with which it is refused, or None."""
     try:
         with command.make_context(command.name, list(words)) as context:
-            _plan(str(command.name), context.params, processes)
+            _plan_command(str(command.name), context.params, processes)
     except (click.UsageError, ConfigError, ResultsError) as error:
         return error
     return None
 
 
-def _plan(name: str, parameters: dict[str, Any], processes: int) -> None:
+def _plan_command(name: str, parameters: dict[str, Any], processes: int) -> None:
     """Plan the command ``name`` from its parsed ``parameters`` without running it, and raise any error of the plan."""
-    from dmtl.experiment.config import load
+    from dmtl.experiment.config import parse_config
     from dmtl.experiment.plan import plan_for_runner
-    from dmtl.results.folder import check_free
+    from dmtl.results.folder import check_folder_free
 
     command_options = ("quiet", "print_config", "as_json", "b", "hosts", "jobs", "dry_run", "part", "mpi", "finished")
     flags = {key: value for key, value in parameters.items() if key not in command_options}
     if name == "study":
-        from dmtl.cli.study import count_runs, study_of
+        from dmtl.cli.study import count_runs, parse_study
 
-        count_runs(study_of(**flags)[0])
+        count_runs(parse_study(**flags)[0])
         return
     if name == "fit":
         from dmtl.cli._commands.models import split_fit_flags
         from dmtl.cli._fit import make_request
 
-        with entry_point("fit"):
+        with use_entry_point("fit"):
             request = make_request(*split_fit_flags(**flags))
             plan = request.plan(request.read_settings(), None)
     else:
         from dmtl.data.partition import MoreTasksError
 
-        config = load(reader(flags)())
+        config = parse_config(make_settings_reader(flags)())
         try:
             plan = plan_for_runner(config, max(config.ranks, processes) if processes > 1 else 0)
         except MoreTasksError:  # The processes share the tasks.
@@ -160,4 +160,4 @@ def _plan(name: str, parameters: dict[str, Any], processes: int) -> None:
             raise ConfigError(f"Give --ranks {processes}.")
     plan.node(0)  # This runs the checks that need a task.
     if plan.config.out and name != "check":
-        check_free(plan.config)
+        check_folder_free(plan.config)

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from dmtl._inputs.text import list_some
-from dmtl.cli._console import Line, format_ranks, plural
+from dmtl._inputs.text import join_first_items
+from dmtl.cli._console import Line, format_count, format_ranks
 from dmtl.core.types import Needs, Screen
 from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment._defence.safeguard import BUILT_IN, name_defence
@@ -20,10 +20,10 @@ from dmtl.network.topology import Topology
 
 __all__ = [
     "Stand",
-    "capacity_anywhere",
-    "screen_lines",
-    "stands",
-    "verdict",
+    "describe_resilience",
+    "find_worst_case_capacity",
+    "judge_influence",
+    "list_neighbour_counts",
 ]
 
 
@@ -38,12 +38,12 @@ class Stand(NamedTuple):
     """The number of Byzantine neighbours whose influence the screen bounds."""
 
     @property
-    def holds(self) -> bool:
+    def is_bounded(self) -> bool:
         """Whether the influence of the Byzantine neighbours is bounded."""
         return self.byzantine <= self.capacity
 
 
-def stands(topology: Topology, screen: Screen, byzantine_ranks: Collection[int]) -> list[Stand]:
+def list_neighbour_counts(topology: Topology, screen: Screen, byzantine_ranks: Collection[int]) -> list[Stand]:
     """Return the neighbour counts and the capacity of each honest rank, ordered by rank."""
     sources = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine_ranks}
     return [
@@ -57,26 +57,26 @@ def stands(topology: Topology, screen: Screen, byzantine_ranks: Collection[int])
     ]
 
 
-def verdict(honest_ranks: Sequence[Stand], linear: bool) -> tuple[bool, str]:
+def judge_influence(honest_ranks: Sequence[Stand], is_linear: bool) -> tuple[bool, str]:
     """Return whether the influence of Byzantine ranks is bounded at every honest rank, and a sentence about it.
 
     ``is_linear`` says whether the screen is the plain average.
     """
-    exposed_ranks = [entry for entry in honest_ranks if not entry.holds]
-    if linear:
+    exposed_ranks = [entry for entry in honest_ranks if not entry.is_bounded]
+    if is_linear:
         return not exposed_ranks, "influence not bounded: one Byzantine rank moves its neighbours without limit"
     if not exposed_ranks:
         return True, "influence bounded at every honest rank"
     return False, "influence not bounded at " + "\n".join(
-        f"{_name_ranks(ranks)}: {_describe_stand(counts)}" for counts, ranks in _group_alike(exposed_ranks)
+        f"{_name_ranks(ranks)}: {_describe_neighbours(counts)}" for counts, ranks in _group_by_counts(exposed_ranks)
     )
 
 
-def _describe_stand(counts: Stand) -> str:
-    return f"{counts.byzantine} Byzantine of {plural(counts.neighbours, 'neighbour')}, capacity {counts.capacity}"
+def _describe_neighbours(counts: Stand) -> str:
+    return f"{counts.byzantine} Byzantine of {format_count(counts.neighbours, 'neighbour')}, capacity {counts.capacity}"
 
 
-def _group_alike(honest_ranks: Sequence[Stand]) -> list[tuple[Stand, list[int]]]:
+def _group_by_counts(honest_ranks: Sequence[Stand]) -> list[tuple[Stand, list[int]]]:
     """Group the ranks that have equal counts. The groups that exceed their capacity the most come first."""
     groups: dict[Stand, list[int]] = {}
     for counts in honest_ranks:
@@ -84,7 +84,9 @@ def _group_alike(honest_ranks: Sequence[Stand]) -> list[tuple[Stand, list[int]]]
     return sorted(groups.items(), key=lambda item: (item[0].capacity - item[0].byzantine, item[0].neighbours))
 
 
-def capacity_anywhere(topology: Topology, screen: Screen, changing_graph: ChangingGraph | None = None) -> int | None:
+def find_worst_case_capacity(
+    topology: Topology, screen: Screen, changing_graph: ChangingGraph | None = None
+) -> int | None:
     """Return the largest number of Byzantine ranks whose influence is bounded wherever they are in the graph.
 
     The result is None if the influence of any number of them is bounded.
@@ -98,11 +100,11 @@ def capacity_anywhere(topology: Topology, screen: Screen, changing_graph: Changi
     return min(capacities, default=None)
 
 
-def screen_lines(plan: Plan) -> list[Line]:
+def describe_resilience(plan: Plan) -> list[Line]:
     """Return the section of ``dmtl check`` about the screen and the Byzantine ranks."""
     byzantine = sorted(plan.byzantine)
     names = [plan.label(rank) for rank in byzantine if plan.label(rank) not in (str(rank), f"rank {rank}")]
-    task_names = f" ({list_some(names, 6)})" if names else ""
+    task_names = f" ({join_first_items(names, 6)})" if names else ""
     lines = [
         Line(
             "byzantine_ranks",
@@ -116,8 +118,8 @@ def screen_lines(plan: Plan) -> list[Line]:
     names = [spec["name"] for spec in plan.config.screen]
     lines.append(Line("screen", names, name_defence(plan).replace("+", " + ")))
     if byzantine:
-        lines += _verdict_lines(stands(plan.topology, plan.screen, plan.byzantine), plan)
-    capacity = capacity_anywhere(plan.topology, plan.screen, plan.changing)
+        lines += _describe_verdict(list_neighbour_counts(plan.topology, plan.screen, plan.byzantine), plan)
+    capacity = find_worst_case_capacity(plan.topology, plan.screen, plan.changing)
     return [*lines, Line("capacity", capacity, _describe_capacity(capacity))]
 
 
@@ -125,25 +127,27 @@ def _describe_capacity(capacity: int | None) -> str:
     """Describe the worst-case capacity of a screen in words. None stands for any number of Byzantine ranks."""
     if capacity == 0:
         return "none: at the worst place the screen does not bound the influence of a single Byzantine rank"
-    number = "any number of Byzantine ranks" if capacity is None else plural(capacity, "Byzantine rank")
+    number = "any number of Byzantine ranks" if capacity is None else format_count(capacity, "Byzantine rank")
     return f"{number}, wherever {'it is' if capacity == 1 else 'they are'}, in a single round"
 
 
-def _verdict_lines(honest_ranks: Sequence[Stand], plan: Plan) -> list[Line]:
+def _describe_verdict(honest_ranks: Sequence[Stand], plan: Plan) -> list[Line]:
     """Return lines with the Byzantine neighbours of the honest ranks, and the verdict on the whole run."""
     if not honest_ranks:
         return [Line("verdict", None, "no rank is honest")]
-    is_bounded, sentence = verdict(honest_ranks, plan.screen.linear)
+    is_bounded, sentence = judge_influence(honest_ranks, plan.screen.linear)
     if plan.guarantee:
         sentence = f"influence bounded at every honest rank: {plan.guarantee}"
     elif is_bounded:
         sentence = f"influence not bounded over the run: {plan.weakness}"
-    rows = [f"{_describe_stand(counts)}: {_name_ranks(ranks)}" for counts, ranks in _group_alike(honest_ranks)]
+    rows = [f"{_describe_neighbours(counts)}: {_name_ranks(ranks)}" for counts, ranks in _group_by_counts(honest_ranks)]
     if len(rows) > 6:
-        rows[6:] = [f"and {plural(len(rows) - 6, 'more group')} of ranks"]
+        rows[6:] = [f"and {format_count(len(rows) - 6, 'more group')} of ranks"]
     text = "\n".join(rows)
     return [
-        Line("byzantine_neighbours", [{**entry._asdict(), "bounded": entry.holds} for entry in honest_ranks], text),
+        Line(
+            "byzantine_neighbours", [{**entry._asdict(), "bounded": entry.is_bounded} for entry in honest_ranks], text
+        ),
         Line("bounded", bool(plan.guarantee), ""),
         Line("verdict", sentence, sentence),
     ]

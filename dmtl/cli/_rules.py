@@ -12,31 +12,31 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.cli._console import Line, plural
+from dmtl.cli._console import Line, format_count
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Needs, Screen
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.registry import names
-from dmtl.experiment.specs import Spec, make, settings
+from dmtl.experiment.registry import list_component_names
+from dmtl.experiment.specs import Spec, get_setting_types, make_from_spec
 from dmtl.network.guarantees import HonestGraph
-from dmtl.network.robustness import connectivity, joint_robustness
-from dmtl.network.spectrum import DENSE
+from dmtl.network.robustness import compute_connectivity, compute_joint_robustness
+from dmtl.network.spectrum import MAX_DENSE_RANKS
 from dmtl.network.time_varying.changing_graph import ChangingGraph
-from dmtl.network.weights import adjacency
+from dmtl.network.weights import build_adjacency_matrix
 
 __all__ = [
-    "WINDOW",
-    "WORDS",
+    "VERDICT_WORDS",
+    "WINDOW_ROUNDS",
     "ScreenVerdict",
-    "agreement_sections",
-    "consensus_words",
+    "describe_agreement",
+    "judge_consensus",
     "judge_screen",
     "make_honest_graph",
 ]
 
-WINDOW = 200
+WINDOW_ROUNDS = 200
 """The number of rounds whose links are united to examine a time-varying graph."""
-WORDS = ("guaranteed", "possible", "impossible", "not sought", "not proven")
+VERDICT_WORDS = ("guaranteed", "possible", "impossible", "not sought", "not proven")
 """The possible verdicts on agreement."""
 
 
@@ -44,7 +44,7 @@ class ScreenVerdict(NamedTuple):
     """The verdict on one registered screen for one graph, with its reason in ``why``."""
 
     word: str
-    """The verdict on agreement, which is one of ``WORDS``."""
+    """The verdict on agreement, which is one of ``VERDICT_WORDS``."""
     why: str
     bounded: bool
     """Whether the screen bounds the influence of b Byzantine neighbours at every honest rank."""
@@ -52,23 +52,27 @@ class ScreenVerdict(NamedTuple):
     """The fewest neighbours that the screen needs for this b, or None if a setting or a package is missing."""
 
 
-def agreement_sections(plan: Plan, b: int | None = None) -> dict[str, list[Line]]:
+def describe_agreement(plan: Plan, b: int | None = None) -> dict[str, list[Line]]:
     """Return the sections of ``dmtl check`` about agreement, by title.
 
     ``b`` is the number of Byzantine neighbours of an honest rank. If it is None, it follows from ``--byzantine``.
     """
-    if plan.topology.size > DENSE:
-        size_note = Line("b", None, f"not examined above {DENSE:,} ranks; check a smaller graph of this kind")
-        return {"agreement of honest ranks": [_aim_line(plan), size_note], "agreement, screen by screen": []}
+    if plan.topology.size > MAX_DENSE_RANKS:
+        size_note = Line("b", None, f"not examined above {MAX_DENSE_RANKS:,} ranks; check a smaller graph of this kind")
+        return {"agreement of honest ranks": [_describe_aim(plan), size_note], "agreement, screen by screen": []}
     graph = make_honest_graph(plan, b)
-    lines = [Line("b", None, "no rank is honest")] if graph is None else [_aim_line(plan), *_graph_lines(plan, graph)]
+    lines = (
+        [Line("b", None, "no rank is honest")]
+        if graph is None
+        else [_describe_aim(plan), *_describe_honest_graph(plan, graph)]
+    )
     return {
         "agreement of honest ranks": lines,
-        "agreement, screen by screen": [] if graph is None else _screen_lines(graph, plan.config.screen[-1]),
+        "agreement, screen by screen": [] if graph is None else _describe_screens(graph, plan.config.screen[-1]),
     }
 
 
-def _aim_line(plan: Plan) -> Line:
+def _describe_aim(plan: Plan) -> Line:
     """Return a line on whether the run aims at agreement at all. The other lines are true in either case."""
     is_unscreened = Needs.UNSCREENED in plan.algorithm.needs
     answer = "yes: all ranks have the same task"
@@ -82,53 +86,61 @@ def _aim_line(plan: Plan) -> Line:
     )
 
 
-def _graph_lines(plan: Plan, graph: HonestGraph) -> list[Line]:
+def _describe_honest_graph(plan: Plan, graph: HonestGraph) -> list[Line]:
     """Return lines with the properties of the graph that decide whether the honest ranks can agree."""
     placement = "as they are placed" if graph.placed else "wherever they are"
-    lines = [Line("b", graph.b, f"at most {plural(graph.b, 'Byzantine neighbour')} of an honest rank, {placement}")]
+    lines = [
+        Line("b", graph.b, f"at most {format_count(graph.b, 'Byzantine neighbour')} of an honest rank, {placement}")
+    ]
     if plan.changing:
-        rounds = _count_window(plan)
-        lines.append(Line("window", rounds, f"all links that work in the first {plural(rounds, 'round')}"))
+        rounds = _count_window_rounds(plan)
+        lines.append(Line("window", rounds, f"all links that work in the first {format_count(rounds, 'round')}"))
     reason = graph.hopeless()
-    joint_s = joint_robustness(graph.links, graph.b + 1)
+    joint_s = compute_joint_robustness(graph.links, graph.b + 1)
     return [
         *lines,
-        Line("least_neighbours", int(graph.neighbours.min()), _degree_words(graph)),
-        Line("robustness", graph.robust._asdict(), _robust_words(graph)),
-        Line("joint_robustness", joint_s, _joint_words(graph.b, joint_s)),
-        _connectivity_line(graph),
-        _mu_line(graph),
+        Line("least_neighbours", int(graph.neighbours.min()), _describe_min_degree(graph)),
+        Line("robustness", graph.robust._asdict(), _describe_robustness(graph)),
+        Line("joint_robustness", joint_s, _describe_joint_robustness(graph.b, joint_s)),
+        _describe_connectivity(graph),
+        _describe_mu(graph),
         Line("hopeless", reason, reason),
     ]
 
 
-def _screen_lines(graph: HonestGraph, screen_spec: Spec) -> list[Line]:
+def _describe_screens(graph: HonestGraph, screen_spec: Spec) -> list[Line]:
     """Return a line for each registered screen, followed by lists of the screens that share a finding.
 
     ``screen_spec`` holds the settings of the screen that the run uses.
     """
-    verdicts = {name: judge_screen(name, graph, screen_spec) for name in names("screen")}
+    verdicts = {name: judge_screen(name, graph, screen_spec) for name in list_component_names("screen")}
     usable_verdicts = {name: verdict for name, verdict in verdicts.items() if verdict.least_neighbours is not None}
     reason = graph.hopeless()
     lines = [
         Line(name, verdict._asdict(), "" if verdict.why in ("", reason) else f"{word}: {verdict.why}")
-        for word in WORDS
+        for word in VERDICT_WORDS
         for name, verdict in verdicts.items()
         if verdict.word == word
     ]
     if reason:
         lines.append(
-            _list_line("impossible", [name for name in usable_verdicts if usable_verdicts[name].why == reason], reason)
+            _describe_screen_group(
+                "impossible", [name for name in usable_verdicts if usable_verdicts[name].why == reason], reason
+            )
         )
     unproven_screens = [name for name in usable_verdicts if not usable_verdicts[name].why]
     bounding_screens = [name for name in usable_verdicts if graph.b and usable_verdicts[name].bounded]
     unjudged_screens = [name for name in verdicts if name not in usable_verdicts]
-    budget = plural(graph.b, "Byzantine neighbour")
+    budget = format_count(graph.b, "Byzantine neighbour")
     return [
         *lines,
-        _list_line("not_proven", unproven_screens, "no theorem on agreement is known"),
-        _list_line("influence_bounded", bounding_screens, f"at every honest rank, by a screen made for {budget}"),
-        _list_line("not_judged", unjudged_screens, "a setting or a package is missing: --screen NAME:KEY=VALUE"),
+        _describe_screen_group("not_proven", unproven_screens, "no theorem on agreement is known"),
+        _describe_screen_group(
+            "influence_bounded", bounding_screens, f"at every honest rank, by a screen made for {budget}"
+        ),
+        _describe_screen_group(
+            "not_judged", unjudged_screens, "a setting or a package is missing: --screen NAME:KEY=VALUE"
+        ),
     ]
 
 
@@ -139,7 +151,11 @@ def make_honest_graph(plan: Plan, b: int | None) -> HonestGraph | None:
     With ``b``, or if the plan has no Byzantine ranks, any b neighbours of a rank may be Byzantine.
     """
     byzantine_ranks = np.array(sorted(plan.byzantine) if b is None else [], dtype=np.int64)
-    links = _unite_links(plan.changing, _count_window(plan)) if plan.changing else adjacency(plan.topology.graph)
+    links = (
+        _unite_links(plan.changing, _count_window_rounds(plan))
+        if plan.changing
+        else build_adjacency_matrix(plan.topology.graph)
+    )
     honest_ranks = np.array([rank for rank in range(plan.topology.size) if rank not in byzantine_ranks], dtype=np.int64)
     if not len(honest_ranks):
         return None
@@ -169,13 +185,13 @@ def judge_screen(name: str, graph: HonestGraph, screen_spec: Spec | None = None)
     """
     screen = _make_screen(name, graph.b, screen_spec if screen_spec and screen_spec["name"] == name else {})
     if screen is None:
-        return ScreenVerdict(WORDS[-1], "", False, None)
-    verdict = graph.judge(screen) or (WORDS[-1], "")
+        return ScreenVerdict(VERDICT_WORDS[-1], "", False, None)
+    verdict = graph.judge(screen) or (VERDICT_WORDS[-1], "")
     capacities = [screen.capacity(int(k)) for k in graph.neighbours]
     return ScreenVerdict(*verdict, bool((capacities >= graph.byzantine).all()), screen.least_neighbours())
 
 
-def consensus_words(b: int, mu: float) -> str:
+def judge_consensus(b: int, mu: float) -> str:
     """Return whether agreement is "guaranteed", "possible" or "impossible" by the algebraic connectivity alone.
 
     The verdict is about rules with equal weights, on all graphs with mu_2 = ``mu`` and ``b`` Byzantine neighbours. CS+
@@ -189,15 +205,15 @@ def consensus_words(b: int, mu: float) -> str:
 def _make_screen(name: str, b: int, screen_spec: Spec) -> Screen | None:
     """Return the named screen with its setting b or f set to the budget ``b``, or None if it cannot be built."""
     try:
-        key = next((key for key in ("b", "f") if key in settings("screen", name)), None)
-        screen: Screen = make("screen", {**screen_spec, "name": name, **({key: b} if key else {})})
+        key = next((key for key in ("b", "f") if key in get_setting_types("screen", name)), None)
+        screen: Screen = make_from_spec("screen", {**screen_spec, "name": name, **({key: b} if key else {})})
     except ConfigError:  # A package is not installed, or a setting has no default.
         return None
     return screen
 
 
-def _count_window(plan: Plan) -> int:
-    return max(1, min(plan.config.rounds, WINDOW))
+def _count_window_rounds(plan: Plan) -> int:
+    return max(1, min(plan.config.rounds, WINDOW_ROUNDS))
 
 
 def _unite_links(changing_graph: ChangingGraph, rounds: int) -> NDArray[np.bool_]:
@@ -211,7 +227,7 @@ def _unite_links(changing_graph: ChangingGraph, rounds: int) -> NDArray[np.bool_
     return links if changing_graph.directed else links | links.T
 
 
-def _degree_words(graph: HonestGraph) -> str:
+def _describe_min_degree(graph: HonestGraph) -> str:
     """Return the smallest number of neighbours in words, with the requirements of rules that it meets."""
     min_degree = int(graph.neighbours.min())
     b = graph.b
@@ -224,7 +240,7 @@ def _degree_words(graph: HonestGraph) -> str:
     )
 
 
-def _robust_words(graph: HonestGraph) -> str:
+def _describe_robustness(graph: HonestGraph) -> str:
     b = graph.b
     if graph.placed:
         return f"{graph.robust}; b + 1 = {b + 1} between honest ranks is needed, and is enough for trimming"
@@ -232,18 +248,18 @@ def _robust_words(graph: HonestGraph) -> str:
     return f"{graph.robust}; b + 1 = {b + 1} is needed, {sufficient_condition}"
 
 
-def _joint_words(b: int, s: int | None) -> str:
+def _describe_joint_robustness(b: int, s: int | None) -> str:
     """Return a text on whether a graph that is (b + 1, ``s``)-robust suffices for W-MSR."""
     if s is None:
         return "not computed above 20 ranks"
     if not b:
         return ""
     verdict = "enough" if s > b else "not enough"
-    ranks = f"{plural(b, 'Byzantine rank')} in all, {'which sends' if b == 1 else 'each of which sends'}"
+    ranks = f"{format_count(b, 'Byzantine rank')} in all, {'which sends' if b == 1 else 'each of which sends'}"
     return f"({b + 1}, {s}): {verdict} for w-msr against {ranks} the same message to all neighbours"
 
 
-def _connectivity_line(graph: HonestGraph) -> Line:
+def _describe_connectivity(graph: HonestGraph) -> Line:
     """Return a line with the vertex connectivity, before and after the worst loss of b ranks."""
     number = graph.connectivity
     b = graph.b
@@ -253,17 +269,17 @@ def _connectivity_line(graph: HonestGraph) -> Line:
         return Line("connectivity", {"honest": number}, f"{number} between honest ranks")
     if not b:
         return Line("connectivity", {"all": number, "after_b": number}, str(number))
-    remainder = connectivity(graph.links, b)
+    remainder = compute_connectivity(graph.links, b)
     outcome = "the others stay connected" if remainder else "the others may fall apart"
-    text = f"{number}, and {remainder} after the worst loss of {plural(b, 'rank')}: {outcome}"
+    text = f"{number}, and {remainder} after the worst loss of {format_count(b, 'rank')}: {outcome}"
     return Line("connectivity", {"all": number, "after_b": remainder}, text)
 
 
-def _mu_line(graph: HonestGraph) -> Line:
+def _describe_mu(graph: HonestGraph) -> Line:
     """Return a line with the algebraic connectivity mu_2 of the honest ranks, and its meaning for agreement."""
     b = graph.b
     mu = graph.mu
-    verdict = consensus_words(b, mu)
+    verdict = judge_consensus(b, mu)
     reason = {
         "guaranteed": f"4b = {4 * b} < {mu:.3g}: enough for cs-plus with equal weights",
         "possible": f"2b = {2 * b} < {mu:.3g} <= 4b = {4 * b}: mu_2 alone is not known to be enough for any rule",
@@ -273,6 +289,6 @@ def _mu_line(graph: HonestGraph) -> Line:
     return Line("consensus", {"b": b, "mu_2": mu, "verdict": verdict}, f"mu_2 = {mu:.3g} {qualifier}\n{reason}")
 
 
-def _list_line(key: str, screens: Sequence[str], finding: str) -> Line:
+def _describe_screen_group(key: str, screens: Sequence[str], finding: str) -> Line:
     """Return a line that lists screens with their common finding. Its text is empty if there are no screens."""
     return Line(key, list(screens), f"{', '.join(screens)}\n{finding}" if screens else "")

@@ -11,11 +11,11 @@ from pathlib import Path
 
 from dmtl.core.errors import ConfigError
 
-__all__ = ["SCHEDULERS", "Job", "Scheduler", "seconds"]
+__all__ = ["SCHEDULERS", "Job", "Scheduler", "parse_time_limit"]
 
-_NAME = re.compile(r"[\w.+:/@=,-]+")
-_CONSTRAINT = re.compile(r"[\w.+:/@=,<>!&|*()\[\]-]+")
-_REQUEUE = 99
+_NAME_PATTERN = re.compile(r"[\w.+:/@=,-]+")
+_CONSTRAINT_PATTERN = re.compile(r"[\w.+:/@=,<>!&|*()\[\]-]+")
+_REQUEUE_EXIT_CODE = 99
 """The exit code after which LSF queues a job again."""
 _PBS_PRELUDE = r"""# Options that were given to qsub itself count, too.
 attribute() { qstat -f "$PBS_JOBID" 2> /dev/null | sed -z 's/\n\t//g' | sed -n "s/^ *$1 = //p"; }
@@ -83,17 +83,18 @@ class Job:
             value = getattr(self, key)
             if value is not None and value < minimum:
                 raise ConfigError(f"--{key.replace('_', '-')} is {value}. It must be at least {minimum}.")
-        if self.nodes > (needed_nodes := -(-self.ranks // self.each)):
+        if self.nodes > (needed_nodes := -(-self.ranks // self.ranks_per_node)):
             raise ConfigError(
-                f"--nodes {self.nodes} is too many: {self.ranks} ranks fill {needed_nodes} with {self.each} on each."
+                f"--nodes {self.nodes} is too many: {self.ranks} ranks fill {needed_nodes} with {self.ranks_per_node} "
+                f"on each."
             )
         if self.memory is not None and not re.fullmatch(r"[1-9]\d*[MGT]", self.memory):
             raise ConfigError(f"--memory is {self.memory!r}. Write megabytes, gigabytes or terabytes: 500M, 8G or 1T.")
         names = {"job-name": self.job_name, "queue": self.queue, "account": self.account, "qos": self.qos}
         for key, name in [*names.items(), *(("module", module) for module in self.modules)]:
-            if name is not None and not _NAME.fullmatch(name):
+            if name is not None and not _NAME_PATTERN.fullmatch(name):
                 raise ConfigError(f"--{key} is {name!r}. It may have letters, digits and any of . + : / @ = , _ -")
-        if self.constraint is not None and not _CONSTRAINT.fullmatch(self.constraint):
+        if self.constraint is not None and not _CONSTRAINT_PATTERN.fullmatch(self.constraint):
             raise ConfigError(f"--constraint is {self.constraint!r}. It may have no blanks, quotes or dollar signs.")
         for text in self.directives:
             if not (text.startswith("-") and text.isprintable()):
@@ -102,7 +103,7 @@ class Job:
                 )
         if self.throttle and not self.array:
             raise ConfigError("--throttle limits the jobs of an array. Give --array, or leave it out.")
-        seconds(self.time or "0")
+        parse_time_limit(self.time or "0")
         if self.container is None:
             if not self.program.exists():
                 raise ConfigError(f"there is no {self.program}. Give the environment of dmtl: --env DIR.")
@@ -114,19 +115,19 @@ class Job:
             )
 
     @property
-    def each(self) -> int:
+    def ranks_per_node(self) -> int:
         """The number of ranks on a node. The last node may have fewer."""
         return -(-self.ranks // self.nodes)
 
     @property
     def slots(self) -> int:
         """The number of ranks on a node for which there are cores."""
-        return min(self.each, self.cores or self.each)
+        return min(self.ranks_per_node, self.cores or self.ranks_per_node)
 
     @property
     def threads(self) -> int:
         """The number of cores for each rank, or 1 if ranks share cores."""
-        return (self.cores or self.each) // self.slots
+        return (self.cores or self.ranks_per_node) // self.slots
 
     @property
     def program(self) -> Path:
@@ -160,33 +161,37 @@ class Job:
         ranks = f"-n {self.ranks}"
         parts = (
             [container_prefix, "mpirun", ranks, around]
-            if self.inside
+            if self.uses_container_mpirun
             else [self._launcher, ranks, around, container_prefix]
         )
         return " ".join(filter(None, [*([container_prefix] if alone else parts), words]))
 
     @property
-    def chooses_mpi(self) -> bool:
+    def finds_mpirun_at_start(self) -> bool:
         """Whether the job must find its mpirun when it starts, since a module may override that of the environment."""
-        return bool(self.modules) and not (self.launcher or self.container) and self._beside.exists()
+        return bool(self.modules) and not (self.launcher or self.container) and self._environment_mpirun.exists()
 
     @property
-    def _beside(self) -> Path:
+    def _environment_mpirun(self) -> Path:
         """The path at which the environment would have an mpirun, next to dmtl."""
         return self.program.with_name("mpirun")
 
     @property
-    def inside(self) -> bool:
+    def uses_container_mpirun(self) -> bool:
         """Whether the container's mpirun starts the ranks, which on a single node needs no MPI outside the image."""
         return self.container is not None and self.nodes == 1 and self.launcher is None
 
     @property
     def _launcher(self) -> str:
         """The shell command of the launcher, without the number of ranks."""
-        if self.chooses_mpi:
+        if self.finds_mpirun_at_start:
             return '"$mpirun"'
         if not (self.launcher or "").strip():
-            return shlex.quote(str(self._beside)) if self._beside.exists() and not self.container else "mpirun"
+            return (
+                shlex.quote(str(self._environment_mpirun))
+                if self._environment_mpirun.exists() and not self.container
+                else "mpirun"
+            )
         try:
             words = shlex.split(self.launcher or "")
         except ValueError as error:
@@ -226,7 +231,7 @@ class Scheduler:
     prelude: str = ""
     """The shell lines that ``again`` needs. They may correct ``$limit``, the job's time limit in seconds."""
 
-    def further(self, job: Job) -> list[str]:
+    def format_user_directives(self, job: Job) -> list[str]:
         """Return the directives of the user; raise ConfigError for one that would break the script."""
         for text in job.directives:
             for pattern, option in self.reserved.items():
@@ -235,7 +240,7 @@ class Scheduler:
         return [f"{self.prefix} {text}" for text in job.directives]
 
 
-def seconds(time: str) -> int:
+def parse_time_limit(time: str) -> int:
     """Convert a time in Slurm's notation (M, M:S, H:M:S, D-H, D-H:M or D-H:M:S) to seconds, or raise ConfigError."""
     match = re.fullmatch(r"(?:(\d+)-)?(\d+)(?::(\d+))?(?::(\d+))?", time)
     if not match:
@@ -246,7 +251,7 @@ def seconds(time: str) -> int:
     return int(days or 0) * 86400 + sum(part * unit for part, unit in zip(numbers, units, strict=False))
 
 
-def _slurm(job: Job, resumes: bool) -> list[str]:
+def _format_slurm_directives(job: Job, resumes: bool) -> list[str]:
     options = {
         "job-name": job.job_name,
         "time": job.time,
@@ -267,13 +272,13 @@ def _slurm(job: Job, resumes: bool) -> list[str]:
     return [*lines, "#SBATCH --open-mode=append", "#SBATCH --requeue"]
 
 
-def _pbs(job: Job, resumes: bool) -> list[str]:
+def _format_pbs_directives(job: Job, resumes: bool) -> list[str]:
     node_resources = {"ngpus": job.gpus, "mem": job.memory and f"{job.memory.lower()}b"}
     chunk = [f"select={job.nodes}:ncpus={job.slots * job.threads}:mpiprocs={job.slots}"]
     chunk += [f"{key}={value}" for key, value in node_resources.items() if value is not None]
     if job.constraint:
         chunk.append(job.constraint if "=" in job.constraint else f"{job.constraint}=True")
-    minutes, extra_seconds = divmod(seconds(job.time or "0"), 60)
+    minutes, extra_seconds = divmod(parse_time_limit(job.time or "0"), 60)
     options = {
         "N": job.job_name,
         "q": job.queue,
@@ -288,8 +293,8 @@ def _pbs(job: Job, resumes: bool) -> list[str]:
     return [*lines, "#PBS -l place=scatter"] if job.nodes > 1 else lines
 
 
-def _lsf(job: Job, resumes: bool) -> list[str]:
-    minutes = -(-seconds(job.time or "0") // 60)
+def _format_lsf_directives(job: Job, resumes: bool) -> list[str]:
+    minutes = -(-parse_time_limit(job.time or "0") // 60)
     cores_per_node = job.slots * job.threads
     throttle = f"%{job.throttle}" if job.throttle else ""
     options = {
@@ -300,7 +305,7 @@ def _lsf(job: Job, resumes: bool) -> list[str]:
         "n": cores_per_node * job.nodes,
         "gpu": job.gpus and f'"num={job.gpus}"',
         "o": f"{job.job_name}-%J{'-%I' if job.array else ''}.out",
-        "Q": _REQUEUE if resumes else None,
+        "Q": _REQUEUE_EXIT_CODE if resumes else None,
     }
     requirements = {
         "select": job.constraint,
@@ -317,18 +322,26 @@ def _lsf(job: Job, resumes: bool) -> list[str]:
 
 SCHEDULERS = {
     "slurm": Scheduler(
-        *("Slurm", "sbatch", "SLURM_ARRAY_TASK_ID", 'scontrol requeue "$SLURM_JOB_ID"', True, _slurm, "#SBATCH"),
+        *(
+            "Slurm",
+            "sbatch",
+            "SLURM_ARRAY_TASK_ID",
+            'scontrol requeue "$SLURM_JOB_ID"',
+            True,
+            _format_slurm_directives,
+            "#SBATCH",
+        ),
         reserved={"-a|--array": "--array", "--signal": "--warn-before"},
         shares=False,
     ),
     # qrerun is for operators only. $0 is the copy of the script that PBS keeps.
     "pbs": Scheduler(
-        *("PBS", "qsub", "PBS_ARRAY_INDEX", "submit_again", False, _pbs, "#PBS"),
+        *("PBS", "qsub", "PBS_ARRAY_INDEX", "submit_again", False, _format_pbs_directives, "#PBS"),
         reserved={"-J": "--array"},
         prelude=_PBS_PRELUDE,
     ),
     "lsf": Scheduler(
-        *("LSF", "bsub <", "LSB_JOBINDEX", f"exit {_REQUEUE}", False, _lsf, "#BSUB"),
+        *("LSF", "bsub <", "LSB_JOBINDEX", f"exit {_REQUEUE_EXIT_CODE}", False, _format_lsf_directives, "#BSUB"),
         reserved={"-J": "--job-name and --array", r"-W(?!e)": "--time", "-Q": "the other directives only"},
         hosts="LSB_DJOB_HOSTFILE",
     ),

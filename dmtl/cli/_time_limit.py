@@ -20,15 +20,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dmtl.cli._schedulers import Job, Scheduler, seconds
+from dmtl.cli._schedulers import Job, Scheduler, parse_time_limit
 
-__all__ = ["RANK", "run_until_stopped"]
+__all__ = ["RANK_WRAPPER", "format_supervised_run"]
 
-RANK = 'bash -c "$rank" rank "$stop"'
+RANK_WRAPPER = 'bash -c "$rank" rank "$stop"'
 """The wrapper between the launcher and the command, which starts the watcher of a rank."""
-LOOKS = 500
+MAX_POLLS_PER_SECOND = 500
 """The number of times per second that all watchers together may read the stop file."""
-LEAST_GRACE = 10
+MIN_GRACE_SECONDS = 10
 """The minimum time that a rank gets to save its checkpoint, however late the warning comes."""
 
 _WATCHER = r"""# Not every launcher passes signals on. A watcher sends each rank USR1 at the time in the file $stop.
@@ -63,11 +63,11 @@ trap 'rm -f "$stop"; [ -z "$timer" ] || kill "$timer" 2> /dev/null' EXIT
 trap 'warned=yes; stop_ranks' USR1 # the time limit is near
 trap 'cancelled=yes; stop_ranks' TERM INT
 """
-_TIMER = """\
+_TIMER_SCRIPT = """\
 (while ((SECONDS < limit - {before})); do sleep 1; kill -0 $$ || exit; done; kill -USR1 $$) &> /dev/null &
 timer=$!
 """
-_WAIT = """\
+_WAIT_SCRIPT = """\
 {start} &
 launcher=$!
 while kill -0 "$launcher" 2> /dev/null; do wait "$launcher"; done # a trap interrupts wait
@@ -77,17 +77,18 @@ trap '' USR1 TERM INT
 """
 
 
-def run_until_stopped(scheduler: Scheduler, job: Job, command: str, variables: Sequence[str]) -> str:
+def format_supervised_run(scheduler: Scheduler, job: Job, command: str, variables: Sequence[str]) -> str:
     """Return the shell lines that run the command ``command``, and stop its ranks before the time limit.
 
-    The command must contain ``RANK``. Its ranks get the environment ``variables`` on all nodes. Afterwards ``$code`` is
-    its exit code, and ``$warned`` and ``$cancelled`` say why it was stopped.
+    The command must contain ``RANK_WRAPPER``. Its ranks get the environment ``variables`` on all nodes. Afterwards
+    ``$code`` is its exit code, and ``$warned`` and ``$cancelled`` say why it was stopped.
     """
-    poll_seconds = round(max(0.5, min(job.ranks / LOOKS, job.warn_before / 6)), 1)
-    grace_seconds = max(LEAST_GRACE, round(job.warn_before * 5 / 6 - poll_seconds))
+    poll_seconds = round(max(0.5, min(job.ranks / MAX_POLLS_PER_SECOND, job.warn_before / 6)), 1)
+    grace_seconds = max(MIN_GRACE_SECONDS, round(job.warn_before * 5 / 6 - poll_seconds))
     text = _WATCHER.format(
         look=poll_seconds, ahead=round(1000 * (poll_seconds + 0.5)), grace=grace_seconds, variables=" ".join(variables)
     )
     if not scheduler.warns:
-        text += f"limit={seconds(job.time or '')}\n{scheduler.prelude}{_TIMER.format(before=job.warn_before)}"
-    return f"{text}\n{_WAIT.format(start=command)}"
+        timer = _TIMER_SCRIPT.format(before=job.warn_before)
+        text += f"limit={parse_time_limit(job.time or '')}\n{scheduler.prelude}{timer}"
+    return f"{text}\n{_WAIT_SCRIPT.format(start=command)}"

@@ -16,10 +16,10 @@ from pathlib import Path
 
 import click
 
-from dmtl._inputs.text import visible
-from dmtl.cli._console import say
+from dmtl._inputs.text import escape_controls
+from dmtl.cli._console import print_notice
 from dmtl.experiment._stored_code import ConsentError, admit_stored_code, is_in_run_folder
-from dmtl.runtime.mpi.world import launcher
+from dmtl.runtime.mpi.world import detect_launcher
 
 __all__ = ["Trust"]
 
@@ -41,47 +41,49 @@ class Trust:
         that is resumed.
         """
         self._files = [*files, resumed_config] if resumed_config else files
-        self._resumed = resumed_config
-        self._typed = {part for text in typed_values for part in re.split(r"[,=+()\s'\"]+", text)}
-        self._granted = has_consent
+        self._resumed_config = resumed_config
+        self._typed_words = {part for text in typed_values for part in re.split(r"[,=+()\s'\"]+", text)}
+        self._has_consent = has_consent
         self._quiet = quiet
-        self._known: set[str] = set()
+        self._accepted_paths: set[str] = set()
 
     def __call__(self, import_path: str) -> None:
         if self._is_accepted(import_path) or not self._files:
             return
         for file in self._files:
-            if file == self._resumed or is_in_run_folder(file):
+            if file == self._resumed_config or is_in_run_folder(file):
                 admit_stored_code(import_path, file)
-            elif not _belongs_to_user(file):
-                self.ask(import_path, file)
-        self._accept(import_path, " and ".join(map(str, self._files)))
+            elif not _is_owned_by_user(file):
+                self.require_consent(import_path, file)
+        self._accept_code(import_path, " and ".join(map(str, self._files)))
 
-    def ask(self, import_path: str, file: Path) -> None:
+    def require_consent(self, import_path: str, file: Path) -> None:
         """Raise ConsentError unless the user agrees to run the code that somebody else's file or run names."""
         if self._is_accepted(import_path):
             return
         source = str(file if file.exists() else file.parent)
         sentence = f"{source} names the code {_describe_code(import_path)}"
-        if not (self._granted or _confirm(f"{sentence}.")):
+        if not (self._has_consent or _ask_at_terminal(f"{sentence}.")):
             raise ConsentError(
                 f"{sentence}, and you may not have written this. It would run with all your rights: read it, then add "
                 f"--trust-code."
             )
-        self._accept(import_path, source)
+        self._accept_code(import_path, source)
 
     def _is_accepted(self, import_path: str) -> bool:
         """Return whether the code was accepted earlier, or was named on the command line."""
-        return import_path in self._known or any(f"{part}:".startswith(f"{import_path}:") for part in self._typed)
+        return import_path in self._accepted_paths or any(
+            f"{part}:".startswith(f"{import_path}:") for part in self._typed_words
+        )
 
-    def _accept(self, import_path: str, source: str) -> None:
+    def _accept_code(self, import_path: str, source: str) -> None:
         """Record the code as accepted. The first time, rank 0 prints a notice that ``source`` names it."""
-        if import_path not in self._known and not self._quiet and launcher().rank == 0:
-            say(f"runs the code {_describe_code(import_path)}, which {source} names")
-        self._known.add(import_path)
+        if import_path not in self._accepted_paths and not self._quiet and detect_launcher().rank == 0:
+            print_notice(f"runs the code {_describe_code(import_path)}, which {source} names")
+        self._accepted_paths.add(import_path)
 
 
-def _belongs_to_user(file: Path) -> bool:
+def _is_owned_by_user(file: Path) -> bool:
     try:
         return file.stat().st_uid == os.getuid()
     except OSError:
@@ -91,7 +93,7 @@ def _belongs_to_user(file: Path) -> bool:
 def _describe_code(import_path: str) -> str:
     """Return the module or file of an import path for a message, with the owner of a file."""
     module = import_path.rpartition(":")[0]
-    return visible(f"{module}{_describe_owner(module)}")
+    return escape_controls(f"{module}{_describe_owner(module)}")
 
 
 def _describe_owner(module: str) -> str:
@@ -102,8 +104,8 @@ def _describe_owner(module: str) -> str:
         return ""
 
 
-def _confirm(sentence: str) -> bool:
+def _ask_at_terminal(sentence: str) -> bool:
     """Ask the user whether to run the code, and return the answer. It is False under MPI or without a terminal."""
-    if launcher().parallel or not (sys.stdin.isatty() and sys.stderr.isatty()):
+    if detect_launcher().is_parallel or not (sys.stdin.isatty() and sys.stderr.isatty()):
         return False
     return click.confirm(f"dmtl: {sentence} Run it, with all your rights?", err=True)

@@ -23,28 +23,28 @@ from typing import Any
 
 import click
 
-from dmtl._inputs.advice import entry_point
-from dmtl.cli._console import plural, say
-from dmtl.cli._schedulers import SCHEDULERS, Job, Scheduler, seconds
-from dmtl.cli._time_limit import RANK, run_until_stopped
-from dmtl.cli.options import reader
-from dmtl.cli.study import count_runs, study_of
+from dmtl._inputs.advice import use_entry_point
+from dmtl.cli._console import format_count, print_notice
+from dmtl.cli._schedulers import SCHEDULERS, Job, Scheduler, parse_time_limit
+from dmtl.cli._time_limit import RANK_WRAPPER, format_supervised_run
+from dmtl.cli.options import make_settings_reader
+from dmtl.cli.study import count_runs, parse_study
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.partition import MoreTasksError
-from dmtl.experiment._stored_code import names_code
-from dmtl.experiment.config import Config, load, to_toml
+from dmtl.experiment._stored_code import has_import_path
+from dmtl.experiment.config import Config, parse_config, to_toml
 from dmtl.experiment.plan import plan
 from dmtl.network.conditions import ANY_TIME
-from dmtl.results._submission import EXPERIMENT, check_experiment, hash_experiment
-from dmtl.results.folder import run_folder, writing
-from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, check
+from dmtl.results._submission import EXPERIMENT_VARIABLE, check_experiment, hash_experiment
+from dmtl.results.folder import locate_run_folder, translate_write_errors
+from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, check_features
 
 __all__ = ["print_script"]
 
-CHECKPOINTS = 20
+DEFAULT_CHECKPOINTS = 20
 """The default number of checkpoints per run, with which a lost node costs at most a twentieth of the rounds."""
 
-LEAST_FIT_ROUNDS = 10
+MIN_FIT_CHECKPOINT_ROUNDS = 10
 """The minimum number of rounds between a fit's checkpoints. The mixed model's few rounds are faster than saving each.
 """
 
@@ -52,15 +52,15 @@ FIT_CORES = 8
 """The default number of processes of a fit on each node. One per task is too many for a table with thousands of tasks.
 """
 
-RESTARTS = 10
+DEFAULT_RESTARTS = 10
 """The default number of times that a command is queued again."""
 
-_THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
-_VARIABLES = (*_THREADS, "MPI4PY_LIBMPI")
+_THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+_RANK_VARIABLES = (*_THREAD_VARIABLES, "MPI4PY_LIBMPI")
 """The variables that ranks need on all nodes. Open MPI does not forward the environment when it starts ranks by ssh."""
 _LAUNCHERS = ("mpirun", "mpiexec", "mpiexec.hydra", "srun", "aprun", "jsrun", "torchrun")
 
-_SITE_MPI = """\
+_FIND_MPI_SCRIPT = """\
 # The MPI of a module has precedence over that of the environment: its mpirun, and its library too.
 bin={bin}
 if mpirun=$(type -ap mpirun | grep -m 1 -vxF -e "$bin/mpirun" -e /usr/bin/mpirun -e /bin/mpirun); then
@@ -70,7 +70,7 @@ if mpirun=$(type -ap mpirun | grep -m 1 -vxF -e "$bin/mpirun" -e /usr/bin/mpirun
 else
     mpirun=$bin/mpirun
 fi"""
-_RUN = """\
+_RUN_SCRIPT = """\
 out={out}
 # By this hash the job refuses the folder if another experiment has taken it in the meantime.
 export {experiment}
@@ -95,7 +95,7 @@ elif [ -n "$warned" ] && [ -z "$cancelled" ]; then
 fi
 exit $((code ? code : 1))
 """
-_COMMAND = """\
+_COMMAND_SCRIPT = """\
 {run}
 # The count of restarts outlives the job only if that is queued again.
 count={count}
@@ -112,7 +112,7 @@ else
 fi
 exit $((code ? code : 1))
 """
-_ARRAY = """\
+_ARRAY_SCRIPT = """\
 code=0
 for index in $(seq "${index}" {jobs} {array}); do
     {index}=$index {start} || code=$?
@@ -137,37 +137,39 @@ def print_script(
             arguments = arguments[len(prefix) :]
     command, *command_arguments = arguments if arguments and not arguments[0].startswith("-") else ("run", *arguments)
     if command not in commands:
-        text = _script_of_command(SCHEDULERS[name], options, arguments)
+        text = _build_command_script(SCHEDULERS[name], options, arguments)
     elif options["restarts"] is not None:
         raise ConfigError(f"--restarts is for other commands: dmtl knows how far its {command} has come. Leave it out.")
     else:
         flags = commands[command].make_context(f"dmtl {command}", list(command_arguments)).params
-        build_script = {"fit": _script_of_fit, "run": _script_of_run, "study": _script_of_study}[command]
+        build_script = {"fit": _build_fit_script, "run": _build_run_script, "study": _build_study_script}[command]
         text = build_script(SCHEDULERS[name], options, flags, command_arguments)
     if out is None:
         click.echo(text, nl=False)
         return
-    with writing(Path(out)):
+    with translate_write_errors(Path(out)):
         Path(out).write_text(text, "utf-8")
 
 
-def _script_of_run(
+def _build_run_script(
     scheduler: Scheduler, options: dict[str, Any], flags: dict[str, Any], arguments: Sequence[str]
 ) -> str:
     """Return the script of a run that is queued again until it has ended."""
     if flags.pop("resume"):
         raise ConfigError("the job resumes by itself if its results folder has a run. Leave out --resume.")
-    settings = reader({key: value for key, value in flags.items() if key not in ("quiet", "print_config")})()
-    config, ranks = _check_config(settings, options["ranks"] or 0)
+    settings = make_settings_reader(
+        {key: value for key, value in flags.items() if key not in ("quiet", "print_config")}
+    )()
+    config, ranks = _resolve_config(settings, options["ranks"] or 0)
     if "out" not in settings:
-        arguments = [*arguments, "--out", str(run_folder(config))]
+        arguments = [*arguments, "--out", str(locate_run_folder(config))]
     if "checkpoint_every" not in settings:
-        arguments = [*arguments, "--checkpoint-every", str(max(1, config.rounds // CHECKPOINTS))]
-    return _script_that_resumes(scheduler, Job(**{**options, "ranks": ranks}), config, "run", arguments)
+        arguments = [*arguments, "--checkpoint-every", str(max(1, config.rounds // DEFAULT_CHECKPOINTS))]
+    return _build_resuming_script(scheduler, Job(**{**options, "ranks": ranks}), config, "run", arguments)
 
 
-@entry_point("fit")
-def _script_of_fit(
+@use_entry_point("fit")
+def _build_fit_script(
     scheduler: Scheduler, options: dict[str, Any], flags: dict[str, Any], arguments: Sequence[str]
 ) -> str:
     """Return the script of a fit that is queued again until it has ended."""
@@ -187,71 +189,81 @@ def _script_of_fit(
     fit_plan = request.plan(settings, None)
     tasks = fit_plan.topology.size
     if processes > tasks:
-        raise ConfigError(f"--ranks is {processes}, and the table has only {plural(tasks, 'task')}. Lower it.")
+        raise ConfigError(f"--ranks is {processes}, and the table has only {format_count(tasks, 'task')}. Lower it.")
     processes = processes or min(tasks, options["nodes"] * (options["cores"] or FIT_CORES))
-    check(fit_plan, [MPI, SEVERAL_TASKS] if processes < tasks else [MPI])
+    check_features(fit_plan, [MPI, SEVERAL_TASKS] if processes < tasks else [MPI])
     config = fit_plan.config
     _check_folder(config)
     if "out" not in settings:
-        arguments = [*arguments, "--out", str(run_folder(config))]
+        arguments = [*arguments, "--out", str(locate_run_folder(config))]
     if "checkpoint_every" not in settings:
-        arguments = [*arguments, "--checkpoint-every", str(max(LEAST_FIT_ROUNDS, config.rounds // CHECKPOINTS))]
+        arguments = [
+            *arguments,
+            "--checkpoint-every",
+            str(max(MIN_FIT_CHECKPOINT_ROUNDS, config.rounds // DEFAULT_CHECKPOINTS)),
+        ]
     if request.folds and not config.algorithm.get("validation_folds"):
-        say(f"a fit by {config.algorithm['name']} that is queued again has no cross-validated error.", warning=True)
-    return _script_that_resumes(scheduler, Job(**{**options, "ranks": processes}), config, "fit", arguments)
+        print_notice(
+            f"a fit by {config.algorithm['name']} that is queued again has no cross-validated error.", warning=True
+        )
+    return _build_resuming_script(scheduler, Job(**{**options, "ranks": processes}), config, "fit", arguments)
 
 
-def _script_that_resumes(scheduler: Scheduler, job: Job, config: Config, command: str, arguments: Sequence[str]) -> str:
+def _build_resuming_script(
+    scheduler: Scheduler, job: Job, config: Config, command: str, arguments: Sequence[str]
+) -> str:
     """Return the script that starts a run with the dmtl ``command``, or resumes the run if its folder has one."""
     if job.array:
         raise ConfigError("--array divides a study, and this is one run. Write 'study' after the --, or leave it out.")
-    _check_time(scheduler, job)
+    _check_time_limit(scheduler, job)
     comments = [
-        f"# {plural(job.ranks, 'rank')} on {plural(job.nodes, 'node')}. At its time limit or if a node is lost, the "
-        "job",
+        f"# {format_count(job.ranks, 'rank')} on {format_count(job.nodes, 'node')}. At its time limit or if a node is "
+        f"lost, the job",
         "# is queued again and resumes from its last checkpoint. A cancelled job resumes when submitted again.",
     ]
     summary = f'    [ "$1" = fit ] || {job.start(alone=True)} summary "$out"\n'
-    body = _RUN.format(
-        out=shlex.quote(str(run_folder(config))),
-        experiment=f"{EXPERIMENT}={hash_experiment(config)}",
+    body = _RUN_SCRIPT.format(
+        out=shlex.quote(str(locate_run_folder(config))),
+        experiment=f"{EXPERIMENT_VARIABLE}={hash_experiment(config)}",
         command=command,
         # Whoever submits the script has decided on the code that its run names.
-        trust=" --trust-code" if names_code(to_toml(config)) else "",
+        trust=" --trust-code" if has_import_path(to_toml(config)) else "",
         arguments=shlex.join(arguments),
-        run=run_until_stopped(scheduler, job, f'{job.start(around=RANK)} "$@"', (*_VARIABLES, EXPERIMENT)),
+        run=format_supervised_run(
+            scheduler, job, f'{job.start(around=RANK_WRAPPER)} "$@"', (*_RANK_VARIABLES, EXPERIMENT_VARIABLE)
+        ),
         summary=summary if command == "fit" else "",
         again=scheduler.again,
     )
-    return "\n".join([*_make_head(scheduler, job, comments, resumes=True), body])
+    return "\n".join([*_build_header(scheduler, job, comments, resumes=True), body])
 
 
-def _script_of_command(scheduler: Scheduler, options: dict[str, Any], command: Sequence[str]) -> str:
+def _build_command_script(scheduler: Scheduler, options: dict[str, Any], command: Sequence[str]) -> str:
     """Return the script of a program that runs on all ranks, such as a training script with ``dmtl.join``."""
     job = Job(**{**options, "ranks": options["ranks"] or options["nodes"] * (options["gpus"] or 1)})
     _check_command(job, command)
     if job.ranks == 1 and not options["ranks"]:
         raise ConfigError(f"dmtl cannot know how many ranks {command[0]!r} needs. Give --ranks.")
-    size = f"{plural(job.ranks, 'rank')} on {plural(job.nodes, 'node')}"
+    size = f"{format_count(job.ranks, 'rank')} on {format_count(job.nodes, 'node')}"
     if job.array:
         if job.restarts is not None:
             raise ConfigError("the jobs of an array are not queued again. Leave out --restarts.")
         comments = [f"# {size}, once for each ${scheduler.index} from 1 to {job.array}."]
-        body = _ARRAY.format(index=scheduler.index, jobs=job.jobs, array=job.array, start=job.start(command))
-        return "\n".join([*_make_head(scheduler, job, comments, resumes=False), body])
-    _check_time(scheduler, job)
-    restarts = RESTARTS if job.restarts is None else job.restarts
+        body = _ARRAY_SCRIPT.format(index=scheduler.index, jobs=job.jobs, array=job.array, start=job.start(command))
+        return "\n".join([*_build_header(scheduler, job, comments, resumes=False), body])
+    _check_time_limit(scheduler, job)
+    restarts = DEFAULT_RESTARTS if job.restarts is None else job.restarts
     comments = [
         f"# {size}. Before its time limit every rank gets USR1, and the job is queued again, up to",
         f"# {restarts} times. The command is started as before, so it has to find its last checkpoint by itself.",
     ]
-    start_command = job.start(command, RANK)
+    start_command = job.start(command, RANK_WRAPPER)
     counter_file = f".dmtl-restarts.{hashlib.sha256(os.fsencode(start_command)).hexdigest()[:12]}"
-    run_lines = run_until_stopped(scheduler, job, start_command, _VARIABLES)
-    body = _COMMAND.format(
+    run_lines = format_supervised_run(scheduler, job, start_command, _RANK_VARIABLES)
+    body = _COMMAND_SCRIPT.format(
         run=run_lines, count=f'"${{stop%/*}}/{counter_file}"', restarts=restarts, again=scheduler.again
     )
-    return "\n".join([*_make_head(scheduler, job, comments, resumes=True), body])
+    return "\n".join([*_build_header(scheduler, job, comments, resumes=True), body])
 
 
 def _check_command(job: Job, command: Sequence[str]) -> None:
@@ -277,9 +289,9 @@ def _check_command(job: Job, command: Sequence[str]) -> None:
         raise ConfigError(f"there is no {script} in {Path.cwd()}, where the job will start. Give its path from here.")
 
 
-def _check_time(scheduler: Scheduler, job: Job) -> None:
+def _check_time_limit(scheduler: Scheduler, job: Job) -> None:
     """Raise ConfigError unless the job can be stopped before its time limit."""
-    if job.time and seconds(job.time) <= job.warn_before:
+    if job.time and parse_time_limit(job.time) <= job.warn_before:
         raise ConfigError(
             f"--time {job.time} is not longer than --warn-before {job.warn_before} seconds: the job would stop at its "
             f"start. Give a longer --time or a shorter --warn-before."
@@ -288,42 +300,44 @@ def _check_time(scheduler: Scheduler, job: Job) -> None:
         raise ConfigError(f"{scheduler.name} does not warn a job before its time limit. Give --time, and the job will.")
 
 
-def _script_of_study(
+def _build_study_script(
     scheduler: Scheduler, options: dict[str, Any], flags: dict[str, Any], arguments: Sequence[str]
 ) -> str:
     """Return the script of a study that the jobs of an array and their ranks share."""
     part, jobs, is_dry_run, _, _ = (flags.pop(key) for key in ("part", "jobs", "dry_run", "quiet", "mpi"))
     if part or is_dry_run:
         raise ConfigError("the jobs divide the study by themselves. Leave out --part and --dry-run.")
-    study, folder = study_of(**flags)
+    study, folder = parse_study(**flags)
     job = Job(**{**options, "ranks": options["ranks"] or options["nodes"]})
     runs = count_runs(study)
     parts = job.ranks * job.jobs
     if parts > runs:
-        raise ConfigError(f"the study has {plural(runs, 'run')}, too few for {parts} parts. Lower --array or --ranks.")
+        raise ConfigError(
+            f"the study has {format_count(runs, 'run')}, too few for {parts} parts. Lower --array or --ranks."
+        )
     arguments = [*arguments] if flags["out"] else [*arguments, "--out", folder]
     if not jobs:
         arguments += ["--jobs", str(job.threads)]
-    if names_code(repr(study)) and not flags["trust_code"]:
+    if has_import_path(repr(study)) and not flags["trust_code"]:
         arguments.append("--trust-code")
     comments = [
-        f"# {plural(runs, 'run')} of a study in {plural(parts, 'part')}. What is done stays: after a time limit or a "
-        "failure, submit it again.",
+        f"# {format_count(runs, 'run')} of a study in {format_count(parts, 'part')}. What is done stays: after a time "
+        f"limit or a failure, submit it again.",
     ]
     command = f"{job.start(alone=job.ranks == 1)} study {shlex.join(arguments)}"
     part = f' --part "${scheduler.index}/{job.jobs}"' if job.array else ""
     table_comment = f"# The part that ends last writes the table. See it with: dmtl report {shlex.quote(folder)}"
     return "\n".join(
-        [*_make_head(scheduler, job, comments, resumes=False, study=True), command + part, table_comment, ""]
+        [*_build_header(scheduler, job, comments, resumes=False, study=True), command + part, table_comment, ""]
     )
 
 
-def _check_config(settings: Mapping[str, Any], processes: int) -> tuple[Config, int]:
+def _resolve_config(settings: Mapping[str, Any], processes: int) -> tuple[Config, int]:
     """Return the effective configuration and the number of processes, or raise an error if no job can run or resume it.
 
     If ``processes`` is 0, there is one process for each task.
     """
-    config = load(settings)
+    config = parse_config(settings)
     joiners = config.join.count(ANY_TIME)
     _check_resumable(config, processes)
     try:  # The processes will plan in the same way.
@@ -333,7 +347,7 @@ def _check_config(settings: Mapping[str, Any], processes: int) -> tuple[Config, 
             raise
         run_plan = plan(config, error.tasks)
     tasks = run_plan.topology.size - joiners
-    check(run_plan, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
+    check_features(run_plan, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
     _check_folder(run_plan.config)
     return run_plan.config, processes or tasks
 
@@ -356,10 +370,10 @@ def _check_resumable(config: Config, processes: int) -> None:
 
 def _check_folder(config: Config) -> None:
     """Raise ResultsError if the job would resume another run."""
-    check_experiment(run_folder(config), hash_experiment(config))
+    check_experiment(locate_run_folder(config), hash_experiment(config))
 
 
-def _make_head(
+def _build_header(
     scheduler: Scheduler, job: Job, comments: Sequence[str], resumes: bool, study: bool = False
 ) -> list[str]:
     """Return the lines of a script before its command, with the shell comments ``comments`` at the top.
@@ -369,7 +383,7 @@ def _make_head(
     threads = 1 if study else job.threads  # A study has a process for each core.
     uses_mpi = job.ranks > 1 or not study
     if job.array and job.jobs < job.array:
-        say(
+        print_notice(
             f"an array has at most {job.jobs} jobs (--array-limit), so each does up to {-(-job.array // job.jobs)} of "
             f"the {job.array} parts, within its --time.",
             warning=True,
@@ -384,21 +398,25 @@ def _make_head(
             else ()
         ),
         *scheduler.directives(job, resumes),
-        *scheduler.further(job),
+        *scheduler.format_user_directives(job),
         "",
         f"cd {shlex.quote(str(Path.cwd()))} || exit",
         *(f"module load {module} || exit" for module in job.modules),
-        f"export {' '.join(f'{name}={threads}' for name in _THREADS)}",
-        *([_SITE_MPI.format(bin=shlex.quote(str(job.program.parent)))] if uses_mpi and job.chooses_mpi else ()),
-        *(_mpi_settings(scheduler, job) if uses_mpi else ()),
+        f"export {' '.join(f'{name}={threads}' for name in _THREAD_VARIABLES)}",
+        *(
+            [_FIND_MPI_SCRIPT.format(bin=shlex.quote(str(job.program.parent)))]
+            if uses_mpi and job.finds_mpirun_at_start
+            else ()
+        ),
+        *(_format_mpi_settings(scheduler, job) if uses_mpi else ()),
         "",
     ]
 
 
-def _mpi_settings(scheduler: Scheduler, job: Job) -> list[str]:
+def _format_mpi_settings(scheduler: Scheduler, job: Job) -> list[str]:
     """Return lines that tell Open MPI 5 (PRTE) and 4 (OMPI) where ranks may run; other launchers ignore them."""
     lines = []
-    if job.slots < job.each:
+    if job.slots < job.ranks_per_node:
         lines += [
             "# Several ranks share a core.",
             "export PRTE_MCA_rmaps_default_mapping_policy=node:oversubscribe SLURM_OVERCOMMIT=1",
@@ -409,7 +427,7 @@ def _mpi_settings(scheduler: Scheduler, job: Job) -> list[str]:
             "# A rank may use all cores of its job: the first ones may also be those of another job.",
             "export PRTE_MCA_hwloc_default_binding_policy=none OMPI_MCA_hwloc_base_binding_policy=none",
         ]
-    if job.inside:
+    if job.uses_container_mpirun:
         lines += ["unset SLURM_JOBID PBS_ENVIRONMENT # the image has neither Slurm's commands nor the files of PBS"]
     elif job.nodes > 1 and scheduler.hosts:
         hosts = f"${scheduler.hosts}"

@@ -18,69 +18,82 @@ import click
 from dmtl.cli import _diagnosis as diagnosis
 from dmtl.cli._console import print_json, print_table
 from dmtl.cli._diagnosis import Check, Loaded
-from dmtl.cli._programs import LIMIT, ompi_info, output, run_program
+from dmtl.cli._programs import PROGRAM_TIMEOUT, capture_output, run_ompi_info, run_program
 from dmtl.core.errors import TransportError
-from dmtl.legacy.keys import in_doctor
-from dmtl.results.folder import installed_version
+from dmtl.legacy.keys import add_former_doctor_key
+from dmtl.results.folder import get_installed_version
 from dmtl.runtime._resources import count_cores
-from dmtl.runtime.mpi.launchers import is_child
-from dmtl.runtime.mpi.world import Launch, find_mpirun, has_started, launcher, machine, world
+from dmtl.runtime.mpi.launchers import is_child_of_rank
+from dmtl.runtime.mpi.world import (
+    Launch,
+    count_local_ranks_and_cores,
+    detect_launcher,
+    find_mpirun,
+    has_started,
+    start_mpi,
+)
 
-__all__ = ["examine", "extras", "load_separately", "packages_check", "print_doctor"]
+__all__ = ["check_optional_packages", "load_mpi_in_subprocess", "parse_extras", "print_doctor", "run_diagnostics"]
 
-_LOAD = "from mpi4py import MPI; print(MPI.COMM_WORLD.size); print(MPI.Get_library_version())"
-_ONLY_LOAD = "import mpi4py; mpi4py.rc.initialize = False; " + _LOAD.replace("MPI.COMM_WORLD.size", "1")
+_LOAD_CODE = "from mpi4py import MPI; print(MPI.COMM_WORLD.size); print(MPI.Get_library_version())"
+_LOAD_WITHOUT_INIT_CODE = "import mpi4py; mpi4py.rc.initialize = False; " + _LOAD_CODE.replace(
+    "MPI.COMM_WORLD.size", "1"
+)
 """The code for a child process of a rank, in which MPI would otherwise be initialised as that rank."""
 
-_SKIPPED = ("dev", "mpi")
+_UNREPORTED_EXTRAS = ("dev", "mpi")
 """The extras that are not reported. MPI is among them, because it may be installed in other ways."""
 
 
 def print_doctor(as_json: bool) -> int:
     """Print the report, on rank 0 only, and return the exit code."""
-    launch = launcher()
-    checks = examine(launch, os.environ)
+    launch = detect_launcher()
+    checks = run_diagnostics(launch, os.environ)
     problems = sum(check.status == "problem" for check in checks)
-    if _rank(launch) == 0:
+    if _get_rank(launch) == 0:
         if as_json:
-            print_json({"problems": problems, "checks": [in_doctor(check._asdict()) for check in checks]})
+            print_json({"problems": problems, "checks": [add_former_doctor_key(check._asdict()) for check in checks]})
         else:
-            _print(checks)
+            _print_checks(checks)
     return 4 if problems else 0
 
 
-def examine(launch: Launch, environment: Mapping[str, str]) -> list[Check]:
+def run_diagnostics(launch: Launch, environment: Mapping[str, str]) -> list[Check]:
     """Return all checks. Ranks other than 0 only check the MPI library, which all ranks have to load together."""
-    load_result = _load_here() if launch.parallel else load_separately()
+    load_result = _load_mpi_in_process() if launch.is_parallel else load_mpi_in_subprocess()
     if not launch.size:  # Only MPI knows the size.
         launch = launch._replace(size=max(load_result.size, launch.rank + 1))
-    library = diagnosis.library_check(launch, load_result)
-    ranks, cores = machine() if has_started() else (diagnosis.local_ranks(environment), count_cores())
-    if _rank(launch):
+    library = diagnosis.check_library(launch, load_result)
+    ranks, cores = (
+        count_local_ranks_and_cores() if has_started() else (diagnosis.count_local_ranks(environment), count_cores())
+    )
+    if _get_rank(launch):
         return [library]
     mpirun = find_mpirun()
     srun = shutil.which("srun") or ""
-    version = output([mpirun, "--version"]) if mpirun else ""
-    info = ompi_info(mpirun, version)
-    is_in_working_job = launch.parallel and library.status == "ok"
+    version = capture_output([mpirun, "--version"]) if mpirun else ""
+    info = run_ompi_info(mpirun, version)
+    is_in_working_job = launch.is_parallel and library.status == "ok"
     return [
-        diagnosis.versions_check({"Python": sys.version.split()[0], **_versions(("dmtl", "numpy", "mpi4py"))}),
-        diagnosis.launcher_check(launch),
+        diagnosis.check_versions({"Python": sys.version.split()[0], **_read_versions(("dmtl", "numpy", "mpi4py"))}),
+        diagnosis.check_launcher(launch),
         library,
-        diagnosis.mpirun_check(load_result.library, mpirun, version, srun, is_in_working_job),
-        diagnosis.fault_check(load_result.library, info),
-        diagnosis.gpu_check(info),
-        diagnosis.threads_check(environment, ranks, cores),
-        diagnosis.cores_check(ranks, cores),
-        diagnosis.root_check(hasattr(os, "geteuid") and os.geteuid() == 0, version, environment),
-        packages_check(extras(requires("dmtl") or [])),
+        diagnosis.check_mpirun(load_result.library, mpirun, version, srun, is_in_working_job),
+        diagnosis.check_fault_tolerance(load_result.library, info),
+        diagnosis.check_gpu_buffers(info),
+        diagnosis.check_threads(environment, ranks, cores),
+        diagnosis.check_cores(ranks, cores),
+        diagnosis.check_root_user(hasattr(os, "geteuid") and os.geteuid() == 0, version, environment),
+        check_optional_packages(parse_extras(requires("dmtl") or [])),
     ]
 
 
-def load_separately(command: Sequence[str] = (), limit: float = LIMIT) -> Loaded:
+def load_mpi_in_subprocess(command: Sequence[str] = (), limit: float = PROGRAM_TIMEOUT) -> Loaded:
     """Load MPI in another process, because it may crash or hang. ``limit`` is the timeout in seconds."""
     try:
-        process = run_program(command or (sys.executable, "-c", _ONLY_LOAD if is_child() else _LOAD), limit)
+        process = run_program(
+            command or (sys.executable, "-c", _LOAD_WITHOUT_INIT_CODE if is_child_of_rank() else _LOAD_CODE), limit
+        )
     except subprocess.TimeoutExpired:
         return Loaded("", 0, f"it took longer than {limit:g} s")
     except OSError as error:
@@ -92,19 +105,19 @@ def load_separately(command: Sequence[str] = (), limit: float = LIMIT) -> Loaded
     return Loaded(library.strip("\0\n "), int(size))
 
 
-def extras(requirements: Iterable[str]) -> dict[str, list[str]]:
+def parse_extras(requirements: Iterable[str]) -> dict[str, list[str]]:
     """Return the packages of each extra in the requirements of a distribution."""
     packages: dict[str, list[str]] = {}
     for line in requirements:
         match = re.match(r"([\w.-]+).*;.*extra\s*==\s*['\"]([\w-]+)['\"]", line)
-        if match and match[2] not in _SKIPPED:
+        if match and match[2] not in _UNREPORTED_EXTRAS:
             packages.setdefault(match[2], []).append(match[1])
     return packages
 
 
-def packages_check(groups: Mapping[str, Sequence[str]]) -> Check:
+def check_optional_packages(groups: Mapping[str, Sequence[str]]) -> Check:
     """Return a check that lists the optional packages of each extra. Missing ones do not count as a problem."""
-    versions_by_extra = {group: _versions(names) for group, names in groups.items()}
+    versions_by_extra = {group: _read_versions(names) for group, names in groups.items()}
     rows = []
     for group, versions in versions_by_extra.items():
         missing_packages = [name for name, number in versions.items() if not number]
@@ -115,7 +128,7 @@ def packages_check(groups: Mapping[str, Sequence[str]]) -> Check:
     return Check("optional packages", "ok", versions_by_extra, "\n".join(rows) or "none")
 
 
-def _print(checks: Sequence[Check]) -> None:
+def _print_checks(checks: Sequence[Check]) -> None:
     rows = [(check.status, check.name, f"{check.text}\n{check.advice}".strip()) for check in checks]
     print_table("", rows)
     statuses = {check.status for check in checks}
@@ -125,23 +138,23 @@ def _print(checks: Sequence[Check]) -> None:
     click.echo(f"\n{conclusion}")
 
 
-def _load_here() -> Loaded:
+def _load_mpi_in_process() -> Loaded:
     """Load MPI in this process, as the launcher expects of every rank."""
     reason = ""
     try:
-        world()
+        start_mpi()
     except TransportError as error:
         reason = str(error.__cause__ or error).partition("\n")[0]
-    module = sys.modules.get("mpi4py.MPI")  # The module is loaded even if ``world`` refuses a world of one rank.
+    module = sys.modules.get("mpi4py.MPI")  # The module is loaded even if ``start_mpi`` refuses a world of one rank.
     if module is None:
         return Loaded("", 0, reason)
     return Loaded(module.Get_library_version().strip("\0\n "), module.COMM_WORLD.size)
 
 
-def _rank(launch: Launch) -> int:
+def _get_rank(launch: Launch) -> int:
     """Return the rank of this process according to MPI if that has started, or else according to the launcher."""
-    return world().rank if has_started() else launch.rank
+    return start_mpi().rank if has_started() else launch.rank
 
 
-def _versions(names: Iterable[str]) -> dict[str, str]:
-    return {name: installed_version(name) for name in names}
+def _read_versions(names: Iterable[str]) -> dict[str, str]:
+    return {name: get_installed_version(name) for name in names}

@@ -27,11 +27,11 @@ def show_warnings() -> None:
         if not issubclass(category, FormerInterfaceWarning):
             original_handler(message, category, *origin, **keywords)
         elif str(message) not in seen_messages:
-            from dmtl.runtime.mpi.world import launcher
+            from dmtl.runtime.mpi.world import detect_launcher
 
             seen_messages.add(str(message))
             context = click.get_current_context(silent=True)
-            if launcher().rank == 0 and not (context and context.params.get("quiet")):
+            if detect_launcher().rank == 0 and not (context and context.params.get("quiet")):
                 print(f"dmtl: warning: {message}", file=sys.stderr, flush=True)
 
     warnings.filterwarnings("default", category=FormerInterfaceWarning)

@@ -26,20 +26,20 @@ from typing import Any
 
 import msgspec
 
-from dmtl._inputs.text import visible
-from dmtl.cli._closing import say_closing
-from dmtl.cli._host_connections import Host, HostLine, Inbox, hang_up
-from dmtl.cli.start import say
+from dmtl._inputs.text import escape_controls
+from dmtl.cli._closing import print_closing_lines
+from dmtl.cli._host_connections import Host, HostLine, Inbox, close_connections
+from dmtl.cli.start import print_notice
 from dmtl.core.errors import ConfigError, ResultsError, TransportError
 from dmtl.experiment.config import Config
 from dmtl.results._sites import Site, describe_sites, name_sites
 from dmtl.results.ending import Ending, describe_folder, read_ending
 from dmtl.runtime.backend import AgreedError
-from dmtl.runtime.links.failures import name_ranks
-from dmtl.runtime.mpi.stalls import LEAST_PATIENCE
+from dmtl.runtime.links.failures import format_ranks
+from dmtl.runtime.mpi.stalls import MIN_PATIENCE
 from dmtl.runtime.signals import SIGNALS
 from dmtl.runtime.tcp.backend import Closing
-from dmtl.runtime.tcp.host import BEGIN, KEYS, PULSE, SITE, Answers, Question, Report
+from dmtl.runtime.tcp.host import BEGIN, HEARTBEAT_SECONDS, KEYS, SITE, Answers, Question, Report
 
 __all__ = ["parse_hosts", "start_network"]
 
@@ -73,34 +73,34 @@ def start_network(
     """
     if isinstance(hosts, Mapping):
         hosts = [Host(name, size) for name, size in hosts.items()]
-    network = _Network(_seconds(settings or {}, "patience"), _seconds(settings or {}, "stall_warn"))
+    network = _Network(_read_timeout(settings or {}, "patience"), _read_timeout(settings or {}, "stall_warn"))
     try:
         network.start(hosts, agent, arguments)
-        closing = network.begin()
+        closing = network.relay_setup()
     except BaseException:
-        network.tell(Answers(signal=signal.SIGTERM))
-        hang_up(network.lines)  # No rank may write once the error is printed.
+        network.broadcast_answers(Answers(signal=signal.SIGTERM))
+        close_connections(network.connections)  # No rank may write once the error is printed.
         raise
     network.wait()
     if closing is None:
         return 0
     for rank, label in enumerate(closing.labels):
         network.sites.setdefault(rank, Site(rank)).label = label
-    warnings, code = network.judge(closing.byzantine)
+    warnings, code = network.judge_outcome(closing.byzantine)
     if any(site.finished for site in network.sites.values()):
         # This machine need not be one of the hosts, or share their disk.
         has_folder = not all(host.folder for host in hosts) and Path(closing.folder, "config.toml").is_file()
-        _say_closing_lines(closing, warnings if code or not quiet else [], has_folder, quiet)
+        _print_outcome(closing, warnings if code or not quiet else [], has_folder, quiet)
     elif code - 128 in SIGNALS:
-        command = f"dmtl launch {_options(hosts, agent)} -- --resume {shlex.quote(closing.folder)}"
-        say(f"stopped by {signal.Signals(code - 128).name}; go on with: {command}")
+        command = f"dmtl launch {_format_launch_options(hosts, agent)} -- --resume {shlex.quote(closing.folder)}"
+        print_notice(f"stopped by {signal.Signals(code - 128).name}; go on with: {command}")
     else:
         for text in warnings:
-            say(text, warning=True)
+            print_notice(text, warning=True)
     return code
 
 
-def _say_closing_lines(closing: Closing, warnings: list[str], has_folder: bool, quiet: bool) -> None:
+def _print_outcome(closing: Closing, warnings: list[str], has_folder: bool, quiet: bool) -> None:
     """Print the closing lines of a run. If ``quiet``, print only the ``warnings`` on sites and the flagged tasks.
 
     ``has_folder`` says whether this machine can read the folder of the run.
@@ -110,15 +110,15 @@ def _say_closing_lines(closing: Closing, warnings: list[str], has_folder: bool, 
     if has_folder and not quiet:
         ending = read_ending(folder, closing.ranks, closing.byzantine, closing.last_third, closing.judged)
     if has_folder:
-        say_closing(folder, closing.method, ending._replace(sites=tuple(warnings)), quiet)
+        print_closing_lines(folder, closing.method, ending._replace(sites=tuple(warnings)), quiet)
         return
     for warning in warnings:
-        say(warning, warning=True)
+        print_notice(warning, warning=True)
     if not quiet:
-        say(describe_folder(folder))
+        print_notice(describe_folder(folder))
 
 
-def _seconds(settings: Mapping[str, Any], key: str) -> float:
+def _read_timeout(settings: Mapping[str, Any], key: str) -> float:
     """Return a timeout in seconds from settings that are not validated yet. A value of 0 or less gives infinity.
 
     A missing or invalid value gives the default, because the ranks will refuse an invalid one themselves.
@@ -128,7 +128,7 @@ def _seconds(settings: Mapping[str, Any], key: str) -> float:
     return float(getattr(Config(), key))
 
 
-def _options(hosts: Sequence[Host], agent: str) -> str:
+def _format_launch_options(hosts: Sequence[Host], agent: str) -> str:
     """Return the options of ``dmtl launch`` that start ranks on the same hosts again."""
     words = ["-n", str(hosts[0].size)]
     if hosts[0].name:
@@ -145,72 +145,75 @@ class _Network:
     """The launcher's view of the ranks on all hosts."""
 
     def __init__(self, patience: float, stall_warning: float) -> None:
-        self.lines: list[HostLine] = []
+        self.connections: list[HostLine] = []
         self.sites: dict[int, Site] = {}
         """The final report of each rank."""
-        self._patience = max(patience, LEAST_PATIENCE)
-        self._stall_warning = max(stall_warning, 2 * PULSE)
+        self._patience = max(patience, MIN_PATIENCE)
+        self._stall_warning = max(stall_warning, 2 * HEARTBEAT_SECONDS)
         self._inbox = Inbox()
         self._secret = secrets.token_bytes(32)
-        self._living: dict[int, HostLine] = {}
-        self._codes: dict[int, int] = {}
+        self._live_ranks: dict[int, HostLine] = {}
+        self._exit_codes: dict[int, int] = {}
         """The exit code of each rank that has ended. It is negative if a signal ended the rank."""
         self._last_progress: dict[int, float] = {}
-        self._unheard: list[tuple[HostLine, list[int], str]] = []
+        self._abandoned_hosts: list[tuple[HostLine, list[int], str]] = []
         """The connection, the ranks and the reason for each host at which the outcome of some ranks is unknown."""
 
     def start(self, hosts: Sequence[Host], agent: str, arguments: Sequence[str]) -> None:
         """Start the processes of all hosts."""
         size = sum(host.size for host in hosts)
         for host in hosts:
-            connection = HostLine(host, len(self._living), size, agent, arguments, self._inbox)
-            self.lines.append(connection)
-            self._living |= dict.fromkeys(connection.ranks, connection)
+            connection = HostLine(host, len(self._live_ranks), size, agent, arguments, self._inbox)
+            self.connections.append(connection)
+            self._live_ranks |= dict.fromkeys(connection.ranks, connection)
 
-    def tell(self, answers: Answers) -> None:
+    def broadcast_answers(self, answers: Answers) -> None:
         """Send a message to all hosts."""
-        for connection in self.lines:
-            connection.tell(answers)
+        for connection in self.connections:
+            connection.send_answers(answers)
 
-    def begin(self) -> Closing | None:
+    def relay_setup(self) -> Closing | None:
         """Relay the questions of the ranks until round 0 begins.
 
         Returns the facts that the closing lines need, or None if there is nothing to run.
         """
         while True:
-            questions = self._questions()
+            questions = self._collect_questions()
             if len({question.topic for question in questions}) > 1:
                 raise ConfigError("the ranks run different things. Give all hosts the same files and version of dmtl.")
             if questions[0].topic == BEGIN:
                 for number in SIGNALS:
                     signal.signal(number, lambda number, _: self._inbox.put(number))
-            self.tell(Answers([question.fact for question in questions]))
+            self.broadcast_answers(Answers([question.fact for question in questions]))
             if questions[0].topic == BEGIN:
                 return msgspec.json.decode(questions[0].fact, type=Closing) if questions[0].fact else None
 
-    def _questions(self) -> list[Question]:
+    def _collect_questions(self) -> list[Question]:
         """Wait for the next question of each rank. Raise an error as soon as a rank reports one or is too late."""
         questions: dict[int, Question] = {}
         first_question_time = inf
         warning_seconds = self._stall_warning
-        while len(questions) < len(self._living):
+        while len(questions) < len(self._live_ranks):
             item = self._inbox.get()
-            if isinstance(item, tuple) and (question := self._question(*item)):
+            if isinstance(item, tuple) and (question := self._handle_setup_report(*item)):
                 questions[question[0]] = question[1]
                 first_question_time = min(first_question_time, self._inbox.clock)
                 continue
             wait_seconds = self._inbox.clock - min(
-                first_question_time, *(connection.last_heard for connection in self.lines)
+                first_question_time, *(connection.last_report_time for connection in self.connections)
             )
             if wait_seconds > min(warning_seconds, self._patience):
-                text = f"the launcher has waited {wait_seconds:.0f} s for {self._late(questions)} before round 0"
+                text = (
+                    f"the launcher has waited {wait_seconds:.0f} s for {self._name_stragglers(questions)} before round "
+                    f"0"
+                )
                 if wait_seconds > self._patience:
                     raise TransportError(f"{text}, and the job ends. If nothing hangs, give a larger --patience.")
-                say(f"{text}.")
+                print_notice(f"{text}.")
                 warning_seconds *= 2
         return [questions[rank] for rank in sorted(questions)]
 
-    def _question(self, connection: HostLine, report: Report | None) -> tuple[int, Question] | None:
+    def _handle_setup_report(self, connection: HostLine, report: Report | None) -> tuple[int, Question] | None:
         """Handle a report before round 0, and return the rank with its question to all other ranks, or None.
 
         A request for the keys of edges is answered at once. Raises an error if the host or the rank has failed.
@@ -218,7 +221,7 @@ class _Network:
         if report is None:
             advice = (
                 ""
-                if connection.has_spoken
+                if connection.has_reported
                 else " It needs a Python with this version of dmtl: give --python HOST=PATH."
             )
             raise TransportError(f"{connection.host} has gone before round 0.{advice}")
@@ -241,60 +244,67 @@ class _Network:
                 sorted((report.rank, neighbour)) for neighbour in msgspec.json.decode(question.fact, type=list[int])
             ]
             keys = [hmac.digest(self._secret, str(edge).encode(), "sha256") for edge in edges]
-            connection.tell(Answers(keys, rank=report.rank))
+            connection.send_answers(Answers(keys, rank=report.rank))
         return None
 
-    def _late(self, questions: Mapping[int, Question]) -> str:
+    def _name_stragglers(self, questions: Mapping[int, Question]) -> str:
         """Name the hosts that are silent, or else the ranks that have not asked."""
-        if silent_hosts := [str(connection.host) for connection in self.lines if self._silence(connection) > 2 * PULSE]:
+        if silent_hosts := [
+            str(connection.host)
+            for connection in self.connections
+            if self._measure_silence(connection) > 2 * HEARTBEAT_SECONDS
+        ]:
             return ", ".join(silent_hosts)
         late_ranks = {
-            connection: [rank for rank in connection.ranks if rank not in questions] for connection in self.lines
+            connection: [rank for rank in connection.ranks if rank not in questions] for connection in self.connections
         }
         return " and ".join(
-            f"{name_ranks(ranks[:8])} on {connection.host}" for connection, ranks in late_ranks.items() if ranks
+            f"{format_ranks(ranks[:8])} on {connection.host}" for connection, ranks in late_ranks.items() if ranks
         )
 
-    def _silence(self, connection: HostLine) -> float:
+    def _measure_silence(self, connection: HostLine) -> float:
         """Return the number of seconds since the last report of a host."""
-        return self._inbox.clock - connection.last_heard
+        return self._inbox.clock - connection.last_report_time
 
     def wait(self) -> None:
         """Relay signals and votes until every rank has ended or has been given up."""
         votes = dict[int, bytes]()
         warned_hosts = set[HostLine]()
-        self._last_progress = dict.fromkeys(self._living, self._inbox.clock)
+        self._last_progress = dict.fromkeys(self._live_ranks, self._inbox.clock)
         next_check = 0.0
-        while self._living:
+        while self._live_ranks:
             item = self._inbox.get()
             if isinstance(item, int):
-                self.tell(Answers(signal=item))
+                self.broadcast_answers(Answers(signal=item))
             elif item is not None:
                 warned_hosts.discard(item[0])
-                self._hear(*item, votes)
-            if self._living and votes.keys() >= self._living.keys():
-                self.tell(Answers([votes.pop(rank) for rank in self._living]))
+                self._handle_report(*item, votes)
+            if self._live_ranks and votes.keys() >= self._live_ranks.keys():
+                self.broadcast_answers(Answers([votes.pop(rank) for rank in self._live_ranks]))
             if self._inbox.clock > next_check:
-                next_check = self._inbox.clock + PULSE
-                for connection in set(self._living.values()) - warned_hosts:
-                    if self._silence(connection) > self._stall_warning:
+                next_check = self._inbox.clock + HEARTBEAT_SECONDS
+                for connection in set(self._live_ranks.values()) - warned_hosts:
+                    if self._measure_silence(connection) > self._stall_warning:
                         warned_hosts.add(connection)
-                        say(f"{connection.host} has been silent for {self._silence(connection):.0f} s.", warning=True)
+                        print_notice(
+                            f"{connection.host} has been silent for {self._measure_silence(connection):.0f} s.",
+                            warning=True,
+                        )
                 self._give_up_if_none_answers()
 
-    def _hear(self, connection: HostLine, report: Report | None, votes: dict[int, bytes]) -> None:
+    def _handle_report(self, connection: HostLine, report: Report | None, votes: dict[int, bytes]) -> None:
         """Record a host's report during the rounds, which is a heartbeat, an exit code, a final report or a vote.
 
         A ``report`` of None means that the connection has closed.
         """
         if report is None:
-            if self._forget(connection, "has gone"):
-                say(f"{connection.host} has gone. The other ranks go on.", warning=True)
+            if self._abandon_host(connection, "has gone"):
+                print_notice(f"{connection.host} has gone. The other ranks go on.", warning=True)
         elif report.rank is None:
             self._last_progress |= {rank: self._inbox.clock for rank in report.active if rank in connection.ranks}
         elif report.question is None:
-            self._codes[report.rank] = report.exit_code
-            self._living.pop(report.rank, None)
+            self._exit_codes[report.rank] = report.exit_code
+            self._live_ranks.pop(report.rank, None)
         elif report.question.topic == SITE:
             with suppress(msgspec.DecodeError):
                 self.sites[report.rank] = msgspec.json.decode(report.question.fact, type=Site)
@@ -304,25 +314,27 @@ class _Network:
     def _give_up_if_none_answers(self) -> None:
         """Stop waiting if each rank that is left is on a silent host, or hangs and was given up by a neighbour."""
         given_up = {gap.neighbour for site in self.sites.values() for gap in site.gaps if gap.end is None}
-        for rank, connection in self._living.items():
+        for rank, connection in self._live_ranks.items():
             hangs = rank in given_up and self._inbox.clock - self._last_progress[rank] > self._patience
-            if not hangs and self._silence(connection) <= self._patience:
+            if not hangs and self._measure_silence(connection) <= self._patience:
                 return
-        for connection in [connection for connection in self.lines if connection in self._living.values()]:
-            if self._silence(connection) > self._patience:
-                self._forget(connection, f"has been silent for {self._silence(connection):.0f} s and is given up")
+        for connection in [connection for connection in self.connections if connection in self._live_ranks.values()]:
+            if self._measure_silence(connection) > self._patience:
+                self._abandon_host(
+                    connection, f"has been silent for {self._measure_silence(connection):.0f} s and is given up"
+                )
                 connection.process.kill()
             else:
-                self._forget(connection, "has ranks that hang, which are given up")
+                self._abandon_host(connection, "has ranks that hang, which are given up")
 
-    def _forget(self, connection: HostLine, reason: str) -> bool:
+    def _abandon_host(self, connection: HostLine, reason: str) -> bool:
         """Stop waiting for the ranks of a host; return whether it had any left."""
-        ranks = [rank for rank in connection.ranks if self._living.pop(rank, None)]
+        ranks = [rank for rank in connection.ranks if self._live_ranks.pop(rank, None)]
         if ranks:
-            self._unheard.append((connection, ranks, reason))
+            self._abandoned_hosts.append((connection, ranks, reason))
         return bool(ranks)
 
-    def judge(self, byzantine: Sequence[int]) -> tuple[list[str], int]:
+    def judge_outcome(self, byzantine: Sequence[int]) -> tuple[list[str], int]:
         """Return the warnings on honest sites that were cut off or have no model, and the exit code."""
         sites = {rank: site for rank, site in self.sites.items() if rank not in byzantine}
         gaps = [gap for site in sites.values() for gap in site.gaps if gap.neighbour not in byzantine]
@@ -333,9 +345,9 @@ class _Network:
         warnings = describe_sites(self.sites, byzantine)
         codes = []
         failed_ranks = dict[tuple[HostLine, int], list[int]]()
-        for connection in self.lines:
+        for connection in self.connections:
             for rank in connection.ranks:
-                code = self._codes.get(rank, 0)
+                code = self._exit_codes.get(rank, 0)
                 if rank not in sites or not code or (rank in rejoined_ranks and not sites[rank].finished):
                     continue
                 codes.append(code if code > 0 else TransportError.exit_code)
@@ -344,7 +356,7 @@ class _Network:
         for (connection, code), ranks in failed_ranks.items():
             cause = f"exit code {code}" if code > 0 else f"signal {-code}"
             warnings.append(f"{name_sites(ranks, sites)} died on {connection.host} with {cause}, and left no model.")
-        for connection, ranks, reason in self._unheard:
+        for connection, ranks, reason in self._abandoned_hosts:
             if unfinished_ranks := [
                 rank for rank in ranks if rank in sites and not (rank in rejoined_ranks or sites[rank].finished)
             ]:
@@ -352,10 +364,12 @@ class _Network:
                 codes.append(TransportError.exit_code)
         if lost_ranks:
             codes.append(TransportError.exit_code)
-        return [*map(visible, warnings)], _exit_code(codes, any(site.finished for site in sites.values()))
+        return [*map(escape_controls, warnings)], _choose_exit_code(
+            codes, any(site.finished for site in sites.values())
+        )
 
 
-def _exit_code(codes: Sequence[int], has_finished_rank: bool) -> int:
+def _choose_exit_code(codes: Sequence[int], has_finished_rank: bool) -> int:
     """Return the most informative exit code. A cause takes precedence over the loss of edges that follows from it."""
     causes = [code for code in codes if code != TransportError.exit_code and not (has_finished_rank and code >= 128)]
     if ResultsError.exit_code in causes:

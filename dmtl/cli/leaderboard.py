@@ -12,20 +12,20 @@ from typing import Any
 import numpy as np
 
 from dmtl._inputs.kinds import Kind
-from dmtl.cli._console import plural, say
-from dmtl.cli.options import reader
-from dmtl.cli.study import free_cores
+from dmtl.cli._console import format_count, print_notice
+from dmtl.cli.options import make_settings_reader
+from dmtl.cli.study import count_workers
 from dmtl.core.errors import ConfigError
-from dmtl.results.folder import writing
-from dmtl.results.report.formatting import fold_to_terminal
+from dmtl.results.folder import translate_write_errors
+from dmtl.results.report.formatting import wrap_to_terminal
 from dmtl.study.board import NONE, Board, Errors, Place
-from dmtl.study.kept import BOARD_SEEDS, Kept, measured
+from dmtl.study.kept import BOARD_SEEDS, Kept, measure_errors
 from dmtl.study.leaderboard import SCREENS
-from dmtl.study.runs import compute, key_of, known, shown
+from dmtl.study.runs import compute_and_store_runs, compute_run_key, read_stored_runs, show_progress
 from dmtl.study.statistics import Cell
-from dmtl.study.tables import aligned, markdown
+from dmtl.study.tables import format_aligned_rows, format_markdown_rows
 
-__all__ = ["measure", "print_leaderboard"]
+__all__ = ["print_leaderboard", "run_board"]
 
 
 def print_leaderboard(
@@ -47,22 +47,22 @@ def print_leaderboard(
     board = board or SCREENS
     if table and (Path(table).is_dir() or not Path(table).parent.is_dir()):
         raise ConfigError(f"--table is {table!r}, which cannot be written. Name a file in a folder that exists.")
-    rows = [board.spec(name) for name in screens or (board.list_rows() if table else ())]
-    errors = {} if table else board.published()
+    rows = [board.complete_spec(name) for name in screens or (board.list_rows() if table else ())]
+    errors = {} if table else board.read_published_errors()
     if rows and isinstance(board, Kept):
         errors |= _measure_methods(board, rows, seeds, data, jobs)
     elif rows:
-        errors |= measure(board.runs(rows, seeds), Path(folder), jobs)
+        errors |= run_board(board.generate_runs(rows, seeds), Path(folder), jobs)
     seeds = min([*map(len, errors.values()), *filter(None, [seeds])])  # Some rows have fewer seeds than others.
     errors = {cell: values[:seeds] for cell, values in errors.items()}
     if table:
-        with writing(Path(table).parent):
+        with translate_write_errors(Path(table).parent):
             board.write(errors, Path(table))
     headings = (
         board.settings if as_markdown else [name.split(", ")[-1].removesuffix(" graph") for name in board.settings]
     )
     lines = [["", board.kind, "place", *headings]]
-    for number, (row, mean_place, scores) in enumerate(board.standings(errors), 1):
+    for number, (row, mean_place, scores) in enumerate(board.compute_standings(errors), 1):
         if as_markdown:
             cells = [f"{_format_cell(score.worst, 3)} {score.attack.partition(':')[0]}" for score in scores.values()]
             lines.append([str(number), f"`{row}`", _format_cell(mean_place, 1), *cells])
@@ -71,18 +71,18 @@ def print_leaderboard(
             lines.append(
                 [f"{number} >" if row in rows and not table else str(number), row, f"{mean_place.mean:.1f}", *cells]
             )
-    print(markdown(lines) if as_markdown else aligned(lines, 2))
-    legend = f"{board.about()} 'place' is the mean over the settings, of {plural(seeds, 'seed')}."
-    print(f"\n{fold_to_terminal(legend)}")
+    print(format_markdown_rows(lines) if as_markdown else format_aligned_rows(lines, 2))
+    legend = f"{board.describe_scores()} 'place' is the mean over the settings, of {format_count(seeds, 'seed')}."
+    print(f"\n{wrap_to_terminal(legend)}")
 
 
 def _measure_methods(board: Kept, rows: Sequence[str], seeds: int | None, data: str, jobs: int) -> Errors:
     """Return the errors of some rows of the board of methods, on as many seeds as the other rows have."""
-    cells = [*product(rows, board.settings, (NONE, *board.attacks()))]
+    cells = [*product(rows, board.settings, (NONE, *board.list_attacks()))]
     errors: Errors = {}
-    for batch in measured(cells, board.seeds[: seeds or BOARD_SEEDS], data, jobs or free_cores()):
+    for batch in measure_errors(cells, board.seeds[: seeds or BOARD_SEEDS], data, jobs or count_workers()):
         errors |= batch
-        say(f"{len(errors)} of {len(cells)} cells")
+        print_notice(f"{len(errors)} of {len(cells)} cells")
     return errors
 
 
@@ -98,19 +98,24 @@ def _format_number(value: float, digits: int) -> str:
     return f"{value:.{digits}f}" if abs(value) < 1e4 else f"{value:.0e}"
 
 
-def measure(runs: Iterable[tuple[Place, dict[str, Any]]], folder: Path, jobs: int) -> Errors:
+def run_board(runs: Iterable[tuple[Place, dict[str, Any]]], folder: Path, jobs: int) -> Errors:
     """Return the mean test error of the honest ranks for each seed of each cell of the board.
 
     ``runs`` has the cell and the options of each run. Runs that are already in ``folder`` are not computed again.
     """
     runs_by_key = {}
     for cell, options in runs:
-        settings = reader(options)()
-        runs_by_key[key_of(settings)] = cell, settings
-    results = known(folder)
+        settings = make_settings_reader(options)()
+        runs_by_key[compute_run_key(settings)] = cell, settings
+    results = read_stored_runs(folder)
     pending_runs = {key: settings for key, (_, settings) in runs_by_key.items() if key not in results}
-    say(f"{len(runs_by_key)} runs, {len(runs_by_key) - len(pending_runs)} of them done")
-    results |= {run.key: run for run in shown(compute(pending_runs, folder, jobs or free_cores()), len(pending_runs))}
+    print_notice(f"{len(runs_by_key)} runs, {len(runs_by_key) - len(pending_runs)} of them done")
+    results |= {
+        run.key: run
+        for run in show_progress(
+            compute_and_store_runs(pending_runs, folder, jobs or count_workers()), len(pending_runs)
+        )
+    }
     errors = defaultdict[Place, tuple[float, ...]](tuple)
     for key, (cell, _) in runs_by_key.items():
         rows = [row for row in results[key].rows if not row["byzantine"]]

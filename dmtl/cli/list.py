@@ -6,20 +6,20 @@ from typing import Any
 
 import click
 
-from dmtl.cli._console import fold, print_json, print_table, width
-from dmtl.cli._docstrings import Page, kind_of, read
+from dmtl.cli._console import get_line_width, print_json, print_table, wrap_text
+from dmtl.cli._docstrings import Page, parse_kind, read_page
 from dmtl.cli.show import KNOWLEDGE, read_knowledge
-from dmtl.experiment.accepted import OPTIONS, OWN_LOOP, accepted
-from dmtl.experiment.families import RECOMMENDATIONS, families, family_of, is_recommended
-from dmtl.experiment.registry import kinds, names
-from dmtl.network.generators.files import bundled_sources
+from dmtl.experiment.accepted import OPTIONS, OWN_LOOP, list_supported_options
+from dmtl.experiment.families import RECOMMENDATIONS, get_family_name, is_recommended, list_families
+from dmtl.experiment.registry import list_component_kinds, list_component_names
+from dmtl.network.generators.files import read_bundled_sources
 
 __all__ = ["print_list"]
 
-METHOD = "algorithm"
-LETTERS = {option: option[0].upper() for option in (*OPTIONS, OWN_LOOP)}
+METHOD_KIND = "algorithm"
+OPTION_LETTERS = {option: option[0].upper() for option in (*OPTIONS, OWN_LOOP)}
 """The letter that stands in the list for each option that a method may accept."""
-_KINDS = {
+_KIND_PURPOSES = {
     "algorithm": "methods; those to try first are below",
     "topology": "graphs; against Byzantine ranks take random-regular:d=6",
     "screen": "robust aggregation rules; --screen auto chooses one",
@@ -44,7 +44,7 @@ def print_list(kind: str | None, as_json: bool, everything: bool = False) -> Non
     if not (kind or as_json or everything):
         _print_overview()
         return
-    selected_kinds = [kind_of(kind)] if kind else kinds()
+    selected_kinds = [parse_kind(kind)] if kind else list_component_kinds()
     if as_json:
         print_json(
             {
@@ -56,7 +56,7 @@ def print_list(kind: str | None, as_json: bool, everything: bool = False) -> Non
     for number, component_kind in enumerate(selected_kinds):
         if number:
             click.echo()
-        if component_kind == METHOD:
+        if component_kind == METHOD_KIND:
             _print_methods(with_options=bool(kind))
         elif component_kind == "attack":
             _print_attacks()
@@ -66,39 +66,46 @@ def print_list(kind: str | None, as_json: bool, everything: bool = False) -> Non
 
 
 def _print_overview() -> None:
-    purposes = _KINDS | {kind: "" for kind in kinds() if kind not in _KINDS}
-    rows = [("loss" if kind == "task" else kind, f"{len(names(kind)):3}", text) for kind, text in purposes.items()]
+    purposes = _KIND_PURPOSES | {kind: "" for kind in list_component_kinds() if kind not in _KIND_PURPOSES}
+    rows = [
+        ("loss" if kind == "task" else kind, f"{len(list_component_names(kind)):3}", text)
+        for kind, text in purposes.items()
+    ]
     print_table("Kinds of components", rows)
     click.echo()
     print_table("Recommended methods", list(RECOMMENDATIONS.items()))
     click.echo()
     hint = "'dmtl list KIND' names all of a kind, 'dmtl list --all' everything, and 'dmtl show NAME' explains one."
-    for line in fold(hint, width()):
+    for line in wrap_text(hint, get_line_width()):
         click.echo(line)
 
 
 def _list_options(page: Page) -> list[str] | None:
     """Return the options that a method accepts, or None if it cannot be imported or needs settings."""
-    return accepted(page.name) if page.component else None
+    return list_supported_options(page.name) if page.component else None
 
 
 def _print_methods(with_options: bool) -> None:
     """Print the methods by family, followed by a legend of their marks."""
-    for family in families(METHOD):
-        _print_heading(f"{METHOD}, {family.name}: {family.about}")
-        pages = [read(METHOD, name) for name in family.members]
+    for family in list_families(METHOD_KIND):
+        _print_heading(f"{METHOD_KIND}, {family.name}: {family.about}")
+        pages = [read_page(METHOD_KIND, name) for name in family.members]
         print_table(
-            "", [(_mark(page), *([_format_options(page)] if with_options else []), page.summary) for page in pages]
+            "",
+            [
+                (_mark_if_recommended(page), *([_format_options(page)] if with_options else []), page.summary)
+                for page in pages
+            ],
         )
         click.echo()
     if with_options:
-        letters = ", ".join(f"{letter}: {option}" for option, letter in LETTERS.items())
+        letters = ", ".join(f"{letter}: {option}" for option, letter in OPTION_LETTERS.items())
         legend = f"With its default settings a method accepts, without a warning, {letters}. "
         legend += "With S, --screen auto defends it against Byzantine ranks."
     else:
         legend = "'dmtl list algorithms' shows which options each method accepts."
     choices = "; ".join(f"{spec} {purpose}" for spec, purpose in RECOMMENDATIONS.items())
-    for line in (*fold(f"*: recommended: {choices}.", width()), *fold(legend, width())):
+    for line in (*wrap_text(f"*: recommended: {choices}.", get_line_width()), *wrap_text(legend, get_line_width())):
         click.echo(line)
 
 
@@ -115,11 +122,11 @@ def _print_attacks() -> None:
 
 
 def _print_heading(text: str) -> None:
-    for line in fold(text, width()):
+    for line in wrap_text(text, get_line_width()):
         click.secho(line, bold=True)
 
 
-def _mark(page: Page) -> str:
+def _mark_if_recommended(page: Page) -> str:
     """Return the name of a component, followed by an asterisk if it is recommended."""
     return f"{page.name} *" if is_recommended(page.kind, page.name) else page.name
 
@@ -128,23 +135,23 @@ def _format_options(page: Page) -> str:
     """Return one character per option: its letter if the method accepts it, "-" if not, and "?" if that is unknown."""
     options = _list_options(page)
     if options is None:
-        return "?" * len(LETTERS)
-    return "".join(letter if option in options else "-" for option, letter in LETTERS.items())
+        return "?" * len(OPTION_LETTERS)
+    return "".join(letter if option in options else "-" for option, letter in OPTION_LETTERS.items())
 
 
 def _read_pages(kind: str) -> list[Page]:
     """Return the pages of all components of a kind, sorted by name. Topologies include the bundled graphs."""
-    pages = [read(kind, name) for name in names(kind)]
+    pages = [read_page(kind, name) for name in list_component_names(kind)]
     if kind == "topology":
-        sources = bundled_sources()
+        sources = read_bundled_sources()
         pages += [Page(kind, f"file:{name}", source, (), None, "") for name, source in sources.items()]
     return sorted(pages, key=lambda page: page.name)
 
 
 def _page_as_json(page: Page) -> dict[str, Any]:
     entry: dict[str, Any] = {"name": page.name, "summary": page.summary}
-    if family := family_of(page.kind, page.name):
+    if family := get_family_name(page.kind, page.name):
         entry["family"] = family
-    if page.kind == METHOD:
+    if page.kind == METHOD_KIND:
         entry |= {"recommended": is_recommended(page.kind, page.name), "accepts": _list_options(page)}
     return entry | {"settings": [setting._asdict() for setting in page.settings]}

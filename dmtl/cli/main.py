@@ -8,7 +8,7 @@ from importlib import import_module
 import click
 
 from dmtl import __version__
-from dmtl._inputs.advice import command_line
+from dmtl._inputs.advice import use_command_line
 
 __all__ = ["cli"]
 
@@ -22,7 +22,7 @@ GROUPS = {
     "Several machines": ("launch", "slurm", "pbs", "lsf"),
 }
 """The commands by subject, in the order in which a new user needs them."""
-_PLACES = {
+_COMMAND_PATHS = {
     **{name: f"models:{name}" for name in ("export", "fit", "predict", "summary")},
     **{name: f"runs:{name}" for name in ("rejoin", "report", "run", "timeline", "unpack", "watch")},
     **{name: f"catalogue:{name}" for name in ("check", "doctor", "fetch", "show", "topology")},
@@ -38,15 +38,15 @@ class _Commands(Mapping[str, click.Command]):
     """The commands by name. Each is loaded at its first use, so that a rank builds the options of no others."""
 
     def __getitem__(self, name: str) -> click.Command:
-        module, _, function = _PLACES[name].partition(":")
+        module, _, function = _COMMAND_PATHS[name].partition(":")
         command: click.Command = getattr(import_module(f"dmtl.cli._commands.{module}"), function)
         return command
 
     def __iter__(self) -> Iterator[str]:
-        return iter(_PLACES)
+        return iter(_COMMAND_PATHS)
 
     def __len__(self) -> int:
-        return len(_PLACES)
+        return len(_COMMAND_PATHS)
 
 
 class _Grouped(click.Group):
@@ -86,4 +86,4 @@ def cli() -> None:
     screens and attacks are written NAME or NAME:VALUE,KEY=VALUE, such as torus:2x4 or diffusion:step_size=0.1;
     'dmtl list --all' names them all.
     """
-    click.get_current_context().with_resource(command_line())
+    click.get_current_context().with_resource(use_command_line())

@@ -7,23 +7,30 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands, respell_options
-from dmtl.experiment.options import OPTIONS, experiment
+from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands, replace_option_synonyms
+from dmtl.experiment.options import OPTIONS, add_experiment_options
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Sectioned", "batch", "check_code", "confirm_code_in", "experiment", "reader"]
+__all__ = [
+    "Sectioned",
+    "add_batch_options",
+    "add_experiment_options",
+    "confirm_named_code",
+    "make_settings_reader",
+    "require_code_consent",
+]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_COMMON = (
+_COMMON_OPTIONS = (
     *("data", "target", "tasks", "partition", "test", "task", "algorithm", "personalise", "topology", "ranks"),
     *("byzantine", "attack", "screen", "link", "rounds", "out", "overwrite", "seed"),
 )
 """The options of an experiment that ``--help`` shows."""
 _UNBROKEN_HYPHEN = "\N{NON-BREAKING HYPHEN}"
-_ALL_OPTIONS = "dmtl.help_all"
+_HELP_ALL_KEY = "dmtl.help_all"
 
 
 class Sectioned(click.Command):
@@ -34,11 +41,11 @@ class Sectioned(click.Command):
     """
 
     def __init__(
-        self, *arguments: Any, common: Sequence[str] = _COMMON, rare: Sequence[str] = (), **settings: Any
+        self, *arguments: Any, common: Sequence[str] = _COMMON_OPTIONS, rare: Sequence[str] = (), **settings: Any
     ) -> None:
         super().__init__(*arguments, **settings)
-        self._common = common
-        self._rare = rare
+        self._common_options = common
+        self._rare_options = rare
         self.params.append(
             click.Option(
                 ["--help-all"],
@@ -53,7 +60,7 @@ class Sectioned(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments, in which an option may have the name that other programs give it."""
         valid_flags = {flag for param in self.params for flag in (*param.opts, *param.secondary_opts)}
-        return super().parse_args(ctx, respell_options(args, valid_flags))
+        return super().parse_args(ctx, replace_option_synonyms(args, valid_flags))
 
     def get_help(self, ctx: click.Context) -> str:
         """Return the help, in which no name of a component is broken at its hyphen."""
@@ -72,8 +79,10 @@ class Sectioned(click.Command):
         for param in self.get_params(ctx):
             if isinstance(param, click.Argument) or not (record := param.get_help_record(ctx)):
                 continue
-            is_common = param.name not in self._rare and (param.name in self._common or param.name not in subjects)
-            if is_common or ctx.meta.get(_ALL_OPTIONS):
+            is_common = param.name not in self._rare_options and (
+                param.name in self._common_options or param.name not in subjects
+            )
+            if is_common or ctx.meta.get(_HELP_ALL_KEY):
                 sections.setdefault(subjects.get(param.name, "Options"), []).append(record)
             else:
                 hidden_count += 1
@@ -87,19 +96,19 @@ class Sectioned(click.Command):
 
 def _print_all_help(context: click.Context, _: click.Parameter, is_requested: bool) -> None:
     if is_requested and not context.resilient_parsing:
-        context.meta[_ALL_OPTIONS] = True
+        context.meta[_HELP_ALL_KEY] = True
         click.echo(context.get_help())
         context.exit()
 
 
-def batch(function: F) -> F:
+def add_batch_options(function: F) -> F:
     """Add the options of a batch script, and the arguments after them, to a command."""
-    for option in reversed(_BATCH):
+    for option in reversed(_BATCH_OPTIONS):
         function = option(function)
     return function
 
 
-_BATCH = [
+_BATCH_OPTIONS = [
     click.option("--nodes", type=int, default=1, show_default=True, help="Number of nodes."),
     click.option("--ranks", type=int, help="Processes on all nodes; they may share the tasks. Default: one for each."),
     click.option("--cores", type=int, help="Cores of each node. Default: one for each rank."),
@@ -147,11 +156,11 @@ _BATCH = [
 ]
 
 
-def reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
+def make_settings_reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
     """Return a function that reads the settings of a command, and asks for consent to code that files name."""
     from pathlib import Path
 
-    from dmtl.experiment.settings import gathered
+    from dmtl.experiment.settings import merge_options
 
     stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
     path = stated_options.get("config")
@@ -162,16 +171,16 @@ def reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
         saved_run_settings = None
         if resume:
             from dmtl.results._submission import check_experiment, get_submitted_experiment
-            from dmtl.results.checkpoints import saved_settings
+            from dmtl.results.checkpoints import read_saved_settings
 
-            saved_run_settings = {**saved_settings(Path(resume)), "out": resume}
+            saved_run_settings = {**read_saved_settings(Path(resume)), "out": resume}
         if path or resume or "start_from" in stated_options or "assignments" in stated_options:
             typed_values = [value for key, value in stated_options.items() if key not in ("config", "assignments")]
             texts = [str(value) for value in (*typed_values, *stated_options.get("assignments", ()))]
-            check_code(
+            require_code_consent(
                 [Path(path)] if path else [], texts, has_consent, Path(resume, "config.toml") if resume else None
             )
-        settings = gathered(
+        settings = merge_options(
             {key: value for key, value in stated_options.items() if key not in SHORTHANDS}, saved_run_settings
         )
         settings = expand_shorthands(settings, stated_options)
@@ -182,7 +191,7 @@ def reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
     return read_settings
 
 
-def check_code(
+def require_code_consent(
     files: list[Path], typed_values: list[str], has_consent: bool, resumed_config: Path | None = None
 ) -> None:
     """Require the user's consent to code that ``files`` or any stored run name, until the command has ended.
@@ -191,19 +200,19 @@ def check_code(
     and ``resumed_config`` is the configuration file of the run that is resumed.
     """
     from dmtl.cli._trust import Trust
-    from dmtl.experiment._stored_code import asking_for_consent
-    from dmtl.places import checked
+    from dmtl.experiment._stored_code import use_consent_prompt
+    from dmtl.places import guard_imports
 
     if context := click.get_current_context(silent=True):
         trust = Trust(files, typed_values, has_consent, bool(context.params.get("quiet")), resumed_config)
-        context.with_resource(checked(trust))
-        context.with_resource(asking_for_consent(trust.ask))
+        context.with_resource(guard_imports(trust))
+        context.with_resource(use_consent_prompt(trust.require_consent))
 
 
-def confirm_code_in(settings: Mapping[str, Any]) -> bool:
+def confirm_named_code(settings: Mapping[str, Any]) -> bool:
     """Ask now for consent to the code that settings name, and return whether there is any.
 
-    Call ``check_code`` first.
+    Call ``require_code_consent`` first.
 
     A command asks in this way before it gives ``--trust-code`` to other processes, which have no terminal to ask on.
     """

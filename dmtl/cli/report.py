@@ -2,8 +2,8 @@
 
 The JSON document has four keys: ``version`` (2; it rises when a key is removed or changes its meaning), ``warnings``
 (sentences), ``runs`` (in the order given, with the keys of ``results.report.summary.RunReport``, and ``flagged``: the
-name and reason of each task that does not fit) and ``grid`` (errors by screen and attack, with the keys of
-``results.report.grid.Grid``; null if no two runs share a screen or an attack).
+name and reason of each task that does not fit) and ``build_grid`` (errors by screen and attack, with the keys of
+``results.report.build_grid.Grid``; null if no two runs share a screen or an attack).
 ``legacy.keys`` adds the keys of version 1.
 """
 
@@ -16,33 +16,33 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dmtl.cli._columns import Column, in_lines, tables
-from dmtl.cli._console import say
+from dmtl.cli._columns import Column, build_tables, wrap_name
+from dmtl.cli._console import print_notice
 from dmtl.cli._figures import Request
-from dmtl.legacy.keys import in_report
-from dmtl.results.report._fitted import read_fitted
+from dmtl.legacy.keys import add_former_report_keys
+from dmtl.results.report._fitted import read_fit_summaries
 from dmtl.results.report._names import name_by_settings
-from dmtl.results.report.answer import answers, baseline_advice
+from dmtl.results.report.answer import advise_on_baselines, describe_findings
 from dmtl.results.report.formatting import (
     MANY_RANKS,
     MANY_RUNS,
-    console,
+    abbreviate_spec,
+    compute_error_quartiles,
+    describe_held_out_rows,
     describe_test_sets,
-    fold_to_terminal,
-    held_out_note,
-    number,
-    quartiles,
-    short,
-    significant,
+    format_number,
+    format_significant,
+    make_console,
+    wrap_to_terminal,
 )
-from dmtl.results.report.grid import Grid, grid
-from dmtl.results.report.message_status import StatusShares, status_shares
-from dmtl.results.report.metrics import compare
-from dmtl.results.report.page import errors_by_task, write_page
-from dmtl.results.report.reader import PER_LINK, Run, describe_tuning, read_run
-from dmtl.results.report.summary import Classes, Outcome, RunReport, difference, judge_gain, mean
-from dmtl.results.report.trust_history import trust_varies
-from dmtl.results.timeline import waiting
+from dmtl.results.report.grid import Grid, build_grid
+from dmtl.results.report.message_status import StatusShares, list_status_shares
+from dmtl.results.report.metrics import compare_runs
+from dmtl.results.report.page import list_outcomes_by_task, write_page
+from dmtl.results.report.reader import PER_LINK_COLUMNS, Run, describe_tuning, read_run
+from dmtl.results.report.summary import Classes, Outcome, RunReport, average_known, judge_gain, subtract_if_known
+from dmtl.results.report.trust_history import has_varying_trust
+from dmtl.results.timeline import describe_time_shares
 from dmtl.study._plots.sources import Source, arrange_runs
 
 if TYPE_CHECKING:
@@ -51,8 +51,10 @@ if TYPE_CHECKING:
 __all__ = ["print_report"]
 
 _NO_FIGURE = Request()
-COST = "cost without attack: error - that of the plain average, both without Byzantine ranks."
-STATUS = "whole, in part, unused: shares of the messages of all evaluated rounds; trust says how large the part is."
+COST_LEGEND = "cost without attack: error - that of the plain average, both without Byzantine ranks."
+STATUS_LEGEND = (
+    "whole, in part, unused: shares of the messages of all evaluated rounds; trust says how large the part is."
+)
 
 
 def print_report(
@@ -69,11 +71,13 @@ def print_report(
     Raises ResultsError for a folder without a run, and ConfigError if a package for figures is missing.
     """
     runs = [read_run(folder) for folder in folders]
-    summaries, warnings = compare(runs)
-    error_grid = grid(summaries)
-    fits = read_fitted(runs, [summary.name for summary in summaries]) if as_json or len(runs) <= MANY_RUNS else []
+    summaries, warnings = compare_runs(runs)
+    error_grid = build_grid(summaries)
+    fits = (
+        read_fit_summaries(runs, [summary.name for summary in summaries]) if as_json or len(runs) <= MANY_RUNS else []
+    )
     sentences = [sentence for fit in fits for sentence in fit.describe()]
-    sentences += [*answers(summaries), *baseline_advice(runs, summaries)]
+    sentences += [*describe_findings(summaries), *advise_on_baselines(runs, summaries)]
     if len(runs) <= MANY_RUNS:
         sentences += [
             text
@@ -81,7 +85,7 @@ def print_report(
             for text in describe_tuning(run, run_report.name)
         ]
     for sentence in warnings:
-        say(sentence, warning=True)
+        print_notice(sentence, warning=True)
     if as_json:
         flagged_tasks = {
             fit.name: [{"name": task.name, "reason": task.reason} for task in fit.model.flagged] for fit in fits
@@ -89,19 +93,19 @@ def print_report(
         document = {
             "version": 2,
             "warnings": warnings,
-            "runs": [summary.plain() | {"flagged": flagged_tasks.get(summary.name, [])} for summary in summaries],
-            "grid": error_grid and error_grid.plain(),
+            "runs": [summary.to_dict() | {"flagged": flagged_tasks.get(summary.name, [])} for summary in summaries],
+            "grid": error_grid and error_grid.to_dict(),
         }
-        print(json.dumps(in_report(document), indent=1))
+        print(json.dumps(add_former_report_keys(document), indent=1))
     else:
-        _print_tables(summaries, error_grid, sentences, everything, any(map(trust_varies, runs)))
+        _print_tables(summaries, error_grid, sentences, everything, any(map(has_varying_trust, runs)))
         if request.metric not in ("", "gap", "objective"):
             print(f"\n{request.metric}, mean over honest ranks:")
             for run, summary in zip(runs, summaries, strict=True):
                 value = _average_metric(run, summary, request.metric)
-                print(f"  {summary.name}: {'not recorded' if value is None else significant(value)}")
+                print(f"  {summary.name}: {'not recorded' if value is None else format_significant(value)}")
         for run in runs:
-            if text := waiting(run.folder):
+            if text := describe_time_shares(run.folder):
                 print(f"\n{run.folder}: {text}")
     has_plot = bool(request.plots or request.figure or request.along or request.metric in ("gap", "objective"))
     if not (has_plot or html or out):
@@ -112,12 +116,14 @@ def print_report(
     if has_plot:
         request.write(sources, folder)
     if html or (out and not request.plots):
-        with_trust = any(run.byzantine or trust_varies(run) for run in runs)
-        pictures = [] if error_grid and len(runs) > MANY_RUNS else request.write_all(sources, folder, with_trust)
+        with_trust = any(run.byzantine or has_varying_trust(run) for run in runs)
+        pictures = (
+            [] if error_grid and len(runs) > MANY_RUNS else request.write_page_figures(sources, folder, with_trust)
+        )
         titles = name_by_settings(runs, names)
         if titles != names:
-            summaries, warnings = compare(runs, titles)
-            fits = read_fitted(runs, titles) if fits else []
+            summaries, warnings = compare_runs(runs, titles)
+            fits = read_fit_summaries(runs, titles) if fits else []
         page = write_page(runs, summaries, error_grid, warnings, folder, fits, pictures)
         print(f"page with figures: {page}", file=sys.stderr if as_json else sys.stdout)
 
@@ -127,9 +133,9 @@ def _average_metric(run: Run, summary: RunReport, metric: str) -> float | None:
     if metric == "disagreement":
         return summary.disagreement
     if metric == "accuracy" and summary.metric == "test_error":
-        return difference(1, summary.error)
+        return subtract_if_known(1, summary.error)
     name = "round" if metric == "rounds" else metric
-    return None if name in PER_LINK else mean(rank.last(name) for rank in run.honest)
+    return None if name in PER_LINK_COLUMNS else average_known(rank.get_last(name) for rank in run.honest)
 
 
 def _arrange_lines(runs: Sequence[Run], names: Sequence[str], request: Request) -> list[Source]:
@@ -155,127 +161,138 @@ def _print_tables(
 
     For many runs, the grid of screens and attacks replaces the other tables.
     """
-    output = console()
+    output = make_console()
 
     def print_columns(columns: Sequence[Column], keys: int = 1) -> None:
-        for index, part in enumerate(tables(columns, output.width, keys)):
+        for index, part in enumerate(build_tables(columns, output.width, keys)):
             if index:
                 output.print()
             output.print(part)
 
     def print_legend(sentences: Sequence[str]) -> None:
         for sentence in filter(None, sentences):
-            output.print(fold_to_terminal(sentence, "  "), style="dim")
+            output.print(wrap_to_terminal(sentence, "  "), style="dim")
 
     run_test_sets = [summary.test_set for summary in summaries if summary.metric]
     test_sets = describe_test_sets(run_test_sets) if run_test_sets else ""
     main_grid = error_grid if len(summaries) > MANY_RUNS else None
-    print_columns(_grid(main_grid) if main_grid else _overview(summaries))
+    print_columns(_tabulate_grid(main_grid) if main_grid else _tabulate_overview(summaries))
     output.print()
     if not main_grid and any(summary.classes for summary in summaries):
-        print_columns(_classes(summaries))
+        print_columns(_tabulate_class_scores(summaries))
         output.print()
     for sentence in conclusions:
         opening, *findings = sentence.split("\n")
-        output.print(fold_to_terminal(opening, "  "))
+        output.print(wrap_to_terminal(opening, "  "))
         for finding in findings:
-            output.print(fold_to_terminal(f"  - {finding}", "    "))
+            output.print(wrap_to_terminal(f"  - {finding}", "    "))
     defences = {summary.name: summary.defence for summary in summaries if summary.defence}
     for name, defence in defences.items() if (everything and not main_grid) or len(defences) == 1 else ():
-        title = in_lines(f"defence of {name}", most=output.width)
+        title = wrap_name(f"defence of {name}", max_width=output.width)
         output.print(f"\n{title}\n{defence.format_table()}", soft_wrap=True)
     if main_grid:
-        print_legend([COST, main_grid.explain_brackets(), held_out_note(summaries), test_sets])
+        print_legend([COST_LEGEND, main_grid.explain_brackets(), describe_held_out_rows(summaries), test_sets])
         output.print(f"{len(summaries)} runs: --json and the page of --html list them one by one.")
         return
     if not everything:
-        error = f"error: {_metrics(summaries)}, mean over honest ranks. --all shows more tables."
-        print_legend([held_out_note(summaries), error if run_test_sets else "", test_sets])
+        error = f"error: {_name_metrics(summaries)}, mean over honest ranks. --all shows more tables."
+        print_legend([describe_held_out_rows(summaries), error if run_test_sets else "", test_sets])
         return
     output.print()
-    shares = status_shares(summaries)
-    details = (_errors(summaries), _traffic(summaries, with_trust), _online(summaries), _message_status(shares))
-    for columns in (*details, _grid(error_grid) if error_grid else []):
+    shares = list_status_shares(summaries)
+    details = (
+        _tabulate_errors(summaries),
+        _tabulate_traffic(summaries, with_trust),
+        _tabulate_online_runs(summaries),
+        _tabulate_message_status(shares),
+    )
+    for columns in (*details, _tabulate_grid(error_grid) if error_grid else []):
         if columns:
             print_columns(columns, 2 if columns[0].head == "messages of" else 1)
             output.print()
     print_legend(
         [
-            *_explanations(summaries),
+            *_explain_columns(summaries),
             test_sets,
-            held_out_note(summaries),
-            STATUS if shares else "",
-            COST if error_grid else "",
+            describe_held_out_rows(summaries),
+            STATUS_LEGEND if shares else "",
+            COST_LEGEND if error_grid else "",
             error_grid.explain_brackets() if error_grid else "",
         ]
     )
 
 
-def _overview(summaries: Sequence[RunReport]) -> list[Column]:
+def _tabulate_overview(summaries: Sequence[RunReport]) -> list[Column]:
     """Return the columns of a table with a row per run, which shows its errors, method, screen and attack."""
     gains = [_colour_gain(summary.gain, summary.classes.gain if summary.classes else None) for summary in summaries]
     attacks = [
-        f"{summary.byzantine} {short(summary.attack.replace(' ', '+'))}".replace("+", " ")
+        f"{summary.byzantine} {abbreviate_spec(summary.attack.replace(' ', '+'))}".replace("+", " ")
         if summary.byzantine
         else "none"
         for summary in summaries
     ]
     return [
-        _names(summaries),
-        Column("algorithm", [_method(summary) for summary in summaries], left=True),
-        _numbers("test\nerror", (summary.error for summary in summaries)),
-        _numbers("worst", (summary.worst for summary in summaries)),
+        _make_name_column(summaries),
+        Column("algorithm", [_format_method(summary) for summary in summaries], left=True),
+        _make_number_column("test\nerror", (summary.error for summary in summaries)),
+        _make_number_column("worst", (summary.worst for summary in summaries)),
         Column("gain", gains),
         Column("better\n/worse", [_format_changes(summary) for summary in summaries]),
-        Column("screen", [in_lines(short(summary.screen), "+", 13) for summary in summaries], left=True),
-        Column("attack", [in_lines(attack, " ", 13) for attack in attacks], left=True),
+        Column("screen", [wrap_name(abbreviate_spec(summary.screen), "+", 13) for summary in summaries], left=True),
+        Column("attack", [wrap_name(attack, " ", 13) for attack in attacks], left=True),
     ]
 
 
 def _colour_gain(gain: float | None, log_loss_gain: float | None = None) -> Text:
     from rich.text import Text
 
-    return Text(number(gain, sign=True), {"good": "green", "bad": "red", "": ""}[judge_gain(gain, log_loss_gain)])
+    return Text(
+        format_number(gain, sign=True), {"good": "green", "bad": "red", "": ""}[judge_gain(gain, log_loss_gain)]
+    )
 
 
-def _classes(summaries: Sequence[RunReport]) -> list[Column]:
+def _tabulate_class_scores(summaries: Sequence[RunReport]) -> list[Column]:
     """Return the columns of a table about the quality of the predicted class probabilities."""
     class_reports = [(summary, summary.classes) for summary in summaries if summary.classes]
     return [
-        _names([summary for summary, _ in class_reports]),
-        _numbers("log\nloss", (classes.log_loss for _, classes in class_reports)),
+        _make_name_column([summary for summary, _ in class_reports]),
+        _make_number_column("log\nloss", (classes.log_loss for _, classes in class_reports)),
         Column("gain", [_colour_gain(classes.gain) for _, classes in class_reports]),
         Column("better\n/worse", [_format_changes(classes) for _, classes in class_reports]),
-        _numbers("AUC", (classes.auc for _, classes in class_reports)),
-        _numbers("calibration\nerror", (classes.calibration_error for _, classes in class_reports)),
+        _make_number_column("AUC", (classes.auc for _, classes in class_reports)),
+        _make_number_column("calibration\nerror", (classes.calibration_error for _, classes in class_reports)),
     ]
 
 
-def _traffic(summaries: Sequence[RunReport], with_trust: bool) -> list[Column]:
+def _tabulate_traffic(summaries: Sequence[RunReport], with_trust: bool) -> list[Column]:
     """Return the columns of a table with the disagreement, trust, message size and wall time of each run."""
     trust = [
-        _numbers("trust\nhonest", (summary.trust_honest for summary in summaries)),
-        _numbers("trust\nByz.", (summary.trust_byzantine for summary in summaries)),
+        _make_number_column("trust\nhonest", (summary.trust_honest for summary in summaries)),
+        _make_number_column("trust\nByz.", (summary.trust_byzantine for summary in summaries)),
     ]
     return [
-        _names(summaries),
-        _numbers("disagree", (summary.disagreement for summary in summaries)),
+        _make_name_column(summaries),
+        _make_number_column("disagree", (summary.disagreement for summary in summaries)),
         *(trust if with_trust else []),
-        _numbers("kB/msg", (summary.bytes_per_link and summary.bytes_per_link / 1000 for summary in summaries)),
-        _numbers("s", (summary.seconds for summary in summaries)),
+        _make_number_column(
+            "kB/msg", (summary.bytes_per_link and summary.bytes_per_link / 1000 for summary in summaries)
+        ),
+        _make_number_column("s", (summary.seconds for summary in summaries)),
     ]
 
 
-def _names(summaries: Sequence[RunReport]) -> Column:
-    return Column("run", [in_lines(summary.name) for summary in summaries], left=True)
+def _make_name_column(summaries: Sequence[RunReport]) -> Column:
+    return Column("run", [wrap_name(summary.name) for summary in summaries], left=True)
 
 
-def _numbers(head: str, values: Iterable[float | None]) -> Column:
-    return Column(head, list(map(number, values)))
+def _make_number_column(head: str, values: Iterable[float | None]) -> Column:
+    return Column(head, list(map(format_number, values)))
 
 
-def _method(summary: RunReport) -> str:
-    return short(summary.algorithm) + (f"\non {short(summary.features)}" if summary.features else "")
+def _format_method(summary: RunReport) -> str:
+    return abbreviate_spec(summary.algorithm) + (
+        f"\non {abbreviate_spec(summary.features)}" if summary.features else ""
+    )
 
 
 def _format_changes(summary: RunReport | Classes) -> str:
@@ -283,13 +300,13 @@ def _format_changes(summary: RunReport | Classes) -> str:
     return "-" if summary.improved is None else f"{summary.improved}/{summary.worsened}"
 
 
-def _metrics(summaries: Sequence[RunReport]) -> str:
+def _name_metrics(summaries: Sequence[RunReport]) -> str:
     return ", ".join(dict.fromkeys(summary.metric or "unknown" for summary in summaries))
 
 
-def _explanations(summaries: Sequence[RunReport]) -> list[str]:
+def _explain_columns(summaries: Sequence[RunReport]) -> list[str]:
     """Return the sentences of the legend below the detailed tables."""
-    metrics = _metrics(summaries)
+    metrics = _name_metrics(summaries)
     sentences = [
         f"attack: number of Byzantine ranks and what they do. error: {metrics}, lower is better; mean and worst over "
         f"honest ranks. disagree: rms distance between the "
@@ -310,7 +327,7 @@ def _explanations(summaries: Sequence[RunReport]) -> list[str]:
     return sentences
 
 
-def _online(summaries: Sequence[RunReport]) -> list[Column]:
+def _tabulate_online_runs(summaries: Sequence[RunReport]) -> list[Column]:
     """Return the columns of a table of the runs that learned from a stream, or no columns if there are none."""
     streams = [(summary.name, summary.online) for summary in summaries if summary.online]
     if not streams:
@@ -318,29 +335,32 @@ def _online(summaries: Sequence[RunReport]) -> list[Column]:
     heads = ("error", "worst", "last 50\nrounds", "regret,\ncommon model", "regret,\nmodel per rank")
     rows = [(stream.error, stream.worst, stream.recent, stream.regret, stream.regret_local) for _, stream in streams]
     return [
-        Column("new rows", [in_lines(name) for name, _ in streams], left=True),
+        Column("new rows", [wrap_name(name) for name, _ in streams], left=True),
         Column("rows", [str(stream.rows) for _, stream in streams]),
-        *(Column(head, list(map(number, values))) for head, values in zip(heads, zip(*rows, strict=True), strict=True)),
+        *(
+            Column(head, list(map(format_number, values)))
+            for head, values in zip(heads, zip(*rows, strict=True), strict=True)
+        ),
     ]
 
 
-def _message_status(rows: Sequence[StatusShares]) -> list[Column]:
+def _tabulate_message_status(rows: Sequence[StatusShares]) -> list[Column]:
     """Return the columns of a table with the shares of messages that were kept, clipped and rejected."""
     if not rows:
         return []
     return [
         Column("messages of", [row.neighbours for row in rows], left=True),
-        Column("run", [in_lines(row.run) for row in rows], left=True),
+        Column("run", [wrap_name(row.run) for row in rows], left=True),
         Column("received", [str(row.received) for row in rows]),
         *(
-            Column(head, [number(getattr(row, name)) for row in rows])
+            Column(head, [format_number(getattr(row, name)) for row in rows])
             for head, name in (("whole", "kept"), ("in part", "clipped"), ("unused", "rejected"))
         ),
         Column("reasons", [textwrap.fill(row.reasons, 24, break_long_words=False) for row in rows], left=True),
     ]
 
 
-def _grid(error_grid: Grid) -> list[Column]:
+def _tabulate_grid(error_grid: Grid) -> list[Column]:
     """Return the columns of a table of errors, with a row per screen and a column per attack."""
     names = list(error_grid.rows)
     errors = [
@@ -349,32 +369,32 @@ def _grid(error_grid: Grid) -> list[Column]:
     costs = list(error_grid.cost_without_attack)
     if any(value is not None for value in error_grid.baseline):
         names.append("local baseline")
-        errors.append([*map(number, error_grid.baseline)])
+        errors.append([*map(format_number, error_grid.baseline)])
         costs.append(None)
     return [
-        Column("error with", [in_lines(name, " +") for name in names], left=True),
-        *(Column(in_lines(name, " +", 13), [row[i] for row in errors]) for i, name in enumerate(error_grid.columns)),
-        Column("cost without\nattack", [number(cost, sign=True) for cost in costs]),
+        Column("error with", [wrap_name(name, " +") for name in names], left=True),
+        *(Column(wrap_name(name, " +", 13), [row[i] for row in errors]) for i, name in enumerate(error_grid.columns)),
+        Column("cost without\nattack", [format_number(cost, sign=True) for cost in costs]),
     ]
 
 
-def _errors(summaries: Sequence[RunReport]) -> list[Column]:
+def _tabulate_errors(summaries: Sequence[RunReport]) -> list[Column]:
     """Return a table with a column per run, which has the error of each task, or quartiles if there are many ranks."""
-    heads = [in_lines(summary.name, most=13) for summary in summaries]
+    heads = [wrap_name(summary.name, max_width=13) for summary in summaries]
     if max(summary.ranks for summary in summaries) > MANY_RANKS:
         names = ["lowest", "lower quartile", "median", "upper quartile", "highest"]
-        cells = [[number(value) for value in quartiles(summary)] for summary in summaries]
+        cells = [[format_number(value) for value in compute_error_quartiles(summary)] for summary in summaries]
     else:
-        rows = errors_by_task(summaries)
+        rows = list_outcomes_by_task(summaries)
         names = [label for label, _ in rows]
-        cells = [[_error_cell(outcomes[run]) for _, outcomes in rows] for run in range(len(summaries))]
+        cells = [[_format_error_cell(outcomes[run]) for _, outcomes in rows] for run in range(len(summaries))]
     return [
-        Column("error of", [in_lines(name) for name in names], left=True),
+        Column("error of", [wrap_name(name) for name in names], left=True),
         *(Column(head, column) for head, column in zip(heads, cells, strict=True)),
     ]
 
 
-def _error_cell(outcome: Outcome | None) -> str:
+def _format_error_cell(outcome: Outcome | None) -> str:
     """Format the error of one rank, with "!" if it is worse than the baseline."""
     if outcome is None:
         return "-"
@@ -383,4 +403,4 @@ def _error_cell(outcome: Outcome | None) -> str:
     if outcome.dead:
         return "dead"
     is_worse = judge_gain(outcome.gain, outcome.log_loss_gain) == "bad"
-    return number(outcome.error) + ("!" if is_worse else " ")
+    return format_number(outcome.error) + ("!" if is_worse else " ")

@@ -14,20 +14,20 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from dmtl.cli._console import plural, print_table, say
-from dmtl.cli.study import free_cores
+from dmtl.cli._console import format_count, print_notice, print_table
+from dmtl.cli.study import count_workers
 from dmtl.core.errors import ConfigError, DivergedError
-from dmtl.results.folder import installed_version, json_value, writing
-from dmtl.results.report.formatting import fold_to_terminal, number
-from dmtl.study.published import STUDIES, Figure, Published, find
-from dmtl.study.runs import Done, compute, known, shown
-from dmtl.study.statistics import interval
-from dmtl.study.tables import aligned, markdown
+from dmtl.results.folder import get_installed_version, to_json_value, translate_write_errors
+from dmtl.results.report.formatting import format_number, wrap_to_terminal
+from dmtl.study.published import STUDIES, Figure, Published, find_study
+from dmtl.study.runs import Done, compute_and_store_runs, read_stored_runs, show_progress
+from dmtl.study.statistics import compute_mean_interval
+from dmtl.study.tables import format_aligned_rows, format_markdown_rows
 
 __all__ = ["list_studies", "print_study"]
 
-DATA = "data.npz"
-TABLE = "results.csv"
+DATA_FILE = "data.npz"
+RESULTS_FILE = "results.csv"
 Key = tuple[str, int]
 """The settings of a run as JSON, and its seed."""
 
@@ -36,7 +36,7 @@ def list_studies() -> None:
     """Print the names of all studies."""
     rows = []
     for name in STUDIES:
-        study = find(name)
+        study = find_study(name)
         needs = f"needs {study.data.where}" if study.data else ""
         rows.append((name, "\n".join(filter(None, (study.title, study.paper, _describe_duration(study), needs)))))
     print_table("", rows)
@@ -44,50 +44,51 @@ def list_studies() -> None:
 
 def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, jobs: int, as_markdown: bool) -> None:
     """Compute the runs that the folder does not have yet, and print the authors' numbers beside ours."""
-    study = find(name)
+    study = find_study(name)
     folder = Path(out or f"runs/{name}")
     figures = [figure for figure in study.figures if not quick or study.quick(figure)]
     seed_count = seeds or (1 if quick else 5)
     if study.data and not data:
         raise ConfigError(f"{name!r} needs data that do not come with dmtl. Give --data PATH: {study.data.where}.")
-    with writing(folder):
+    with translate_write_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
     digest = ""
     if study.data:
-        study.data.prepare(Path(data).expanduser(), folder / DATA)
-        with (folder / DATA).open("rb") as file:
+        study.data.prepare(Path(data).expanduser(), folder / DATA_FILE)
+        with (folder / DATA_FILE).open("rb") as file:
             digest = hashlib.file_digest(file, "sha256").hexdigest()
     runs: dict[str, Mapping[str, Any]] = {}
     keys: dict[Key, str] = {}
     for figure in figures:
         for seed in range(seed_count):
             settings = json.dumps(figure.settings, sort_keys=True)
-            identity = json.dumps([name, settings, seed, quick, digest, installed_version("dmtl")])
+            identity = json.dumps([name, settings, seed, quick, digest, get_installed_version("dmtl")])
             key = keys[settings, seed] = hashlib.sha256(identity.encode()).hexdigest()
             runs[key] = {"settings": figure.settings, "seed": seed, "quick": quick}
-    results = known(folder)
+    results = read_stored_runs(folder)
     pending_runs = {key: run_settings for key, run_settings in runs.items() if key not in results}
-    workers = jobs or free_cores()
+    workers = jobs or count_workers()
     duration_text = "" if quick else f"; all of them take {_describe_duration(study, workers)}"
-    say(f"{plural(len(runs), 'run')}, {len(runs) - len(pending_runs)} of them done{duration_text}")
-    run = partial(_run, name, str(folder / DATA))
+    print_notice(f"{format_count(len(runs), 'run')}, {len(runs) - len(pending_runs)} of them done{duration_text}")
+    run = partial(_compute_run, name, str(folder / DATA_FILE))
     results |= {
-        result.key: result for result in shown(compute(pending_runs, folder, workers, run=run), len(pending_runs))
+        result.key: result
+        for result in show_progress(compute_and_store_runs(pending_runs, folder, workers, run=run), len(pending_runs))
     }
     numbers = _collect_numbers(figures, keys, results, seed_count)
-    _write(folder / TABLE, figures, numbers)
+    _write_results(folder / RESULTS_FILE, figures, numbers)
     print(_format_study(study, figures, numbers, seed_count, quick, as_markdown))
 
 
-def _run(name: str, data: str, key: str, run_settings: Mapping[str, Any]) -> Done:
+def _compute_run(name: str, data: str, key: str, run_settings: Mapping[str, Any]) -> Done:
     """Compute one run. If it diverges or is refused, the result holds the reason and no error is raised."""
     try:
         return Done(
             key,
             [
-                json_value(
+                to_json_value(
                     dict(
-                        find(name).run(
+                        find_study(name).run(
                             run_settings["settings"], run_settings["seed"], run_settings["quick"], Path(data)
                         )
                     )
@@ -111,9 +112,9 @@ def _collect_numbers(
     return numbers
 
 
-def _write(path: Path, figures: Sequence[Figure], numbers: Mapping[int, Sequence[float]]) -> None:
+def _write_results(path: Path, figures: Sequence[Figure], numbers: Mapping[int, Sequence[float]]) -> None:
     """Write a CSV file with a row for each figure and seed, which has the published value and the computed one."""
-    with writing(path.parent), path.open("w", encoding="utf-8", newline="") as file:
+    with translate_write_errors(path.parent), path.open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")
         writer.writerow(["table", "row", "column", "published", "seed", "value"])
         for index, figure in enumerate(figures):
@@ -131,7 +132,7 @@ def _format_study(
 ) -> str:
     """Return the text of all tables, with their source and the notes on how they differ from the paper."""
     source = "In brackets" if any(figure.published for figure in figures) else "Setting"
-    parts = ["\n".join(map(fold_to_terminal, (f"{study.title}: {study.numbers}.", f"{source}: {study.paper}.")))]
+    parts = ["\n".join(map(wrap_to_terminal, (f"{study.title}: {study.numbers}.", f"{source}: {study.paper}.")))]
     for table in dict.fromkeys(figure.table for figure in figures):
         index_of_cell = {
             (figure.row, figure.column): index for index, figure in enumerate(figures) if figure.table == table
@@ -142,13 +143,16 @@ def _format_study(
             indices = [index_of_cell.get((row, column)) for column in columns]
             cells = ["" if index is None else _format_cell(figures[index], numbers.get(index)) for index in indices]
             lines.append([row, *cells])
-        parts.append((f"{table}:\n\n" if table else "") + (markdown(lines) if as_markdown else aligned(lines)))
+        parts.append(
+            (f"{table}:\n\n" if table else "")
+            + (format_markdown_rows(lines) if as_markdown else format_aligned_rows(lines))
+        )
     if seeds > 1:
         parts.append(f"+-: 95 % interval over {seeds} seeds.")
     notes = list(study.differences)
     if quick:
         notes.append("--quick computes a part of the table, with fewer rounds or tasks.")
-    return "\n\n".join([*parts, "\n".join(fold_to_terminal(f"* {note}", "  ") for note in notes)])
+    return "\n\n".join([*parts, "\n".join(wrap_to_terminal(f"* {note}", "  ") for note in notes)])
 
 
 def _format_cell(figure: Figure, values: Sequence[float] | None) -> str:
@@ -156,12 +160,12 @@ def _format_cell(figure: Figure, values: Sequence[float] | None) -> str:
     published_text = f" ({figure.published})" if figure.published else ""
     if not values:
         return f"diverged{published_text}"
-    estimate = interval(values)
-    spread = "" if len(values) < 2 else f" +- {number(estimate.spread)}"
-    return f"{number(estimate.mean)}{spread}{published_text}"
+    estimate = compute_mean_interval(values)
+    spread = "" if len(values) < 2 else f" +- {format_number(estimate.spread)}"
+    return f"{format_number(estimate.mean)}{spread}{published_text}"
 
 
 def _describe_duration(study: Published, workers: int = 2) -> str:
     """Return the duration of the whole study on ``workers`` cores in words, scaled from a measurement on two."""
     minutes = 2 * study.minutes / workers
-    return f"about {minutes:.0f} minutes on {plural(workers, 'core')}" if minutes >= 1 else "less than a minute"
+    return f"about {minutes:.0f} minutes on {format_count(workers, 'core')}" if minutes >= 1 else "less than a minute"

@@ -14,23 +14,29 @@ from typing import Any
 
 import click
 
-from dmtl.cli._console import fold, print_table, width
-from dmtl.cli._docstrings import Page, Setting, kind_of, read, rewrap
+from dmtl.cli._console import get_line_width, print_table, wrap_text
+from dmtl.cli._docstrings import Page, Setting, parse_kind, read_page, rewrap_docstring
 from dmtl.core._component import Component
-from dmtl.core.errors import unknown
+from dmtl.core.errors import make_unknown_name_error
 from dmtl.core.types import Needs
-from dmtl.experiment._aliases import describe_absent
-from dmtl.experiment._translation import translate
-from dmtl.experiment.accepted import accepted, recovery_of
-from dmtl.experiment.families import RECOMMENDATIONS, family_of, is_recommended
-from dmtl.experiment.registry import find, kinds, look_up_alias, names, where
+from dmtl.experiment._aliases import describe_missing_component
+from dmtl.experiment._translation import translate_alias
+from dmtl.experiment.accepted import find_recovery, list_supported_options
+from dmtl.experiment.families import RECOMMENDATIONS, get_family_name, is_recommended
+from dmtl.experiment.registry import (
+    find_component,
+    get_import_path,
+    list_component_kinds,
+    list_component_names,
+    look_up_alias,
+)
 from dmtl.experiment.specs import Explained
-from dmtl.experiment.user_code import is_place
+from dmtl.experiment.user_code import is_import_path
 from dmtl.formats.table import SETTINGS
-from dmtl.network.generators.files import bundled
-from dmtl.results.report.reader import spec_text
+from dmtl.network.generators.files import find_bundled_graphs
+from dmtl.results.report.reader import format_spec
 
-__all__ = ["KNOWLEDGE", "NEEDS", "example", "print_page", "properties", "read_knowledge"]
+__all__ = ["KNOWLEDGE", "NEEDS", "format_example", "list_properties", "print_page", "read_knowledge"]
 
 NEEDS = {
     Needs.PROX: "a task with a proximal map",
@@ -57,7 +63,7 @@ KNOWLEDGE = {
     "omniscient": "its neighbours' messages of this round, the graph, the screen, and the data of all ranks",
 }
 
-OPTIONS = {
+EXAMPLE_OPTIONS = {
     "attack": "--byzantine 1 --attack {}",
     "compressor": "--compress {}",
     "penalty": "--algorithm central-fista:penalty=({})",
@@ -68,72 +74,82 @@ OPTIONS = {
 }
 """The options of ``dmtl run`` that use a component, for the kinds for which they are not simply --KIND NAME."""
 
-_NO_OPTION = "no screen, compression, lossy links or own loop"
+_NO_OPTION_TEXT = "no screen, compression, lossy links or own loop"
 
-_NEIGHBOURS = (4, 8, 16)
+_NEIGHBOUR_COUNTS = (4, 8, 16)
 """The numbers of neighbours for which a page gives the capacity of a screen."""
 
 
 def print_page(name: str, kind: str | None) -> None:
     """Print the manual page of a component. Without a ``kind``, print the pages of all components of that name."""
-    if is_place(name):
-        _print(read(kind_of(kind or "task"), name))
+    if is_import_path(name):
+        _print_manual_page(read_page(parse_kind(kind or "task"), name))
         return
     name, _, argument = name.partition(":")
-    if name == "file" and argument in bundled():
+    if name == "file" and argument in find_bundled_graphs():
         kind = kind or "topology"
     matching_kinds = (
-        [kind_of(kind)] if kind else [component_kind for component_kind in kinds() if name in names(component_kind)]
+        [parse_kind(kind)]
+        if kind
+        else [
+            component_kind for component_kind in list_component_kinds() if name in list_component_names(component_kind)
+        ]
     )
     matching_kinds = matching_kinds or [
         component_kind
-        for component_kind in kinds()
-        if look_up_alias(component_kind, name) or describe_absent(component_kind, name)
+        for component_kind in list_component_kinds()
+        if look_up_alias(component_kind, name) or describe_missing_component(component_kind, name)
     ]
     if not matching_kinds:
-        raise unknown(
+        raise make_unknown_name_error(
             "component",
             name,
-            {component_name for component_kind in kinds() for component_name in names(component_kind)},
+            {
+                component_name
+                for component_kind in list_component_kinds()
+                for component_name in list_component_names(component_kind)
+            },
         )
     for number, component_kind in enumerate(matching_kinds):
         if number:
             click.echo()
-        spec = translate(component_kind, {"name": name})
+        spec = translate_alias(component_kind, {"name": name})
         if isinstance(spec, Explained):
-            click.echo(f"{rewrap(spec.sentence, width())}\n")
-        _print(read(component_kind, spec["name"]))
+            click.echo(f"{rewrap_docstring(spec.sentence, get_line_width())}\n")
+        _print_manual_page(read_page(component_kind, spec["name"]))
 
 
-def example(page: Page) -> str:
-    """Return a command that runs a component with the settings of its ``example``.
+def format_example(page: Page) -> str:
+    """Return a command that runs a component with the settings of its ``format_example``.
 
     A required setting without an example value is written in capitals, for the user to replace.
     """
     has_example = inspect.isclass(page.component) and issubclass(page.component, Component)
     example_settings = dict(page.component.example) if has_example else {}
     placeholders = {setting.name: setting.name.upper() for setting in page.settings if setting.required}
-    spec = spec_text({"name": page.name, **placeholders, **example_settings})
+    spec = format_spec({"name": page.name, **placeholders, **example_settings})
     kind = page.kind
-    is_also_topology = kind == "time-varying" and page.name in names("topology")
-    if is_also_topology and "time_varying" in vars(find("topology", page.name)):
+    is_also_topology = kind == "time-varying" and page.name in list_component_names("topology")
+    if is_also_topology and "time_varying" in vars(find_component("topology", page.name)):
         kind = "topology"  # The topology of that name has the links that the schedule needs.
-    return "dmtl run " + OPTIONS.get(kind, f"--{kind} {{}}").format(spec)
+    return "dmtl run " + EXAMPLE_OPTIONS.get(kind, f"--{kind} {{}}").format(spec)
 
 
-def _print(page: Page) -> None:
+def _print_manual_page(page: Page) -> None:
     click.secho(f"{page.name} ({page.kind})", bold=True)
     purpose, _, definition = page.doc.partition("\n\n")
-    click.echo(f"\n{rewrap(purpose, width())}" if purpose else "")
+    click.echo(f"\n{rewrap_docstring(purpose, get_line_width())}" if purpose else "")
     if recommendation := _find_recommendation(page):
-        click.echo("\n".join(fold(f"Choose {recommendation} {RECOMMENDATIONS[recommendation]}.", width())))
+        click.echo(
+            "\n".join(wrap_text(f"Choose {recommendation} {RECOMMENDATIONS[recommendation]}.", get_line_width()))
+        )
     click.echo()
-    print_table("", [("example", example(page))])
-    click.echo(f"\n{rewrap(definition, width())}\n" if definition else "")
-    if rows := [_row(setting) for setting in page.settings if not _is_for_earlier_formats(page, setting)]:
+    print_table("", [("example", format_example(page))])
+    click.echo(f"\n{rewrap_docstring(definition, get_line_width())}\n" if definition else "")
+    if rows := [_format_setting(setting) for setting in page.settings if not _is_for_earlier_formats(page, setting)]:
         print_table("settings", rows)
         click.echo()
-    print_table("", [*properties(page), ("source", where(page.kind, page.name))])
+    print_table("", [*list_properties(page), ("source", get_import_path(page.kind, page.name))])
 
 
 def _find_recommendation(page: Page) -> str:
@@ -153,19 +169,19 @@ def _is_for_earlier_formats(page: Page, setting: Setting) -> bool:
     return has_earlier_value and bool(re.search(r"\b(formats?|release)\s+\d", setting.doc))
 
 
-def _row(setting: Setting) -> tuple[str, str, str, str]:
+def _format_setting(setting: Setting) -> tuple[str, str, str, str]:
     """Return the cells of a setting in the table, which are its name, type, default and description."""
-    default = "required" if setting.required else _default_text(setting.default)
+    default = "required" if setting.required else _format_default(setting.default)
     return setting.name, setting.values, default, setting.doc
 
 
-def _default_text(default: Any) -> str:
+def _format_default(default: Any) -> str:
     if default is None or default == "":
         return "none" if default is None else "empty"
     return str(default).lower() if isinstance(default, bool) else str(default)
 
 
-def properties(page: Page) -> list[tuple[str, str]]:
+def list_properties(page: Page) -> list[tuple[str, str]]:
     """Return the rows of a page for the properties that a component declares, such as its needs or its capacity."""
     if page.component is None:
         return [("error", page.error)]
@@ -173,13 +189,13 @@ def properties(page: Page) -> list[tuple[str, str]]:
         needs = _read_attribute(page.component, "needs")
         if isinstance(needs, Needs):
             needs = "\n".join(text for flag, text in NEEDS.items() if flag in needs) or "nothing"
-        return [*([] if is_place(page.name) else _describe_standing(page)), ("needs", needs)]
+        return [*([] if is_import_path(page.name) else _describe_method(page)), ("needs", needs)]
     if page.kind == "attack":
         knowledge, rushing = (_read_attribute(page.component, name) for name in ("knowledge", "rushing"))
         if isinstance(rushing, bool):
             rushing = "yes: it receives the messages of a round before it sends" if rushing else "no"
         return [("knowledge", KNOWLEDGE.get(knowledge, knowledge)), ("rushing", rushing)]
-    return _capacity(page) if page.kind in ("screen", "pre-screen") else []
+    return _describe_capacity(page) if page.kind in ("screen", "pre-screen") else []
 
 
 def read_knowledge(page: Page) -> str:
@@ -193,31 +209,33 @@ def read_knowledge(page: Page) -> str:
     return KNOWLEDGE.get(knowledge, knowledge)
 
 
-def _describe_standing(page: Page) -> list[tuple[str, str]]:
+def _describe_method(page: Page) -> list[tuple[str, str]]:
     """Return rows with a method's family and, by default, its accepted options and its reaction to a dead rank."""
-    family = family_of(page.kind, page.name)
+    family = get_family_name(page.kind, page.name)
     rows = [("family", f"{family}; recommended" if is_recommended(page.kind, page.name) else family)]
-    if (options := accepted(page.name)) is not None:
-        rows.append(("accepts", ", ".join(options) or _NO_OPTION))
-    if (recovery := recovery_of(page.name)) is not None:
+    if (options := list_supported_options(page.name)) is not None:
+        rows.append(("accepts", ", ".join(options) or _NO_OPTION_TEXT))
+    if (recovery := find_recovery(page.name)) is not None:
         rows.append(("deaths", recovery.value))
     return rows
 
 
-def _capacity(page: Page) -> list[tuple[str, str]]:
+def _describe_capacity(page: Page) -> list[tuple[str, str]]:
     """Return rows with the neighbours that a screen needs and the Byzantine ones that it tolerates.
 
-    The screen has the settings of its ``example``.
+    The screen has the settings of its ``format_example``.
     """
     example_settings = dict(page.component.example)
     if any(setting.required and setting.name not in example_settings for setting in page.settings):
         return []
     screen = page.component(**example_settings)
     min_neighbours = screen.least_neighbours()
-    capacities = [screen.capacity(neighbours) for neighbours in _NEIGHBOURS]
+    capacities = [screen.capacity(neighbours) for neighbours in _NEIGHBOUR_COUNTS]
     rows = [("least neighbours", str(min_neighbours))] if min_neighbours else []
     if any(capacities):
-        text = ", ".join(f"{capacity} of {degree}" for capacity, degree in zip(capacities, _NEIGHBOURS, strict=True))
+        text = ", ".join(
+            f"{capacity} of {degree}" for capacity, degree in zip(capacities, _NEIGHBOUR_COUNTS, strict=True)
+        )
         rows.append(("capacity", f"{text} neighbours may be Byzantine"))
     return rows
 
@@ -225,11 +243,11 @@ def _capacity(page: Page) -> list[tuple[str, str]]:
 def _read_attribute(component: type[Any], name: str) -> Any:
     """Return an attribute that all instances of a component share, or its docstring if it depends on settings."""
     if isinstance(inspect.getattr_static(component, name), property):
-        return _first_line(inspect.getattr_static(component, name))
+        return _summarise_docstring(inspect.getattr_static(component, name))
     return getattr(object.__new__(component), name)  # Some settings may have no default, so none is given.
 
 
-def _first_line(member: Any) -> str:
+def _summarise_docstring(member: Any) -> str:
     """Return the first line of a docstring as an entry of a table."""
     sentence = (inspect.getdoc(member) or "").partition("\n")[0].removesuffix(".")
     return sentence[:1].lower() + sentence[1:]

@@ -11,32 +11,32 @@ from typing import Any
 
 import msgspec
 
-from dmtl.cli._console import say
+from dmtl.cli._console import print_notice
 from dmtl.core.errors import DmtlError
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
 from dmtl.experiment._defence.safeguard import name_defence
-from dmtl.experiment.config import load
-from dmtl.experiment.families import name_method
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan, plan_for_runner
-from dmtl.experiment.specs import make
-from dmtl.results._new_folder import with_new_folder
-from dmtl.runtime.backend import AgreedError, Backend, minimises
+from dmtl.experiment.specs import make_from_spec
+from dmtl.results._new_folder import assign_new_folder
+from dmtl.runtime.backend import AgreedError, Backend, is_minimising_loss
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.links.addresses import RANK_ASSIGNMENT
-from dmtl.runtime.memory import keep_pages
+from dmtl.runtime.memory import keep_freed_memory
 from dmtl.runtime.mpi.backend import MpiBackend
-from dmtl.runtime.mpi.world import is_rank, simulator_named
+from dmtl.runtime.mpi.world import find_simulator_transport, is_rank
 from dmtl.runtime.observers import LastSteps, Message, Observer
 from dmtl.runtime.progress import Plateau, TimeLeft, describe_last_steps
 from dmtl.runtime.run_files import RunFiles, RunningFiles
 from dmtl.runtime.runner import Runner
 
-__all__ = ["Console", "describe_method", "rejoin", "say", "start"]
+__all__ = ["Console", "describe_method", "print_notice", "rejoin_run", "start_run"]
 
 Settings = Callable[[], Mapping[str, Any]]
 
-SECONDS = 5.0
+PROGRESS_SECONDS = 5.0
 """The time between two lines of progress in a batch log."""
 _MANY_ROUNDS = 1000
 """A run prints a notice if it plans more rounds than this and the user has not chosen their number."""
@@ -45,7 +45,9 @@ _MANY_ROUNDS = 1000
 def describe_method(plan: Plan) -> str:
     """Return the first line that a run prints, which names its method, graph and screen."""
     config = plan.config
-    return f"method {name_method(config.algorithm)}, graph {config.topology['name']}, screen {name_defence(plan)}"
+    return (
+        f"method {format_method_name(config.algorithm)}, graph {config.topology['name']}, screen {name_defence(plan)}"
+    )
 
 
 class Console(Observer):
@@ -55,15 +57,15 @@ class Console(Observer):
         self._plan = plan
         self._backend = backend
         self._quiet = quiet
-        self._default_method = is_default_method
-        self._of = "" if plan.config.stop else f" of {plan.config.rounds}"
-        self._printed = monotonic()
+        self._is_default_method = is_default_method
+        self._total_rounds_text = "" if plan.config.stop else f" of {plan.config.rounds}"
+        self._last_print_time = monotonic()
         self._time_left = TimeLeft(plan.config.rounds, bool(plan.config.stop), bool(plan.config.personalise))
         # Methods with stages leave their models as they are for many rounds, and must not be ended early.
         has_stages = plan.config.tune or plan.config.stream or plan.method.planned_rounds or plan.method.self_contained
         self._plateau = None if has_stages else Plateau(plan.topology.size, plan.byzantine)
         has_open_length = any(decision.setting == "rounds" for decision in plan.decisions)
-        self._owes_length = has_open_length and not has_stages and plan.config.rounds > _MANY_ROUNDS
+        self._must_announce_length = has_open_length and not has_stages and plan.config.rounds > _MANY_ROUNDS
 
     def on_begin(self) -> None:
         """Print the method and the plan's notes, and warn if the user's own tasks run with the default method."""
@@ -73,16 +75,18 @@ class Console(Observer):
 
         config = self._plan.config
         method = config.algorithm["name"]
-        say(describe_method(self._plan))
+        print_notice(describe_method(self._plan))
         for note in self._plan.notes:
             # The last lines of an attacked run state its guarantee.
-            say(note.replace(f": {self._plan.guarantee}.", ".") if self._plan.byzantine else note)
-        if self._owes_length and not config.stop:
-            say(f"this run plans {config.rounds:,} rounds so that its models can converge; --rounds sets fewer.")
+            print_notice(note.replace(f": {self._plan.guarantee}.", ".") if self._plan.byzantine else note)
+        if self._must_announce_length and not config.stop:
+            print_notice(
+                f"this run plans {config.rounds:,} rounds so that its models can converge; --rounds sets fewer."
+            )
         for warning in warn_of_cuts(self._plan):
-            say(warning, warning=True)
-        if self._default_method and self._plan.several_tasks and make("data", config.data).own:
-            say(
+            print_notice(warning, warning=True)
+        if self._is_default_method and self._plan.several_tasks and make_from_spec("data", config.data).own:
+            print_notice(
                 f"--algorithm was left to its default, {method}, which trains one common model for all tasks; "
                 f"you probably mean --algorithm auto or 'dmtl fit'.",
                 warning=True,
@@ -90,12 +94,12 @@ class Console(Observer):
         elif self._plan.several_tasks and (
             advice := advise_on_one_model(msgspec.structs.asdict(config), self._plan.topology.directed)
         ):
-            say(advice)
+            print_notice(advice)
 
     def on_message(self, message: Message) -> None:
         """Print a message of the run. In quiet mode, print only urgent ones."""
         if message.urgent or not self._quiet:
-            say(message.text, message.warning)
+            print_notice(message.text, message.warning)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Print a plain line of progress every few seconds, since a bar's control characters clutter a batch log."""
@@ -104,30 +108,33 @@ class Console(Observer):
         self._time_left.update(evaluation.round, monotonic())
         if self._plateau:
             self._plateau.update(evaluation)
-        if monotonic() - self._printed <= SECONDS:
+        if monotonic() - self._last_print_time <= PROGRESS_SECONDS:
             return
-        self._printed = monotonic()
-        if self._owes_length and self._plan.config.stop:  # Most such runs end long before their limit.
-            self._owes_length = False
+        self._last_print_time = monotonic()
+        if self._must_announce_length and self._plan.config.stop:  # Most such runs end long before their limit.
+            self._must_announce_length = False
             limit = self._plan.config.rounds
-            say(f"this run goes on until it converges, for up to {limit:,} rounds; --rounds sets fewer.")
+            print_notice(f"this run goes on until it converges, for up to {limit:,} rounds; --rounds sets fewer.")
         if not sys.stderr.isatty():
-            say(f"round {evaluation.round}{self._of}, loss {evaluation.losses[0]:.4g}{self._time_left.describe()}")
+            print_notice(
+                f"round {evaluation.round}{self._total_rounds_text}, loss "
+                f"{evaluation.losses[0]:.4g}{self._time_left.describe()}"
+            )
         if self._plateau and evaluation.round < self._plan.config.rounds and (sentence := self._plateau.describe()):
             reason = " This run goes on, because its stopping rule is not yet met." if self._plan.config.stop else ""
-            say(sentence + reason)
+            print_notice(sentence + reason)
             self._plateau = None
 
     def on_last_steps(self, progress: LastSteps) -> None:
         """Continue the lines of progress while the ranks personalise their models."""
         self._time_left.last_step_seconds = progress.seconds_left
-        is_due = 0 < progress.done < progress.total and monotonic() - self._printed > SECONDS
+        is_due = 0 < progress.done < progress.total and monotonic() - self._last_print_time > PROGRESS_SECONDS
         if is_due and not (self._quiet or sys.stderr.isatty()):
-            self._printed = monotonic()
-            say(describe_last_steps(progress))
+            self._last_print_time = monotonic()
+            print_notice(describe_last_steps(progress))
 
 
-def start(
+def start_run(
     settings: Settings, quiet: bool = False, resume: str = "", suggest: Callable[[], str] = str, is_forced: bool = False
 ) -> int:
     """Run the experiment whose settings the function ``settings`` returns, and return the exit code.
@@ -138,9 +145,9 @@ def start(
     A process that runs alone raises DmtlError. If several processes have the same error before round 0, only one prints
     it, followed by the text that ``suggest`` returns.
     """
-    keep_pages()  # This comes first, because it affects only later allocations.
+    keep_freed_memory()  # This comes first, because it affects only later allocations.
     read_settings = settings
-    raw_settings, settings = _read_once(read_settings)
+    raw_settings, settings = _read_settings_once(read_settings)
     is_default_method = "algorithm" not in raw_settings
     backend: Connected
     if RANK_ASSIGNMENT in os.environ:
@@ -153,11 +160,11 @@ def start(
         transport = raw_settings.get("transport")
         if not (is_rank(transport) or transport in ("sync", "async")):
             from dmtl.runtime.local.backend import Local
-            from dmtl.runtime.local.forked import Forked, processes_for
+            from dmtl.runtime.local.forked import Forked, choose_process_count
 
-            plan = plan_for_runner(load(settings()))
-            processes = processes_for(plan)
-            return _run(
+            plan = plan_for_runner(parse_config(settings()))
+            processes = choose_process_count(plan)
+            return _execute_plan(
                 plan, Forked(processes) if processes > 1 else Local(), quiet, resume, is_default_method, is_forced
             )
         backend = MpiBackend(True, raw_settings)
@@ -174,18 +181,23 @@ def start(
                 return read_settings()
 
     try:
-        code = _run(
-            backend.plan_together(lambda: load(settings())), backend, quiet, resume, is_default_method, is_forced
+        code = _execute_plan(
+            backend.plan_together(lambda: parse_config(settings())),
+            backend,
+            quiet,
+            resume,
+            is_default_method,
+            is_forced,
         )
     except AgreedError as error:
         if str(error):
-            say(f"error: {error}{suggest() if isinstance(backend, MpiBackend) else ''}")
+            print_notice(f"error: {error}{suggest() if isinstance(backend, MpiBackend) else ''}")
         code = error.exit_code
     backend.exit(code)
     return code
 
 
-def _read_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
+def _read_settings_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
     """Read the settings, and return them with a function that returns them again.
 
     If reading fails, the returned settings hold only the transport, and the function raises the error.
@@ -198,35 +210,39 @@ def _read_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
         def raise_failure() -> Mapping[str, Any]:
             raise failure
 
-        return {"transport": simulator_named(sys.argv)}, raise_failure
+        return {"transport": find_simulator_transport(sys.argv)}, raise_failure
     return raw_settings, lambda: raw_settings
 
 
-def _run(plan: Plan, backend: Backend, quiet: bool, resume: str, is_default_method: bool, is_forced: bool) -> int:
+def _execute_plan(
+    plan: Plan, backend: Backend, quiet: bool, resume: str, is_default_method: bool, is_forced: bool
+) -> int:
     """Run a plan on a backend, write its files, print the closing lines, and return the exit code."""
     if isinstance(backend, MpiBackend) or not isinstance(
         backend, Connected
     ):  # Sites share no disk to find a free folder on.
-        plan = with_new_folder(plan, backend.gather)
+        plan = assign_new_folder(plan, backend.gather)
     files = RunFiles(plan, Path(resume) if resume else None, is_forced=is_forced)
     console = Console(plan, backend, quiet, is_default_method)
     outcome = Runner(plan, backend, [console], files=files, signals=True, progress=not quiet).run(judge=False)
     if backend.first and backend.closes and not outcome.stopped:
-        from dmtl.cli._closing import say_closing  # Other processes need not load these.
+        from dmtl.cli._closing import print_closing_lines  # Other processes need not load these.
         from dmtl.results.ending import Ending, read_ending
 
         ending = Ending()
         if not quiet:
-            ending = read_ending(files.folder, plan.topology.size, plan.byzantine, plan.last_third, minimises(plan))
-        say_closing(files.folder, plan.config.algorithm["name"], ending, quiet)
+            ending = read_ending(
+                files.folder, plan.topology.size, plan.byzantine, plan.last_third, is_minimising_loss(plan)
+            )
+        print_closing_lines(files.folder, plan.config.algorithm["name"], ending, quiet)
     return outcome.exit_code
 
 
-def rejoin(settings: Mapping[str, Any], rank: int, quiet: bool) -> int:
+def rejoin_run(settings: Mapping[str, Any], rank: int, quiet: bool) -> int:
     """Run one rank of the run with these ``settings``, whose other ranks are running; return the exit code."""
     from dmtl.runtime.tcp.backend import Rejoining
 
-    backend = Rejoining(load(settings), rank)
+    backend = Rejoining(parse_config(settings), rank)
     plan = backend.plan
     state = backend.state
     files = RunningFiles(plan, state.view.round)

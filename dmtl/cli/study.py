@@ -10,61 +10,84 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from dmtl.cli._console import format_bytes, plural, say
-from dmtl.cli._diagnosis import local_ranks
+from dmtl.cli._console import format_bytes, format_count, print_notice
+from dmtl.cli._diagnosis import count_local_ranks
 from dmtl.cli._figures import Request
-from dmtl.cli.options import check_code, reader
+from dmtl.cli.options import make_settings_reader, require_code_consent
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
 from dmtl.results._absent_ranks import COPY_ADVICE
 from dmtl.runtime._resources import count_cores, count_threads, limit_processes, measure_resident_memory
-from dmtl.runtime.mpi.watchdog import is_first
-from dmtl.runtime.mpi.world import launcher
-from dmtl.study._figures import draw
-from dmtl.study._outputs import RESULTS, describe_failures, find_notes, list_warnings, make_table, write_outputs
-from dmtl.study._planning import judge_earlier_runs, lacks_weakness, list_settings, plan_study, read_done, try_plan
+from dmtl.runtime.mpi.watchdog import is_first_on_machine
+from dmtl.runtime.mpi.world import detect_launcher
+from dmtl.study._figures import write_table_figure
+from dmtl.study._outputs import (
+    RESULTS_FILE,
+    describe_failures,
+    find_notes_file,
+    list_warnings,
+    make_table,
+    write_outputs,
+)
+from dmtl.study._planning import (
+    backfill_weaknesses,
+    generate_run_settings,
+    is_weakness_unknown,
+    plan_study,
+    read_finished_runs,
+    try_plan,
+)
 from dmtl.study._plots.sources import arrange_study
-from dmtl.study._results import GRID, Grid, read_format, read_grid
-from dmtl.study._scored_ranks import score_common_ranks
+from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
+from dmtl.study._scored_ranks import restrict_to_common_ranks
 from dmtl.study.grid import Study, name_setting, parse_over, read_study
 from dmtl.study.page import write_page
-from dmtl.study.runs import FILE, Done, compute, estimate, known, run_on_mpi, run_once, shown
+from dmtl.study.runs import (
+    RUNS_FILE,
+    Done,
+    compute_and_store_runs,
+    estimate_cost,
+    read_stored_runs,
+    run_on_mpi,
+    run_once,
+    show_progress,
+)
 from dmtl.study.statistics import Layout, check_layout, describe_comparison
-from dmtl.study.tables import formatted
+from dmtl.study.tables import format_table
 
-__all__ = ["count_runs", "free_cores", "is_study", "print_study", "report_study", "start_study", "study_of"]
+__all__ = ["compute_study", "count_runs", "count_workers", "is_study", "parse_study", "report_study", "start_study"]
 
 
 def is_study(folder: str) -> bool:
     """Return whether a folder has the results of a study."""
-    return Path(folder, GRID).is_file()
+    return Path(folder, GRID_FILE).is_file()
 
 
-def study_of(file: str, over: Sequence[str], seeds: int | None, **flags: Any) -> tuple[Study, str]:
+def parse_study(file: str, over: Sequence[str], seeds: int | None, **flags: Any) -> tuple[Study, str]:
     """Return the study that the options of ``dmtl study`` describe, and its folder."""
     out = flags.pop("out", None) or f"runs/{file.rpartition('/')[2].removesuffix('.toml') or 'study'}"
     has_consent = flags.pop("trust_code", False)
     stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
     if file:  # Somebody else's file may name code.
-        check_code([Path(file)], [*map(str, stated_options.values()), *over], has_consent)
+        require_code_consent([Path(file)], [*map(str, stated_options.values()), *over], has_consent)
     return read_study(file, stated_options, parse_over(over), seeds), out
 
 
 def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **options: Any) -> int:
-    """Compute the study that the ``options`` describe, as ``print_study`` does, and return the exit code."""
+    """Compute the study that the ``options`` describe, as ``compute_study`` does, and return the exit code."""
     try:
-        print_study(*study_of(**options), jobs, dry_run, quiet, part, mpi)
+        compute_study(*parse_study(**options), jobs, dry_run, quiet, part, mpi)
     except DmtlError as error:
-        if launcher().size == 1:
+        if detect_launcher().size == 1:
             raise
         # These processes are not MPI ranks. One that fails must not contact the others, which may have ended.
-        if is_first("study"):
-            say(f"error: {error}")
+        if is_first_on_machine("study"):
+            print_notice(f"error: {error}")
         return error.exit_code
     return 0
 
 
-def print_study(
+def compute_study(
     study: Study, folder: str, jobs: int, is_dry_run: bool, quiet: bool, part: str = "", mpi: bool = False
 ) -> None:
     """Compute the runs that the folder does not have yet, and write and print the table of all runs.
@@ -76,7 +99,7 @@ def print_study(
     """
     path = Path(folder)
     format_version = read_format(path)
-    launch = launcher()
+    launch = detect_launcher()
     part_index, part_count = _parse_part(part)
     if not launch.size and launch.rank and not part:
         raise ConfigError(f"{launch.name} does not say how many processes share the study. Start each with --part K/N.")
@@ -89,7 +112,7 @@ def print_study(
     )
     grid = study_plan.grid
     runs = grid.settings
-    results = read_done(path, runs)
+    results = read_finished_runs(path, runs)
     assigned_keys = set(list(runs)[part_index::part_count])
     pending_runs = {
         key: run_settings for key, run_settings in runs.items() if key in assigned_keys and key not in results
@@ -98,60 +121,66 @@ def print_study(
         id(run_settings): run_settings for key, run_settings in study_plan.unplanned.items() if key in pending_runs
     }.values():
         try_plan(run_settings, study_plan.inferences)
-    _say(f"{len(runs)} runs, {len(results)} of them done", is_silent)
+    _print_unless_quiet(f"{len(runs)} runs, {len(results)} of them done", is_silent)
     for sentence in dict.fromkeys(study_plan.inferences):
-        _say(sentence, is_silent)
+        _print_unless_quiet(sentence, is_silent)
     run = run_on_mpi if mpi else run_once
     ranks = max([study_plan.most_ranks, *(int(run_settings.get("ranks") or 0) for run_settings in runs.values())])
-    workers = jobs or max(1, free_cores() // (ranks if mpi else 1))
+    workers = jobs or max(1, count_workers() // (ranks if mpi else 1))
     if is_dry_run:
         for sentence in describe_failures(study_plan.refusals, "will fail"):
-            _say(sentence, is_silent)
+            _print_unless_quiet(sentence, is_silent)
         if pending_runs:
-            seconds, peak_bytes = estimate(pending_runs, workers, run)
+            seconds, peak_bytes = estimate_cost(pending_runs, workers, run)
             memory = format_bytes(peak_bytes * min(workers, len(pending_runs)))
-            _say(f"they take about {_duration(seconds)} and {memory} of memory, {workers} side by side", is_silent)
+            _print_unless_quiet(
+                f"they take about {_format_duration(seconds)} and {memory} of memory, {workers} side by side", is_silent
+            )
         return
     grid.write(path, format_version)
-    file_name = f"runs-{part_index + 1}.jsonl" if part_count > 1 else FILE
-    results |= judge_earlier_runs(path, grid, results, assigned_keys, file_name)
-    new_results = compute(pending_runs, path, workers, file_name, partial(run, study=path))
-    results |= {result.key: result for result in shown(new_results, len(pending_runs), is_silent)}
+    file_name = f"runs-{part_index + 1}.jsonl" if part_count > 1 else RUNS_FILE
+    results |= backfill_weaknesses(path, grid, results, assigned_keys, file_name)
+    new_results = compute_and_store_runs(pending_runs, path, workers, file_name, partial(run, study=path))
+    results |= {result.key: result for result in show_progress(new_results, len(pending_runs), is_silent)}
     if part_count > 1:
-        results = read_done(path, runs)
+        results = read_finished_runs(path, runs)
         if len(results) < len(runs):
-            _say(f"part {part_index + 1} of {part_count} is done; the part that ends last writes the table", is_silent)
-            _say(f"if the parts share no disk, {COPY_ADVICE}, and start the study again there", is_silent)
+            _print_unless_quiet(
+                f"part {part_index + 1} of {part_count} is done; the part that ends last writes the table", is_silent
+            )
+            _print_unless_quiet(
+                f"if the parts share no disk, {COPY_ADVICE}, and start the study again there", is_silent
+            )
             return
     table, warnings = write_outputs(path, grid, results)
     if quiet:
         return
-    _report_runs(grid, results, warnings)
-    say(f"results are in {path / RESULTS}; see: dmtl report {path}")
+    _print_run_notes(grid, results, warnings)
+    print_notice(f"results are in {path / RESULTS_FILE}; see: dmtl report {path}")
     if table and grid.references:
-        say(f"the table is in {path / 'table.csv'} and table.tex")
+        print_notice(f"the table is in {path / 'table.csv'} and table.tex")
         if table.layout.columns == "byzantine" and (path / "figure.pdf").exists():
-            say(f"its figure is in {path / 'figure.png'} and figure.pdf")
+            print_notice(f"its figure is in {path / 'figure.png'} and figure.pdf")
     if table:
-        print(formatted(table, "text"), end="", flush=True)
+        print(format_table(table, "text"), end="", flush=True)
 
 
 def _read_options(options: dict[str, Any]) -> dict[str, Any]:
     """Return the settings of one run from its command-line options."""
-    return reader(options)()
+    return make_settings_reader(options)()
 
 
-def _report_runs(grid: Grid, results: Mapping[str, Done], warnings: Iterable[str]) -> None:
+def _print_run_notes(grid: Grid, results: Mapping[str, Done], warnings: Iterable[str]) -> None:
     """Print the reasons of failed runs, how far neural networks have followed their neighbours, and the warnings."""
     for sentence in (*describe_failures(run.why for run in results.values()), *grid.describe_following(results)):
-        say(sentence)
+        print_notice(sentence)
     for warning in warnings:
-        say(warning, warning=True)
+        print_notice(warning, warning=True)
 
 
 def count_runs(study: Study) -> int:
     """Return the number of runs of a study, the impossible ones included; raise ConfigError for wrong input."""
-    runs = list(list_settings(study, FORMAT, _read_options, mpi=False, inferences=[]))
+    runs = list(generate_run_settings(study, FORMAT, _read_options, mpi=False, inferences=[]))
     for values, run_settings in runs:
         if not values["seed"]:
             try_plan(run_settings, [])
@@ -183,14 +212,16 @@ def report_study(
     path = Path(folder)
     grid = read_grid(path)
     format_version = read_format(path)
-    runs = known(path)
+    runs = read_stored_runs(path)
     request = Request(plots, figure, metric, along, width, labels)
     label_of = request.read_labels([value for values in grid.over.values() for value in values])
     grid = grid.relabel(label_of)
     _warn_of_missing_runs(path, grid, runs)
     results = grid.list_results(runs)
-    if any(lacks_weakness(runs[result.key]) for result in results):
-        say("an earlier release may not have marked all runs beyond a guarantee. Start the study again.", warning=True)
+    if any(is_weakness_unknown(runs[result.key]) for result in results):
+        print_notice(
+            "an earlier release may not have marked all runs beyond a guarantee. Start the study again.", warning=True
+        )
     baseline_values = parse_over(against, "--against")
     if any(len(values) > 1 for values in baseline_values.values()):
         raise ConfigError("--against takes one value of each setting. Write --against algorithm=local.")
@@ -217,41 +248,43 @@ def report_study(
             with suppress(ConfigError):  # Without a common metric the page lets its reader choose.
                 initial_table = make_table(grid, results, layout, format_version)
             scored_results = (
-                score_common_ranks(results) if format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS else results
+                restrict_to_common_ranks(results) if format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS else results
             )
             notes = [*grid.notes, *(note.text for note in describe_comparison(results, scored_results))]
-            write_page(scored_results, grid.over, page, request.write_all(sources, page.parent), initial_table, notes)
+            write_page(
+                scored_results, grid.over, page, request.write_page_figures(sources, page.parent), initial_table, notes
+            )
             print(f"page: {page}")
         if has_plot or not figure:
             return
-    table = make_table(grid, results, layout, format_version)._replace(notes_file=find_notes(path))
-    print(formatted(table, form), end="")
+    table = make_table(grid, results, layout, format_version)._replace(notes_file=find_notes_file(path))
+    print(format_table(table, form), end="")
     finished_runs = {key: runs[key] for key in grid.runs if key in runs}
-    _report_runs(
+    _print_run_notes(
         grid,
         finished_runs,
         list_warnings(grid, finished_runs.values(), format_version, is_complete=not table.notes_file),
     )
     if figure:
-        draw(table, Path(figure), width or 1, results)
+        write_table_figure(table, Path(figure), width or 1, results)
 
 
 def _warn_of_missing_runs(folder: Path, grid: Grid, results: Mapping[str, Done]) -> None:
     keys = {name.partition("#")[0] for name in grid.runs}.union(grid.references.values())
     if gaps := keys - results.keys():
-        say(
+        print_notice(
             f"{folder} lacks {len(gaps):,} of the study's {len(keys):,} runs, and the report leaves them out. If "
             f"the parts share no disk, {COPY_ADVICE}. Otherwise wait for them, or start the study again.",
             warning=True,
         )
 
 
-def _duration(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     """Format a duration in the largest unit of which it has at least two."""
     for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
         if seconds >= 2 * length:
-            return plural(round(seconds / length), unit)
-    return plural(max(1, round(seconds)), "second")
+            return format_count(round(seconds / length), unit)
+    return format_count(max(1, round(seconds)), "second")
 
 
 def _parse_part(text: str) -> tuple[int, int]:
@@ -262,12 +295,14 @@ def _parse_part(text: str) -> tuple[int, int]:
     return int(match[1]) - 1, int(match[2])
 
 
-def free_cores() -> int:
+def count_workers() -> int:
     """Return the number of workers that fit on this process's share of the machine, if each grows to its size."""
-    workers = limit_processes(count_cores() // count_threads(), files_each=3, bytes_each=measure_resident_memory())
-    return max(1, workers // local_ranks(os.environ))
+    workers = limit_processes(
+        count_cores() // count_threads(), files_per_process=3, bytes_per_process=measure_resident_memory()
+    )
+    return max(1, workers // count_local_ranks(os.environ))
 
 
-def _say(text: str, quiet: bool) -> None:
+def _print_unless_quiet(text: str, quiet: bool) -> None:
     if not quiet:
-        say(text)
+        print_notice(text)

@@ -5,30 +5,30 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from dmtl.cli._console import Line, format_range, format_ranks, json_of, print_json, print_sections
-from dmtl.experiment._translation import translate
-from dmtl.experiment.specs import make, parse, weighted
-from dmtl.experiment.stages.network import fixed_size
-from dmtl.network._cuts import find_parts
+from dmtl.cli._console import Line, format_range, format_ranks, print_json, print_sections, to_json_object
+from dmtl.experiment._translation import translate_alias
+from dmtl.experiment.specs import build_topology, make_from_spec, parse_spec
+from dmtl.experiment.stages.network import find_fixed_size
+from dmtl.network._cuts import find_connected_parts
 from dmtl.network.generators.drawn import choose_defaults
-from dmtl.network.spectrum import DENSE
-from dmtl.network.topology import Facts, Topology, facts
-from dmtl.network.weights import suited
+from dmtl.network.spectrum import MAX_DENSE_RANKS
+from dmtl.network.topology import Facts, Topology, compute_topology_facts
+from dmtl.network.weights import resolve_weights
 
-__all__ = ["describe_components", "graph_lines", "print_topology"]
+__all__ = ["describe_components", "describe_graph", "print_topology"]
 
 _DEFAULT_RANKS = 8
 
 
 def print_topology(spec: str, ranks: int | None, weights: str, seed: int, draw: str | None, as_json: bool) -> None:
     """Print the properties of one topology, and draw it into the file ``draw``."""
-    topology_spec = translate("topology", parse(spec, "topology"))
-    generator = make("topology", topology_spec)
+    topology_spec = translate_alias("topology", parse_spec(spec, "topology"))
+    generator = make_from_spec("topology", topology_spec)
     if ranks is None and not generator.graph_file:
-        ranks = fixed_size(generator, seed) or _DEFAULT_RANKS
+        ranks = find_fixed_size(generator, seed) or _DEFAULT_RANKS
     graph = generator.graph(ranks, seed)
-    weights = suited(weights, graph)
-    topology = weighted(graph, weights)
+    weights = resolve_weights(weights, graph)
+    topology = build_topology(graph, weights)
     defaults = choose_defaults(generator, topology.size)
     title = (
         spec
@@ -36,7 +36,7 @@ def print_topology(spec: str, ranks: int | None, weights: str, seed: int, draw: 
         else f"{spec} ({topology_spec['name']})"
     )
     title += "".join(f", by default with {key}={value:g}" for key, value in defaults.items())
-    lines = [Line("topology", spec, title), Line("weights", weights, weights), *graph_lines(topology)]
+    lines = [Line("topology", spec, title), Line("weights", weights, weights), *describe_graph(topology)]
     if generator.time_varying:
         lines.append(Line("time_varying", True, "yes: in each round some of these links are active"))
     source = graph.graph.get("source", "")
@@ -47,12 +47,12 @@ def print_topology(spec: str, ranks: int | None, weights: str, seed: int, draw: 
         save_picture(graph, topology_spec, Path(draw))
         lines.append(Line("figure", draw, draw))
     if as_json:
-        print_json(json_of(lines))
+        print_json(to_json_object(lines))
     else:
         print_sections({"graph": lines})
 
 
-def _edge_weights(topology: Topology) -> list[Line]:
+def _describe_edge_weights(topology: Topology) -> list[Line]:
     """Return a line with the range of the edge weights that couple tasks, or no line if the graph has none."""
     weights = [weight for _, _, weight in topology.graph.edges(data="weight") if weight is not None]
     if not weights:
@@ -61,17 +61,17 @@ def _edge_weights(topology: Topology) -> list[Line]:
     return [Line("edge_weights", [min(weights), max(weights)], f"{text}: they couple the tasks")]
 
 
-def graph_lines(topology: Topology) -> list[Line]:
+def describe_graph(topology: Topology) -> list[Line]:
     """Return lines with the properties of a graph and its mixing weights."""
-    graph_facts = facts(topology)
-    components = find_parts(topology.mixing.links, ())
+    graph_facts = compute_topology_facts(topology)
+    components = find_connected_parts(topology.mixing.links, ())
     degrees = {
         "least": graph_facts.least_degree,
         "mean": graph_facts.mean_degree,
         "greatest": graph_facts.greatest_degree,
     }
     span = format_range(str(graph_facts.least_degree), str(graph_facts.greatest_degree))
-    diameter = f"at least {graph_facts.diameter}" if graph_facts.ranks > DENSE else str(graph_facts.diameter)
+    diameter = f"at least {graph_facts.diameter}" if graph_facts.ranks > MAX_DENSE_RANKS else str(graph_facts.diameter)
     connected_text = "yes" if len(components) == 1 else f"no: {describe_components(components, graph_facts.directed)}"
     bipartite_text = (
         "yes: plain averaging oscillates and does not converge" if graph_facts.bipartite_without_self_weight else "no"
@@ -91,12 +91,12 @@ def graph_lines(topology: Topology) -> list[Line]:
         Line("connected", len(components) == 1, connected_text),
         Line("components", components, ""),
         Line("directed", graph_facts.directed, "yes" if graph_facts.directed else "no"),
-        *_edge_weights(topology),
+        *_describe_edge_weights(topology),
         Line("degrees", degrees, f"{span}, mean {graph_facts.mean_degree:.3g}"),
         Line("diameter", graph_facts.diameter, "infinite" if graph_facts.diameter is None else diameter),
         Line("bipartite_without_self_weight", graph_facts.bipartite_without_self_weight, bipartite_text),
         Line("doubly_stochastic", graph_facts.doubly_stochastic, stochastic_text),
-        *_mixing_lines(graph_facts),
+        *_describe_mixing(graph_facts),
         Line(
             "algebraic_connectivity",
             graph_facts.algebraic_connectivity,
@@ -106,13 +106,17 @@ def graph_lines(topology: Topology) -> list[Line]:
     ]
 
 
-def _mixing_lines(graph_facts: Facts) -> list[Line]:
+def _describe_mixing(graph_facts: Facts) -> list[Line]:
     """Return lines on the rate at which averaging reduces disagreement."""
     eigenvalue = graph_facts.second_eigenvalue
     gap = graph_facts.spectral_gap
     rounds = graph_facts.rounds_to_1e6
     if eigenvalue is None or gap is None:
-        return [Line("second_eigenvalue", None, f"not computed above {DENSE:,} ranks unless weights are symmetric")]
+        return [
+            Line(
+                "second_eigenvalue", None, f"not computed above {MAX_DENSE_RANKS:,} ranks unless weights are symmetric"
+            )
+        ]
     rounds_text = "never" if rounds is None else f"{rounds} rounds reduce disagreement by a factor of 1e6"
     return [
         Line("second_eigenvalue", eigenvalue, _format_number(eigenvalue)),

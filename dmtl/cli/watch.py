@@ -14,24 +14,24 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dmtl._inputs.files import open_regular
-from dmtl._inputs.text import visible
-from dmtl.cli._columns import Column, in_lines, tables
+from dmtl._inputs.text import escape_controls
+from dmtl.cli._columns import Column, build_tables, wrap_name
 from dmtl.experiment.config import OPEN_END
-from dmtl.formats._run_files import LARGEST_EVENTS, LONGEST_LINE
-from dmtl.results.files import open_run, owner, parse_event, read_config, run_size
-from dmtl.results.report.formatting import console, fold_to_terminal, number
+from dmtl.formats._run_files import MAX_EVENT_BYTES, MAX_EVENT_FILE_BYTES
+from dmtl.results.files import count_run_ranks, open_run, parse_event, parse_line_rank, read_config
+from dmtl.results.report.formatting import format_number, make_console, wrap_to_terminal
 from dmtl.results.report.metrics import METRICS
 
 if TYPE_CHECKING:
     from rich.console import Group
 
-__all__ = ["RankState", "Watcher", "latest", "watch_run"]
+__all__ = ["RankState", "Watcher", "read_rank_states", "watch_run"]
 
-MANY = 40
+MAX_SHOWN_RANKS = 40
 """The number of ranks above which only a selection is shown."""
-FEW = 8
+RANKS_PER_GROUP = 8
 """The maximum number of ranks in each group of the selection, which has the slowest, the worst and the failed ones."""
-INTERVAL = 1.0
+POLL_SECONDS = 1.0
 """The time between two polls of the files."""
 
 
@@ -56,8 +56,8 @@ class RankState(NamedTuple):
     """One of waiting, running, late, ended, stopped and failed."""
 
 
-_LAST_EVENTS = {"end": "ended", "failed": "failed", "stopped": "stopped"}
-_OVER = ("ended", "failed")
+_STATE_AFTER_EVENT = {"end": "ended", "failed": "failed", "stopped": "stopped"}
+_FINAL_STATES = ("ended", "failed")
 
 
 @dataclass(slots=True)
@@ -71,11 +71,11 @@ class _Tail:
     rest: bytes = b""
     """The beginning of an incomplete last line."""
 
-    def look(self) -> tuple[list[bytes], bool]:
+    def read_new_lines(self) -> tuple[list[bytes], bool]:
         """Return the lines that were appended, and whether a shorter file has replaced this one."""
         is_replaced = False
         try:
-            with open_regular(self.path, LARGEST_EVENTS) as file:
+            with open_regular(self.path, MAX_EVENT_FILE_BYTES) as file:
                 if file.seek(0, 2) < self.offset:
                     self.offset = 0
                     self.rest = b""
@@ -86,7 +86,7 @@ class _Tail:
             return [], False
         self.offset += len(new_bytes)
         *lines, self.rest = (self.rest + new_bytes).split(b"\n")
-        if len(self.rest) > LONGEST_LINE:  # Such a long line is no event, and would only grow.
+        if len(self.rest) > MAX_EVENT_BYTES:  # Such a long line is no event, and would only grow.
             self.rest = b""
         return lines, is_replaced
 
@@ -122,8 +122,8 @@ class _Progress:
         elif event == "round":
             self.last = record
             self.rejected += self.last.get("rejected") or 0
-        elif event in _LAST_EVENTS:
-            self.state = _LAST_EVENTS[event]
+        elif event in _STATE_AFTER_EVENT:
+            self.state = _STATE_AFTER_EVENT[event]
 
 
 class Watcher:
@@ -134,10 +134,10 @@ class Watcher:
         self.config: dict[str, Any] = {}
         self._tails: dict[Path, _Tail] = {}
         self._ranks: dict[int, _Progress] = {}
-        self._outdated: set[int] = set()
+        self._outdated_ranks: set[int] = set()
         self.warnings: list[str] = []
 
-    def look(self) -> list[RankState]:
+    def poll_states(self) -> list[RankState]:
         """Read new events, and return the states of all ranks in order, or an empty list before the first event.
 
         Raises ResultsError if there is no such folder.
@@ -151,41 +151,41 @@ class Watcher:
         has_new_start = False
         for path, rank in files.items():
             tail = self._tails.setdefault(path, _Tail(path, rank))
-            lines, is_replaced = tail.look()
+            lines, is_replaced = tail.read_new_lines()
             if is_replaced:
                 self._ranks.pop(rank, None)
             file_time = _read_change_time(path)
             for line in lines:
-                event_rank = owner(line) if rank < 0 else rank
+                event_rank = parse_line_rank(line) if rank < 0 else rank
                 if event_rank >= 0:
                     self._ranks.setdefault(event_rank, _Progress()).add(line, path, file_time)
                     has_new_start |= b'"event": "start"' in line
         if has_new_start:  # The next two calls read whole files, so they run only after a start event.
-            self._outdated = set(run_files.outdated_ranks)
+            self._outdated_ranks = set(run_files.outdated_ranks)
             self.warnings = run_files.describe_other_runs()
         if not files:
             return []
         self.config = self.config or read_config(self.folder)
-        latest_round = max((_round(progress.last) for progress in self._ranks.values()), default=-1)
-        return [self._state(rank, latest_round) for rank in range(run_size(self.config, self._ranks))]
+        latest_round = max((_get_round(progress.last) for progress in self._ranks.values()), default=-1)
+        return [self._build_state(rank, latest_round) for rank in range(count_run_ranks(self.config, self._ranks))]
 
-    def _state(self, rank: int, latest_round: int) -> RankState:
+    def _build_state(self, rank: int, latest_round: int) -> RankState:
         """Return the state of one rank. The rank is late if it lags too far behind ``latest_round``."""
         progress = self._ranks.get(rank)
-        if progress is None or not progress.start or rank in self._outdated:
+        if progress is None or not progress.start or rank in self._outdated_ranks:
             return RankState(rank, f"rank {rank}", False, -1, nan, nan, None, 0, nan, "waiting")
         evaluation = progress.last
-        rank_round = _round(evaluation)
+        rank_round = _get_round(evaluation)
         is_late = progress.state == "running" and latest_round - rank_round > (
             int(self.config.get("eval_every", 1)) or latest_round / 5
         )
         return RankState(
             rank=rank,
-            label=visible(str(progress.start.get("label", rank))),
+            label=escape_controls(str(progress.start.get("label", rank))),
             byzantine=bool(progress.start.get("byzantine")),
             round=rank_round,
-            loss=_float(evaluation.get("loss")),
-            error=_float(next((evaluation[name] for name in METRICS if name in evaluation), None)),
+            loss=_to_float(evaluation.get("loss")),
+            error=_to_float(next((evaluation[name] for name in METRICS if name in evaluation), None)),
             least_trusted=_find_least_trusted(
                 progress.start.get("sources", []), evaluation.get("trust") or [], rank_round
             ),
@@ -195,9 +195,9 @@ class Watcher:
         )
 
 
-def latest(folder: str | Path) -> list[RankState]:
+def read_rank_states(folder: str | Path) -> list[RankState]:
     """Return the current states of all ranks of a run, or an empty list before the first event."""
-    return Watcher(Path(folder)).look()
+    return Watcher(Path(folder)).poll_states()
 
 
 def watch_run(folder: str, once: bool) -> None:
@@ -205,28 +205,28 @@ def watch_run(folder: str, once: bool) -> None:
 
     If standard output is no terminal, the table is printed at the end only.
     """
-    output = console()
+    output = make_console()
     watcher = Watcher(Path(folder))
     if once or not output.is_terminal:
         if not once:
-            _follow(watcher, lambda _: None)
-        output.print(_render(watcher, watcher.look(), output.width))
+            _follow_run(watcher, lambda _: None)
+        output.print(_render_table(watcher, watcher.poll_states(), output.width))
         return
     from rich.live import Live
 
     with Live(console=output, auto_refresh=False) as live:
-        _follow(watcher, lambda states: live.update(_render(watcher, states, output.width), refresh=True))
+        _follow_run(watcher, lambda states: live.update(_render_table(watcher, states, output.width), refresh=True))
 
 
-def _follow(watcher: Watcher, show: Callable[[list[RankState]], None]) -> None:
+def _follow_run(watcher: Watcher, show: Callable[[list[RankState]], None]) -> None:
     """Poll the states and pass them to ``show`` until all ranks have ended or failed, or until Ctrl-C."""
     try:
         while True:
-            states = watcher.look()
+            states = watcher.poll_states()
             show(states)
-            if states and all(state.state in _OVER for state in states):
+            if states and all(state.state in _FINAL_STATES for state in states):
                 return
-            time.sleep(INTERVAL)
+            time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         return
 
@@ -239,11 +239,11 @@ def _read_change_time(path: Path) -> float:
         return time.time()
 
 
-def _round(evaluation: Mapping[str, Any]) -> int:
+def _get_round(evaluation: Mapping[str, Any]) -> int:
     return int(evaluation.get("round", -1) or 0)
 
 
-def _float(value: Any) -> float:
+def _to_float(value: Any) -> float:
     """Return a number as a float, and NaN for any other value."""
     return float(value) if isinstance(value, int | float) else nan
 
@@ -261,26 +261,31 @@ def _find_least_trusted(
 
 def _select_ranks(states: Sequence[RankState]) -> list[RankState]:
     """Return all ranks or, if there are many, the slowest, the honest ones with the highest error, and failed ones."""
-    if len(states) <= MANY:
+    if len(states) <= MAX_SHOWN_RANKS:
         return list(states)
-    running_ranks = sorted((state for state in states if state.state not in _OVER), key=lambda state: state.round)
+    running_ranks = sorted(
+        (state for state in states if state.state not in _FINAL_STATES), key=lambda state: state.round
+    )
     worst_ranks = sorted(
         (state for state in states if not state.byzantine and not isnan(state.error)), key=lambda state: -state.error
     )
     failed_ranks = [state for state in states if state.state == "failed"]
-    return sorted({*running_ranks[:FEW], *worst_ranks[:FEW], *failed_ranks[:FEW]}, key=lambda state: state.rank)
+    return sorted(
+        {*running_ranks[:RANKS_PER_GROUP], *worst_ranks[:RANKS_PER_GROUP], *failed_ranks[:RANKS_PER_GROUP]},
+        key=lambda state: state.rank,
+    )
 
 
-def _caption(watcher: Watcher, states: Sequence[RankState], shown_count: int) -> str:
+def _format_caption(watcher: Watcher, states: Sequence[RankState], shown_count: int) -> str:
     count = Counter(state.state for state in states)
     counts = ", ".join(f"{count[name]} {name}" for name in sorted(count))
     errors = [state.error for state in states if not state.byzantine and not isnan(state.error)]
-    mean = f"; mean error of honest ranks {number(sum(errors) / len(errors))}" if errors else ""
+    mean = f"; mean error of honest ranks {format_number(sum(errors) / len(errors))}" if errors else ""
     selection = "" if shown_count == len(states) else f"; shown are {shown_count}: slowest, highest errors, failed"
     return f"{watcher.folder}: {len(states)} ranks, {counts}{mean}{selection}"
 
 
-def _render(watcher: Watcher, states: Sequence[RankState], max_width: int) -> Group | str:
+def _render_table(watcher: Watcher, states: Sequence[RankState], max_width: int) -> Group | str:
     """Return the table of the ranks' states with its captions, for a terminal of ``max_width`` characters."""
     from rich.console import Group
 
@@ -288,27 +293,29 @@ def _render(watcher: Watcher, states: Sequence[RankState], max_width: int) -> Gr
         return f"{watcher.folder}: no rank has written an event yet"
     shown_states = _select_ranks(states)
     byzantine_ranks = {state.rank for state in states if state.byzantine}
-    cells = zip(*(_cells(watcher, rank_state, byzantine_ranks) for rank_state in shown_states), strict=True)
+    cells = zip(*(_format_row(watcher, rank_state, byzantine_ranks) for rank_state in shown_states), strict=True)
     heads = ("task", "rank", "state", "round", "loss", "error", "least trusted", "rejected", "silent")
     columns = [Column(head, list(column), head in ("task", "state")) for head, column in zip(heads, cells, strict=True)]
     colours = {"failed": "red", "late": "yellow", "ended": "green"}
     styles = [colours.get(rank_state.state, "") for rank_state in shown_states]
-    captions = [_caption(watcher, states, len(shown_states)), *watcher.warnings]
-    return Group(*tables(columns, max_width, 1, styles), *(fold_to_terminal(caption, "  ") for caption in captions))
+    captions = [_format_caption(watcher, states, len(shown_states)), *watcher.warnings]
+    return Group(
+        *build_tables(columns, max_width, 1, styles), *(wrap_to_terminal(caption, "  ") for caption in captions)
+    )
 
 
-def _cells(watcher: Watcher, state: RankState, byzantine_ranks: set[int]) -> list[str]:
+def _format_row(watcher: Watcher, state: RankState, byzantine_ranks: set[int]) -> list[str]:
     trust_text = ""
     rounds = watcher.config.get("rounds", "?")
     if state.least_trusted:
         rank, trust = state.least_trusted
         trust_text = f"{rank}{' Byzantine' if rank in byzantine_ranks else ''}: {trust:.2f}"
     return [
-        in_lines(state.label + (" (Byzantine)" if state.byzantine else "")),
+        wrap_name(state.label + (" (Byzantine)" if state.byzantine else "")),
         str(state.rank),
         state.state,
         str(max(state.round, 0)) + (f"/{rounds}" if rounds != OPEN_END else ""),
-        *("" if isnan(value) else number(value) for value in (state.loss, state.error)),
+        *("" if isnan(value) else format_number(value) for value in (state.loss, state.error)),
         trust_text,
         str(state.rejected or ""),
         f"{state.silence:.0f} s" if state.state in ("running", "late") else "",

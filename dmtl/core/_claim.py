@@ -9,7 +9,7 @@ from typing import NamedTuple
 from dmtl.core.arrays import Vec
 from dmtl.core.task import Task
 
-__all__ = ["UNHEARD", "Claim", "Evidence", "ForceLimit"]
+__all__ = ["NO_INFLUENCE", "Claim", "Evidence", "ForceLimit"]
 
 
 class Evidence(Enum):
@@ -53,5 +53,7 @@ class ForceLimit(NamedTuple):
     """A function from a task to the smallest curvature of the objective that resists the force, or 0 if unknown."""
 
 
-UNHEARD = Claim("no message of a Byzantine rank moves an honest model", "the messages may be anything", Evidence.PROVED)
+NO_INFLUENCE = Claim(
+    "no message of a Byzantine rank moves an honest model", "the messages may be anything", Evidence.PROVED
+)
 """The claim of a run in which no honest rank uses a message of a Byzantine rank."""

@@ -26,5 +26,5 @@ class Classifier(Task):
         """Return the task in which each training row has a trigger of this value, and the first class as its label."""
 
     @abstractmethod
-    def _watch_trigger(self, value: float) -> Task:
+    def _add_trigger_metric(self, value: float) -> Task:
         """Return the task whose metrics include the success rate, on its test rows, of a trigger of this value."""

@@ -9,9 +9,9 @@ from typing import Any, NamedTuple
 
 from dmtl.core.task import Task
 
-__all__ = ["METHOD", "Circumstances", "Decision", "Notice", "list_changes"]
+__all__ = ["METHOD_PREFIX", "Decision", "MethodFacts", "Notice", "list_changes"]
 
-METHOD = "algorithm."
+METHOD_PREFIX = "algorithm."
 """The prefix of a setting of the method, as in ``--set algorithm.solver=gradient``."""
 
 
@@ -52,10 +52,10 @@ class Decision(NamedTuple):
             prefix = f"{name} "
         if self.value is None or self.value == "":
             return f"{name} is left out: {self.reason}"
-        return f"{prefix}{_spell(self.overruled)} is replaced by {_spell(self.value)}: {self.reason}"
+        return f"{prefix}{_format_value(self.overruled)} is replaced by {_format_value(self.value)}: {self.reason}"
 
 
-class Circumstances(NamedTuple):
+class MethodFacts(NamedTuple):
     """The facts of a run from which a method chooses its settings."""
 
     name: str
@@ -91,8 +91,8 @@ def list_changes(old_method: Any, new_method: Any, reason: str) -> list[Decision
     values = {field.name: getattr(new_method, field.name) for field in fields(new_method)}
     # Lists compare by identity first, so an array that both forms share is never compared element by element.
     changed_names = (name for name, value in values.items() if [value] != [getattr(old_method, name, None)])
-    return [Decision(METHOD + name, values[name], reason) for name in changed_names]
+    return [Decision(METHOD_PREFIX + name, values[name], reason) for name in changed_names]
 
 
-def _spell(value: Any) -> str:
+def _format_value(value: Any) -> str:
     return f"{value:g}" if isinstance(value, float) else str(value).lower()

@@ -1,8 +1,8 @@
 """Buffer donation: let a screen overwrite its input, to avoid copying a large model.
 
 Screens are pure and return new vectors. For a model of many gigabytes each copy counts, so a caller that no longer
-needs its rows, nor the screen's last state, can donate them with ``donated``. The functions here then reuse the memory
-of the rows. For all other rows they allocate.
+needs its rows, nor the screen's last state, can donate them with ``donate_rows``. The functions here then reuse the
+memory of the rows. For all other rows they allocate.
 """
 
 from __future__ import annotations
@@ -16,14 +16,22 @@ from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mask, Mat, Vec
 
-__all__ = ["donated", "multiply_rows", "output_buffer", "overwritable", "select_rows", "take_row", "writable"]
+__all__ = [
+    "donate_rows",
+    "get_donated_view",
+    "get_output_buffer",
+    "make_writable",
+    "multiply_rows",
+    "select_rows",
+    "take_row",
+]
 
 _CHUNK = 2**16
 _donated_rows: ContextVar[Mat | None] = ContextVar("donated", default=None)
 
 
 @contextmanager
-def donated(rows: Mat) -> Iterator[None]:
+def donate_rows(rows: Mat) -> Iterator[None]:
     """Allow one call of a screen to overwrite ``rows`` (1 + k, d), which must be writable."""
     token = _donated_rows.set(rows)
     try:
@@ -32,7 +40,7 @@ def donated(rows: Mat) -> Iterator[None]:
         _donated_rows.reset(token)
 
 
-def overwritable(rows: Mat) -> Mat | None:
+def get_donated_view(rows: Mat) -> Mat | None:
     """Return a writable view of ``rows`` if they are the leading rows of a donated buffer, or else None."""
     buffer = _donated_rows.get()
     if buffer is None or rows.ctypes.data != buffer.ctypes.data or rows.shape[1:] != buffer.shape[1:]:
@@ -40,31 +48,31 @@ def overwritable(rows: Mat) -> Mat | None:
     return buffer[: len(rows)]
 
 
-def output_buffer(rows: Mat) -> Vec | None:
+def get_output_buffer(rows: Mat) -> Vec | None:
     """Return memory (d,) for a result that is computed column by column, or None if the rows are not donated.
 
     That memory is the local row, so only the last step of a screen may use it.
     """
-    buffer = overwritable(rows)
+    buffer = get_donated_view(rows)
     return None if buffer is None else buffer[0]
 
 
 def take_row(rows: Mat, row: int = 0) -> Vec:
     """Return one row as the result of a screen. It is copied unless the rows are donated."""
-    buffer = overwritable(rows)
+    buffer = get_donated_view(rows)
     result: Vec = rows[row].copy() if buffer is None else buffer[row]
     return result
 
 
-def writable(rows: Mat) -> Mat:
+def make_writable(rows: Mat) -> Mat:
     """Return the rows as an array that may be modified. They are copied unless they are donated."""
-    buffer = overwritable(rows)
+    buffer = get_donated_view(rows)
     return rows.copy() if buffer is None else buffer
 
 
 def select_rows(rows: Mat, mask: Mask) -> Mat:
     """Return ``rows[mask]``. Donated rows are compacted in place."""
-    buffer = overwritable(rows)
+    buffer = get_donated_view(rows)
     if buffer is None:
         return rows[mask]
     for index, row in enumerate(np.flatnonzero(mask)):
@@ -74,7 +82,7 @@ def select_rows(rows: Mat, mask: Mask) -> Mat:
 
 def multiply_rows(matrix: Mat, rows: Mat, selection: NDArray[np.intp] | slice = slice(None)) -> Mat:
     """Return ``(matrix @ rows)[selection]``, which must not have more rows than ``rows``."""
-    buffer = overwritable(rows)
+    buffer = get_donated_view(rows)
     if buffer is None:
         product: Mat = np.matmul(matrix, rows)[selection]
         return product

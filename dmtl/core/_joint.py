@@ -43,5 +43,5 @@ class JointRounds(ABC):
         """Prepare the rounds of the local ``members``. ``process`` (n,) holds the process of each rank of the run."""
 
     @abstractmethod
-    def play(self, states: Sequence[Any], round: int, swap: Swap) -> Sequence[Any]:
+    def run_round(self, states: Sequence[Any], round: int, swap: Swap) -> Sequence[Any]:
         """Return the states of the members after a round. All processes call ``swap`` equally often."""

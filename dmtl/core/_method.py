@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Self
 from dmtl.core._claim import Claim, ForceLimit
 from dmtl.core._component import Component, default
 from dmtl.core._convergence import Convergence
-from dmtl.core._decision import Circumstances, Decision
+from dmtl.core._decision import Decision, MethodFacts
 from dmtl.core._needs import Needs, Recovery, Sharing
 from dmtl.core.schedules import Schedule
 
@@ -148,7 +148,7 @@ class Method(Component, ABC):
         """Return the method for the undirected graph that this ``GraphInfo`` describes."""
         return self
 
-    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+    def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         """Decide the settings that depend on the run. Raise CompatibilityError if no settings suit the run.
 
         An override adds its decisions to those of its base classes. The planner applies and reports them.

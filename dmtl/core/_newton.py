@@ -7,17 +7,17 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from dmtl.core._batched.values import choose, either, number, on_any_node
+from dmtl.core._batched.values import choose_array, either, is_true_on_any_node, number
 from dmtl.core.task import Smooth
 from dmtl.core.types import Vec
 
-__all__ = ["Function", "conjugate_gradients", "newton", "proximal_point"]
+__all__ = ["Function", "find_proximal_point", "minimise_by_newton", "solve_by_conjugate_gradients"]
 
 ROUNDING = 32
 """A sum counts as 0 if it is smaller than this many rounding errors of its terms."""
-STEPS = 200
+MAX_STEPS = 200
 """The limit on Newton steps. Ten are common, and only margins of millions with a negligible ridge need this many."""
-HALVINGS = 60
+MAX_HALVINGS = 60
 
 
 class Function(NamedTuple):
@@ -31,7 +31,7 @@ class Function(NamedTuple):
     """The Lipschitz constant of the gradient, from which the size of its rounding errors is estimated."""
 
 
-def newton(function: Function, start: Vec, min_decrease: float = 0.0, tolerance: float = 0.0) -> Vec:
+def minimise_by_newton(function: Function, start: Vec, min_decrease: float = 0.0, tolerance: float = 0.0) -> Vec:
     """Return the minimiser (d,) of a function by damped Newton steps, to the precision of ``start``'s type.
 
     The iteration ends earlier if the predicted decrease of a step is below ``min_decrease``, or if the gradient's norm
@@ -46,34 +46,34 @@ def newton(function: Function, start: Vec, min_decrease: float = 0.0, tolerance:
     p = start.copy()
     value = function.value(start)
     g = function.gradient(start)
-    g_norm = _norm(g)
+    g_norm = _compute_norm(g)
     rounding = ROUNDING * float(np.finfo(p.dtype).eps)
-    target_norm = rounding * (g_norm + function.smoothness * _norm(start)) + tolerance * g_norm
+    target_norm = rounding * (g_norm + function.smoothness * _compute_norm(start)) + tolerance * g_norm
     is_active: Any = np.True_
-    for _ in range(STEPS):
-        is_active = is_active & (g_norm > target_norm + rounding * function.smoothness * _norm(p))
-        if not on_any_node(is_active):
+    for _ in range(MAX_STEPS):
+        is_active = is_active & (g_norm > target_norm + rounding * function.smoothness * _compute_norm(p))
+        if not is_true_on_any_node(is_active):
             break
         step = function.solve(p, g)
         decrease = number(g @ step)
         noise = rounding * abs(value)
-        q, value, is_active = _shorten(function.value, p, step, value + noise, decrease / 10, is_active)
+        q, value, is_active = _backtrack(function.value, p, step, value + noise, decrease / 10, is_active)
         g = function.gradient(q)
         last_norm = g_norm
-        g_norm = _norm(g)
+        g_norm = _compute_norm(g)
         is_active = is_active & np.logical_not((decrease <= noise) & (g_norm >= last_norm))
-        p = choose(is_active, q, p)
+        p = choose_array(is_active, q, p)
         is_active = is_active & np.logical_not((decrease > 0) & (decrease < min_decrease))
     return p
 
 
-def proximal_point(
+def find_proximal_point(
     task: Smooth, solve: Callable[[Vec, Vec], Vec], v: Vec, rho: float, min_decrease: float = 0.0
 ) -> Vec:
     """Return the minimiser (d,) of f(w) + rho/2 |w - v|^2, where f is the task's loss, by Newton steps from ``v``.
 
     ``solve`` computes the Newton step for the sum of both terms; see ``Function``. ``min_decrease`` is passed to
-    ``newton``.
+    ``minimise_by_newton``.
     """
 
     def compute_value(p: Vec) -> float:
@@ -82,14 +82,14 @@ def proximal_point(
     def compute_gradient(p: Vec) -> Vec:
         return task.grad(p) + rho * (p - v)
 
-    return newton(Function(compute_value, compute_gradient, solve, task.smoothness + rho), v, min_decrease)
+    return minimise_by_newton(Function(compute_value, compute_gradient, solve, task.smoothness + rho), v, min_decrease)
 
 
-def _norm(w: Vec) -> float:
+def _compute_norm(w: Vec) -> float:
     return number(np.linalg.norm(w))
 
 
-def _shorten(
+def _backtrack(
     objective: Callable[[Vec], float], p: Vec, step: Vec, ceiling: float, slope: float, is_active: Any
 ) -> tuple[Vec, float, Any]:
     """Take the longest of the lengths 1, 1/2, 1/4, ... at which the value is at most ``ceiling - length * slope``.
@@ -99,20 +99,20 @@ def _shorten(
     point = p
     point_value = ceiling
     is_searching = is_active
-    for halving in range(HALVINGS):
+    for halving in range(MAX_HALVINGS):
         length = 0.5**halving
         q = p - length * step
         trial_value = objective(q)
         is_accepted = is_searching & (trial_value <= ceiling - length * slope)
-        point = choose(is_accepted, q, point)
+        point = choose_array(is_accepted, q, point)
         point_value = either(is_accepted, trial_value, point_value)
         is_searching = is_searching & ~is_accepted
-        if not on_any_node(is_searching):
+        if not is_true_on_any_node(is_searching):
             break
     return point, point_value, is_active & ~is_searching
 
 
-def conjugate_gradients(product: Callable[[Vec], Vec], b: Vec, tolerance: float) -> Vec:
+def solve_by_conjugate_gradients(product: Callable[[Vec], Vec], b: Vec, tolerance: float) -> Vec:
     """Solve A s = b until |A s - b| <= tolerance |b|.
 
     A (d, d) is symmetric and positive definite, and ``product`` multiplies a vector by it.
@@ -127,18 +127,18 @@ def conjugate_gradients(product: Callable[[Vec], Vec], b: Vec, tolerance: float)
     is_active: Any = np.True_
     for _ in range(2 * b.size + 10):
         is_active = is_active & ~(squared_residual <= threshold)
-        if not on_any_node(is_active):
+        if not is_true_on_any_node(is_active):
             break
         image = product(direction)
         curvature: Any = direction @ image
         is_active = is_active & (curvature > 0)  # Otherwise rounding has made A indefinite, and s stays as it is.
-        if not on_any_node(is_active):
+        if not is_true_on_any_node(is_active):
             break
         # The tasks of a batch that have finished take steps of length 0.
-        length = squared_residual / choose(is_active, curvature, np.inf)
-        s = choose(is_active, s + length * direction, s)
+        length = squared_residual / choose_array(is_active, curvature, np.inf)
+        s = choose_array(is_active, s + length * direction, s)
         r = r - length * image
-        last_squared_residual = choose(is_active, squared_residual, np.inf)
+        last_squared_residual = choose_array(is_active, squared_residual, np.inf)
         squared_residual = r @ r
         direction = r + (squared_residual / last_squared_residual) * direction
     return s

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-__all__ = ["Program", "program"]
+__all__ = ["Program", "build_program"]
 
 _Made = tuple[np.ufunc, int, int]
 """A computed value, as an operation and the indices of its two operands."""
@@ -25,7 +25,7 @@ class Program(NamedTuple):
 
 
 @cache
-def program(rows: int, first: int, ranks: tuple[int, ...], summed: range) -> Program:
+def build_program(rows: int, first: int, ranks: tuple[int, ...], summed: range) -> Program:
     """Return a program for order statistics of the last ``rows - first`` rows.
 
     Its results are the order statistics ``ranks`` and then, unless ``summed`` is empty, the sum of the order statistics
@@ -33,14 +33,17 @@ def program(rows: int, first: int, ranks: tuple[int, ...], summed: range) -> Pro
     """
     m = rows - first
     # An imaginary smallest row shifts the pairs by one, which saves steps for the median of an even number of rows.
-    shifted_pairs = [(i, j) for i, j in _pairwise(list(range(-1, m))) if i >= 0]
-    networks = (_pairwise(list(range(m))), shifted_pairs, _peel_extremes(list(range(m))))
+    shifted_pairs = [(i, j) for i, j in _build_pairwise_network(list(range(-1, m))) if i >= 0]
+    networks = (_build_pairwise_network(list(range(m))), shifted_pairs, _build_extremes_network(list(range(m))))
     return min(
-        (_cut(rows, first, ranks, summed, pairs) for pairs in networks), key=lambda candidate: len(candidate.steps)
+        (_prune_network(rows, first, ranks, summed, pairs) for pairs in networks),
+        key=lambda candidate: len(candidate.steps),
     )
 
 
-def _cut(rows: int, first: int, ranks: tuple[int, ...], summed: range, pairs: list[tuple[int, int]]) -> Program:
+def _prune_network(
+    rows: int, first: int, ranks: tuple[int, ...], summed: range, pairs: list[tuple[int, int]]
+) -> Program:
     """Reduce the network with the comparators ``pairs`` to a program that computes only the requested values."""
     wire_values, operations = list(range(first, rows)), list[_Made]()
     for i, j in pairs:
@@ -50,14 +53,16 @@ def _cut(rows: int, first: int, ranks: tuple[int, ...], summed: range, pairs: li
     outputs = [wire_values[rank] for rank in ranks]
     if summed:
         outputs.append(
-            _chain(
-                operations, rows, [*range(first), *_summands(operations, rows, {wire_values[rank] for rank in summed})]
+            _append_sum(
+                operations,
+                rows,
+                [*range(first), *_simplify_summands(operations, rows, {wire_values[rank] for rank in summed})],
             )
         )
     return _assign_slots(operations, rows, outputs)
 
 
-def _summands(operations: list[_Made], rows: int, values: set[int]) -> list[int]:
+def _simplify_summands(operations: list[_Made], rows: int, values: set[int]) -> list[int]:
     """Return values that have the same sum as ``values`` but take fewer steps to compute.
 
     The identity min(a, b) + max(a, b) = a + b is applied from the last comparator to the first.
@@ -68,7 +73,7 @@ def _summands(operations: list[_Made], rows: int, values: set[int]) -> list[int]
     return sorted(values)
 
 
-def _chain(operations: list[_Made], rows: int, values: list[int]) -> int:
+def _append_sum(operations: list[_Made], rows: int, values: list[int]) -> int:
     """Append the operations that add the values from left to right, and return the index of their sum."""
     total = values[0]
     for value in values[1:]:
@@ -98,7 +103,7 @@ def _assign_slots(operations: list[_Made], rows: int, outputs: list[int]) -> Pro
     return Program(tuple(steps), tuple(slot[value] for value in outputs), scratch)
 
 
-def _pairwise(wires: list[int]) -> list[tuple[int, int]]:
+def _build_pairwise_network(wires: list[int]) -> list[tuple[int, int]]:
     """Return the comparators (low, high) of the pairwise sorting network.
 
     It has as many comparators as Batcher's network, but fewer remain where only some order statistics are wanted.
@@ -107,7 +112,11 @@ def _pairwise(wires: list[int]) -> list[tuple[int, int]]:
     if len(wires) < 2:
         return []
     low_wires, high_wires = wires[::2], wires[1::2]
-    pairs = [*zip(low_wires, high_wires, strict=False), *_pairwise(low_wires), *_pairwise(high_wires)]
+    pairs = [
+        *zip(low_wires, high_wires, strict=False),
+        *_build_pairwise_network(low_wires),
+        *_build_pairwise_network(high_wires),
+    ]
     step = 1 << (len(wires) - 1).bit_length() >> 2
     while step:
         pairs += zip(high_wires, low_wires[step:], strict=False)
@@ -115,7 +124,7 @@ def _pairwise(wires: list[int]) -> list[tuple[int, int]]:
     return pairs
 
 
-def _peel_extremes(wires: list[int]) -> list[tuple[int, int]]:
+def _build_extremes_network(wires: list[int]) -> list[tuple[int, int]]:
     """Return comparators (low, high) that find the minimum and the maximum, then those of the rest, and so on.
 
     If only a few order statistics at either end are wanted, this needs fewer comparators than divide and conquer.

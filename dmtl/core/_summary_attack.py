@@ -16,7 +16,7 @@ from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.core.attack import Attack
 from dmtl.core.errors import ConfigError
 from dmtl.core.messages import Inbox, View
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.task import Task
 
 __all__ = ["SufficientStatistics", "SummaryAttack"]
@@ -163,7 +163,7 @@ class SummaryAttack(Attack):
         public_summary = SufficientStatistics(
             rank=rank, curvature=true.curvature.copy(), linear=true.linear.copy(), squares=true.squares, rows=true.rows
         )
-        forgery: Any = self.forge(public_summary, population.copy(), stream(seed, Purpose.COLLUSION))
+        forgery: Any = self.forge(public_summary, population.copy(), make_rng(seed, Purpose.COLLUSION))
         try:
             curvature = np.asarray(forgery.curvature, np.float64).reshape(true.curvature.shape)
             linear = np.asarray(forgery.linear, np.float64).reshape(true.linear.shape)

@@ -18,7 +18,7 @@ from __future__ import annotations
 import numpy as np
 
 from dmtl.core._batched.ragged import Layout
-from dmtl.core.arrays import Mask, Vec, distinct
+from dmtl.core.arrays import Mask, Vec, find_unique
 from dmtl.core.screen import Screen
 
 __all__ = ["Vacancies"]
@@ -38,7 +38,7 @@ class Vacancies:
         self._least = screen.least_neighbours() if isinstance(screen, Screen) else 0
         self._copies: dict[tuple[int, int], int] = {}
 
-    def count_places(self, active_links: int, links: int) -> int:
+    def count_slots(self, active_links: int, links: int) -> int:
         """Count the slots of a rank in a round in which ``active_links`` of its ``links`` were drawn."""
         return min(max(active_links, self._least), links)
 
@@ -52,13 +52,13 @@ class Vacancies:
             self._copies[key] = next(sufficient_sizes, neighbours) - message_count if message_count else 0
         return self._copies[key]
 
-    def choose(self, valid: Mask, weights: Vec) -> Mask | None:
+    def choose_slots(self, valid: Mask, weights: Vec) -> Mask | None:
         """Return a mask (k,) of the slots that one rank fills, or None. ``weights`` are the round's mixing weights."""
         slots = len(valid)
         if self._follows_draws:
             is_drawn = weights[1:] != 0
             if not (valid & ~is_drawn).any():
-                slots = self.count_places(int(np.count_nonzero(is_drawn)), slots)
+                slots = self.count_slots(int(np.count_nonzero(is_drawn)), slots)
         copies = self.count_copies(slots, int(np.count_nonzero(valid)))
         if not copies:
             return None
@@ -66,7 +66,7 @@ class Vacancies:
         is_filled: Mask = is_vacant & (is_vacant.cumsum() <= copies)
         return is_filled
 
-    def choose_in_batch(self, valid: Mask, weights: Vec, links: Layout) -> Mask | None:
+    def choose_slots_in_batch(self, valid: Mask, weights: Vec, links: Layout) -> Mask | None:
         """Return a mask of the slots that a batch of ranks fills, or None. ``valid`` has all their links in a row."""
         vacant_slots = np.flatnonzero(~valid)
         if not len(vacant_slots):
@@ -82,7 +82,7 @@ class Vacancies:
         # Few ranks differ in their numbers of neighbours and of messages, so the screen is asked once for each pair.
         base = int(links.lengths.max()) + 1
         pairs = slots * base + links.lengths - missing_counts
-        distinct_pairs = distinct(pairs)
+        distinct_pairs = find_unique(pairs)
         copies = np.array([self.count_copies(*divmod(pair, base)) for pair in distinct_pairs.tolist()])
         if not copies.any():
             return None

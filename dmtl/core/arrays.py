@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-__all__ = ["Block", "Mask", "Mat", "Vec", "distinct"]
+__all__ = ["Block", "Mask", "Mat", "Vec", "find_unique"]
 
 Vec = NDArray[np.floating[Any]]
 """One flat parameter vector, of shape (d,)."""
@@ -20,7 +20,7 @@ Mask = NDArray[np.bool_]
 Numbers = TypeVar("Numbers", bound=np.generic)
 
 
-def distinct(values: NDArray[Numbers]) -> NDArray[Numbers]:
+def find_unique(values: NDArray[Numbers]) -> NDArray[Numbers]:
     """Return the unique values in ascending order.
 
     Asking for counts keeps ``np.unique`` from importing numpy's masked arrays, which is a tenth of a rank's start-up

@@ -45,12 +45,12 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
-from dmtl.core._batched.functions import rows_of
+from dmtl.core._batched.functions import get_node_rows
 from dmtl.core._batched.ragged import Layout, find_layout
 from dmtl.core._batched.values import Batched, count_nodes
-from dmtl.core.mailbox import delayed, find_silent, inbox_of, silence
+from dmtl.core.mailbox import apply_delays, find_silent, make_inbox, make_silence_marker
 from dmtl.core.mixing import Damped, Mixer
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Block, Compressor, Inbox, Mask, Mix, Outbox, Vec, View
 
 __all__ = ["Age", "Channel", "ChannelState", "Copies", "LinkSchedule", "Links"]
@@ -243,7 +243,7 @@ class Channel:
         if self.age is not None or self.schedule is not None:
             ages = self._find_ages(view)
             if ages.any():
-                inbox = delayed(inbox, ages, state.past)
+                inbox = apply_delays(inbox, ages, state.past)
         if self.reach:
             # Keep the messages before any delay or loss, because a later round takes its late messages from here.
             state = state._replace(past=(*state.past[1:], undelayed_inbox.messages.copy()))
@@ -312,13 +312,15 @@ class Channel:
         # The random stream depends on the sender and the round, so the receiver can recreate it.
         senders = layout.repeat(self.view.rank)
         rounds = np.full(len(senders), round)
-        encoded_bytes = self.compressor.pack(np.ascontiguousarray(residual).reshape(-1, d), self._rng(senders, rounds))
+        encoded_bytes = self.compressor.pack(
+            np.ascontiguousarray(residual).reshape(-1, d), self._make_rng(senders, rounds)
+        )
         # The bytes are aligned to the end of the words, so that the last word never looks like a missing message.
         packed.view(np.uint8).reshape(len(vectors), -1)[:, -f * self.size :] = encoded_bytes.reshape(len(vectors), -1)
         # The marker of a missing message must be restored, because compression would turn it into an ordinary vector.
         is_silent = find_silent(vectors)
         packed[is_silent] = 0
-        packed[is_silent, 0, -1] = silence(_WORD)
+        packed[is_silent, 0, -1] = make_silence_marker(_WORD)
         if self.compressor.feedback:  # The receiver adds the decoded difference to its copy, and so does the sender.
             self._decompress(packed, shared_copies, np.flatnonzero(~find_silent(packed)), senders, rounds)
             copies = layout.unflatten(shared_copies)
@@ -332,7 +334,7 @@ class Channel:
         block = np.zeros((layout.total, *self.shape), self.dtype)
         local_vectors = copies.sent if self.gamma is None or not len(copies.own) else copies.own
         if len(local_vectors):
-            block[layout.starts] = rows_of(local_vectors[-1], len(layout.starts))
+            block[layout.starts] = get_node_rows(local_vectors[-1], len(layout.starts))
         packed = links.flatten(inbox.messages)
         ages = links.flatten(inbox.age).copy()
         source_copies = links.flatten(copies.theirs).copy()
@@ -342,10 +344,10 @@ class Channel:
         # A late message was encoded with the stream of an earlier round.
         decoded_messages = self._decompress(packed, source_copies, rows, links.flatten(self.view.sources), round - ages)
         block[layout.tail_entries[rows]] = decoded_messages
-        block[layout.tail_entries[is_missing], -1, -1] = silence(self.dtype)
+        block[layout.tail_entries[is_missing], -1, -1] = make_silence_marker(self.dtype)
         if len(source_copies):
             copies = copies._replace(theirs=links.unflatten(source_copies))
-        return inbox_of(layout.unflatten(block), links.unflatten(ages)), copies
+        return make_inbox(layout.unflatten(block), links.unflatten(ages)), copies
 
     def _decompress(
         self, packed: NDArray[Any], copies: Block, rows: Integers, senders: Integers, rounds: Integers
@@ -364,7 +366,7 @@ class Channel:
         step = 1 if self.compressor.draws and not count_nodes(self.view.rank) else len(rows)
         for start in range(0, len(rows), step):
             chunk_rows = rows[start : start + step]
-            rng = (self._rng(senders[chunk_rows], rounds[chunk_rows]),) if self.compressor.draws else ()
+            rng = (self._make_rng(senders[chunk_rows], rounds[chunk_rows]),) if self.compressor.draws else ()
             vectors = self.compressor.unpack(raw_bytes[chunk_rows].reshape(-1, self.size), d, self.dtype, *rng)
             messages[start : start + step] = vectors.reshape(step, f, d)
         if len(copies):
@@ -374,7 +376,7 @@ class Channel:
             copies[rows[~np.isfinite(messages).all(axis=(1, 2))]] = 0
         return messages.astype(self.dtype, copy=False)
 
-    def _rng(self, senders: Integers, rounds: Integers) -> np.random.Generator | None:
+    def _make_rng(self, senders: Integers, rounds: Integers) -> np.random.Generator | None:
         """Return the compressor's random generator, or None if it draws no random numbers.
 
         On a single node it is the stream of one sender's messages. In a batch, each vector has its own stream.
@@ -382,6 +384,6 @@ class Channel:
         if self.compressor is None or not self.compressor.draws:
             return None
         if not count_nodes(self.view.rank):
-            return stream(self.view.seed, Purpose.COMPRESSION, int(senders[0]), int(rounds[0]))
+            return make_rng(self.view.seed, Purpose.COMPRESSION, int(senders[0]), int(rounds[0]))
         vector_keys: list[Any] = [Batched(values.repeat(self.shape[0])) for values in (senders, rounds)]
-        return stream(self.view.seed, Purpose.COMPRESSION, *vector_keys)
+        return make_rng(self.view.seed, Purpose.COMPRESSION, *vector_keys)

@@ -24,7 +24,7 @@ __all__ = [
     "ResultsError",
     "RevokedError",
     "TransportError",
-    "unknown",
+    "make_unknown_name_error",
 ]
 
 
@@ -143,7 +143,7 @@ class ResultsError(DmtlError, OSError):
     exit_code = 5
 
 
-def unknown(kind: str, name: str, allowed_names: Iterable[str]) -> ConfigError:
+def make_unknown_name_error(kind: str, name: str, allowed_names: Iterable[str]) -> ConfigError:
     """Create the error for an unknown ``name`` of some ``kind``. It suggests the closest match and lists all names."""
     # The names are sorted, so that all ranks produce the same text and one of them can print it for all.
     names = sorted(allowed_names)

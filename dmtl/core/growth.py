@@ -33,7 +33,7 @@ class Growth:
         self._last = 0.0
         self._least = inf
 
-    def is_calm(self, loss: float) -> bool:
+    def record_if_below_limit(self, loss: float) -> bool:
         """Record a loss if it is below the limit, and return whether it is. If not, the caller must call ``check``."""
         limit = _LIMIT_FACTOR * max(1.0, loss) if self._limit is None else self._limit
         if loss < limit:

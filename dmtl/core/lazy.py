@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
 from typing import Any
 
-__all__ = ["is_instance_of", "lazy"]
+__all__ = ["is_instance_of", "make_lazy_exports"]
 
 
 def is_instance_of(value: object, path: str) -> bool:
@@ -23,7 +23,7 @@ def is_instance_of(value: object, path: str) -> bool:
     return module in sys.modules and isinstance(value, getattr(sys.modules[module], name))
 
 
-def lazy(
+def make_lazy_exports(
     package: str, components: Mapping[str, Mapping[str, str]], **names_by_module: Iterable[str]
 ) -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
     """Return ``__getattr__``, ``__dir__`` and ``__all__`` for a package.

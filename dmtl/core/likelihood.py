@@ -56,7 +56,7 @@ class Likelihood(Task):
         return np.array([self.misfit(model) for model in models])
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
-        """Return the ``expansion`` with the weights (m,) of the rows of ``_observations`` as its first factor."""
+        """Return the ``expansion`` with the weights (m,) of the rows of ``_get_observations`` as its first factor."""
         raise NotImplementedError
 
     def _compute_hessian(self, w: Vec) -> Mat:
@@ -64,14 +64,14 @@ class Likelihood(Task):
         _, features, scores = self.expansion(w)
         return np.kron(features, scores)
 
-    def _train_on_all(self) -> Self:
+    def _include_held_out_rows(self) -> Self:
         """Return the task with its held-out rows among the training rows."""
         return self
 
-    def _mean_weight(self) -> float:
+    def _compute_mean_weight(self) -> float:
         """Return the mean weight of a training row."""
         return 1.0
 
-    def _observations(self, keeps_sparse: bool = False) -> Observations | None:
+    def _get_observations(self, keeps_sparse: bool = False) -> Observations | None:
         """Return the training rows, or None if the likelihood is of no family that the mixed model knows."""
         return None

@@ -11,7 +11,7 @@ import numpy as np
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange
 
-__all__ = ["Play", "Record", "Stop", "due", "play_round", "play_rushing", "run"]
+__all__ = ["Play", "Record", "Stop", "is_record_due", "run", "run_round", "run_rushing_round"]
 
 _LOG_GROWTH = log(1.1)
 
@@ -104,7 +104,7 @@ def run(
         if record:
             record(state)
     stop = stop or Stop(rounds)
-    play = play or (play_rushing if node.rushing else play_round)
+    play = play or (run_rushing_round if node.rushing else run_round)
     is_done = node.algorithm.done
     round = state.view.round
     has_terminated = is_done(state.model)
@@ -114,12 +114,12 @@ def run(
         stop.state = state
         state = play(node, exchange, state)
         has_terminated = is_done(state.model)
-        if record and (has_terminated or due(round, every, rounds)):
+        if record and (has_terminated or is_record_due(round, every, rounds)):
             record(state)
     return state
 
 
-def play_round(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
+def run_round(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
     """Run one round: send, compute while the messages travel, receive and step."""
     outbox, state = node.send(state)
     exchange.send(outbox)
@@ -127,7 +127,7 @@ def play_round(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
     return node.step(state, exchange.receive())
 
 
-def play_rushing(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
+def run_rushing_round(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
     """Run one round of an attacker that reads this round's messages before it sends its own."""
     messages = exchange.receive()
     outbox, state = node.send(state, messages)
@@ -135,7 +135,7 @@ def play_rushing(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
     return node.step(state, messages)
 
 
-def due(completed_rounds: int, every: int, rounds: int) -> bool:
+def is_record_due(completed_rounds: int, every: int, rounds: int) -> bool:
     """Return whether to record the state after ``completed_rounds`` of ``rounds`` rounds.
 
     ``every=0`` is for runs of unknown length: a record is due whenever the run has grown by a tenth.

@@ -25,31 +25,31 @@ from typing import Any
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
-from dmtl.core._batched.functions import rows_of
+from dmtl.core._batched.functions import get_node_rows
 from dmtl.core._batched.ragged import Layout, Ragged, find_layout
-from dmtl.core._batched.values import Indices, PerNode, count_nodes, pick, taken
-from dmtl.core.arrays import distinct
+from dmtl.core._batched.values import Indices, PerNode, count_nodes, select_nodes, unbatch_nodes
+from dmtl.core.arrays import find_unique
 from dmtl.core.types import Block, Inbox, Mask, Mat, Outbox, Vec, View
 
 __all__ = [
-    "CAP",
+    "MAX_NORM",
     "Mailbox",
-    "delayed",
+    "apply_delays",
+    "compute_weighted_sum",
+    "expand_outbox",
     "find_silent",
-    "inbox_of",
-    "per_edge",
-    "rebalance",
-    "restrict",
-    "silence",
-    "silent_inbox",
-    "silent_rows",
-    "weighted_sum",
+    "list_silent_rows",
+    "make_inbox",
+    "make_silence_marker",
+    "make_silent_inbox",
+    "rebalance_weights",
+    "restrict_view",
 ]
 
 # The marker by item size. It is a quiet NaN, because some processors alter a signalling one when they copy it.
 _SILENCE = {4: 0x7FC0D417, 8: 0x7FF8D417D417D417}
 
-CAP = {4: 1e15, 8: 1e100}
+MAX_NORM = {4: 1e15, 8: 1e100}
 """The largest norm of a valid message, by item size. It is far beyond any model, and its square does not overflow."""
 
 _SMALL = 4096
@@ -60,13 +60,13 @@ _LONG = 2**18
 _CHUNK = 2**16
 
 
-def silence(dtype: DTypeLike) -> Any:
+def make_silence_marker(dtype: DTypeLike) -> Any:
     """Return the marker of a missing message, as a float32, float64 or uint32."""
     size = np.dtype(dtype).itemsize
     return np.array([_SILENCE[size]], dtype=f"u{size}").view(dtype)[0]
 
 
-def silent_rows(block: Block) -> list[int]:
+def list_silent_rows(block: Block) -> list[int]:
     """Return the indices of the rows of ``block`` (k, f, d) that hold no message."""
     rows: list[int] = np.flatnonzero(find_silent(block)).tolist()
     return rows
@@ -80,7 +80,7 @@ def find_silent(block: Block) -> Mask:
     return is_silent
 
 
-def weighted_sum(weights: Vec, rows: Mat, out: Vec | None = None) -> tuple[Vec, float]:
+def compute_weighted_sum(weights: Vec, rows: Mat, out: Vec | None = None) -> tuple[Vec, float]:
     """Return ``weights @ rows`` and its squared norm, which is not finite if any row is not.
 
     The squared norm is cheap, and saves searching all rows for NaN. A long result is written into ``out``, if given.
@@ -92,7 +92,7 @@ def weighted_sum(weights: Vec, rows: Mat, out: Vec | None = None) -> tuple[Vec, 
 
 
 def _sum_in_chunks(weights: Vec, rows: Mat, value: Vec) -> tuple[Vec, float]:
-    """Compute ``weighted_sum`` in chunks, taking the norm of each while it is still in the processor's cache."""
+    """Compute ``compute_weighted_sum`` in chunks, taking the norm of each while it is in the processor's cache."""
     squared_norm = 0.0
     for start in range(0, len(value), _CHUNK):
         chunk = value[start : start + _CHUNK]
@@ -122,10 +122,10 @@ class Mailbox:
         self.edges: Block = np.zeros((len(view.targets), f, d), dtype)
         """The messages (k_out, f, d), if they differ between targets."""
         self._silence = _SILENCE[block.itemsize]
-        self._tails = _last_numbers(block, f * d)
+        self._tails = _view_last_numbers(block, f * d)
         # These views are created once, because that takes longer than copying a short message.
         self._common = [block[0, row] for row in range(f)]
-        self._fresh = inbox_of(block, np.zeros(k, dtype=np.int64))
+        self._fresh = make_inbox(block, np.zeros(k, dtype=np.int64))
 
     def post(self, outbox: Outbox) -> bool:
         """Copy an outbox into the buffers. Return whether each target gets a separate message."""
@@ -166,7 +166,7 @@ class Mailbox:
         return self._fresh._replace(age=age)
 
 
-def inbox_of(block: Block, age: NDArray[np.int64]) -> Inbox:
+def make_inbox(block: Block, age: NDArray[np.int64]) -> Inbox:
     """Wrap ``block`` (1 + k, f, d), whose first row is the local message, in a read-only inbox."""
     if type(block) is not np.ndarray and count_nodes(block):
         return _make_batched_inbox(block, age)
@@ -174,7 +174,7 @@ def inbox_of(block: Block, age: NDArray[np.int64]) -> Inbox:
     read_only_block.flags.writeable = False
     age.flags.writeable = False
     rows = tuple(read_only_block.swapaxes(0, 1))
-    return Inbox(read_only_block[1:], age, rows, read_only_block.reshape(len(block), -1), CAP[block.itemsize])
+    return Inbox(read_only_block[1:], age, rows, read_only_block.reshape(len(block), -1), MAX_NORM[block.itemsize])
 
 
 def _make_batched_inbox(block: Any, age: Any) -> Inbox:
@@ -183,7 +183,7 @@ def _make_batched_inbox(block: Any, age: Any) -> Inbox:
     entries.flags.writeable = False
     rows = tuple([layout.unflatten(vectors) for vectors in entries.swapaxes(0, 1)])
     flat = layout.unflatten(entries.reshape(layout.total, -1))
-    return _BatchedInbox(layout.unflatten(entries)[1:], age, rows, flat, CAP[entries.itemsize])
+    return _BatchedInbox(layout.unflatten(entries)[1:], age, rows, flat, MAX_NORM[entries.itemsize])
 
 
 def _flatten_block(inbox: Inbox) -> tuple[Layout, Block]:
@@ -201,7 +201,7 @@ class _BatchedInbox(Inbox, PerNode):
     def valid(self) -> Mask:
         if not self._is_one_block():
             return super().valid
-        layout = find_layout(self.flat, self._count())
+        layout = find_layout(self.flat, self._count_nodes())
         flat = layout.flatten(self.flat)
         is_valid = layout.tail.flatten(self.age) >= 0
         with np.errstate(all="ignore"):
@@ -214,40 +214,42 @@ class _BatchedInbox(Inbox, PerNode):
     def _is_one_block(self) -> bool:
         """Return whether ``messages`` is still the view of ``flat``. A wrapper may have replaced it."""
         buffers: Any = (self.messages, self.flat)
-        messages, flat = (part.buffer if type(part) is Ragged else rows_of(part, 1)[0] for part in buffers)
+        messages, flat = (part.buffer if type(part) is Ragged else get_node_rows(part, 1)[0] for part in buffers)
         return messages.base is flat.base and prod(messages.shape[1:]) == flat.shape[1]
 
-    def _count(self) -> int:
+    def _count_nodes(self) -> int:
         return count_nodes(self.flat)
 
-    def _subset(self, indices: Indices) -> Inbox:
+    def _select_nodes(self, indices: Indices) -> Inbox:
         if not self._is_one_block():
-            return Inbox(*taken(tuple(self), indices))
+            return Inbox(*select_nodes(tuple(self), indices))
         layout, block = _flatten_block(self)
-        return inbox_of(*taken((layout.unflatten(block), self.age), indices))
+        return make_inbox(*select_nodes((layout.unflatten(block), self.age), indices))
 
-    def _pick(self, indices: Indices) -> list[Inbox]:
+    def _unbatch_nodes(self, indices: Indices) -> list[Inbox]:
         if not self._is_one_block():
-            return pick(Inbox(*self), indices)
+            return unbatch_nodes(Inbox(*self), indices)
         layout, block = _flatten_block(self)
-        return [inbox_of(*block_and_age) for block_and_age in pick((Ragged(block, layout), self.age), indices)]
+        return [
+            make_inbox(*block_and_age) for block_and_age in unbatch_nodes((Ragged(block, layout), self.age), indices)
+        ]
 
 
-def silent_inbox(sources: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Inbox:
+def make_silent_inbox(sources: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Inbox:
     """Return an inbox in which all messages are missing. Small ones are shared between ranks."""
     is_small = (1 + sources) * shape[0] * shape[1] <= _SMALL
-    make = _make_silent_inbox if is_small else _make_silent_inbox.__wrapped__
+    make = _make_cached_silent_inbox if is_small else _make_cached_silent_inbox.__wrapped__
     return make(sources, *shape, dtype)
 
 
 @lru_cache(maxsize=64)
-def _make_silent_inbox(sources: int, f: int, d: int, dtype: np.dtype[Any]) -> Inbox:
+def _make_cached_silent_inbox(sources: int, f: int, d: int, dtype: np.dtype[Any]) -> Inbox:
     block = np.zeros((1 + sources, f, d), dtype)
-    _last_numbers(block, f * d).fill(_SILENCE[block.itemsize])
-    return inbox_of(block, np.full(sources, -1 if f * d else 0, np.int64))
+    _view_last_numbers(block, f * d).fill(_SILENCE[block.itemsize])
+    return make_inbox(block, np.full(sources, -1 if f * d else 0, np.int64))
 
 
-def delayed(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -> Inbox:
+def apply_delays(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -> Inbox:
     """Simulate late and lost messages: row p gets the message of ``ages[p]`` rounds ago, or silence if that is -1.
 
     ``past`` holds the messages of the previous rounds, the newest last. For a batch, ``ages`` has all its links.
@@ -256,17 +258,17 @@ def delayed(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -> Inb
     block = block.copy()
     links = layout.tail
     rows = layout.tail_entries  # No link delays a node's own vector.
-    block[rows[ages < 0]] = silence(block.dtype)
-    for age in distinct(ages[ages > 0]).tolist() if past else ():
+    block[rows[ages < 0]] = make_silence_marker(block.dtype)
+    for age in find_unique(ages[ages > 0]).tolist() if past else ():
         late_links = np.flatnonzero(ages == age)
         block[rows[late_links]] = links.flatten(past[-age])[late_links]
     # The delayed message may itself be silence, and has no age then.
     is_missing = find_silent(block)[rows] | (ages < 0)
     total_ages = np.where(is_missing, -1, ages + np.maximum(links.flatten(inbox.age), 0))
-    return inbox_of(layout.unflatten(block), links.unflatten(total_ages))
+    return make_inbox(layout.unflatten(block), links.unflatten(total_ages))
 
 
-def per_edge(outbox: Outbox, targets: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Block:
+def expand_outbox(outbox: Outbox, targets: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Block:
     """Expand an outbox into one read-only message for each target, of shape (k_out, f, d), as an attack needs it."""
     if outbox.edges is not None:
         block = outbox.edges.view()
@@ -277,7 +279,7 @@ def per_edge(outbox: Outbox, targets: int, shape: tuple[int, int], dtype: np.dty
     return block
 
 
-def restrict(view: View, valid: Mask, renormalises: bool = False) -> View:
+def restrict_view(view: View, valid: Mask, renormalises: bool = False) -> View:
     """Restrict a view to the neighbours selected by ``valid``.
 
     The weight of the other neighbours goes to the local vector, or with ``renormalises`` to all remaining rows in
@@ -286,14 +288,14 @@ def restrict(view: View, valid: Mask, renormalises: bool = False) -> View:
     is_valid_row = np.concatenate(([True], valid))
     return view._replace(
         sources=tuple(compress(view.sources, valid)),
-        weights=rebalance(view.weights[is_valid_row], renormalises),
+        weights=rebalance_weights(view.weights[is_valid_row], renormalises),
         couplings=view.couplings[valid],
         trust=view.trust[valid],
     )
 
 
-def rebalance(weights: Vec, renormalises: bool) -> Vec:
-    """Make the weights (..., 1 + k) of the remaining rows sum to one, in place; see ``restrict``."""
+def rebalance_weights(weights: Vec, renormalises: bool) -> Vec:
+    """Make the weights (..., 1 + k) of the remaining rows sum to one, in place; see ``restrict_view``."""
     if renormalises:
         total = weights.sum(axis=-1, keepdims=True)
         weights /= total + (total == 0)
@@ -302,7 +304,7 @@ def rebalance(weights: Vec, renormalises: bool) -> Vec:
     return weights
 
 
-def _last_numbers(block: Block, size: int) -> NDArray[np.unsignedinteger[Any]]:
+def _view_last_numbers(block: Block, size: int) -> NDArray[np.unsignedinteger[Any]]:
     """Return a view of the bits of the last number in each neighbour's message, where silence is marked."""
     # A method without messages has rows of length 0, and no last number.
     if size == 0:

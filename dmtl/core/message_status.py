@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.types import Mask, Vec
 
-__all__ = ["WORDS", "Status", "describe", "worded"]
+__all__ = ["DESCRIPTIONS", "Status", "describe_messages", "find_description_indices"]
 
 
 class Status(IntEnum):
@@ -32,17 +32,19 @@ class Status(IntEnum):
     """Other messages agreed better with each other."""
 
 
-def describe(age: NDArray[np.int64], valid: Mask, trust: Vec, status: NDArray[np.int8] | None) -> list[str]:
+def describe_messages(age: NDArray[np.int64], valid: Mask, trust: Vec, status: NDArray[np.int8] | None) -> list[str]:
     """Describe the outcome for each neighbour's message, as 'kept', 'clipped: far', 'rejected: absent' and so on.
 
     ``age`` and ``valid`` are those of the inbox, and ``trust`` is the fraction of each message that was used.
     ``status`` has the screen's codes for the rows that reached it, or is None.
     """
-    return [WORDS[index] for index in worded(age, valid, trust, status).tolist()]
+    return [DESCRIPTIONS[index] for index in find_description_indices(age, valid, trust, status).tolist()]
 
 
-def worded(age: NDArray[np.int64], valid: Mask, trust: Vec, status: NDArray[np.int8] | None) -> NDArray[np.intp]:
-    """Return the index into ``WORDS`` of each message's description; see ``describe``."""
+def find_description_indices(
+    age: NDArray[np.int64], valid: Mask, trust: Vec, status: NDArray[np.int8] | None
+) -> NDArray[np.intp]:
+    """Return the index into ``DESCRIPTIONS`` of each message's description; see ``describe_messages``."""
     if status is None and valid.all() and (trust >= 1).all():  # This is the usual case.
         return np.zeros(len(trust), np.intp)
     codes = np.where(valid, int(Status.SCREENED), np.where(age < 0, int(Status.ABSENT), int(Status.INVALID)))
@@ -55,7 +57,7 @@ def worded(age: NDArray[np.int64], valid: Mask, trust: Vec, status: NDArray[np.i
     return indices
 
 
-def _describe(share: float, status: Status) -> str:
+def _describe_outcome(share: float, status: Status) -> str:
     if status in (Status.ABSENT, Status.INVALID):
         share = 0.0  # A method that calls no screen reports full trust in all neighbours.
     if share >= 1:
@@ -64,5 +66,5 @@ def _describe(share: float, status: Status) -> str:
     return f"{'clipped' if share > 0 else 'rejected'}{reason}"
 
 
-WORDS = tuple(_describe(share, status) for status in Status for share in (1.0, 0.5, 0.0))
+DESCRIPTIONS = tuple(_describe_outcome(share, status) for status in Status for share in (1.0, 0.5, 0.0))
 """Three descriptions for each status: of a message that is used in full, in part, and not at all."""

@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.arrays import Block, Mask, Mat, Vec
-from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.random import NETWORK, Purpose, make_rng
 
 __all__ = ["Inbox", "Mixed", "Outbox", "View"]
 
@@ -76,7 +76,7 @@ class View(NamedTuple):  # It is a tuple because one is created in every round, 
         numpy.random.Generator
             A generator that depends only on the seed, the rank, the purpose and the round.
         """
-        return stream(self.seed, purpose, self.rank, self.round)
+        return make_rng(self.seed, purpose, self.rank, self.round)
 
     def plan(self) -> np.random.Generator:
         """Return the random stream that all Byzantine ranks share in this round, to coordinate without messages.
@@ -86,7 +86,7 @@ class View(NamedTuple):  # It is a tuple because one is created in every round, 
         numpy.random.Generator
             A generator that depends only on the seed and the round.
         """
-        return stream(self.seed, Purpose.COLLUSION, NETWORK, self.round)
+        return make_rng(self.seed, Purpose.COLLUSION, NETWORK, self.round)
 
     def batch(self, ahead: int = 0) -> np.random.Generator | None:
         """Return the random stream that selects a mini-batch, for the argument ``rng`` of `Task.grad`.
@@ -101,7 +101,7 @@ class View(NamedTuple):  # It is a tuple because one is created in every round, 
         numpy.random.Generator or None
             None if gradients use all rows.
         """
-        return stream(self.seed, Purpose.BATCH, self.rank, self.round + ahead) if self.stochastic else None
+        return make_rng(self.seed, Purpose.BATCH, self.rank, self.round + ahead) if self.stochastic else None
 
 
 class Outbox(NamedTuple):

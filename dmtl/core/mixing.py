@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 from dmtl.core._batched.values import number
 from dmtl.core._donation import select_rows
 from dmtl.core._vacancies import Vacancies
-from dmtl.core.mailbox import CAP, inbox_of, restrict, weighted_sum
+from dmtl.core.mailbox import MAX_NORM, compute_weighted_sum, make_inbox, restrict_view
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Mixed, Screen, Task, Vec, View
 
 __all__ = ["Damped", "Mixer", "Rule"]
@@ -69,7 +69,7 @@ class Rule:
         self.divides_rows = algorithm.divides_rows
         self.renormalises = algorithm.renormalises
         self.vacancies = None if self.linear else Vacancies(screen, follows_draws)
-        self.limit = number(CAP[dtype.itemsize] * view.weights.min() / 2) ** 2
+        self.limit = number(MAX_NORM[dtype.itemsize] * view.weights.min() / 2) ** 2
         """A row beyond the cap raises the squared norm of a plain average above this, unless another cancels it."""
         self.ones = np.ones(len(view.sources), dtype)
         """A read-only vector of ones, which stands for full trust in every neighbour."""
@@ -89,6 +89,7 @@ class Mixer(Mix):
     """
 
     __slots__ = (
+        "checked_average",
         "inbox",
         "linear",
         "memory",
@@ -96,7 +97,6 @@ class Mixer(Mix):
         "out",
         "round_weights",
         "rule",
-        "sound",
         "status",
         "sums",
         "tasks",
@@ -120,7 +120,7 @@ class Mixer(Mix):
         """The screen's status codes for the rows that reached it, filled slots too, judged by the first vector."""
         self.sums: Mat | None = None
         """The plain averages (f, d), if a message has several vectors and all rows were valid."""
-        self.sound: Vec | None = None
+        self.checked_average: Vec | None = None
         """The last plain average. It is known to be finite, so the node need not check it again."""
         self.out: Vec | None = None
         """A buffer for the plain average."""
@@ -134,10 +134,10 @@ class Mixer(Mix):
             if self.sums is not None:
                 cached_average: Vec = self.sums[row]
                 return cached_average
-            value, squared_norm = weighted_sum(self.view.weights, self.inbox.flat, self.out)
+            value, squared_norm = compute_weighted_sum(self.view.weights, self.inbox.flat, self.out)
             if squared_norm <= self.rule.limit:  # This is false for NaN too.
                 if self.rule.vectors == 1:
-                    self.sound = value
+                    self.checked_average = value
                     return value
                 self.sums = value.reshape(self.rule.vectors, -1)  # The method will ask for the other vectors too.
                 return self(row)
@@ -169,7 +169,7 @@ class Mixer(Mix):
         self.linear = False
         self.sums = None
         local_message = self.inbox.flat[:1].reshape(1, *messages.shape[1:])
-        self.inbox = inbox_of(np.concatenate((local_message, messages)), np.where(there, 0, -1))
+        self.inbox = make_inbox(np.concatenate((local_message, messages)), np.where(there, 0, -1))
         self.view = self.view._replace(weights=weights)
 
     def _set_view(self, view: View) -> None:
@@ -186,11 +186,11 @@ class Mixer(Mix):
         # For a single node, a list is faster than a call of numpy.
         is_complete = all(valid.tolist()) if type(valid) is np.ndarray else valid.all()
         if not is_complete:
-            is_filled = rule.vacancies.choose(valid, self.round_weights) if rule.vacancies else None
+            is_filled = rule.vacancies.choose_slots(valid, self.round_weights) if rule.vacancies else None
             is_used = valid if is_filled is None else valid | is_filled
             rows = select_rows(rows, np.concatenate(([True], is_used)))
             if is_filled is None or not is_used.all():
-                view = restrict(view, is_used, rule.renormalises)
+                view = restrict_view(view, is_used, rule.renormalises)
         if own is not None:
             # This makes a copy, because the rows are the transport's buffers.
             rows = np.concatenate((own[None], rows[1:]))
@@ -203,7 +203,7 @@ class Mixer(Mix):
         trust[slice(None) if is_complete else is_used] = screen_result.trust
         if is_filled is not None:
             trust[is_filled] = 0
-        return self._keep(row, Mixed(screen_result.value, trust, screen_result.memory, screen_result.status))
+        return self._record_result(row, Mixed(screen_result.value, trust, screen_result.memory, screen_result.status))
 
     def _get_task(self, row: int) -> Task:
         # Creating the tasks may be costly, and a plain average does not need them.
@@ -211,7 +211,7 @@ class Mixer(Mix):
             self.tasks = self.rule.tasks(self.model, self.view)
         return self.tasks[row]
 
-    def _keep(self, row: int, screen_result: Mixed) -> Mixed:
+    def _record_result(self, row: int, screen_result: Mixed) -> Mixed:
         """Store the screen's state for vector ``row``, and for vector 0 its trust and status. Return the result."""
         self.memory = (*self.memory[:row], screen_result.memory, *self.memory[row + 1 :])
         # The vectors of a message have one sender, whose reported trust is that of the first vector.

@@ -22,9 +22,9 @@ from numpy.typing import DTypeLike, NDArray
 
 from dmtl.core.channel import Channel, ChannelState
 from dmtl.core.errors import DivergedError
-from dmtl.core.mailbox import Mailbox, per_edge, silent_inbox
+from dmtl.core.mailbox import Mailbox, expand_outbox, make_silent_inbox
 from dmtl.core.mixing import Mixer, Rule
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.task import Task, as_task
 from dmtl.core.types import Algorithm, Attack, Block, Inbox, Outbox, Screen, Vec, View
 
@@ -259,7 +259,7 @@ class Node:
         if self.attack is not None:
             attack_state = self.attack.init(self.algorithm.message_task(model, self.task), self.view)
         # Attacks and methods may read the last round's messages. Before round 0 all of them are missing.
-        inbox = silent_inbox(len(self.view.sources), self.message_shape, self.dtype)
+        inbox = make_silent_inbox(len(self.view.sources), self.message_shape, self.dtype)
         channel_state = ChannelState() if self.channel is None else self.channel.start(inbox.messages)
         return NodeState(view, model, memory, attack_state, inbox, None, channel_state)
 
@@ -268,7 +268,7 @@ class Node:
             return self.first
         if type(self.task).start is Task.start:  # Creating a random stream would take longer than all the rest.
             return np.zeros(self.task.dim)
-        return self.task.start(stream(self.view.seed, Purpose.START))
+        return self.task.start(make_rng(self.view.seed, Purpose.START))
 
     def send(self, state: NodeState, messages: Inbox | None = None) -> tuple[Outbox, NodeState]:
         """Compute this round's outgoing messages.
@@ -354,7 +354,7 @@ class Node:
 
         x = model.x
         # If the new model is the plain average, the mixer has already checked that it is finite.
-        if x is not mixer.sound and not x.dot(x) < math.inf:
+        if x is not mixer.checked_average and not x.dot(x) < math.inf:
             if view.rank not in view.colluders:
                 raise DivergedError(
                     f"rank {view.rank} diverged in round {view.round}: {self.algorithm} made a model that is not "
@@ -404,4 +404,4 @@ class Node:
 
     def _expand(self, outbox: Outbox) -> Block:
         """Return the honest message to each target."""
-        return per_edge(outbox, len(self.view.targets), self.message_shape, self.dtype)
+        return expand_outbox(outbox, len(self.view.targets), self.message_shape, self.dtype)

@@ -12,11 +12,11 @@ from typing import Any, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.pcg import draw_uniform, hash_keys, make_generators, matches_numpy
+from dmtl.core._batched.pcg import can_reproduce_numpy, draw_uniform, hash_keys, make_generators
 from dmtl.core._batched.streams import Streams
 from dmtl.core._batched.values import Batched, BatchError
 
-__all__ = ["NETWORK", "Purpose", "draw_first_numbers", "stream", "streams"]
+__all__ = ["NETWORK", "Purpose", "draw_first_numbers", "make_rng", "make_rngs"]
 
 NETWORK = 2**32 - 1
 """The rank to use for a draw that the whole network shares."""
@@ -46,10 +46,10 @@ class Purpose(enum.IntEnum):
     COMPRESSION = 16
 
 
-def stream(seed: int, purpose: Purpose, rank: int = NETWORK, round: int = 0) -> np.random.Generator:
+def make_rng(seed: int, purpose: Purpose, rank: int = NETWORK, round: int = 0) -> np.random.Generator:
     """Create the generator of one seed, purpose, rank and round. The same arguments give the same draws."""
     if type(rank) is not int and type(cast(Any, rank)) is Batched:
-        if not matches_numpy(seed):
+        if not can_reproduce_numpy(seed):
             raise BatchError("the random streams of this seed or this numpy cannot be batched")
         words = [getattr(part, "rows", part) for part in (rank, purpose, round)]
         return cast(np.random.Generator, Streams(hash_keys(seed, words)))
@@ -58,22 +58,22 @@ def stream(seed: int, purpose: Purpose, rank: int = NETWORK, round: int = 0) -> 
     return np.random.default_rng(np.random.SeedSequence(seed, spawn_key=key))
 
 
-def streams(seed: int, purpose: Purpose, ranks: Sequence[int]) -> Iterator[np.random.Generator]:
-    """Yield the generator that ``stream`` gives each rank in round 0, faster than creating them one by one."""
-    if len(ranks) > 1 and matches_numpy(seed):
+def make_rngs(seed: int, purpose: Purpose, ranks: Sequence[int]) -> Iterator[np.random.Generator]:
+    """Yield the generator that ``make_rng`` gives each rank in round 0, faster than creating them one by one."""
+    if len(ranks) > 1 and can_reproduce_numpy(seed):
         return iter(make_generators(hash_keys(seed, (ranks, purpose, 0))))
-    return (stream(seed, purpose, rank) for rank in ranks)
+    return (make_rng(seed, purpose, rank) for rank in ranks)
 
 
 def draw_first_numbers(
     seed: int, purpose: Purpose, ranks: NDArray[np.int64], rounds: NDArray[np.int64], count: int
 ) -> NDArray[np.float64]:
     """Return ``random(count)`` of the stream of each rank and round, of shape (count, n)."""
-    if len(ranks) > _FEW_STREAMS and matches_numpy(seed):
+    if len(ranks) > _FEW_STREAMS and can_reproduce_numpy(seed):
         # A number of more than 32 bits takes two words of the key.
         if rounds.max() < 2**32:
             return draw_uniform(hash_keys(seed, (ranks, purpose, rounds)), count)
         if rounds.min() >= 2**32:
             return draw_uniform(hash_keys(seed, (ranks, purpose, rounds & 0xFFFFFFFF, rounds >> 32)), count)
     keys = zip(ranks.tolist(), rounds.tolist(), strict=True)
-    return np.array([stream(seed, purpose, *key).random(count) for key in keys]).reshape(-1, count).T
+    return np.array([make_rng(seed, purpose, *key).random(count) for key in keys]).reshape(-1, count).T

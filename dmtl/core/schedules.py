@@ -10,7 +10,7 @@ from typing import cast
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Smooth, Task
 
-__all__ = ["Schedule", "check_schedule", "is_limit", "rate", "step_size"]
+__all__ = ["Schedule", "check_schedule", "compute_step_size", "evaluate_schedule", "is_limit"]
 
 Schedule = float | str
 """A constant such as ``0.1``, or one of ``0.1/t``, ``0.1/sqrt(t)`` and ``0.1*0.99^t``, where t is 1 in round 0.
@@ -20,13 +20,13 @@ rows.
 """
 
 
-def rate(schedule: Schedule, round: int) -> float:
+def evaluate_schedule(schedule: Schedule, round: int) -> float:
     """Return the value of a schedule in a round. A plain number has the same value in every round."""
     # A number is by far the most frequent case, in every round of every rank.
-    return schedule if isinstance(schedule, float) else _parse(str(schedule))(round + 1)
+    return schedule if isinstance(schedule, float) else _parse_schedule(str(schedule))(round + 1)
 
 
-def step_size(schedule: Schedule | None, round: int, task: Task, coupling: float = 0.0) -> float:
+def compute_step_size(schedule: Schedule | None, round: int, task: Task, coupling: float = 0.0) -> float:
     """Return a schedule's value in a round. None stands for 1 / (L + coupling), with L the task's Lipschitz constant.
 
     ``coupling`` is the contribution of the method's own terms to that constant. Planning refuses None for a task
@@ -34,7 +34,7 @@ def step_size(schedule: Schedule | None, round: int, task: Task, coupling: float
     """
     if schedule is None:
         return 1.0 / (cast(Smooth, task).smoothness + coupling)
-    return rate(schedule, round)
+    return evaluate_schedule(schedule, round)
 
 
 def is_limit(schedule: Schedule) -> bool:
@@ -42,18 +42,18 @@ def is_limit(schedule: Schedule) -> bool:
     return isinstance(schedule, str) and schedule.lstrip().startswith("<=")
 
 
-def check_schedule(schedule: Schedule | None, setting_name: str, limits: bool = False) -> None:
+def check_schedule(schedule: Schedule | None, setting_name: str, accepts_limits: bool = False) -> None:
     """Raise ConfigError for an invalid or negative schedule.
 
-    ``setting_name`` names the component and its setting, and ``limits`` says whether the component accepts upper
-    limits.
+    ``setting_name`` names the component and its setting, and ``accepts_limits`` says whether the component accepts
+    upper limits.
     """
     if schedule is None:
         return
-    if is_limit(schedule) and not limits:
+    if is_limit(schedule) and not accepts_limits:
         raise ConfigError(f"{setting_name} is {schedule!r}, and its steps have a fixed size. Leave out '<='.")
     try:
-        value = rate(schedule, 0)
+        value = evaluate_schedule(schedule, 0)
     except ConfigError as error:
         raise ConfigError(f"{setting_name}: {error}") from None
     if not (math.isfinite(value) and value >= 0):
@@ -61,7 +61,7 @@ def check_schedule(schedule: Schedule | None, setting_name: str, limits: bool = 
 
 
 @cache
-def _parse(text: str) -> Callable[[int], float]:
+def _parse_schedule(text: str) -> Callable[[int], float]:
     """Return the function of t that the text of a schedule describes."""
     # Only four fixed forms are parsed, because a setting must never run code.
     formula = text.replace(" ", "").removeprefix("<=")

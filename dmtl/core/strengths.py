@@ -12,7 +12,7 @@ from dmtl.core._component import Component
 from dmtl.core.arrays import Mat
 from dmtl.core.errors import ConfigError
 
-__all__ = ["Scaled", "Strength", "absolute", "amount", "check_strength", "is_relative"]
+__all__ = ["Scaled", "Strength", "check_strength", "get_numeric_strength", "is_relative", "resolve_relative_strengths"]
 
 Strength = float | str
 """A number, or a percentage such as ``10%`` of the smallest strength at which the penalised part of all models is 0.
@@ -41,8 +41,11 @@ class Scaled(Component):
         return gradients
 
 
-def amount(strength: Strength) -> float:
-    """Return a numeric strength. Raises ConfigError for a relative one, which ``absolute`` must convert first."""
+def get_numeric_strength(strength: Strength) -> float:
+    """Return a numeric strength.
+
+    Raises ConfigError for a relative one, which ``resolve_relative_strengths`` must convert first.
+    """
     if isinstance(strength, str):
         raise ConfigError(
             f"the strength {strength!r} is relative to the gradients of all tasks, which are not known here. "
@@ -54,7 +57,7 @@ def amount(strength: Strength) -> float:
 def check_strength(method: str, strength: Strength, name: str = "strength") -> None:
     """Raise ConfigError unless a strength is a finite, non-negative number or percentage."""
     try:
-        value = _share(strength) if isinstance(strength, str) else strength
+        value = _parse_percentage(strength) if isinstance(strength, str) else strength
     except ValueError:
         value = math.nan
     if not (math.isfinite(value) and value >= 0):
@@ -65,12 +68,12 @@ def check_strength(method: str, strength: Strength, name: str = "strength") -> N
 
 def is_relative(component: Component) -> bool:
     """Return whether a component, or a component among its settings, has a relative strength."""
-    return bool(_relative(component, "dual_norms") or _relative(component, "norms")) or any(
-        map(is_relative, _get_nested(component).values())
-    )
+    return bool(
+        _find_relative_strengths(component, "dual_norms") or _find_relative_strengths(component, "norms")
+    ) or any(map(is_relative, _get_nested_components(component).values()))
 
 
-def absolute(component: P, gradients: Mat, models: Callable[[], Mat] | None = None) -> P:
+def resolve_relative_strengths(component: P, gradients: Mat, models: Callable[[], Mat] | None = None) -> P:
     """Return a copy of a component with every relative strength converted to a number.
 
     ``gradients`` (d, n) has a column for each task: the gradient of its loss at the point where the intercepts are
@@ -81,32 +84,39 @@ def absolute(component: P, gradients: Mat, models: Callable[[], Mat] | None = No
     """
     penalised_gradients = component.penalised(gradients) if isinstance(component, Scaled) else gradients
     numbers = {
-        name: share * norm(penalised_gradients) for name, (share, norm) in _relative(component, "dual_norms").items()
+        name: share * norm(penalised_gradients)
+        for name, (share, norm) in _find_relative_strengths(component, "dual_norms").items()
     }
     if models:
-        numbers |= {name: share * norm(models()) for name, (share, norm) in _relative(component, "norms").items()}
+        numbers |= {
+            name: share * norm(models()) for name, (share, norm) in _find_relative_strengths(component, "norms").items()
+        }
     nested_components = {
-        name: absolute(part, penalised_gradients) for name, part in _get_nested(component).items() if is_relative(part)
+        name: resolve_relative_strengths(part, penalised_gradients)
+        for name, part in _get_nested_components(component).items()
+        if is_relative(part)
     }
     dataclass_instance: Any = component
     return replace(dataclass_instance, **numbers, **nested_components) if numbers or nested_components else component
 
 
-def _relative(component: Component, kind: str) -> dict[str, tuple[float, Callable[[Mat], float]]]:
+def _find_relative_strengths(component: Component, kind: str) -> dict[str, tuple[float, Callable[[Mat], float]]]:
     """Return the fraction and the norm of each relative strength that is listed in the attribute ``kind``."""
     norms = getattr(component, kind) if isinstance(component, Scaled) else {}
     strengths = {name: getattr(component, name) for name in norms}
-    return {name: (_share(value), norms[name]) for name, value in strengths.items() if isinstance(value, str)}
+    return {
+        name: (_parse_percentage(value), norms[name]) for name, value in strengths.items() if isinstance(value, str)
+    }
 
 
-def _get_nested(component: Any) -> dict[str, Component]:
+def _get_nested_components(component: Any) -> dict[str, Component]:
     """Return the settings that are themselves components."""
     settings = fields(component) if is_dataclass(component) else ()
     values = {field.name: getattr(component, field.name) for field in settings}
     return {name: value for name, value in values.items() if isinstance(value, Component)}
 
 
-def _share(text: str) -> float:
+def _parse_percentage(text: str) -> float:
     """Return the fraction that a percentage stands for, such as 0.1 for ``10%``. Other text raises ValueError."""
     number, percent, rest = text.partition("%")
     if not percent or rest.strip():

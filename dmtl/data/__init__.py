@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
+from dmtl.core.lazy import make_lazy_exports
 
 COMPONENTS = {
     "data": {
@@ -117,7 +117,7 @@ if TYPE_CHECKING:
     from dmtl.data.synthetic import Synthetic as Synthetic
     from dmtl.data.watch import Watch as Watch
 else:
-    __getattr__, __dir__, __all__ = lazy(
+    __getattr__, __dir__, __all__ = make_lazy_exports(
         __name__,
         COMPONENTS,
         _fetching=("fetch",),

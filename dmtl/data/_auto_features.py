@@ -51,9 +51,9 @@ def make_dictionary(marginals: Mat, seed: int, classes: int) -> Dictionary:
 
     ``classes`` is the number of classes, or 0 if the targets are quantities or counts.
     """
-    return _make_cached(np.asarray(marginals, np.float64).tobytes(), seed, max(classes - 1, 1))
+    return _make_cached_dictionary(np.asarray(marginals, np.float64).tobytes(), seed, max(classes - 1, 1))
 
 
 @lru_cache(maxsize=8)
-def _make_cached(marginals: bytes, seed: int, scores: int) -> Dictionary:
+def _make_cached_dictionary(marginals: bytes, seed: int, scores: int) -> Dictionary:
     return Dictionary(np.frombuffer(marginals).reshape(len(GRID) + 1, -1), seed, scores)

@@ -23,7 +23,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mat, Vec
 
 __all__ = ["GRID", "Dictionary", "agree_on_marginals", "describe_marginals"]
@@ -38,11 +38,11 @@ MARGIN = 0.3
 
 It is in standard deviations, as is ``LARGEST_VALUE``, the bound on all linear terms.
 """
-MOST_DISTINCT = 64
-PARAMETERS = 240
+MAX_DISTINCT_VALUES = 64
+PARAMETER_BUDGET = 240
 """The number of model parameters that the dictionary aims at."""
-LEAST_NONLINEAR = 30
-MOST_WAVES = 24
+MIN_NONLINEAR_FEATURES = 30
+MAX_WAVES = 24
 SMOOTH_WAVES = 3
 CURVE_SHARE = 0.45
 PRODUCT_SHARE = 0.5
@@ -56,7 +56,7 @@ def describe_marginals(x: Mat) -> Mat:
     """
     sorted_x = np.sort(x, axis=0)
     shares = np.array([np.searchsorted(column, GRID) for column in sorted_x.T]).reshape(-1, len(GRID)).T / len(x)
-    distinct_counts = np.minimum(1 + (np.diff(sorted_x, axis=0) > 0).sum(axis=0), MOST_DISTINCT)
+    distinct_counts = np.minimum(1 + (np.diff(sorted_x, axis=0) > 0).sum(axis=0), MAX_DISTINCT_VALUES)
     return np.vstack((shares, distinct_counts))
 
 
@@ -64,11 +64,13 @@ def agree_on_marginals(reports: Sequence[Mat]) -> Mat:
     """Combine the sites' reports into common marginals by a trimmed mean. Reports that are not finite are ignored."""
     finite_reports = [report for report in reports if np.isfinite(report).all()]
     if not finite_reports:
-        return np.tile(np.append((1 + np.tanh(0.8 * GRID)) / 2, MOST_DISTINCT)[:, None], reports[0].shape[1])
+        return np.tile(np.append((1 + np.tanh(0.8 * GRID)) / 2, MAX_DISTINCT_VALUES)[:, None], reports[0].shape[1])
     sorted_reports = np.sort(finite_reports, axis=0)
     trim_count = len(finite_reports) // 4
     shares = np.clip(sorted_reports[trim_count : len(finite_reports) - trim_count, :-1], 0.0, 1.0).mean(axis=0)
-    distinct_counts = np.clip(np.round(sorted_reports[len(finite_reports) - 1 - trim_count, -1]), 1, MOST_DISTINCT)
+    distinct_counts = np.clip(
+        np.round(sorted_reports[len(finite_reports) - 1 - trim_count, -1]), 1, MAX_DISTINCT_VALUES
+    )
     # Rounded, so that the last bits of the scale on different processors do not change the dictionary.
     return np.vstack((np.round(np.maximum.accumulate(shares, axis=0), 6), distinct_counts))
 
@@ -93,16 +95,16 @@ class Dictionary:
         distinct_counts = marginals[-1].astype(np.int64)
         self.columns = len(distinct_counts)
         self.limits = _find_limits(marginals)
-        budget = max(PARAMETERS // scores - self.columns, LEAST_NONLINEAR)
+        budget = max(PARAMETER_BUDGET // scores - self.columns, MIN_NONLINEAR_FEATURES)
         wave_counts = _count_waves(distinct_counts, int(budget * (CURVE_SHARE if self.columns > 1 else 1)))
         self.wave_columns = np.repeat(np.arange(self.columns), wave_counts)
         self.frequencies = np.concatenate([np.arange(1, count + 1) for count in wave_counts] or [np.zeros(0, np.int64)])
-        self.ramps = _draw_ramps(distinct_counts, budget - len(self.frequencies), stream(seed, Purpose.FEATURES))
+        self.ramps = _draw_ramps(distinct_counts, budget - len(self.frequencies), make_rng(seed, Purpose.FEATURES))
 
     def __call__(self, x: Mat) -> Mat:
         """Return the features (m, q) of the standardised rows ``x`` (m, p)."""
         x = x.astype(np.float64, copy=False)
-        positions = self.locate(x)
+        positions = self.compute_positions(x)
         waves = np.cos(np.pi * self.frequencies * positions[:, self.wave_columns]) / self.frequencies
         padded_positions = np.column_stack((positions, np.full(len(x), 2.0)))
         products = np.ones((len(x), len(self.ramps.columns)))
@@ -110,7 +112,7 @@ class Dictionary:
             products *= np.clip(steepness * (padded_positions[:, columns] - thresholds), -1.0, 1.0)
         return np.hstack((np.clip(x, *self.limits), waves, products))
 
-    def locate(self, x: Mat) -> Mat:
+    def compute_positions(self, x: Mat) -> Mat:
         """Return the positions (m, p) in [0, 1] of standardised rows."""
         positions: Mat = (1 + np.tanh(0.75 * x)) / 4
         for column in range(self.columns):
@@ -143,7 +145,7 @@ def _find_limits(marginals: Mat) -> Mat:
 
 def _count_waves(distinct_counts: NDArray[np.int64], budget: int) -> NDArray[np.int64]:
     """Return the number of cosines for each column, which is as large as the budget and its distinct values allow."""
-    for max_waves in range(MOST_WAVES, 0, -1):
+    for max_waves in range(MAX_WAVES, 0, -1):
         wave_counts: NDArray[np.int64] = np.where(distinct_counts > 2, np.minimum(distinct_counts - 1, max_waves), 0)
         if wave_counts.sum() <= budget:
             return wave_counts

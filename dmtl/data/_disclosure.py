@@ -55,17 +55,17 @@ class Gate(NamedTuple):
     min_count: int = 1
 
     @property
-    def active(self) -> bool:
+    def is_active(self) -> bool:
         """Whether anything is withheld."""
         return self.min_count > 1
 
-    def allows(self, rows: int, parameters: int = 0) -> bool:
+    def can_disclose(self, rows: int, parameters: int = 0) -> bool:
         """Return whether a site may send a statistic of ``rows`` rows, for a model with ``parameters`` parameters."""
-        return not self.active or rows >= self.count_needed(parameters)
+        return not self.is_active or rows >= self.count_required_rows(parameters)
 
-    def count_needed(self, parameters: int) -> int:
+    def count_required_rows(self, parameters: int) -> int:
         """Return the number of rows that the sufficient statistics of a model of this size must cover."""
-        return max(self.min_count, ROWS_PER_PARAMETER * parameters) if self.active else 1
+        return max(self.min_count, ROWS_PER_PARAMETER * parameters) if self.is_active else 1
 
     def select_frequent(self, values: Sequence[T], counts: Sequence[int]) -> list[T]:
         """Return the values that are frequent enough to be disclosed, given the number of rows that have each."""
@@ -73,10 +73,10 @@ class Gate(NamedTuple):
 
     def redact(self, note: str) -> str:
         """Return a note from a file reader, without any quoted cell values if disclosure control is active."""
-        return re.sub(r"""(, )?['"].*['"],?""", "", note, flags=re.DOTALL) if self.active else note
+        return re.sub(r"""(, )?['"].*['"],?""", "", note, flags=re.DOTALL) if self.is_active else note
 
     @staticmethod
-    def blank(numbers: Vec) -> Vec:
+    def mask_numbers(numbers: Vec) -> Vec:
         """Return the substitute that a site with too few rows sends in place of ``numbers``.
 
         A single number, such as the curvature on which every step size depends, is rounded away from 0 to a power of
@@ -88,12 +88,12 @@ class Gate(NamedTuple):
         return np.where(np.isfinite(numbers), substitute, numbers)
 
     @contextmanager
-    def guard(self, site: str) -> Iterator[None]:
+    def keep_errors_private(self, site: str) -> Iterator[None]:
         """Apply ``mark_private`` to a ConfigError that arises while a site reads its own file."""
         try:
             yield
         except ConfigError as error:
-            if self.active and not isinstance(error, SharedError):
+            if self.is_active and not isinstance(error, SharedError):
                 mark_private(error, site)
             raise
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from dmtl.core.errors import ConfigError
 from dmtl.data._published import Source, find_source
-from dmtl.data.optional import optional_module
+from dmtl.data.optional import import_optional_module
 
 __all__ = ["fetch"]
 
@@ -46,14 +46,14 @@ def fetch(name: str) -> Path:
     try:
         source.read()
     except ConfigError:
-        _download(source)
+        _download_file(source)
     print(f"{source.name}: {source.path}\nAuthors: {source.authors}\nTerms: {source.terms}")
     return source.path
 
 
-def _download(source: Source) -> None:
+def _download_file(source: Source) -> None:
     """Download a file into the cache, where it gets its final name only once it is complete and its hash is right."""
-    pooch = optional_module(source.name, "pooch", "pooch")
+    pooch = import_optional_module(source.name, "pooch", "pooch")
     path = source.path
     downloader = pooch.HTTPDownloader(timeout=_TIMEOUT)
     try:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from copy import copy
 from typing import Any, Self
 
-from dmtl._inputs.text import name_list
+from dmtl._inputs.text import parse_names
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate
 from dmtl.data.collective import OwnRanks
@@ -16,9 +16,9 @@ from dmtl.data.tables._labels.cells import make_task_order, recode_for_model
 from dmtl.data.tables._same_rows import check_same_rows, hash_rows
 from dmtl.data.tables._sources import RankSources, Sources
 from dmtl.data.tables.frames import frame_table, to_pandas
-from dmtl.data.tables.own import ask_task_names, number_equal_names, pool_of_ranks
-from dmtl.data.tables.pooling import pooled
-from dmtl.data.tables.table import Reading, Table, Text
+from dmtl.data.tables.own import build_rank_pool, gather_task_names, number_equal_names
+from dmtl.data.tables.pooling import build_pool
+from dmtl.data.tables.table import ReadOptions, Table, Text
 from dmtl.data.tables.targets import Asked
 
 __all__ = ["Frame"]
@@ -32,7 +32,7 @@ class Frame(File):
 
     _frame: Any = None
 
-    def holding(self, frame: Any) -> Self:
+    def attach_frame(self, frame: Any) -> Self:
         """Return a copy of this source that holds ``frame``; raise ConfigError if that is not a data frame."""
         if not hasattr(frame, "columns"):
             raise ConfigError(f"the data are of type {type(frame).__name__}. Give a data frame of pandas or polars.")
@@ -43,26 +43,26 @@ class Frame(File):
     @property
     def splits(self) -> bool:
         """Whether each rank can read its own rows alone. It cannot with several targets or a minimum task size."""
-        return len(name_list(self.target)) == 1 and self.least <= 1
+        return len(parse_names(self.target)) == 1 and self.least <= 1
 
-    def _load(self, ranks: int, options: Reading, target_options: Asked) -> Pool:
-        return pooled(Sources(lambda settings: [self._table(settings)]), options, target_options, self.least)
+    def _load(self, ranks: int, options: ReadOptions, target_options: Asked) -> Pool:
+        return build_pool(Sources(lambda settings: [self._read_table(settings)]), options, target_options, self.least)
 
     def _load_ranks(
         self,
         own_ranks: OwnRanks,
         assign_tasks: Callable[[tuple[str, ...]], list[str]],
-        options: Reading,
+        options: ReadOptions,
         target_options: Asked,
     ) -> Pool:
-        table = self._table(options)
+        table = self._read_table(options)
         sort_key = make_task_order([table], options.task)
         tasks = (
-            tuple(sorted({*table.text(options.task).values} - {""}, key=sort_key))
+            tuple(sorted({*table.get_text_column(options.task).values} - {""}, key=sort_key))
             if options.task in table.columns
             else ()
         )
-        site_names = ask_task_names(own_ranks, lambda _: tasks, repr(self.path))
+        site_names = gather_task_names(own_ranks, lambda _: tasks, repr(self.path))
         rank = own_ranks.ranks[0]
         if site_names is None:
             rows_hash = hash_rows([table], options)
@@ -72,8 +72,8 @@ class Frame(File):
             labels = assign_tasks(tasks)
             unassigned_tasks = {*tasks} - {*labels} if rank == 0 else set()
             local_tasks = {"", *unassigned_tasks, *(labels[rank] for rank in own_ranks.ranks)}
-            table = table.kept(options._replace(keep=local_tasks.__contains__))._replace(rank=rank)
-            return pool_of_ranks(
+            table = table.select_tasks(options._replace(keep=local_tasks.__contains__))._replace(rank=rank)
+            return build_rank_pool(
                 RankSources(lambda _: [table], labels, own_ranks), own_ranks, labels, options, target_options, tasks
             )
         if not own_ranks.one_each:
@@ -85,20 +85,20 @@ class Frame(File):
         columns = {name: column for name, column in table.columns.items() if name != options.task}
         table = table._replace(columns=columns, name=labels[rank], number=rank, rank=rank)
         gate = Gate(self.min_count or (MIN_COUNT if own_ranks.size > 1 else 1))
-        return pool_of_ranks(
+        return build_rank_pool(
             RankSources(lambda _: [table], labels, own_ranks, gate), own_ranks, labels, options, target_options, ()
         )
 
-    def _table(self, options: Reading) -> Table:
+    def _read_table(self, options: ReadOptions) -> Table:
         """Convert the data frame to a table, with the types of its columns adjusted to the options."""
         if self._frame is None:
             raise ConfigError(f"the rows of {self.path!r} were in memory, and are not stored. Give the frame again.")
         table = recode_for_model(frame_table(self.path, self._frame, options), options)
-        text_columns = {name: table.text(name) for name in options.text if name in table.columns}
+        text_columns = {name: table.get_text_column(name) for name in options.text if name in table.columns}
         # As in R, a formula does not convert strings to numbers, so "1" and "2" are categories.
         digit_column_names = [
             name
-            for name, (_, series) in zip(options.spell_names(self._frame.columns), self._frame.items(), strict=True)
+            for name, (_, series) in zip(options.normalise_names(self._frame.columns), self._frame.items(), strict=True)
             if options.formula and isinstance(column := table.columns.get(name), Text)
             if "".join(column.values).isdecimal() and all(isinstance(cell, str) for cell in series.dropna().unique())
         ]

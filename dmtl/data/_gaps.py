@@ -13,12 +13,12 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data.scale import Statistics, bound_rounding, common_scale
-from dmtl.data.sparse import filled_with, known_means, moments
+from dmtl.data.scale import Statistics, bound_rounding_error, compute_common_scale
+from dmtl.data.sparse import compute_moments, compute_observed_means, fill_nans
 
-__all__ = ["KnownValues", "Population", "describe_known", "estimate_population"]
+__all__ = ["KnownValues", "Population", "describe_observed_values", "estimate_population"]
 
-_FAR = 5.0
+_OUTLIER_DEVIATIONS = 5.0
 """The number of common standard deviations from the median beyond which a task's mean is an outlier.
 
 Such a task is left out of the population estimate and imputes its own mean.
@@ -32,7 +32,7 @@ class KnownValues(NamedTuple):
     variance: Vec
     count: Vec  # type: ignore[assignment]  # It shadows tuple.count.
 
-    def where(self, is_selected: Mask) -> KnownValues:
+    def mask_features(self, is_selected: Mask) -> KnownValues:
         """Return these statistics with zeros, which mean no observed values, for the features outside a mask (p,)."""
         return KnownValues(*(np.where(is_selected, part, 0.0) for part in (self.mean, self.variance, self.count)))
 
@@ -49,7 +49,7 @@ class Population(NamedTuple):
     reach: Vec
     """The largest distance from ``mean`` at which a task's own mean is not an outlier."""
 
-    def filling(self, task_values: KnownValues, shrink: bool, keeps_constant: bool = False) -> Vec:
+    def compute_fill_values(self, task_values: KnownValues, shrink: bool, keeps_constant: bool = False) -> Vec:
         """Return the value (p,) that a task imputes for each feature, or NaN where no task has observed one.
 
         With ``shrink``, the task's mean is shrunk towards the mean of all tasks. With ``keeps_constant``, a feature
@@ -62,7 +62,7 @@ class Population(NamedTuple):
             is_typical = (np.abs(task_values.mean - self.mean) <= self.reach) & (sampling_variance > 0)
             if keeps_constant:
                 is_typical &= (task_values.count < 2) | (
-                    np.sqrt(task_values.variance) > bound_rounding(task_values.mean)
+                    np.sqrt(task_values.variance) > bound_rounding_error(task_values.mean)
                 )
             common_share = sampling_variance / np.where(is_typical, sampling_variance + self.between, 1.0)
             mean = np.where(
@@ -71,10 +71,10 @@ class Population(NamedTuple):
         return np.where(task_values.count > 0, mean, self.mean)
 
 
-def describe_known(x: Mat) -> KnownValues:
+def describe_observed_values(x: Mat) -> KnownValues:
     """Return mean, variance and number of the values that are not NaN in each column of ``x`` (m, p)."""
-    mean, count = known_means(x)
-    _, variance = moments(filled_with(x, mean))
+    mean, count = compute_observed_means(x)
+    _, variance = compute_moments(fill_nans(x, mean))
     return KnownValues(mean, variance * x.shape[0] / np.maximum(count, 1), count.astype(np.float64))
 
 
@@ -82,10 +82,10 @@ def estimate_population(tasks: Sequence[KnownValues]) -> Population:
     """Estimate the population of the tasks. False reports of a minority move it by a few deviations at most."""
     means, variances, counts = (np.array(part, np.float64) for part in zip(*tasks, strict=True))
     means[~(counts > 0)] = np.nan
-    scale = common_scale([Statistics(*pair) for pair in zip(means, variances, strict=True)])
+    scale = compute_common_scale([Statistics(*pair) for pair in zip(means, variances, strict=True)])
     if scale is None:
         return Population(*np.full((4, means.shape[1]), np.nan))
-    reach = _FAR * scale.deviation
+    reach = _OUTLIER_DEVIATIONS * scale.deviation
     is_typical = (np.abs(means - scale.mean) <= reach) & (variances >= 0)
     largest_count = 4 * np.maximum(np.median(np.nan_to_num(counts, posinf=0.0), axis=0), 1)
     counts = np.where(is_typical, np.clip(counts, 1, largest_count), 0.0)

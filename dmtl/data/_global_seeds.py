@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 
 import numpy as np
 
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 
 __all__ = ["seed_globally"]
 
@@ -17,7 +17,7 @@ __all__ = ["seed_globally"]
 @contextmanager
 def seed_globally(seed: int, draw: int = 0) -> Iterator[None]:
     """Seed Python, numpy, and PyTorch if it is loaded, and restore their states afterwards."""
-    python_seed, numpy_seed, torch_seed = stream(seed, Purpose.DATA, round=draw).integers(2**32, size=3).tolist()
+    python_seed, numpy_seed, torch_seed = make_rng(seed, Purpose.DATA, round=draw).integers(2**32, size=3).tolist()
     with ExitStack() as stack:
         stack.callback(random.setstate, random.getstate())
         stack.callback(np.random.set_state, np.random.get_state())  # noqa: NPY002

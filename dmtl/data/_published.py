@@ -18,11 +18,11 @@ from typing import Any, ClassVar, Literal, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.errors import ConfigError, unknown
+from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.data.pool import Data, Pool
 
 __all__ = [
-    "SETS",
+    "PUBLISHED_SETS",
     "WISDM",
     "ComputerSurvey",
     "Landmine",
@@ -85,11 +85,11 @@ class PublishedSet(Data):
     _source: ClassVar[Source]
 
     @abstractmethod
-    def _parse(self, content: bytes) -> Pool:
+    def _parse_content(self, content: bytes) -> Pool:
         """Parse the content of the published file into a pool."""
 
     def load(self, ranks: int, seed: int) -> Pool:
-        return self._parse(self._source.read())
+        return self._parse_content(self._source.read())
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,8 +111,8 @@ class School(PublishedSet):
         _NO_LICENCE,
     )
 
-    def _parse(self, content: bytes) -> Pool:
-        return _join_cells(content, "X", "Y")
+    def _parse_content(self, content: bytes) -> Pool:
+        return _read_cell_arrays(content, "X", "Y")
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,8 +133,8 @@ class Landmine(PublishedSet):
         _NO_LICENCE,
     )
 
-    def _parse(self, content: bytes) -> Pool:
-        return replace(_join_cells(content, "feature", "label"), classes=2)
+    def _parse_content(self, content: bytes) -> Pool:
+        return replace(_read_cell_arrays(content, "feature", "label"), classes=2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +155,7 @@ class ComputerSurvey(PublishedSet):
         _NO_LICENCE,
     )
 
-    def _parse(self, content: bytes) -> Pool:
+    def _parse_content(self, content: bytes) -> Pool:
         arrays = _read_matlab(content)
         ratings = arrays["likeBuy"]
         people, computers = np.indices(ratings.shape).reshape(2, -1)
@@ -189,7 +189,7 @@ class Parkinsons(PublishedSet):
         "Those of data set 189 in the UCI Machine Learning Repository apply. Cite the paper.",
     )
 
-    def _parse(self, content: bytes) -> Pool:
+    def _parse_content(self, content: bytes) -> Pool:
         header, *lines = content.decode("ascii").splitlines()
         columns = dict(zip(header.split(), np.loadtxt(lines).T, strict=True))
         patients = columns.pop("subject#")
@@ -216,7 +216,7 @@ class WISDM(PublishedSet):
         "http://www.cis.fordham.edu/wisdm/",
     )
 
-    def _parse(self, content: bytes) -> Pool:
+    def _parse_content(self, content: bytes) -> Pool:
         # Readers of ARFF refuse this header, in which two attributes have no type.
         header, _, body = content.decode("ascii").partition("@data")
         names = [line.split()[1].strip('"') for line in header.splitlines() if line.startswith("@attribute")]
@@ -227,16 +227,16 @@ class WISDM(PublishedSet):
         return replace(pool, classes=len(activities), kinds=tuple(activities.tolist()), missing="shrunk")
 
 
-SETS: dict[str, type[PublishedSet]] = {
+PUBLISHED_SETS: dict[str, type[PublishedSet]] = {
     kind._source.name: kind for kind in (School, Landmine, ComputerSurvey, Parkinsons, WISDM)
 }
 
 
 def find_source(name: str) -> Source:
     """Return the source of the published data set ``name``. Raises ConfigError for an unknown name."""
-    if name not in SETS:
-        raise unknown("downloadable data set", name, SETS)
-    return SETS[name]._source
+    if name not in PUBLISHED_SETS:
+        raise make_unknown_name_error("downloadable data set", name, PUBLISHED_SETS)
+    return PUBLISHED_SETS[name]._source
 
 
 def is_fetched(name: str) -> bool:
@@ -250,7 +250,7 @@ def _read_matlab(content: bytes) -> Any:
     return loadmat(BytesIO(content))
 
 
-def _join_cells(content: bytes, features: str, targets: str) -> Pool:
+def _read_cell_arrays(content: bytes, features: str, targets: str) -> Pool:
     """Return the pool of a MATLAB file whose cell arrays ``features`` and ``targets`` have one cell for each task."""
     arrays = _read_matlab(content)
     blocks = [*arrays[features].ravel()]

@@ -12,12 +12,12 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Pool
-from dmtl.data.sparse import dense
-from dmtl.data.split import Rows, division, groups_of, is_training, keep_classes
+from dmtl.data.sparse import to_dense
+from dmtl.data.split import Rows, draw_parts, is_training, keep_classes_in_training, number_groups
 
-__all__ = ["divide_together", "has_shared_rows"]
+__all__ = ["draw_shared_parts", "has_shared_rows"]
 
-_COMPARED = 64
+_MAX_COMPARED_PAIRS = 64
 """The largest number of pairs of rows whose features are compared."""
 
 
@@ -28,20 +28,22 @@ def has_shared_rows(pool: Pool) -> bool:
     """
     if (np.diff(pool.group) > 0).all():
         return False
-    first_rows, _ = groups_of(pool.task, pool.group)
+    first_rows, _ = number_groups(pool.task, pool.group)
     repeated_groups = np.flatnonzero(np.diff(pool.group[first_rows]) == 0)
-    pairs = (first_rows[[index, index + 1]] for index in repeated_groups[:: 1 + len(repeated_groups) // _COMPARED])
-    features = (dense(pool.x[pair], "a comparison of rows") for pair in pairs)
+    pairs = (
+        first_rows[[index, index + 1]] for index in repeated_groups[:: 1 + len(repeated_groups) // _MAX_COMPARED_PAIRS]
+    )
+    features = (to_dense(pool.x[pair], "a comparison of rows") for pair in pairs)
     return any(np.array_equal(left_row, right_row, equal_nan=True) for left_row, right_row in features)
 
 
-def divide_together(
+def draw_shared_parts(
     pool: Pool, rows: Sequence[Rows], test: float, held_out: float, seed: int, keeps_classes: bool = True
 ) -> list[Rows]:
     """Return the part, such as ``TEST``, of each rank's ``rows``, such that a group has the same part on all ranks.
 
     The split is stratified by pairs of a rank and a class, and each group counts for the rarest pair in which it
-    occurs. Each pair keeps a group for training. The other arguments are those of ``division``.
+    occurs. Each pair keeps a group for training. The other arguments are those of ``draw_parts``.
     """
     all_rows = np.concatenate(rows)
     sizes = [*map(len, rows)]
@@ -51,9 +53,9 @@ def divide_together(
     _, rarest_positions, groups = np.unique(pool.group[all_rows[by_rarity]], return_index=True, return_inverse=True)
     strata = np.zeros(len(pool.y))
     strata[all_rows[by_rarity]] = pairs[by_rarity[rarest_positions]][groups]
-    part = division(replace(pool, y=strata, classes=int(pairs.max()) + 1), all_rows, test, held_out, seed, 0, False)
+    part = draw_parts(replace(pool, y=strata, classes=int(pairs.max()) + 1), all_rows, test, held_out, seed, 0, False)
     if keeps_classes and held_out:
-        part = keep_classes(part, pool.group[all_rows], pairs)
+        part = keep_classes_in_training(part, pool.group[all_rows], pairs)
     parts = np.split(part, np.cumsum(sizes)[:-1])
     for rank, rank_parts in enumerate(parts):
         if not is_training(rank_parts).any():

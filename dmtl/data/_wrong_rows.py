@@ -7,13 +7,13 @@ from typing import Literal, get_args
 
 import numpy as np
 
-from dmtl.core.errors import unknown
+from dmtl.core.errors import make_unknown_name_error
 from dmtl.data.pool import Dataset, Poison
 
 __all__ = ["WrongRows"]
 
 Kind = Literal["features", "targets", "columns", "codes", "other"]
-FACTOR = 1000.0
+UNIT_FACTOR = 1000.0
 MISSING_CODE = -9999.0
 COMMON_SEED = 0
 """The seed of the random linear model. All poisoned sites share it, which harms more than independent mistakes."""
@@ -36,13 +36,13 @@ class WrongRows(Poison):
 
     def __post_init__(self) -> None:
         if self.kind not in get_args(Kind):
-            raise unknown("kind of 'wrong-rows':", self.kind, get_args(Kind))
+            raise make_unknown_name_error("kind of 'wrong-rows':", self.kind, get_args(Kind))
 
     def __call__(self, data: Dataset, rng: np.random.Generator) -> Dataset:
         if self.kind == "features":
-            return replace(data, x=FACTOR * data.x)
+            return replace(data, x=UNIT_FACTOR * data.x)
         if self.kind == "targets":
-            return data if data.classes else replace(data, y=FACTOR * data.y)
+            return data if data.classes else replace(data, y=UNIT_FACTOR * data.y)
         if self.kind == "columns":
             return replace(data, x=data.x[:, ::-1].copy())
         if self.kind == "codes":

@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 ROWS = "rows"
 """The topic under which the ranks exchange the hashes of their rows."""
-_SAME = "Start all ranks with the same command."
+_SAME_COMMAND_ADVICE = "Start all ranks with the same command."
 if TYPE_CHECKING:
     _VIEW = bytes
 else:
@@ -85,7 +85,7 @@ class Collective(ABC):
         second_rank = self.size // 2
         answers = self.ask(topic, lambda: fact() if self.rank in (0, second_rank) else silent, kind)
         if answers[second_rank] != answers[0]:
-            raise ConfigError(f"ranks 0 and {second_rank} have different {what}. {_SAME}")
+            raise ConfigError(f"ranks 0 and {second_rank} have different {what}. {_SAME_COMMAND_ADVICE}")
         return answers[0]
 
     def ask_anew(self, topic: str, fact: T, kind: Any) -> list[T]:
@@ -138,7 +138,7 @@ class OwnRanks:
     def _order_by_rank(self, answers_by_process: Sequence[Sequence[bytes]]) -> list[bytes]:
         """Rearrange each process's list of answers into one list in rank order."""
         if [len(answers) for answers in answers_by_process] != np.bincount(self.process).tolist():
-            raise ConfigError(f"the processes differ in the number of ranks. {_SAME}")
+            raise ConfigError(f"the processes differ in the number of ranks. {_SAME_COMMAND_ADVICE}")
         iterators = [iter(answers) for answers in answers_by_process]
         return [next(iterators[process]) for process in self.process.tolist()]
 

@@ -7,22 +7,22 @@ from dataclasses import dataclass
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mat, Vec
-from dmtl.data.optional import installed_file
+from dmtl.data.optional import find_installed_file
 from dmtl.data.pool import Data, Pool
-from dmtl.data.split import spread_out
+from dmtl.data.split import draw_stratified_order
 
 __all__ = ["Digits", "DigitsOneVsRest"]
 
-SHARE = 179
+MAX_IMAGES_PER_TASK = 179
 """The number of images that each task can have if 1797 are divided among ten tasks."""
 
 
-def _read(source: str) -> tuple[Mat, Vec]:
+def _read_digits(source: str) -> tuple[Mat, Vec]:
     """Return the pixels (1797, 64) in [0, 1] and the digits (1797,). ``source`` names the data set in errors."""
     # Reading the file directly takes a tenth of a second, whereas importing scikit-learn takes one on each rank.
-    path = installed_file(source, "scikit-learn", "sklearn", "datasets/data/digits.csv.gz")
+    path = find_installed_file(source, "scikit-learn", "sklearn", "datasets/data/digits.csv.gz")
     table = np.loadtxt(path, delimiter=",")
     return table[:, :-1] / 16, table[:, -1].copy()
 
@@ -37,7 +37,7 @@ class Digits(Data):
     """
 
     def load(self, ranks: int, seed: int) -> Pool:
-        x, y = _read("digits")
+        x, y = _read_digits("digits")
         return Pool(x, y, task=np.zeros(len(y), dtype=np.int64), group=np.arange(len(y)), classes=10)
 
 
@@ -55,15 +55,16 @@ class DigitsOneVsRest(Data):
     """images of each task, 20 to 179; 0: all images, 179 or 180 per task"""
 
     def __post_init__(self) -> None:
-        if self.rows != 0 and not 20 <= self.rows <= SHARE:
+        if self.rows != 0 and not 20 <= self.rows <= MAX_IMAGES_PER_TASK:
             raise ConfigError(
-                f"'digits-one-vs-rest' has rows={self.rows}. rows is 20 to {SHARE} images of each task, or 0 for all."
+                f"'digits-one-vs-rest' has rows={self.rows}. rows is 20 to {MAX_IMAGES_PER_TASK} images of each task, "
+                f"or 0 for all."
             )
 
     def load(self, ranks: int, seed: int) -> Pool:
-        x, digit = _read("digits-one-vs-rest")
-        rng = stream(seed, Purpose.DATA)
-        sample = spread_out(digit, rng)[: 10 * self.rows or None]
+        x, digit = _read_digits("digits-one-vs-rest")
+        rng = make_rng(seed, Purpose.DATA)
+        sample = draw_stratified_order(digit, rng)[: 10 * self.rows or None]
         rows_by_digit = sample[np.argsort(digit[sample], kind="stable")]
         task = np.empty(len(digit), dtype=np.int64)
         task[rows_by_digit] = np.arange(len(rows_by_digit)) % 10

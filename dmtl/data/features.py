@@ -17,17 +17,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset, FeatureMap
 
-__all__ = ["MOST", "RBF", "Polynomial", "check_count", "mapped"]
+__all__ = ["MAX_MAPPED_FEATURES", "RBF", "Polynomial", "check_feature_count", "map_features"]
 
-MOST = 20_000
+MAX_MAPPED_FEATURES = 20_000
 """The largest number of features that a feature map may make."""
 
 
-def mapped(data: Dataset, transform: Callable[[Mat], Mat]) -> Dataset:
+def map_features(data: Dataset, transform: Callable[[Mat], Mat]) -> Dataset:
     """Apply ``transform`` to the features of a rank's training, held-out and test rows.
 
     The targets and the two halves of the training rows are unchanged. The generating parameters belong to the old
@@ -72,31 +72,31 @@ class RBF(FeatureMap):
 
     def drawn(self, columns: int, seed: int) -> Callable[[Mat], Mat]:
         """Return the map of rows (m, columns) to rows (m, count)."""
-        check_count("rbf", self.count, "count")
-        rng = stream(seed, Purpose.FEATURES)
-        draw = _orthogonal if self.orthogonal else _independent
+        check_feature_count("rbf", self.count, "count")
+        rng = make_rng(seed, Purpose.FEATURES)
+        draw = _draw_orthogonal_frequencies if self.orthogonal else _draw_independent_frequencies
         width = sqrt(columns) if self.width is None else self.width
-        return partial(_waves, draw(self.count // 2, columns, rng) / width)
+        return partial(_compute_fourier_features, draw(self.count // 2, columns, rng) / width)
 
 
-def _waves(frequencies: Mat, x: Mat) -> Mat:
+def _compute_fourier_features(frequencies: Mat, x: Mat) -> Mat:
     angles = x.astype(np.float64, copy=False) @ frequencies.T
     waves: Mat = np.concatenate([np.cos(angles), np.sin(angles)], axis=1) / sqrt(len(frequencies))
     return waves
 
 
-def check_count(name: str, count: int, setting: str) -> None:
+def check_feature_count(name: str, count: int, setting: str) -> None:
     """Raise ConfigError if the map ``name`` makes too many features. The message advises lowering ``setting``."""
-    if count > MOST:
-        raise ConfigError(f"{name!r} makes {count:,} features, more than {MOST:,}. Lower {setting}.")
+    if count > MAX_MAPPED_FEATURES:
+        raise ConfigError(f"{name!r} makes {count:,} features, more than {MAX_MAPPED_FEATURES:,}. Lower {setting}.")
 
 
-def _independent(count: int, columns: int, rng: np.random.Generator) -> Mat:
+def _draw_independent_frequencies(count: int, columns: int, rng: np.random.Generator) -> Mat:
     """Draw Gaussian vectors (count, columns)."""
     return rng.standard_normal((count, columns))
 
 
-def _orthogonal(count: int, columns: int, rng: np.random.Generator) -> Mat:
+def _draw_orthogonal_frequencies(count: int, columns: int, rng: np.random.Generator) -> Mat:
     """Draw Gaussian vectors (count, columns), orthogonal to each other within each block of ``columns``."""
     blocks = []
     for start in range(0, count, columns):
@@ -136,19 +136,19 @@ class Polynomial(FeatureMap):
         """Return the map of rows (m, columns) to products; raise ConfigError if there are more than 20 000."""
         factor_count = columns + (self.offset > 0)
         count = comb(factor_count + self.degree - 1, self.degree)
-        if count > MOST:
+        if count > MAX_MAPPED_FEATURES:
             raise ConfigError(
-                f"'polynomial' with degree={self.degree} makes {count} features of {columns}, more than {MOST}. "
-                f"Lower the degree, or use rbf, whose count sets the number of features."
+                f"'polynomial' with degree={self.degree} makes {count} features of {columns}, more than "
+                f"{MAX_MAPPED_FEATURES}. Lower the degree, or use rbf, whose count sets the number of features."
             )
         monomials = list(combinations_with_replacement(range(factor_count), self.degree))
         multiplicities = [
             factorial(self.degree) / prod(map(factorial, Counter(monomial).values())) for monomial in monomials
         ]
-        return partial(_products, np.array(monomials), np.sqrt(multiplicities), sqrt(self.offset))
+        return partial(_compute_monomials, np.array(monomials), np.sqrt(multiplicities), sqrt(self.offset))
 
 
-def _products(factor_indices: NDArray[np.int64], weights: Vec, constant: float, x: Mat) -> Mat:
+def _compute_monomials(factor_indices: NDArray[np.int64], weights: Vec, constant: float, x: Mat) -> Mat:
     """Return weighted products of the columns of ``x``, one for each row of ``factor_indices`` (q, degree)."""
     x_double = x.astype(np.float64, copy=False)
     factors = np.column_stack([x_double, np.full(len(x), constant)])  # The constant is used only if it is not 0.

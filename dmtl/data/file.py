@@ -10,26 +10,26 @@ from pathlib import Path
 from typing import ClassVar, Literal
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.text import name_list, name_order
+from dmtl._inputs.text import make_name_key, parse_names
 from dmtl.core._observations import CLASS_LOSSES, COUNT_LOSSES, NUMBER_LOSSES, SQUARED_LOSSES
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
-from dmtl.data.tables._formula.agreement import read_by_formula
+from dmtl.data.tables._formula.agreement import add_formula_options
 from dmtl.data.tables._formula.syntax import parse_formula
 from dmtl.data.tables._stored import follow_schema
-from dmtl.data.tables.formats import files_of, read, read_task
+from dmtl.data.tables.formats import find_task_files, read_file_tables, read_task
 from dmtl.data.tables.former import FormerRules
-from dmtl.data.tables.own import own_pool
-from dmtl.data.tables.pooling import pooled
+from dmtl.data.tables.own import load_own_pool
+from dmtl.data.tables.pooling import build_pool
 from dmtl.data.tables.schema import Schema
-from dmtl.data.tables.streams import suffix
+from dmtl.data.tables.streams import get_format_suffix
 from dmtl.data.tables.survey import Sources
-from dmtl.data.tables.table import NONE, Reading, Rules, Table
+from dmtl.data.tables.table import NONE, ReadOptions, Rules, Table
 from dmtl.data.tables.targets import Asked
 
-__all__ = ["File", "continue_schema", "keep_stored_type", "read_for_loss"]
+__all__ = ["File", "adapt_file_to_loss", "adapt_file_to_schema", "keep_stored_type"]
 
 _SEPARATORS = {"comma": ",", "semicolon": ";", "tab": "\t", "\\t": "\t", "space": " "}
 
@@ -154,7 +154,7 @@ class File(Data):
             if getattr(self, key) < 0:
                 raise ConfigError(f"'file' has {key}={getattr(self, key)}. It is a whole number of at least 0.")
         column_names = [
-            *name_list(self.target),
+            *parse_names(self.target),
             self.task,
             self.group,
             self.test or "test",
@@ -168,53 +168,53 @@ class File(Data):
             )
 
     def load(self, ranks: int, seed: int) -> Pool:
-        return self._load(ranks, self.reading, self._asked)
+        return self._load(ranks, self.reading, self._target_options)
 
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
-        return self._load_ranks(own, arranged, self.reading, self._asked)
+        return self._load_ranks(own, arranged, self.reading, self._target_options)
 
-    def _load(self, ranks: int, options: Reading, target_options: Asked) -> Pool:
+    def _load(self, ranks: int, options: ReadOptions, target_options: Asked) -> Pool:
         files, notes = self._list_files(ranks, options)
 
-        def read_tables(settings: Reading) -> list[Table]:
+        def read_tables(settings: ReadOptions) -> list[Table]:
             tables = [read_task(name, number, file, settings) for number, (name, file) in enumerate(files.items())]
-            return tables or read(self.place(0), settings)
+            return tables or read_file_tables(self.place(0), settings)
 
         gate = Gate(max(self._min_count, 1) if files else 1)
-        pool = pooled(Sources(read_tables, gate=gate), options, target_options, self.least)
+        pool = build_pool(Sources(read_tables, gate=gate), options, target_options, self.least)
         return replace(pool, notes=(*notes, *pool.notes))
 
     def _load_ranks(
         self,
         own_ranks: OwnRanks,
         assign_tasks: Callable[[tuple[str, ...]], list[str]],
-        options: Reading,
+        options: ReadOptions,
         target_options: Asked,
     ) -> Pool:
-        return own_pool(self.path, self.place, own_ranks, assign_tasks, options, target_options, self._min_count)
+        return load_own_pool(self.path, self.place, own_ranks, assign_tasks, options, target_options, self._min_count)
 
     @property
     def splits(self) -> bool:
         """Whether each rank can read its own rows alone. It cannot, for example, if a row belongs to several tasks."""
         path = self.place(0)
-        if self.guessed and suffix(path) in (".svm", ".libsvm"):
+        if self.guessed and get_format_suffix(path) in (".svm", ".libsvm"):
             return False
-        if suffix(path) in (".npz", ".mat") and path.is_file():
-            target = read(path, self.reading._replace(only=(self.target,)))[0].columns.get(self.target)
+        if get_format_suffix(path) in (".npz", ".mat") and path.is_file():
+            target = read_file_tables(path, self.reading._replace(only=(self.target,)))[0].columns.get(self.target)
             if getattr(target, "shape", ())[1:] not in ((), (1,)):
                 return False
-        return len(name_list(self.target)) == 1 and self.least <= 1 and not self.by_type
+        return len(parse_names(self.target)) == 1 and self.least <= 1 and not self.by_type
 
     @property
-    def reading(self) -> Reading:
+    def reading(self) -> ReadOptions:
         """The settings of this source, converted to the options of the table readers."""
         rules = FormerRules() if self.guessed or self.by_type else Rules()
-        clean = rules.clean
+        clean = rules.clean_text
 
         def split_names(name_text: str) -> tuple[str, ...]:
-            return tuple(map(clean, name_list(name_text)))
+            return tuple(map(clean, parse_names(name_text)))
 
-        options = Reading(
+        options = ReadOptions(
             task=clean(self.task),
             targets=split_names(self.target),
             group=clean(self.group),
@@ -243,17 +243,17 @@ class File(Data):
             by_codes=self.by_codes and rules.has_schema,
             labelled=self.labelled,
         )
-        return read_by_formula(options, parse_formula(self.formula)) if self.formula else options
+        return add_formula_options(options, parse_formula(self.formula)) if self.formula else options
 
     def files(self, ranks: int) -> tuple[dict[str, Path], list[str]]:
         """Return the file of each task, in order, and notes on other files. There are none for a single table."""
         return self._list_files(ranks, self.reading)
 
-    def _list_files(self, ranks: int, options: Reading) -> tuple[dict[str, Path], list[str]]:
+    def _list_files(self, ranks: int, options: ReadOptions) -> tuple[dict[str, Path], list[str]]:
         if "{rank}" in self.path:
             return {str(rank): self.place(rank) for rank in range(ranks)}, []
-        files, notes = files_of(self.place(0), options)
-        order = sorted(files, key=lambda name: files[name].name if self.by_type else name_order(name))
+        files, notes = find_task_files(self.place(0), options)
+        order = sorted(files, key=lambda name: files[name].name if self.by_type else make_name_key(name))
         return {name: files[name] for name in order}, notes
 
     def place(self, rank: int) -> Path:
@@ -267,24 +267,24 @@ class File(Data):
         return self.min_count or (MIN_COUNT if has_pattern else 0)
 
     @property
-    def _auto_kind(self) -> bool:
+    def _infers_target_kind(self) -> bool:
         """Whether the settings leave open whether the targets are classes or quantities."""
         return self.target_kind in ("auto", "scales") and self.classes < 0
 
     @property
-    def _asked(self) -> Asked:
-        kind = "numbers" if self.exposure and self._auto_kind else self.target_kind
+    def _target_options(self) -> Asked:
+        kind = "numbers" if self.exposure and self._infers_target_kind else self.target_kind
         return Asked(f"{self.path!r}, target {self.target!r}", kind, self.classes, self.by_type)
 
 
-def read_for_loss(source: File, task: str, loss: str = "") -> Data:
+def adapt_file_to_loss(source: File, task: str, loss: str = "") -> Data:
     """Return a source that reads the targets as the classes or quantities that the model's loss needs.
 
     ``task`` is the name of the task component, and ``loss`` that of its loss. ``loss`` is empty if the task takes both
     kinds of targets, and in runs of earlier formats.
     """
-    target_options = source._asked
-    if source._auto_kind and not target_options.numbers:
+    target_options = source._target_options
+    if source._infers_target_kind and not target_options.requires_quantities:
         if task in COUNT_LOSSES or loss in NUMBER_LOSSES:
             target_options = target_options._replace(kind="numbers")
         elif loss in CLASS_LOSSES and not (source.trials or source.formula):  # These may yield success rates.
@@ -297,15 +297,15 @@ def read_for_loss(source: File, task: str, loss: str = "") -> Data:
 def keep_stored_type(source: Data) -> Data | None:
     """Return a source whose features keep their file's dtype, or None for a source that reads in its own way."""
     if type(source) is File:
-        source = _Adapted(source, source.reading, source._asked)
+        source = _Adapted(source, source.reading, source._target_options)
     return replace(source, how=source.how._replace(keeps_type=True)) if isinstance(source, _Adapted) else None
 
 
-def continue_schema(source: File, schema: Schema, classes: tuple[str, ...]) -> Data:
+def adapt_file_to_schema(source: File, schema: Schema, classes: tuple[str, ...]) -> Data:
     """Return a source that reads its file with the columns, categories and classes of an earlier run."""
     options = follow_schema(source.reading, schema)
     if schema.formula:
-        options = read_by_formula(options, parse_formula(schema.formula.text))
+        options = add_formula_options(options, parse_formula(schema.formula.text))
     options = options._replace(
         stored=schema,
         trials=options.trials or schema.trials,
@@ -316,7 +316,9 @@ def continue_schema(source: File, schema: Schema, classes: tuple[str, ...]) -> D
         model_names=dict.fromkeys(options.targets, classes),
         names=(*options.names, *(options.targets if classes else ())),
     )
-    return _Adapted(source, options, source._asked._replace(kind="classes" if classes else "numbers", stored=classes))
+    return _Adapted(
+        source, options, source._target_options._replace(kind="classes" if classes else "numbers", stored=classes)
+    )
 
 
 @dataclass(frozen=True)
@@ -326,7 +328,7 @@ class _Adapted(Data):
     own: ClassVar[bool] = True
 
     file: File
-    how: Reading
+    how: ReadOptions
     asked: Asked
 
     @property

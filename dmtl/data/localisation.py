@@ -7,10 +7,10 @@ from dataclasses import dataclass
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data.pool import Data, Pool, check_size
-from dmtl.network.generators.near import place
+from dmtl.data.pool import Data, Pool, check_pool_size
+from dmtl.network.generators.near import draw_position
 
 __all__ = ["Localisation"]
 
@@ -53,9 +53,15 @@ class Localisation(Data):
             raise ConfigError(f"'localisation' has side={self.side}. side is a length, above 0.")
 
     def load(self, ranks: int, seed: int) -> Pool:
-        check_size("localisation", ranks, self.rows + self.test, 4)
-        positions, targets, is_noisy = self.places(ranks, seed), self.targets(ranks, seed), self._noisy(ranks, seed)
-        measurements = [self._measure(k, positions[k], targets[k], bool(is_noisy[k]), seed) for k in range(ranks)]
+        check_pool_size("localisation", ranks, self.rows + self.test, 4)
+        positions, targets, is_noisy = (
+            self.places(ranks, seed),
+            self.targets(ranks, seed),
+            self._draw_noisy_ranks(ranks, seed),
+        )
+        measurements = [
+            self._draw_measurements(k, positions[k], targets[k], bool(is_noisy[k]), seed) for k in range(ranks)
+        ]
         rows_per_rank = self.rows + self.test
         return Pool(
             x=np.concatenate([x for x, _ in measurements]),
@@ -67,23 +73,23 @@ class Localisation(Data):
 
     def places(self, ranks: int, seed: int) -> Mat:
         """Return the positions (ranks, 2) of the sensors."""
-        return np.array([place(rank, self.side, seed) for rank in range(ranks)])
+        return np.array([draw_position(rank, self.side, seed) for rank in range(ranks)])
 
     def targets(self, ranks: int, seed: int) -> Mat:
         """Return the position (ranks, 2) of each rank's target."""
-        corners = np.array(CORNERS) + stream(seed, Purpose.DATA).uniform(0.0, 1.0, (len(CORNERS), 2))
+        corners = np.array(CORNERS) + make_rng(seed, Purpose.DATA).uniform(0.0, 1.0, (len(CORNERS), 2))
         targets: Mat = corners[np.arange(ranks) * len(CORNERS) // ranks]
         return targets
 
-    def _noisy(self, ranks: int, seed: int) -> Mask:
+    def _draw_noisy_ranks(self, ranks: int, seed: int) -> Mask:
         """Return a mask (ranks,) of the ranks with noisy bearings."""
-        order = stream(seed, Purpose.DATA, round=1).permutation(ranks)
+        order = make_rng(seed, Purpose.DATA, round=1).permutation(ranks)
         is_noisy: Mask = order < round(self.noisy * ranks)
         return is_noisy
 
-    def _measure(self, rank: int, x: Vec, target: Vec, is_noisy: bool, seed: int) -> tuple[Mat, Vec]:
+    def _draw_measurements(self, rank: int, x: Vec, target: Vec, is_noisy: bool, seed: int) -> tuple[Mat, Vec]:
         """Draw the features (m, 4) and distances (m,) of one rank, whose sensor is at ``x``."""
-        rng = stream(seed, Purpose.DATA, rank)
+        rng = make_rng(seed, Purpose.DATA, rank)
         bearing_noise, distance_noise = rng.uniform(0.01, 0.02), rng.uniform(0.1, 0.2)
         draws = rng.standard_normal((self.rows + self.test, 2))
         e = (target - x) / np.linalg.norm(target - x)

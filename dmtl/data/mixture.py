@@ -9,9 +9,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data.pool import Data, Pool, check_size
+from dmtl.data.pool import Data, Pool, check_pool_size
 
 __all__ = ["Mixture", "Recipe"]
 
@@ -70,30 +70,30 @@ class Mixture(Data):
 
     def recipe(self, ranks: int, seed: int) -> Recipe:
         """Return the parameters from which ``load`` draws the rows."""
-        return self._recipe(self.tasks or ranks, stream(seed, Purpose.DATA))
+        return self._draw_recipe(self.tasks or ranks, make_rng(seed, Purpose.DATA))
 
     def load(self, ranks: int, seed: int) -> Pool:
-        task_count, rng = self.tasks or ranks, stream(seed, Purpose.DATA)
-        check_size("mixture", max(task_count, self.features), self.components)
-        recipe = self._recipe(task_count, rng)
+        task_count, rng = self.tasks or ranks, make_rng(seed, Purpose.DATA)
+        check_pool_size("mixture", max(task_count, self.features), self.components)
+        recipe = self._draw_recipe(task_count, rng)
         m = int(recipe.rows.sum()) + task_count * self.test_rows
-        check_size("mixture", m, self.features)
+        check_pool_size("mixture", m, self.features)
         x, y, is_test = np.empty((m, self.features)), np.empty(m), np.zeros(m, dtype=np.bool_)
         start = 0
         for t, training_count in enumerate(recipe.rows):
             for size, is_test_block in ((int(training_count), False), (self.test_rows, True)):
-                x[start : start + size], y[start : start + size] = self._rows(recipe, t, size, rng)
+                x[start : start + size], y[start : start + size] = self._draw_rows(recipe, t, size, rng)
                 is_test[start : start + size] = is_test_block
                 start += size
         task = np.repeat(np.arange(task_count), recipe.rows + self.test_rows)
         return Pool(x, y, task, group=np.arange(m), classes=2, test=is_test)
 
-    def _recipe(self, task_count: int, rng: np.random.Generator) -> Recipe:
+    def _draw_recipe(self, task_count: int, rng: np.random.Generator) -> Recipe:
         rows = np.minimum(50 + rng.lognormal(4, 2, task_count).astype(np.int64), 1000)
         shares = np.stack([rng.dirichlet(np.full(self.components, self.alpha)) for _ in range(task_count)])
         return Recipe(rows, shares, rng.uniform(-1, 1, (self.components, self.features)))
 
-    def _rows(self, recipe: Recipe, t: int, size: int, rng: np.random.Generator) -> tuple[Mat, Vec]:
+    def _draw_rows(self, recipe: Recipe, t: int, size: int, rng: np.random.Generator) -> tuple[Mat, Vec]:
         """Draw the features (size, p) and labels (size,) of task ``t``, shuffled."""
         counts = rng.multinomial(size, recipe.shares[t])
         x = rng.uniform(-1, 1, (size, self.features))

@@ -9,27 +9,27 @@ from typing import Any
 
 from dmtl.core.errors import ConfigError
 
-__all__ = ["installed_file", "missing", "optional_module"]
+__all__ = ["find_installed_file", "import_optional_module", "make_missing_package_error"]
 
 
-def missing(source: str, package: str, extra: str = "data") -> ConfigError:
+def make_missing_package_error(source: str, package: str, extra: str = "data") -> ConfigError:
     """Return the error for a data source whose package is not installed."""
     return ConfigError(f"data {source!r} needs {package}: pip install 'dmtl[{extra}]'.")
 
 
-def optional_module(source: str, package: str, name: str, extra: str = "data") -> Any:
+def import_optional_module(source: str, package: str, name: str, extra: str = "data") -> Any:
     """Import module ``name`` of an optional package; raise ConfigError if it is not installed."""
     try:
         return import_module(name)
     except ImportError as error:
-        raise missing(source, package, extra) from error
+        raise make_missing_package_error(source, package, extra) from error
 
 
-def installed_file(source: str, package: str, name: str, path: str) -> Path:
+def find_installed_file(source: str, package: str, name: str, path: str) -> Path:
     """Return the path of a file in the installed package ``name``, without the import, which may take a second."""
     spec = find_spec(name)
     if spec is None or not spec.submodule_search_locations:
-        raise missing(source, package)
+        raise make_missing_package_error(source, package)
     file_path = Path(spec.submodule_search_locations[0], path)
     if not file_path.is_file():
         raise ConfigError(

@@ -11,14 +11,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Vec
 from dmtl.data.pool import Partition, Pool
 
-__all__ = ["IID", "Dirichlet", "DirichletGroups", "Natural", "QuantitySkew", "Shards", "check_count"]
+__all__ = ["IID", "Dirichlet", "DirichletGroups", "Natural", "QuantitySkew", "Shards", "check_task_count"]
 
 Rows = NDArray[np.int64]
-DRAWS = 100
+MAX_DRAWS = 100
 """The largest number of attempts to draw a Dirichlet partition in which no rank has too few rows."""
 
 
@@ -30,7 +30,7 @@ class MoreTasksError(ConfigError):
         self.tasks = tasks
 
 
-def check_count(tasks: int, ranks: int) -> None:
+def check_task_count(tasks: int, ranks: int) -> None:
     """Raise ConfigError unless there are as many ranks as tasks."""
     advice = f"Give --tasks 0-{ranks - 1}, or start {tasks} ranks."
     if tasks < ranks:
@@ -41,7 +41,7 @@ def check_count(tasks: int, ranks: int) -> None:
         raise MoreTasksError(message, tasks) if tasks > ranks else ConfigError(message)
 
 
-def _groups(pool: Pool) -> tuple[list[Rows], Vec]:
+def _list_groups(pool: Pool) -> tuple[list[Rows], Vec]:
     """Return the rows of each group, ascending, and the target of each group's first row."""
     _, first_rows, group_of_row = np.unique(pool.group, return_index=True, return_inverse=True)
     order = np.argsort(group_of_row, kind="stable")
@@ -49,7 +49,7 @@ def _groups(pool: Pool) -> tuple[list[Rows], Vec]:
     return [order[start:end] for start, end in pairwise([0, *ends.tolist()])], pool.y[first_rows]
 
 
-def _collect(groups: list[Rows], groups_by_rank: Sequence[Rows]) -> list[Rows]:
+def _collect_rows(groups: list[Rows], groups_by_rank: Sequence[Rows]) -> list[Rows]:
     """Return the rows of each rank, ascending, given the rows of each group and the groups of each rank."""
     return [np.sort(np.concatenate([groups[g] for g in group_indices])) for group_indices in groups_by_rank]
 
@@ -59,7 +59,7 @@ def _group_by_owner(owner: Rows, ranks: int) -> list[Rows]:
     return np.split(np.argsort(owner, kind="stable"), np.cumsum(np.bincount(owner, minlength=ranks))[:-1])
 
 
-def _check_enough(name: str, group_count: int, min_groups: int, advice: str) -> None:
+def _check_group_count(name: str, group_count: int, min_groups: int, advice: str) -> None:
     """Raise ConfigError if the partition ``name`` has too few groups of rows to fill all ranks."""
     if group_count < min_groups:
         raise ConfigError(
@@ -91,7 +91,7 @@ class Natural(Partition):
     """
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
-        check_count(pool.task_count, ranks)
+        check_task_count(pool.task_count, ranks)
         rows_by_rank = _group_by_owner(pool.task, ranks)
         for rank, rows in enumerate(rows_by_rank):
             if not len(rows):
@@ -112,15 +112,15 @@ class IID(Partition):
     """
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
-        groups, _ = _groups(pool)
-        _check_enough("iid", len(groups), ranks, f"Start at most {len(groups)} ranks.")
+        groups, _ = _list_groups(pool)
+        _check_group_count("iid", len(groups), ranks, f"Start at most {len(groups)} ranks.")
         groups_by_rank: list[list[int]] = [[] for _ in range(ranks)]
         loads = [(0, rank) for rank in range(ranks)]
-        for g in stream(seed, Purpose.PARTITION).permutation(len(groups)):
+        for g in make_rng(seed, Purpose.PARTITION).permutation(len(groups)):
             load, rank = loads[0]
             groups_by_rank[rank].append(int(g))
             heapq.heapreplace(loads, (load + len(groups[g]), rank))
-        return _collect(groups, [np.array(group_indices) for group_indices in groups_by_rank])
+        return _collect_rows(groups, [np.array(group_indices) for group_indices in groups_by_rank])
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,13 +147,15 @@ class Shards(Partition):
             raise ConfigError(f"'shards' has per_rank={self.per_rank}. per_rank is the shards of a rank, at least 1.")
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
-        groups, label = _groups(pool)
+        groups, label = _list_groups(pool)
         shard_count = ranks * self.per_rank
-        rng = stream(seed, Purpose.PARTITION)
+        rng = make_rng(seed, Purpose.PARTITION)
         is_test = np.zeros(len(groups), bool)
         if pool.test is not None and not (self.keep_order or pool.test.all()):
             is_test = pool.test[[rows[0] for rows in groups]]
-        _check_enough("shards", int(np.count_nonzero(~is_test)), shard_count, "Lower per_rank or start fewer ranks.")
+        _check_group_count(
+            "shards", int(np.count_nonzero(~is_test)), shard_count, "Lower per_rank or start fewer ranks."
+        )
         owner_of_shard = np.argsort(rng.permutation(shard_count)) // self.per_rank
         order = np.arange(len(groups)) if self.keep_order else rng.permutation(len(groups))
         order = order[np.argsort(label[order], kind="stable")]
@@ -164,7 +166,7 @@ class Shards(Partition):
             [len(shard) for shard in np.array_split(training_groups, shard_count)]
         )
         owner[test_groups] = owner[training_groups[_match_quantiles(label[test_groups], label[training_groups])]]
-        return _collect(groups, _group_by_owner(owner, ranks))
+        return _collect_rows(groups, _group_by_owner(owner, ranks))
 
 
 def _match_quantiles(labels: Vec, reference_labels: Vec) -> Rows:
@@ -181,21 +183,21 @@ def _match_quantiles(labels: Vec, reference_labels: Vec) -> Rows:
     return indices
 
 
-def _draw(
+def _draw_valid_partition(
     name: str, alpha: float, min_rows: int, groups: list[Rows], ranks: int, draw_owners: Callable[[], Rows]
 ) -> list[Rows]:
     """Return the rows of each rank from the first ``draw_owners()`` that gives every rank at least ``min_rows``.
 
-    ``draw_owners`` returns the rank of each group. Raises ConfigError after ``DRAWS`` failed attempts.
+    ``draw_owners`` returns the rank of each group. Raises ConfigError after ``MAX_DRAWS`` failed attempts.
     """
     sizes = np.array([len(rows) for rows in groups])
-    for _ in range(DRAWS):
+    for _ in range(MAX_DRAWS):
         owner = draw_owners()
         if np.bincount(owner, weights=sizes, minlength=ranks).min() >= min_rows:
-            return _collect(groups, _group_by_owner(owner, ranks))
+            return _collect_rows(groups, _group_by_owner(owner, ranks))
     raise ConfigError(
         f"partition {name!r} with alpha={alpha} gives one of {ranks} ranks fewer than least={min_rows} rows in each of "
-        f"{DRAWS} draws. Raise alpha, lower least, or start fewer ranks."
+        f"{MAX_DRAWS} draws. Raise alpha, lower least, or start fewer ranks."
     )
 
 
@@ -221,8 +223,8 @@ class Dirichlet(Partition):
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
         _check_classes("dirichlet", pool)
-        groups, label = _groups(pool)
-        rng = stream(seed, Purpose.PARTITION)
+        groups, label = _list_groups(pool)
+        rng = make_rng(seed, Purpose.PARTITION)
 
         def draw_owners() -> Rows:
             owner = np.empty(len(label), dtype=np.int64)
@@ -232,7 +234,7 @@ class Dirichlet(Partition):
                 owner[members] = np.searchsorted(cuts, np.arange(len(members)), side="right")
             return owner
 
-        return _draw("dirichlet", self.alpha, self.least, groups, ranks, draw_owners)
+        return _draw_valid_partition("dirichlet", self.alpha, self.least, groups, ranks, draw_owners)
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,14 +270,14 @@ class DirichletGroups(Partition):
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
         _check_classes("dirichlet-groups", pool)
-        groups, label = _groups(pool)
+        groups, label = _list_groups(pool)
         classes = np.unique(label)
         if self.groups > len(classes):
             raise ConfigError(
                 f"partition 'dirichlet-groups' has groups={self.groups}, and the data have {len(classes)} classes. "
                 f"Lower groups, or give -1 for one of each class."
             )
-        rng = stream(seed, Purpose.PARTITION)
+        rng = make_rng(seed, Purpose.PARTITION)
         class_sets = np.array_split(rng.permutation(classes), len(classes) if self.groups < 0 else self.groups)
 
         def draw_owners() -> Rows:
@@ -286,7 +288,7 @@ class DirichletGroups(Partition):
                 owner[members] = np.repeat(np.arange(ranks), counts)
             return owner
 
-        return _draw("dirichlet-groups", self.alpha, self.least, groups, ranks, draw_owners)
+        return _draw_valid_partition("dirichlet-groups", self.alpha, self.least, groups, ranks, draw_owners)
 
 
 @dataclass(frozen=True, slots=True)
@@ -310,9 +312,9 @@ class QuantitySkew(Partition):
         _check_skew("quantity-skew", self.alpha, self.least)
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
-        groups, _ = _groups(pool)
+        groups, _ = _list_groups(pool)
         sizes = np.array([len(rows) for rows in groups])
-        rng = stream(seed, Purpose.PARTITION)
+        rng = make_rng(seed, Purpose.PARTITION)
         order, proportions = rng.permutation(len(groups)), rng.dirichlet(np.full(ranks, self.alpha))
         owner, loads, next_group = np.empty(len(groups), dtype=np.int64), np.zeros(ranks), 0
 
@@ -332,4 +334,4 @@ class QuantitySkew(Partition):
         target_sizes: Vec = loads + proportions * (len(pool.y) - loads.sum())
         for group in order[next_group:]:
             assign_group(group, target_sizes - loads)
-        return _collect(groups, _group_by_owner(owner, ranks))
+        return _collect_rows(groups, _group_by_owner(owner, ranks))

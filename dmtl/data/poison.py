@@ -34,14 +34,14 @@ class LabelFlip(Poison):
         _check_share("label-flip", self.share)
 
     def __call__(self, data: Dataset, rng: np.random.Generator) -> Dataset:
-        rows, y = _rows(self.share, data, rng), data.y.copy()
+        rows, y = _draw_poisoned_rows(self.share, data, rng), data.y.copy()
         y[rows] = data.classes - 1 - y[rows] if data.classes else -y[rows]
         return replace(data, y=y)
 
 
 def reverse_counts(data: Dataset, share: float, rng: np.random.Generator) -> Dataset:
     """Apply ``LabelFlip`` to count targets: in a share of the rows, the k-th smallest becomes the k-th largest."""
-    positions = _rows(share, data, rng)
+    positions = _draw_poisoned_rows(share, data, rng)
     order = np.argsort(data.y, kind="stable")
     y = data.y.copy()
     y[order[positions]] = data.y[order[::-1][positions]]
@@ -72,7 +72,7 @@ class RotateLabels(Poison):
             raise ConfigError(f"'rotate-labels' has by={self.by}. by is a number of classes, at least 1.")
 
     def __call__(self, data: Dataset, rng: np.random.Generator) -> Dataset:
-        rows, y = _rows(self.share, data, rng), data.y.copy()
+        rows, y = _draw_poisoned_rows(self.share, data, rng), data.y.copy()
         y[rows] = (y[rows] + self.by) % data.classes if data.classes else np.roll(y[rows], self.by)
         return replace(data, y=y)
 
@@ -95,7 +95,7 @@ class RandomLabels(Poison):
         _check_share("random-labels", self.share)
 
     def __call__(self, data: Dataset, rng: np.random.Generator) -> Dataset:
-        rows, y = _rows(self.share, data, rng), data.y.copy()
+        rows, y = _draw_poisoned_rows(self.share, data, rng), data.y.copy()
         y[rows] = rng.integers(data.classes, size=len(rows)) if data.classes else rng.permutation(y[rows])
         return replace(data, y=y)
 
@@ -119,7 +119,7 @@ class NoiseFeatures(Poison):
             raise ConfigError(f"'noise-features' has scale={self.scale}. scale is a factor, finite and at least 0.")
 
     def __call__(self, data: Dataset, rng: np.random.Generator) -> Dataset:
-        rows, x = _rows(self.share, data, rng), data.x.copy()
+        rows, x = _draw_poisoned_rows(self.share, data, rng), data.x.copy()
         noise = rng.standard_normal((len(rows), x.shape[1]))
         x[rows] = data.x.mean(axis=0) + self.scale * data.x.std(axis=0) * noise
         return replace(data, x=x)
@@ -161,6 +161,6 @@ def _check_share(poison: str, share: float) -> None:
         raise ConfigError(f"'{poison}' has share={share}. share is a part of the rows, from 0 to 1.")
 
 
-def _rows(share: float, data: Dataset, rng: np.random.Generator) -> NDArray[np.int64]:
+def _draw_poisoned_rows(share: float, data: Dataset, rng: np.random.Generator) -> NDArray[np.int64]:
     """Return the training rows to falsify, in random order."""
     return rng.permutation(len(data.y))[: round(share * len(data.y))]

@@ -28,12 +28,12 @@ __all__ = [
     "Pool",
     "RowValues",
     "Shift",
-    "check_size",
+    "check_pool_size",
     "get_pixel_range",
     "take_features",
 ]
 
-MOST_NUMBERS = 10**8
+MAX_POOL_ENTRIES = 10**8
 """The largest number of entries in a generated pool. Each rank generates all of them, which takes up to 800 MB."""
 
 
@@ -120,11 +120,11 @@ def take_features(pool: Pool, rows: NDArray[np.int64]) -> Mat:
     return np.divide(pool.x[rows], get_pixel_range(pool), dtype=np.float64) if pool.image_shape else pool.x[rows]
 
 
-def check_size(name: str, *shape: int) -> None:
+def check_pool_size(name: str, *shape: int) -> None:
     """Raise ConfigError if the source ``name`` would generate too large an array of this ``shape``."""
-    if prod(shape) > MOST_NUMBERS:
+    if prod(shape) > MAX_POOL_ENTRIES:
         raise ConfigError(
-            f"{name!r} would draw {prod(shape):,} numbers, more than {MOST_NUMBERS:,}. "
+            f"{name!r} would draw {prod(shape):,} numbers, more than {MAX_POOL_ENTRIES:,}. "
             f"Lower its rows, tasks or features."
         )
 

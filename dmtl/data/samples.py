@@ -13,12 +13,12 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.data._global_seeds import seed_globally
-from dmtl.data._images.pixels import measure_bounds, spell_shape
-from dmtl.data._images.targets import CLASS_LOSSES, needs_numbers, read_targets
-from dmtl.data.pool import Data, Pool, check_size
-from dmtl.places import named
+from dmtl.data._images.pixels import format_image_shape, measure_bounds
+from dmtl.data._images.targets import CLASS_LOSSES, is_regression_loss, read_targets
+from dmtl.data.pool import Data, Pool, check_pool_size
+from dmtl.places import load_object
 
-__all__ = ["Samples", "read_samples_for"]
+__all__ = ["Samples", "adapt_samples_to_loss"]
 
 _PROBED_ROWS = 64
 """The approximate number of rows that are read again to find out whether they are random."""
@@ -49,15 +49,15 @@ class Samples(Data):
 
     def _load(self, seed: int, loss: str) -> Pool:
         """Read all rows into a pool. ``loss`` helps to decide on classes and on images, and may be empty."""
-        make_rows = named(self.source, "the source of 'samples'")
+        make_rows = load_object(self.source, "the source of 'samples'")
         had_torch = "torch" in sys.modules
-        rows, parts = self._read(make_rows, seed)
+        rows, parts = self._read_dataset(make_rows, seed)
         if self.revised and not had_torch and "torch" in sys.modules:  # It was imported too late to be seeded.
-            rows, parts = self._read(make_rows, seed)
+            rows, parts = self._read_dataset(make_rows, seed)
         features = [part[0] for part in parts]
         if len({row.size for row in features}) > 1:
             raise ConfigError(f"{self.source!r} has rows with different numbers of features. Make them alike.")
-        check_size("samples", len(features), features[0].size)
+        check_pool_size("samples", len(features), features[0].size)
         x = np.array([row.ravel() for row in features], np.float64)
         y, classes, class_names = self._read_targets(np.array([np.asarray(part[1]).item() for part in parts]), loss)
         names, task = np.unique([str(part[2]) if len(part) > 2 else "" for part in parts], return_inverse=True)
@@ -73,12 +73,13 @@ class Samples(Data):
             (row.shape for row in features if row.squeeze().shape != features[0].squeeze().shape), None
         ):
             raise ConfigError(
-                f"{self.source!r} has images of {spell_shape(shape)} and of {spell_shape(odd_shape)}. Make them alike."
+                f"{self.source!r} has images of {format_image_shape(shape)} and of {format_image_shape(odd_shape)}. "
+                f"Make them alike."
             )
-        note = f"{self.source!r} has {len(y):,} images of {spell_shape(shape)}, with {classes or 'no'} classes"
+        note = f"{self.source!r} has {len(y):,} images of {format_image_shape(shape)}, with {classes or 'no'} classes"
         return replace(pool, notes=(*notes, note), image_shape=shape, pixel_bounds=measure_bounds(x))
 
-    def _read(self, make_rows: Callable[[], Any], seed: int) -> tuple[Any, list[list[Any]]]:
+    def _read_dataset(self, make_rows: Callable[[], Any], seed: int) -> tuple[Any, list[list[Any]]]:
         """Return the user's data set and, for each row, a list of its features, its target and perhaps its task."""
         with seed_globally(seed) if self.revised else nullcontext():
             rows = make_rows()
@@ -99,7 +100,7 @@ class Samples(Data):
             numbers, class_names = read_targets(self.source, y, loss)
             return numbers, len(class_names), class_names
         # The classes 0 and 1 exist even if no row has them.
-        if y.dtype.kind not in "iub" or needs_numbers(loss, np.append(y, (0, 1))):
+        if y.dtype.kind not in "iub" or is_regression_loss(loss, np.append(y, (0, 1))):
             return y.astype(np.float64), 0, ()
         if y.min() < 0:
             raise ConfigError(
@@ -129,7 +130,7 @@ class Samples(Data):
         )
 
 
-def read_samples_for(samples: Samples, loss: str) -> Data:
+def adapt_samples_to_loss(samples: Samples, loss: str) -> Data:
     """Return a source that interprets the targets and features of ``samples`` as ``loss`` needs them."""
     return _SamplesForLoss(samples, loss) if samples.revised else samples
 

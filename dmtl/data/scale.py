@@ -10,37 +10,37 @@ import numpy as np
 
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.data.sparse import is_sparse, moments, scaled
+from dmtl.data.sparse import compute_moments, is_sparse, standardise_matrix
 
 __all__ = [
     "Scale",
     "Statistics",
-    "bound_rounding",
-    "common_scale",
-    "deviation_ratios",
-    "divide_features",
-    "hides_variation",
-    "is_disputed",
-    "own_scale",
-    "pixel_scale",
+    "bound_rounding_error",
+    "compute_common_scale",
+    "compute_deviation_ratios",
+    "compute_local_scale",
+    "compute_pixel_scale",
+    "compute_statistics",
+    "is_scale_disputed",
+    "is_variation_hidden",
+    "rescale_targets",
+    "split_feature_blocks",
     "standardise",
-    "statistics",
-    "with_targets",
 ]
 
-_BLOCK_NUMBERS = 2**16
+_BLOCK_ENTRIES = 2**16
 """The number of statistics that are sorted at once. Sorting all features at once would multiply the memory needed."""
-_ROUNDING = 1e-10
+_CONSTANT_TOLERANCE = 1e-10
 """A feature counts as constant if its standard deviation is below this share of its mean."""
-_SINGLE_ROUNDING = 2.0**-23
+_FLOAT32_TOLERANCE = 2.0**-23
 """The relative tolerance for a constant feature if some of its values have passed through single precision."""
-_LARGEST_SINGLE_ROUNDING = 1e-4
+_MAX_FLOAT32_ERROR = 1e-4
 """The largest deviation that is put down to single precision. A larger one, as of seconds in a timestamp, is real."""
-_DISPUTED = 100.0
+_SAME_SCALE_RATIO = 100.0
 """The ratio of two variances beyond which they are not on the same scale."""
-_OTHER_UNITS = 1e4
+_OTHER_UNITS_RATIO = 1e4
 """The factor above or below the common variance beyond which a rank is taken to use other units."""
-_SWAMPED = 1e4
+_MAX_MEAN_OFFSET = 1e4
 """The distance of a rank's mean from the common mean, in the rank's own standard deviations, beyond which its variation
 is lost to rounding in sums of products.
 """
@@ -64,12 +64,14 @@ class Statistics(NamedTuple):
     """The variances (p,), with 0 for a constant feature."""
 
 
-def statistics(x: Mat) -> Statistics:
+def compute_statistics(x: Mat) -> Statistics:
     """Return mean and variance of each feature in the rows ``x`` (m, p)."""
-    return Statistics(*moments(x))
+    return Statistics(*compute_moments(x))
 
 
-def common_scale(rank_statistics: Sequence[Statistics], robust: bool = True, strict: bool = False) -> Scale | None:
+def compute_common_scale(
+    rank_statistics: Sequence[Statistics], robust: bool = True, strict: bool = False
+) -> Scale | None:
     """Return a Byzantine-robust common scale from the statistics of all ranks, or None if a median is not finite.
 
     The mean is the median over ranks of their means, feature by feature. The variance is the median of their variances
@@ -87,41 +89,43 @@ def common_scale(rank_statistics: Sequence[Statistics], robust: bool = True, str
     will.
     """
     width = len(rank_statistics[0].mean)
-    blocks = divide_features(rank_statistics)
+    blocks = split_feature_blocks(rank_statistics)
     mean, variance = np.empty((2, width))
     is_partly_constant = np.empty(width, np.bool_)
     has_other_units = np.zeros(len(rank_statistics), np.bool_)
     for block in blocks:
-        means, local_variances = _stack(rank_statistics, block)
-        mean[block] = np.where(np.isnan(means).all(axis=0), 0.0, _middles(means)[0])
+        means, local_variances = _stack_statistics(rank_statistics, block)
+        mean[block] = np.where(np.isnan(means).all(axis=0), 0.0, _compute_medians(means)[0])
         if not np.isfinite(mean[block]).all():
             return None
-        variances = _add_offsets(means, local_variances, mean[block], strict)
-        positive_variances = _keep_varying(variances)
-        median = _middles(variances)[0]
-        variance[block] = np.where(median > 0, median, np.nan_to_num(_middles(positive_variances)[0], nan=1.0))
+        variances = _recentre_variances(means, local_variances, mean[block], strict)
+        positive_variances = _mask_constant_variances(variances)
+        median = _compute_medians(variances)[0]
+        variance[block] = np.where(median > 0, median, np.nan_to_num(_compute_medians(positive_variances)[0], nan=1.0))
         if not np.isfinite(variance[block]).all():
             return None
         is_partly_constant[block] = (variances == 0).any(axis=0)
         with np.errstate(over="ignore"):  # False numbers may be huge.
             ratios = (positive_variances / variance[block])[:, ~is_partly_constant[block]]
-        has_other_units |= ((ratios > _OTHER_UNITS) | (ratios < 1 / _OTHER_UNITS)).any(axis=1)
+        has_other_units |= ((ratios > _OTHER_UNITS_RATIO) | (ratios < 1 / _OTHER_UNITS_RATIO)).any(axis=1)
     for block in blocks if robust else ():
         if (columns := is_partly_constant[block]).any():
-            votes = _keep_varying(_add_offsets(*_stack(rank_statistics, block), mean[block], strict))[:, columns]
+            votes = _mask_constant_variances(
+                _recentre_variances(*_stack_statistics(rank_statistics, block), mean[block], strict)
+            )[:, columns]
             votes[has_other_units] = np.nan
             variance[block][columns] = _choose_variances(votes, variance[block][columns])
     return Scale(mean, np.sqrt(variance))
 
 
-def divide_features(rank_statistics: Sequence[Statistics]) -> list[slice]:
+def split_feature_blocks(rank_statistics: Sequence[Statistics]) -> list[slice]:
     """Return slices of the features that are so narrow that the statistics of all ranks take little memory."""
-    step = max(1, _BLOCK_NUMBERS // len(rank_statistics))
+    step = max(1, _BLOCK_ENTRIES // len(rank_statistics))
     return [slice(start, start + step) for start in range(0, len(rank_statistics[0].mean), step)]
 
 
-def pixel_scale(rank_statistics: Sequence[Statistics]) -> Scale | None:
-    """Return the ``common_scale`` of images, whose pixels share one deviation.
+def compute_pixel_scale(rank_statistics: Sequence[Statistics]) -> Scale | None:
+    """Return the ``compute_common_scale`` of images, whose pixels share one deviation.
 
     Scaled by its own deviation, a pixel that is nearly always dark would outweigh all others wherever it is not.
     """
@@ -130,75 +134,78 @@ def pixel_scale(rank_statistics: Sequence[Statistics]) -> Scale | None:
         averaged_statistics = [
             Statistics(mean, np.broadcast_to(variance.copy().mean(), mean.shape)) for mean, variance in rank_statistics
         ]
-        scale = common_scale(averaged_statistics)
+        scale = compute_common_scale(averaged_statistics)
     return scale and scale._replace(deviation=np.full_like(scale.deviation, np.sqrt(np.mean(scale.deviation**2))))
 
 
-def is_disputed(rank_statistics: Sequence[Statistics]) -> bool:
+def is_scale_disputed(rank_statistics: Sequence[Statistics]) -> bool:
     """Return whether the ranks have no common scale, or only one that is worse than none for over a fifth of them.
 
     A majority in other units moves the common mean so far from the other ranks that their features look constant.
     """
-    scale = common_scale(rank_statistics)
+    scale = compute_common_scale(rank_statistics)
     if scale is None:
         return True
     is_swamped = np.zeros(len(rank_statistics), np.bool_)
-    for block in divide_features(rank_statistics):
-        means, variances = _stack(rank_statistics, block)
+    for block in split_feature_blocks(rank_statistics):
+        means, variances = _stack_statistics(rank_statistics, block)
         with np.errstate(invalid="ignore"):
-            limits = np.maximum(_SWAMPED * np.sqrt(variances), _DISPUTED * np.abs(means))
+            limits = np.maximum(_MAX_MEAN_OFFSET * np.sqrt(variances), _SAME_SCALE_RATIO * np.abs(means))
             is_swamped |= ((variances > 0) & (np.abs(means - scale.mean[block]) > limits)).any(axis=1)
     return bool(5 * is_swamped.sum() > len(rank_statistics))
 
 
-def hides_variation(rank_statistics: Sequence[Statistics]) -> bool:
+def is_variation_hidden(rank_statistics: Sequence[Statistics]) -> bool:
     """Return whether the common scale hides the variation within more than a fifth of the ranks.
 
     A rank's variation is hidden if its deviation in every column is below an eighth of the common deviation, or of its
     root mean square distance from the common mean. Short of that, a separate scale for each rank gains little, and a
     neural network can extrapolate wildly on it.
     """
-    scale = common_scale(rank_statistics)
+    scale = compute_common_scale(rank_statistics)
     if scale is None:
         return False
-    means, variances = _stack(rank_statistics, slice(None))
-    reference_variances = np.maximum(_add_offsets(means, variances, scale.mean), scale.deviation**2)
+    means, variances = _stack_statistics(rank_statistics, slice(None))
+    reference_variances = np.maximum(_recentre_variances(means, variances, scale.mean), scale.deviation**2)
     is_hidden = (variances > 0) & (variances < reference_variances / 8**2)
     return bool(5 * is_hidden.all(axis=1).sum() > len(rank_statistics))
 
 
-def deviation_ratios(rank_statistics: Sequence[Statistics], scale: Scale, block: slice = slice(None)) -> Mat:
+def compute_deviation_ratios(rank_statistics: Sequence[Statistics], scale: Scale, block: slice = slice(None)) -> Mat:
     """Return each rank's root mean square distance (n, p) from the common mean, in common standard deviations."""
-    ratios: Mat = np.sqrt(_add_offsets(*_stack(rank_statistics, block), scale.mean[block])) / scale.deviation[block]
+    ratios: Mat = (
+        np.sqrt(_recentre_variances(*_stack_statistics(rank_statistics, block), scale.mean[block]))
+        / scale.deviation[block]
+    )
     return ratios
 
 
-def _stack(rank_statistics: Sequence[Statistics], columns: slice) -> tuple[Mat, Mat]:
+def _stack_statistics(rank_statistics: Sequence[Statistics], columns: slice) -> tuple[Mat, Mat]:
     """Return the means and the variances of some features, with a row for each rank."""
     means = np.array([rank.mean[columns] for rank in rank_statistics], np.float64)
     return means, np.array([rank.variance[columns] for rank in rank_statistics], np.float64)
 
 
-def _keep_varying(variances: Mat) -> Mat:
+def _mask_constant_variances(variances: Mat) -> Mat:
     """Return the variances with NaN in place of those that are not positive and finite."""
     return np.where((variances > 0) & np.isfinite(variances), variances, np.nan)
 
 
-def _add_offsets(means: Mat, local_variances: Mat, mean: Vec, strict: bool = False) -> Mat:
+def _recentre_variances(means: Mat, local_variances: Mat, mean: Vec, strict: bool = False) -> Mat:
     """Convert variances (n, p) around the ranks' own ``means`` to variances around the common ``mean``.
 
     A result that rounding explains becomes 0. With ``strict`` this includes the rounding of single precision.
     """
     with np.errstate(invalid="ignore", over="ignore"):  # False numbers may be infinite.
         variances: Mat = local_variances + (means - mean) ** 2
-    variances[variances <= (bound_rounding(mean) if strict else _ROUNDING * mean) ** 2] = 0.0
+    variances[variances <= (bound_rounding_error(mean) if strict else _CONSTANT_TOLERANCE * mean) ** 2] = 0.0
     return variances
 
 
-def bound_rounding(mean: Vec) -> Vec:
+def bound_rounding_error(mean: Vec) -> Vec:
     """Return the largest standard deviation that rounding explains in a constant feature, for each of these means."""
     size = np.abs(mean)
-    bound: Vec = np.maximum(_ROUNDING * size, np.minimum(_SINGLE_ROUNDING * size, _LARGEST_SINGLE_ROUNDING))
+    bound: Vec = np.maximum(_CONSTANT_TOLERANCE * size, np.minimum(_FLOAT32_TOLERANCE * size, _MAX_FLOAT32_ERROR))
     return bound
 
 
@@ -207,15 +214,17 @@ def _choose_variances(votes: Mat, median: Vec) -> Vec:
 
     If the lower and upper medians of the votes are on different scales, the one nearer to 1 is taken.
     """
-    lower, upper = _middles(votes)
-    is_upper_nearer = (upper / _DISPUTED > lower) & (np.abs(np.log(upper)) < np.abs(np.log(lower)))
+    lower, upper = _compute_medians(votes)
+    is_upper_nearer = (upper / _SAME_SCALE_RATIO > lower) & (np.abs(np.log(upper)) < np.abs(np.log(lower)))
     voted_variance = np.where(is_upper_nearer, upper, lower)
     return np.where(
-        (voted_variance / _DISPUTED > median) | (median / _DISPUTED > voted_variance), voted_variance, median
+        (voted_variance / _SAME_SCALE_RATIO > median) | (median / _SAME_SCALE_RATIO > voted_variance),
+        voted_variance,
+        median,
     )
 
 
-def _middles(values: Mat) -> tuple[Vec, Vec]:
+def _compute_medians(values: Mat) -> tuple[Vec, Vec]:
     """Return the lower and the upper median of each column, ignoring NaN. A column with only NaN gives NaN."""
     sorted_values = np.sort(values, axis=0)
     count = (~np.isnan(values)).sum(axis=0)
@@ -228,15 +237,15 @@ def standardise(data: Dataset, scale: Scale | None = None) -> Dataset:
 
     The generating parameters are converted to the new units, so that their predictions stay the same.
     """
-    mean, deviation = scale or own_scale(data.x)
-    x, held_x, test_x = (scaled(part, mean, deviation) for part in (data.x, data.held_x, data.test_x))
+    mean, deviation = scale or compute_local_scale(data.x)
+    x, held_x, test_x = (standardise_matrix(part, mean, deviation) for part in (data.x, data.held_x, data.test_x))
     truth = data.truth
     if truth is not None:
         truth = np.append(truth[:-1] * deviation, truth[-1] + truth[:-1] @ mean)
     return replace(data, x=x, held_x=held_x, test_x=test_x, truth=truth)
 
 
-def with_targets(data: Dataset, level: float, unit: float) -> Dataset:
+def rescale_targets(data: Dataset, level: float, unit: float) -> Dataset:
     """Return ``data`` with the numeric targets (y - level) / unit, and with generating parameters to match."""
     if (level, unit) == (0, 1):
         return data
@@ -245,16 +254,16 @@ def with_targets(data: Dataset, level: float, unit: float) -> Dataset:
     return replace(data, y=y, held_y=held_y, test_y=test_y, truth=truth, level=level, unit=unit)
 
 
-def own_scale(x: Mat, strict: bool = False, observed_statistics: Statistics | None = None) -> Scale:
+def compute_local_scale(x: Mat, strict: bool = False, observed_statistics: Statistics | None = None) -> Scale:
     """Return the scale of one rank's rows ``x``. A constant feature is only centred, and sparse rows are not centred.
 
     If ``strict``, variation that rounding explains counts as none. ``observed_statistics`` describes the values before
     missing ones were imputed, so that imputation cannot make the deviation smaller than that of the observed values.
     """
-    mean, variance = statistics(x)
+    mean, variance = compute_statistics(x)
     deviation = np.sqrt(variance)
     observed_deviation = np.sqrt(observed_statistics.variance) if observed_statistics else deviation
-    unit = np.where(observed_deviation > (bound_rounding(mean) if strict else 0), observed_deviation, 1.0)
+    unit = np.where(observed_deviation > (bound_rounding_error(mean) if strict else 0), observed_deviation, 1.0)
     return Scale(
         np.zeros_like(mean) if is_sparse(x) else mean, np.maximum(unit, deviation) if observed_statistics else unit
     )

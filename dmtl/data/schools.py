@@ -27,26 +27,30 @@ class _Table(NamedTuple):
         names, task = np.unique(columns[self.task], return_inverse=True)
         numbers = np.array([columns[name] for name in self.numbers], np.float64).T
         return Pool(
-            x=np.column_stack([numbers, *(_dummies(columns[column_name]) for column_name in self.kinds)]),
+            x=np.column_stack([numbers, *(_encode_dummies(columns[column_name]) for column_name in self.kinds)]),
             y=columns[self.target].astype(np.float64),
             task=task.astype(np.int64),
             group=np.arange(len(task)),
             labels=tuple(str(name) for name in names),
             features=(
                 *self.numbers,
-                *(f"{column_name}={level}" for column_name in self.kinds for level in _levels(columns[column_name])),
+                *(
+                    f"{column_name}={level}"
+                    for column_name in self.kinds
+                    for level in _list_dummy_levels(columns[column_name])
+                ),
             ),
         )
 
 
-def _levels(column: Any) -> list[str]:
+def _list_dummy_levels(column: Any) -> list[str]:
     """Return the categories of a column in order, without the first."""
     return sorted({*column.astype(str).tolist()})[1:]
 
 
-def _dummies(column: Any) -> Mat:
+def _encode_dummies(column: Any) -> Mat:
     """Return (m, c - 1) columns of 0 and 1 for a column with c categories."""
-    dummies: Mat = (column.astype(str)[:, None] == _levels(column)).astype(np.float64)
+    dummies: Mat = (column.astype(str)[:, None] == _list_dummy_levels(column)).astype(np.float64)
     return dummies
 
 

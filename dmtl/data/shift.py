@@ -10,14 +10,14 @@ import numpy as np
 from scipy import ndimage
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mat
-from dmtl.data.features import mapped
+from dmtl.data.features import map_features
 from dmtl.data.pool import Dataset, Shift
 
 __all__ = ["Noise", "Rotation"]
 
-TURNS = "0x90x180x270"
+DEFAULT_ANGLES = "0x90x180x270"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,12 +52,12 @@ class Rotation(Shift):
 
     @property
     def _angles(self) -> list[str]:
-        return (self.angles or TURNS).split("x")
+        return (self.angles or DEFAULT_ANGLES).split("x")
 
     def angle(self, rank: int, seed: int) -> float:
         """Return the angle of a rank in degrees."""
         if self.degrees:
-            return float(stream(seed, Purpose.SHIFT, rank).uniform(-self.degrees, self.degrees))
+            return float(make_rng(seed, Purpose.SHIFT, rank).uniform(-self.degrees, self.degrees))
         angles = self._angles
         return float(angles[rank % len(angles)])
 
@@ -68,7 +68,7 @@ class Rotation(Shift):
                 f"shift 'rotation' needs square images, and the data have {columns} features, which is no square. "
                 f"Use the shift 'noise', or leave it out."
             )
-        return mapped(data, partial(_rotate, self.angle(rank, seed)))
+        return map_features(data, partial(_rotate_images, self.angle(rank, seed)))
 
 
 def _is_number(text: str) -> bool:
@@ -78,7 +78,7 @@ def _is_number(text: str) -> bool:
         return False
 
 
-def _rotate(angle: float, x: Mat) -> Mat:
+def _rotate_images(angle: float, x: Mat) -> Mat:
     side = isqrt(x.shape[1])
     images = x.reshape(len(x), side, side)
     if angle % 90 == 0:
@@ -107,5 +107,5 @@ class Noise(Shift):
             raise ConfigError(f"'noise' has sigma={self.sigma}. sigma is a standard deviation, finite and at least 0.")
 
     def shifted(self, data: Dataset, rank: int, ranks: int, seed: int) -> Dataset:
-        rng, deviation = stream(seed, Purpose.SHIFT, rank), self.sigma * (rank + 1) / ranks
-        return mapped(data, lambda x: x + deviation * rng.standard_normal(x.shape))
+        rng, deviation = make_rng(seed, Purpose.SHIFT, rank), self.sigma * (rank + 1) / ranks
+        return map_features(data, lambda x: x + deviation * rng.standard_normal(x.shape))

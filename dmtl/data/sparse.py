@@ -1,7 +1,7 @@
 """Operations on feature matrices that may be dense arrays or sparse CSR matrices, such as counts of words.
 
-The losses of linear models take sparse matrices directly. All other code gets an array from ``dense``, provided that it
-fits into memory. scipy.sparse is imported only if there is a sparse matrix.
+The losses of linear models take sparse matrices directly. All other code gets an array from ``to_dense``, provided that
+it fits into memory. scipy.sparse is imported only if there is a sparse matrix.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 
 __all__ = [
-    "arrays",
-    "compressed",
-    "dense",
-    "entries",
-    "filled_with",
-    "gram",
+    "append_ones_column",
+    "compute_moments",
+    "compute_observed_means",
+    "compute_row_norms",
+    "compute_weighted_gram",
+    "fill_nans",
+    "get_storage_arrays",
+    "get_stored_entries",
     "is_sparse",
-    "known_means",
-    "moments",
-    "row_norms",
-    "scaled",
-    "stacked",
-    "with_entries",
-    "with_ones",
+    "replace_entries",
+    "stack_matrices",
+    "standardise_matrix",
+    "to_csr",
+    "to_dense",
 ]
 
-MOST_NUMBERS = 2**28
+MAX_DENSE_ENTRIES = 2**28
 """The largest number of entries in a matrix that is made dense. They take 2 GB."""
 
 
@@ -41,14 +41,14 @@ def is_sparse(x: object) -> bool:
     return not isinstance(x, np.ndarray)
 
 
-def compressed(x: Any) -> Any:
+def to_csr(x: Any) -> Any:
     """Convert a scipy matrix (m, p) to compressed sparse row format."""
     from scipy import sparse
 
     return sparse.csr_array(x)
 
 
-def stacked(parts: Sequence[Any]) -> Any:
+def stack_matrices(parts: Sequence[Any]) -> Any:
     """Stack feature matrices vertically. The result is sparse if any of them is."""
     if not any(map(is_sparse, parts)):
         return np.concatenate(parts)
@@ -57,25 +57,25 @@ def stacked(parts: Sequence[Any]) -> Any:
     return sparse.vstack(parts, format="csr")
 
 
-def entries(x: Any) -> NDArray[Any]:
+def get_stored_entries(x: Any) -> NDArray[Any]:
     """Return the stored entries of a sparse matrix, or a dense matrix itself."""
     numbers: NDArray[Any] = x.data if is_sparse(x) else x
     return numbers
 
 
-def arrays(x: Any) -> tuple[NDArray[Any], ...]:
+def get_storage_arrays(x: Any) -> tuple[NDArray[Any], ...]:
     """Return the arrays in which ``x`` (m, p) is stored, with a fixed index type so that equal matrices give equal
     ones.
     """
     return (x.data, x.indices.astype(np.int64), x.indptr.astype(np.int64)) if is_sparse(x) else (x,)
 
 
-def dense(x: Any, reason: str) -> Mat:
+def to_dense(x: Any, reason: str) -> Mat:
     """Return ``x`` (m, p) as an array. If that is too large, raise a ConfigError that says ``reason`` needs it."""
     if not is_sparse(x):
         return np.asarray(x)
     rows, columns = x.shape
-    if rows * columns > MOST_NUMBERS:
+    if rows * columns > MAX_DENSE_ENTRIES:
         raise ConfigError(
             f"the data are a sparse table of {rows:,} rows and {columns:,} features, too many for an array, which "
             f"{reason} needs. Leave features out, or choose something else."
@@ -84,7 +84,7 @@ def dense(x: Any, reason: str) -> Mat:
     return array
 
 
-def with_ones(x: Any, dtype: np.dtype[Any]) -> Mat:
+def append_ones_column(x: Any, dtype: np.dtype[Any]) -> Mat:
     """Return ``x`` (m, p) with a last column of ones, converted to ``dtype``."""
     ones = np.ones((x.shape[0], 1))
     if is_sparse(x):
@@ -95,7 +95,7 @@ def with_ones(x: Any, dtype: np.dtype[Any]) -> Mat:
     return np.concatenate([x, ones], axis=1, dtype=dtype)
 
 
-def gram(x: Any, weights: Vec) -> Mat:
+def compute_weighted_gram(x: Any, weights: Vec) -> Mat:
     """Return X'diag(weights)X as a dense array (p, p), in double precision whatever the precision of ``x``."""
     x_double = x.astype(np.float64, copy=False)
     product: Any = (x_double.T * weights) @ x_double
@@ -103,7 +103,7 @@ def gram(x: Any, weights: Vec) -> Mat:
     return matrix
 
 
-def row_norms(x: Any, order: int) -> Vec:
+def compute_row_norms(x: Any, order: int) -> Vec:
     """Return the 1- or 2-norm of each row, (m,)."""
     if is_sparse(x):
         from scipy.sparse.linalg import norm
@@ -113,7 +113,7 @@ def row_norms(x: Any, order: int) -> Vec:
     return norms
 
 
-def known_means(x: Any) -> tuple[Vec, NDArray[np.int64]]:
+def compute_observed_means(x: Any) -> tuple[Vec, NDArray[np.int64]]:
     """Return the mean and the number of the values that are not NaN in each column."""
     if not is_sparse(x):
         is_observed = ~np.isnan(x)
@@ -127,14 +127,14 @@ def known_means(x: Any) -> tuple[Vec, NDArray[np.int64]]:
     return mean, count
 
 
-def filled_with(x: Any, fill_values: Vec) -> Mat:
+def fill_nans(x: Any, fill_values: Vec) -> Mat:
     """Return ``x`` (m, p) with each NaN replaced by its column's entry in ``fill_values`` (p,)."""
     if not is_sparse(x):
         return np.where(np.isnan(x), fill_values, x)
-    return with_entries(x, np.where(np.isnan(x.data), fill_values[x.indices], x.data))
+    return replace_entries(x, np.where(np.isnan(x.data), fill_values[x.indices], x.data))
 
 
-def with_entries(x: Any, entries: Vec) -> Mat:
+def replace_entries(x: Any, entries: Vec) -> Mat:
     """Return a sparse matrix with the sparsity pattern of ``x`` and these ``entries``."""
     from scipy import sparse
 
@@ -142,7 +142,7 @@ def with_entries(x: Any, entries: Vec) -> Mat:
     return rows
 
 
-def moments(x: Any) -> tuple[Vec, Vec]:
+def compute_moments(x: Any) -> tuple[Vec, Vec]:
     """Return mean and variance of each column; the variance of a constant one is 0."""
     if not is_sparse(x):
         # The computed variance of a constant feature is a rounding error and not always 0.
@@ -154,9 +154,9 @@ def moments(x: Any) -> tuple[Vec, Vec]:
     return mean, np.where(is_varying, (squares + zero_counts * mean**2) / x.shape[0], 0.0)
 
 
-def scaled(x: Any, mean: Vec, deviation: Vec) -> Mat:
+def standardise_matrix(x: Any, mean: Vec, deviation: Vec) -> Mat:
     """Return (x - mean) / deviation. A sparse matrix stays sparse if the mean is 0."""
     if not is_sparse(x) or mean.any():
-        matrix: Mat = ((dense(x, "another run's scale") if is_sparse(x) else x) - mean) / deviation
+        matrix: Mat = ((to_dense(x, "another run's scale") if is_sparse(x) else x) - mean) / deviation
         return matrix
-    return with_entries(x, x.data / deviation[x.indices])
+    return replace_entries(x, x.data / deviation[x.indices])

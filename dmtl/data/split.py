@@ -14,32 +14,32 @@ from numpy.typing import NDArray
 from dmtl._inputs.advice import advise
 from dmtl.core._batched.values import Batched
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, streams
+from dmtl.core.random import Purpose, make_rngs
 from dmtl.core.types import Mask, Vec
 from dmtl.data._holding_out import hold_out_groups
 from dmtl.data.pool import Dataset, Origin, Pool, RowValues, take_features
-from dmtl.data.sparse import filled_with
+from dmtl.data.sparse import fill_nans
 
 __all__ = [
     "FIRST_HALF",
     "HELD_OUT",
     "TEST",
+    "cast_dataset",
     "choose_tasks",
-    "chosen",
-    "divided",
-    "divided_together",
-    "division",
-    "divisions",
+    "divide_rows",
+    "divide_rows_batched",
+    "draw_dataset",
     "draw_held_out",
-    "filled",
-    "groups_of",
-    "in_precision",
+    "draw_parts",
+    "draw_parts_of_ranks",
+    "draw_stratified_order",
+    "fill_missing_features",
     "is_training",
-    "keep_classes",
-    "reordered",
-    "share",
-    "spread_out",
-    "with_training_rows",
+    "keep_classes_in_training",
+    "number_groups",
+    "parse_tasks",
+    "reorder_tasks",
+    "replace_training_rows",
 ]
 
 Rows = NDArray[np.int64]
@@ -54,7 +54,7 @@ def is_training(part: Rows) -> Mask:
     return mask
 
 
-def _turns(code: Rows, order: Rows) -> tuple[Rows, Rows]:
+def _rank_within_codes(code: Rows, order: Rows) -> tuple[Rows, Rows]:
     """Return each item's position among the items with the same ``code``, and the number of such items.
 
     Positions count from 0 and follow the permutation ``order``.
@@ -62,48 +62,51 @@ def _turns(code: Rows, order: Rows) -> tuple[Rows, Rows]:
     counts = np.bincount(code)
     order_by_code = order[code[order].argsort(kind="stable")]
     positions = np.empty(len(code), dtype=np.int64)
-    positions[order_by_code] = _number_within(counts)
+    positions[order_by_code] = _number_within_blocks(counts)
     return positions, counts[code]
 
 
-def _number_within(counts: Rows) -> Rows:
+def _number_within_blocks(counts: Rows) -> Rows:
     """Return the concatenation of ``arange(count)`` for all ``counts``."""
     positions: Rows = np.arange(counts.sum()) - (counts.cumsum() - counts).repeat(counts)
     return positions
 
 
-def _shuffle(counts: Rows, rngs: Sequence[np.random.Generator]) -> Rows:
+def _shuffle_blocks(counts: Rows, rngs: Sequence[np.random.Generator]) -> Rows:
     """Return a permutation that shuffles consecutive blocks of the lengths ``counts``, each by its own generator."""
     orders = np.concatenate([rng.permutation(count) for rng, count in zip(rngs, counts.tolist(), strict=True)])
     order: Rows = orders + (counts.cumsum() - counts).repeat(counts)
     return order
 
 
-def spread_out(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> Rows:
+def draw_stratified_order(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> Rows:
     """Return a random permutation in which every contiguous run has the integer labels in similar proportions.
 
     With ``reserve`` one item of each label comes after all others.
     """
-    return _spread_out(labels.astype(np.int64), np.array([len(labels)]), [rng], reserve)
+    return _draw_stratified_blocks(labels.astype(np.int64), np.array([len(labels)]), [rng], reserve)
 
 
-def _spread_out(code: Rows, counts: Rows, rngs: Sequence[np.random.Generator], reserve: bool) -> Rows:
-    """Apply ``spread_out`` within consecutive blocks of the lengths ``counts``. No two blocks may share a code."""
-    positions, code_counts = _turns(code, _shuffle(counts, rngs))
+def _draw_stratified_blocks(code: Rows, counts: Rows, rngs: Sequence[np.random.Generator], reserve: bool) -> Rows:
+    """Apply ``draw_stratified_order`` within consecutive blocks of the lengths ``counts``.
+
+    No two blocks may share a code.
+    """
+    positions, code_counts = _rank_within_codes(code, _shuffle_blocks(counts, rngs))
     is_reserved = (positions == code_counts - 1) & reserve
     block_of_item = np.arange(len(counts)).repeat(counts)
-    return np.lexsort((_shuffle(counts, rngs), (positions + 0.5) / code_counts, is_reserved, block_of_item))
+    return np.lexsort((_shuffle_blocks(counts, rngs), (positions + 0.5) / code_counts, is_reserved, block_of_item))
 
 
 def draw_held_out(labels: Rows, groups: Rows, max_rows: int, rng: np.random.Generator) -> Mask:
     """Return a mask (m,) that holds out about ``max_rows`` rows in whole ``groups``, leaving each label in training."""
     _, first_rows, group_of_row, sizes = np.unique(groups, return_index=True, return_inverse=True, return_counts=True)
-    order = spread_out(labels[first_rows].astype(np.float64), rng, reserve=True)
+    order = draw_stratified_order(labels[first_rows].astype(np.float64), rng, reserve=True)
     is_drawn = np.isin(group_of_row, order[:-1][(sizes[order].cumsum() - sizes[order] / 2 <= max_rows)[:-1]])
     return np.asarray(hold_out_groups(np.where(is_drawn, 0, -1), groups, labels.astype(np.int64)) == 0)
 
 
-def keep_classes(part: Rows, groups: Rows, labels: Rows) -> Rows:
+def keep_classes_in_training(part: Rows, groups: Rows, labels: Rows) -> Rows:
     """Return ``part`` (m,), changed so that no label has all of its non-test rows held out. Test rows are unchanged."""
     is_movable = part != TEST
     # The complement makes the two halves negative, which marks them as always used for training.
@@ -115,12 +118,12 @@ def keep_classes(part: Rows, groups: Rows, labels: Rows) -> Rows:
     return part
 
 
-def share(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int) -> Dataset:
-    """Split one rank's ``rows`` at random as ``division`` does, and return its ``Dataset``."""
-    return divided(pool, rows, division(pool, rows, test, held_out, seed, rank))
+def draw_dataset(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int) -> Dataset:
+    """Split one rank's ``rows`` at random as ``draw_parts`` does, and return its ``Dataset``."""
+    return divide_rows(pool, rows, draw_parts(pool, rows, test, held_out, seed, rank))
 
 
-def division(
+def draw_parts(
     pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int, keeps_classes: bool = True
 ) -> Rows:
     """Assign each of one rank's ``rows`` (m,) to a part such as ``TEST``, and return the parts (m,).
@@ -133,11 +136,11 @@ def division(
     single group left. A rank with a single group has no test rows. If ``keeps_classes`` is false, as in earlier
     formats, this protection covers only the class of each group's first row.
     """
-    (part,) = divisions(pool, [rows], test, held_out, seed, [rank], keeps_classes)
+    (part,) = draw_parts_of_ranks(pool, [rows], test, held_out, seed, [rank], keeps_classes)
     return part
 
 
-def divisions(
+def draw_parts_of_ranks(
     pool: Pool,
     rows: Sequence[Rows],
     test: float,
@@ -146,7 +149,7 @@ def divisions(
     ranks: Sequence[int],
     keeps_classes: bool = True,
 ) -> list[Rows]:
-    """Return the result of ``division`` for each of several ``ranks``, whose rows are the entries of ``rows``."""
+    """Return the result of ``draw_parts`` for each of several ``ranks``, whose rows are the entries of ``rows``."""
     if not (0 <= test < 1 and 0 <= held_out < 1):
         raise ConfigError(f"test={test} and held_out={held_out} are shares of the rows, at least 0 and below 1.")
     all_rows = np.concatenate(rows)
@@ -154,12 +157,12 @@ def divisions(
     owner = np.arange(len(rows)).repeat(sizes)
     fixed_test_mask = None if pool.test is None or not test else pool.test[all_rows]
     positions = [pool.positions[rank] for rank in ranks] if pool.positions else ranks
-    part = _parts(
-        pool, all_rows, owner, (test, held_out), fixed_test_mask, list(streams(seed, Purpose.PARTITION, positions))
+    part = _assign_parts(
+        pool, all_rows, owner, (test, held_out), fixed_test_mask, list(make_rngs(seed, Purpose.PARTITION, positions))
     )
     training_counts = np.bincount(owner[is_training(part)], minlength=len(rows))
     for index in np.flatnonzero(training_counts == 0).tolist():
-        task = _single_task(pool, rows[index])
+        task = _find_single_task(pool, rows[index])
         label = f" ({pool.labels[task]!r})" if task is not None and pool.labels else ""
         raise ConfigError(
             f"rank {ranks[index]}{label} has no rows to train on. Give it more groups of rows, or leave out its task."
@@ -169,12 +172,12 @@ def divisions(
         return parts
     pairs = zip(parts, rows, strict=True)
     return [
-        keep_classes(rank_parts, pool.group[rank_rows], pool.y[rank_rows].astype(np.int64))
+        keep_classes_in_training(rank_parts, pool.group[rank_rows], pool.y[rank_rows].astype(np.int64))
         for rank_parts, rank_rows in pairs
     ]
 
 
-def groups_of(group: Rows, owner: Rows) -> tuple[Rows, Rows]:
+def number_groups(group: Rows, owner: Rows) -> tuple[Rows, Rows]:
     """Number the distinct pairs of ``owner`` (m,) and ``group`` (m,), sorted by owner and then by group.
 
     Return the first row of each pair, and the number (m,) of each row's pair.
@@ -187,12 +190,12 @@ def groups_of(group: Rows, owner: Rows) -> tuple[Rows, Rows]:
     return order[is_first], group_of_row
 
 
-def divided(pool: Pool, rows: Rows, part: Rows, test_rows: Rows | None = None) -> Dataset:
+def divide_rows(pool: Pool, rows: Rows, part: Rows, test_rows: Rows | None = None) -> Dataset:
     """Return the ``Dataset`` of one rank, given its ``rows`` (m,) and the ``part`` (m,) of each.
 
     If ``test_rows`` is given, these rows of the pool replace those of the part ``TEST``.
     """
-    task = _single_task(pool, rows)
+    task = _find_single_task(pool, rows)
     task_count = pool.task_count
     is_training_row = is_training(part)
     training_rows = rows[is_training_row]
@@ -208,18 +211,18 @@ def divided(pool: Pool, rows: Rows, part: Rows, test_rows: Rows | None = None) -
         origin=Origin(pool.task[training_rows], pool.task[held_rows], pool.task[test_indices], task_count)
         if task_count > 1
         else None,
-        weights=_row_values(pool.weights, training_rows, held_rows, test_indices),
-        exposure=_row_values(pool.exposure, training_rows, held_rows, test_indices),
+        weights=_split_row_values(pool.weights, training_rows, held_rows, test_indices),
+        exposure=_split_row_values(pool.exposure, training_rows, held_rows, test_indices),
         groups=pool.group[training_rows] if pool.is_nested else None,
         split_groups=pool.group[training_rows],
     )
 
 
-def _row_values(column: Vec | None, train: Rows, held: Rows, test: Rows) -> RowValues | None:
+def _split_row_values(column: Vec | None, train: Rows, held: Rows, test: Rows) -> RowValues | None:
     return None if column is None else RowValues(column[train], column[held], column[test])
 
 
-def divided_together(pool: Pool, rows: Rows, part: Rows) -> Dataset:
+def divide_rows_batched(pool: Pool, rows: Rows, part: Rows) -> Dataset:
     """Return one ``Dataset`` of ``Batched`` arrays for n ranks, given their ``rows`` (n, m) and ``part`` (n, m).
 
     Each part must have the same size on all ranks. The result is dense, and has no label, truth, origin, weights or
@@ -234,19 +237,19 @@ def divided_together(pool: Pool, rows: Rows, part: Rows) -> Dataset:
     return replace(Dataset(*arrays), classes=pool.classes, half=half)
 
 
-def _single_task(pool: Pool, rows: Rows) -> int | None:
+def _find_single_task(pool: Pool, rows: Rows) -> int | None:
     """Return the natural task of all these rows; None if they have several, or there are none."""
     tasks = pool.task[rows]
     return int(tasks[0]) if len(tasks) and (tasks == tasks[0]).all() else None
 
 
-def filled(data: Dataset, fill_values: Vec) -> Dataset:
+def fill_missing_features(data: Dataset, fill_values: Vec) -> Dataset:
     """Return ``data`` with each missing feature replaced by its entry in ``fill_values`` (p,)."""
-    x, held_x, test_x = (filled_with(part, fill_values) for part in (data.x, data.held_x, data.test_x))
+    x, held_x, test_x = (fill_nans(part, fill_values) for part in (data.x, data.held_x, data.test_x))
     return replace(data, x=x, held_x=held_x, test_x=test_x)
 
 
-def _parts(
+def _assign_parts(
     pool: Pool,
     rows: Rows,
     owner: Rows,
@@ -259,7 +262,7 @@ def _parts(
     ``owner`` (m,) is ascending, and holds the index of each row's rank in ``rngs``. ``fractions`` holds the shares of
     test groups and of held-out groups. ``fixed_test_mask`` marks the test rows if the source fixes them.
     """
-    first_rows, group_of_row = groups_of(pool.group[rows], owner)
+    first_rows, group_of_row = number_groups(pool.group[rows], owner)
     part = np.full(len(first_rows), FIRST_HALF, np.int64)
     group_owner = owner[first_rows]
     rank_count = len(rngs)
@@ -274,32 +277,34 @@ def _parts(
     code = group_owner * class_count + label
     free_groups = np.flatnonzero(part == FIRST_HALF)
     group_counts = np.bincount(group_owner[free_groups], minlength=rank_count)
-    order = free_groups[_spread_out(code[free_groups], group_counts, rngs, reserve=True)]
+    order = free_groups[_draw_stratified_blocks(code[free_groups], group_counts, rngs, reserve=True)]
     spare_counts = group_counts - np.count_nonzero(
         np.bincount(code[free_groups], minlength=rank_count * class_count).reshape(rank_count, class_count), axis=1
     )
     draws_test_rows = fixed_test_mask is None and fractions[0] > 0
-    test_counts = np.maximum(1, np.minimum(_whole(fractions[0], group_counts), spare_counts)) * draws_test_rows
+    test_counts = np.maximum(1, np.minimum(_round_fraction(fractions[0], group_counts), spare_counts)) * draws_test_rows
     test_counts = np.maximum(0, np.minimum(test_counts, group_counts - 1))
     held_counts = np.maximum(
-        0, np.minimum(_whole(fractions[1], group_counts - test_counts), spare_counts - test_counts)
+        0, np.minimum(_round_fraction(fractions[1], group_counts - test_counts), spare_counts - test_counts)
     )
-    position = _number_within(group_counts)
+    position = _number_within_blocks(group_counts)
     part[order[position < (test_counts + held_counts).repeat(group_counts)]] = HELD_OUT
     part[order[position < test_counts.repeat(group_counts)]] = TEST
     training_groups = np.flatnonzero(part == FIRST_HALF)
-    class_positions, _ = _turns(code[training_groups], _shuffle(group_counts - test_counts - held_counts, rngs))
+    class_positions, _ = _rank_within_codes(
+        code[training_groups], _shuffle_blocks(group_counts - test_counts - held_counts, rngs)
+    )
     # If a class has an odd number of groups, the half that gets the extra one alternates from class to class.
     part[training_groups[(class_positions + label[training_groups]) % 2 == 1]] = SECOND_HALF
     return part[group_of_row]
 
 
-def _whole(fraction: float, counts: Rows) -> Rows:
+def _round_fraction(fraction: float, counts: Rows) -> Rows:
     """Return ``fraction`` of each count, rounded to nearest, halves upwards."""
     return (fraction * counts + 0.5).astype(np.int64)
 
 
-def with_training_rows(data: Dataset, source: Dataset) -> Dataset:
+def replace_training_rows(data: Dataset, source: Dataset) -> Dataset:
     """Return ``data`` with the training rows of ``source``."""
     origin = data.origin._replace(train=source.origin.train) if data.origin and source.origin else None
     weights = data.weights._replace(train=source.weights.train) if data.weights and source.weights else None
@@ -312,10 +317,10 @@ def with_training_rows(data: Dataset, source: Dataset) -> Dataset:
 
 def choose_tasks(pool: Pool, spec: str) -> Pool:
     """Return the pool of the tasks in ``spec``, renumbered in that order: ``0-7``, ``0,3,5-9`` or ``north,south``."""
-    return reordered(pool, chosen(spec, pool.labels, pool.task_count))
+    return reorder_tasks(pool, parse_tasks(spec, pool.labels, pool.task_count))
 
 
-def reordered(pool: Pool, order: list[int]) -> Pool:
+def reorder_tasks(pool: Pool, order: list[int]) -> Pool:
     """Return a pool with only the tasks whose indices are in ``order``, renumbered in that order."""
     task_count = pool.task_count
     labels = pool.labels or tuple(str(task) for task in range(task_count))
@@ -332,7 +337,7 @@ def reordered(pool: Pool, order: list[int]) -> Pool:
     )
 
 
-def chosen(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
+def parse_tasks(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
     """Return the task indices that ``spec`` lists, in its order. A plain integer is always an index, never a name."""
     hint = f"Allowed: numbers and ranges from 0-{count - 1}, each task once, such as 0-7 or 0,3,5-9."
     if labels and not all(map(str.isdecimal, labels)):
@@ -359,7 +364,7 @@ def chosen(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
     return numbers
 
 
-def in_precision(data: Dataset, dtype: str) -> Dataset:
+def cast_dataset(data: Dataset, dtype: str) -> Dataset:
     """Return ``data`` with all floating-point arrays cast to ``dtype``."""
     floats: dict[str, Any] = {}
     for field in fields(data):

@@ -11,7 +11,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.data.features import check_count
+from dmtl.data.features import check_feature_count
 from dmtl.data.pool import FeatureMap
 
 __all__ = ["Stumps"]
@@ -44,12 +44,12 @@ class Stumps(FeatureMap):
 
     def drawn(self, columns: int, seed: int) -> Callable[[Mat], Mat]:
         """Return the map of rows (m, columns) to rows (m, columns * per_column)."""
-        check_count("stumps", columns * self.per_column, "per_column")
+        check_feature_count("stumps", columns * self.per_column, "per_column")
         thresholds = np.linspace(-self.reach, self.reach, self.per_column + 2)[1:-1]
-        return partial(_sides, thresholds)
+        return partial(_evaluate_stumps, thresholds)
 
 
-def _sides(thresholds: Vec, x: Mat) -> Mat:
+def _evaluate_stumps(thresholds: Vec, x: Mat) -> Mat:
     sides = np.where(x[:, :, None] >= thresholds, 1.0, -1.0)
     count = x.shape[1] * len(thresholds)
     features: Mat = sides.reshape(len(x), count) / np.sqrt(count)

@@ -10,10 +10,10 @@ from typing import Literal, get_args
 
 import numpy as np
 
-from dmtl.core.errors import ConfigError, unknown
-from dmtl.core.random import Purpose, stream, streams
+from dmtl.core.errors import ConfigError, make_unknown_name_error
+from dmtl.core.random import Purpose, make_rng, make_rngs
 from dmtl.core.types import Mat, Vec
-from dmtl.data.pool import Data, Pool, check_size
+from dmtl.data.pool import Data, Pool, check_pool_size
 
 __all__ = ["Synthetic"]
 
@@ -75,7 +75,7 @@ class Synthetic(Data):
 
     def __post_init__(self) -> None:
         if self.shape not in get_args(Shape):
-            raise unknown("shape of 'synthetic'", self.shape, get_args(Shape))
+            raise make_unknown_name_error("shape of 'synthetic'", self.shape, get_args(Shape))
         for name, minimum in (("tasks", 0), ("features", 1), ("rows", 3), ("rank", 1), ("clusters", 1)):
             if getattr(self, name) < minimum:
                 raise ConfigError(f"'synthetic' has {name}={getattr(self, name)}. {name} is at least {minimum}.")
@@ -97,16 +97,16 @@ class Synthetic(Data):
 
     def draw_tasks(self, tasks: Sequence[int], count: int, seed: int) -> Pool:
         """Draw the rows of the ascending ``tasks`` out of ``count``. The other tasks' generating parameters are 0."""
-        check_size("synthetic", max(len(tasks) * self.rows, self.rank, self.clusters), self.features)
-        common_rng = stream(seed, Purpose.DATA)
-        shared_draws = [self._draw_shared(common_rng) for _ in range(2 if self.drift else 1)]
+        check_pool_size("synthetic", max(len(tasks) * self.rows, self.rank, self.clusters), self.features)
+        common_rng = make_rng(seed, Purpose.DATA)
+        shared_draws = [self._draw_shared_parameters(common_rng) for _ in range(2 if self.drift else 1)]
         truth = np.zeros((count, self.features + 1))  # Rows that are never written take no memory.
         scale = self.noise if self.classes and self.noise else 1.0
         x = np.empty((len(tasks), self.rows, self.features))
         y = np.empty((len(tasks), self.rows))
-        for index, (t, rng) in enumerate(zip(tasks, streams(seed, Purpose.DATA, tasks), strict=True)):
-            w, x[index], y[index] = self._task(
-                [self._parameters(t, count, shared_parameters, rng) for shared_parameters in shared_draws], rng
+        for index, (t, rng) in enumerate(zip(tasks, make_rngs(seed, Purpose.DATA, tasks), strict=True)):
+            w, x[index], y[index] = self._draw_task(
+                [self._draw_parameters(t, count, shared_parameters, rng) for shared_parameters in shared_draws], rng
             )
             truth[t, :-1] = w / scale
         pool_class = Pool if len(tasks) == count else _SomeTasks
@@ -119,7 +119,7 @@ class Synthetic(Data):
             truth=truth,
         )
 
-    def _task(self, parameter_draws: list[Vec], rng: np.random.Generator) -> tuple[Vec, Mat, Vec]:
+    def _draw_task(self, parameter_draws: list[Vec], rng: np.random.Generator) -> tuple[Vec, Mat, Vec]:
         """Return the final parameters (p,), features (rows, p) and targets (rows,) of one task.
 
         ``parameter_draws`` holds w and, if there is a drift, w'.
@@ -139,14 +139,14 @@ class Synthetic(Data):
             labels ^= rng.random(self.rows) < self.flips
         return w, x, labels.astype(np.float64)
 
-    def _draw_shared(self, rng: np.random.Generator) -> Mat:
+    def _draw_shared_parameters(self, rng: np.random.Generator) -> Mat:
         """Draw the parameters that all tasks share: the centres (clusters, p), or a basis (rank, p)."""
         if self.shape == "clustered":
             return rng.standard_normal((self.clusters, self.features))
         basis: Mat = rng.standard_normal((self.rank, self.features)) / sqrt(self.rank * self.features)
         return basis
 
-    def _parameters(self, t: int, count: int, shared_parameters: Mat, rng: np.random.Generator) -> Vec:
+    def _draw_parameters(self, t: int, count: int, shared_parameters: Mat, rng: np.random.Generator) -> Vec:
         """Draw the parameters w_t (p,) of task ``t`` out of ``count`` tasks."""
         if self.shape == "clustered":
             w = (shared_parameters[t % self.clusters] + self.spread * rng.standard_normal(self.features)) / sqrt(
@@ -154,12 +154,14 @@ class Synthetic(Data):
             )
         else:
             w = (
-                rng.standard_normal(self.rank) if self.shape == "low-rank" else _modes(t / count, self.rank)
+                rng.standard_normal(self.rank)
+                if self.shape == "low-rank"
+                else _evaluate_fourier_modes(t / count, self.rank)
             ) @ shared_parameters
         return np.asarray(w)
 
 
-def _modes(position: float, count: int) -> Vec:
+def _evaluate_fourier_modes(position: float, count: int) -> Vec:
     """Return the ``count`` lowest Fourier modes (count,) at ``position`` in [0, 1) of a ring, of mean square 1."""
     m = np.arange(count)
     angle = 2 * np.pi * position * ((m + 1) // 2)

@@ -12,13 +12,13 @@ from numpy.lib.stride_tricks import sliding_window_view
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat
-from dmtl.data.optional import installed_file
+from dmtl.data.optional import find_installed_file
 from dmtl.data.pool import Data, Pool
 
 __all__ = ["Watch"]
 
 HERTZ = 50
-FEATURES = 8 * 12 + 15
+FEATURE_COUNT = 8 * 12 + 15
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,13 +48,13 @@ class Watch(Data):
             raise ConfigError(f"'watch' has step={self.step}. step is a time in seconds, at least {1 / HERTZ}.")
 
     def load(self, ranks: int, seed: int) -> Pool:
-        path = installed_file("watch", "seglearn", "seglearn", "data/watch_dataset.npy")
-        return deepcopy(_read_once(self, path))
+        path = find_installed_file("watch", "seglearn", "seglearn", "data/watch_dataset.npy")
+        return deepcopy(_read_cached_pool(self, path))
 
-    def _read(self, path: Path) -> Pool:
+    def _read_pool(self, path: Path) -> Pool:
         # A pickle may run code, but this one is part of an installed package, which may do so anyway.
         contents = np.load(path, allow_pickle=True).item()
-        parts = [self._describe(recording) for recording in contents["X"]]
+        parts = [self._extract_features(recording) for recording in contents["X"]]
         group = np.repeat(np.arange(len(parts)), [len(part) for part in parts])
         subjects, person = np.unique(contents["subject"], return_inverse=True)
         return Pool(
@@ -66,7 +66,7 @@ class Watch(Data):
             labels=tuple(str(subject) for subject in subjects),
         )
 
-    def _describe(self, recording: Mat) -> Mat:
+    def _extract_features(self, recording: Mat) -> Mat:
         """Return the features (windows, 111) of one recording (samples, 6)."""
         size, hop = round(self.window * HERTZ), round(self.step * HERTZ)
         if size > len(recording):
@@ -76,13 +76,13 @@ class Watch(Data):
             )
         acceleration, rotation = (np.linalg.norm(recording[:, part], axis=1) for part in (slice(3), slice(3, 6)))
         channels = np.column_stack([recording, acceleration, rotation])
-        return _features(sliding_window_view(channels, size, axis=0)[::hop])
+        return _compute_window_features(sliding_window_view(channels, size, axis=0)[::hop])
 
 
 @lru_cache(maxsize=1)
-def _read_once(watch: Watch, path: Path) -> Pool:
+def _read_cached_pool(watch: Watch, path: Path) -> Pool:
     """Return the pool, cached for the latest settings, because its features take longer to compute than a short run."""
-    return watch._read(path)
+    return watch._read_pool(path)
 
 
 def _list_quartiles(windows: Mat) -> list[Mat]:
@@ -99,7 +99,7 @@ def _list_quartiles(windows: Mat) -> list[Mat]:
     return quartiles
 
 
-def _features(windows: Mat) -> Mat:
+def _compute_window_features(windows: Mat) -> Mat:
     """Return (w, 111) statistics of windows (w, 8, s)."""
     size = windows.shape[-1]
     mean = windows.mean(axis=-1)

@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-__all__ = ["ABSENT", "ALIASES", "Alias", "describe_absent", "find_alias", "simplify"]
+__all__ = ["ALIASES", "MISSING_COMPONENTS", "Alias", "describe_missing_component", "find_alias", "normalise_alias"]
 
 
 class Alias(NamedTuple):
@@ -31,20 +31,22 @@ class Alias(NamedTuple):
     """The screen that is part of a method with these names."""
 
 
-_ORDER = "It takes the gradient step before combining the models, whereas the paper takes both from the same model."
-_BATCHES = "Gradients use all rows unless the loss has a batch size."
-_SERVER = "Ranks average with their neighbours, because there is no server."
-_SEARCH = "It searches on a grid for each target, which is not ByzFL's search."
-_OWN_COPY = "Give your own copy as --data FILE.npz, with the arrays X, y and task, or as a table."
+_STEP_ORDER_NOTE = (
+    "It takes the gradient step before combining the models, whereas the paper takes both from the same model."
+)
+_BATCH_NOTE = "Gradients use all rows unless the loss has a batch size."
+_NO_SERVER_NOTE = "Ranks average with their neighbours, because there is no server."
+_GRID_SEARCH_NOTE = "It searches on a grid for each target, which is not ByzFL's search."
+_OWN_COPY_NOTE = "Give your own copy as --data FILE.npz, with the arrays X, y and task, or as a table."
 
 ALIASES = (
-    Alias("algorithm", "D-SGD D-PSGD decentralised-SGD gossip-SGD", "diffusion", f"{_ORDER} {_BATCHES}"),
-    Alias("algorithm", "DGD", "diffusion", _ORDER),
+    Alias("algorithm", "D-SGD D-PSGD decentralised-SGD gossip-SGD", "diffusion", f"{_STEP_ORDER_NOTE} {_BATCH_NOTE}"),
+    Alias("algorithm", "DGD", "diffusion", _STEP_ORDER_NOTE),
     Alias("algorithm", "ATC gossip", "diffusion"),
-    Alias("algorithm", "BRIDGE BRIDGE-T", "diffusion", _ORDER, "trimmed-mean"),
-    Alias("algorithm", "BRIDGE-M", "diffusion", _ORDER, "median"),
-    Alias("algorithm", "BRIDGE-K", "diffusion", _ORDER, "krum"),
-    Alias("algorithm", "BRIDGE-B", "diffusion", _ORDER, "bulyan"),
+    Alias("algorithm", "BRIDGE BRIDGE-T", "diffusion", _STEP_ORDER_NOTE, "trimmed-mean"),
+    Alias("algorithm", "BRIDGE-M", "diffusion", _STEP_ORDER_NOTE, "median"),
+    Alias("algorithm", "BRIDGE-K", "diffusion", _STEP_ORDER_NOTE, "krum"),
+    Alias("algorithm", "BRIDGE-B", "diffusion", _STEP_ORDER_NOTE, "bulyan"),
     Alias(
         "algorithm",
         "ClippedGossip",
@@ -54,11 +56,11 @@ ALIASES = (
     ),
     Alias("algorithm", "ADMM", "dadmm", "This is the decentralised form, for one common model."),
     Alias("algorithm", "primal-dual", "pdmm", "Other primal-dual methods are 'network-lasso', 'dadmm' and 'mocha'."),
-    Alias("algorithm", "FedAvg", "fedavg-gossip", _SERVER),
-    Alias("algorithm", "FedProx", "fedprox-gossip", _SERVER),
-    Alias("algorithm", "FedNova", "fednova-gossip", _SERVER),
-    Alias("algorithm", "SCAFFOLD", "scaffold-gossip", _SERVER),
-    Alias("algorithm", "DiLoCo", "local-gossip", _SERVER),
+    Alias("algorithm", "FedAvg", "fedavg-gossip", _NO_SERVER_NOTE),
+    Alias("algorithm", "FedProx", "fedprox-gossip", _NO_SERVER_NOTE),
+    Alias("algorithm", "FedNova", "fednova-gossip", _NO_SERVER_NOTE),
+    Alias("algorithm", "SCAFFOLD", "scaffold-gossip", _NO_SERVER_NOTE),
+    Alias("algorithm", "DiLoCo", "local-gossip", _NO_SERVER_NOTE),
     Alias("algorithm", "MTRL", "relationship"),
     Alias("screen", "Mean none", "average"),
     Alias("screen", "TrMean CWTM", "trimmed-mean", "Unlike a server, a rank never trims its own value."),
@@ -84,8 +86,8 @@ ALIASES = (
         "alie",
         "It subtracts z standard deviations, by default the paper's number; ByzFL adds 1.5.",
     ),
-    Alias("attack", "Optimal_InnerProductManipulation", "line-search:direction=ipm", _SEARCH),
-    Alias("attack", "Optimal_ALittleIsEnough", "line-search:direction=alie", _SEARCH),
+    Alias("attack", "Optimal_InnerProductManipulation", "line-search:direction=ipm", _GRID_SEARCH_NOTE),
+    Alias("attack", "Optimal_ALittleIsEnough", "line-search:direction=alie", _GRID_SEARCH_NOTE),
     Alias(
         "attack",
         "SignFlipping",
@@ -114,19 +116,19 @@ ALIASES = (
     Alias("task", "SVM", "hinge"),
 )
 
-ABSENT = (
+MISSING_COMPONENTS = (
     Alias("screen", "CAF DnC", "smea"),
     Alias("screen", "Clippedclustering Signguard", "multi-krum"),
     Alias("screen", "FLTrust Zeno", "loss-weighted"),
     Alias("attack", "SignGuardAdversary AttackclippedclusteringAdversary", "line-search"),
     Alias("data", "FEMNIST", "mnist"),
-    Alias("data", "HAR UCI-HAR", "wisdm", _OWN_COPY),
-    Alias("data", "Vehicle SensIT", "landmine", _OWN_COPY),
+    Alias("data", "HAR UCI-HAR", "wisdm", _OWN_COPY_NOTE),
+    Alias("data", "Vehicle SensIT", "landmine", _OWN_COPY_NOTE),
 )
 """The names of well-known components that dmtl lacks, each with one of dmtl's components that has a similar purpose."""
 
 
-def simplify(name: str) -> str:
+def normalise_alias(name: str) -> str:
     """Return the form in which names are compared, without capitals, separators and American spellings."""
     return re.sub(r"[-_ ]", "", name.lower()).replace("centered", "centred").replace("ize", "ise")
 
@@ -141,9 +143,9 @@ def find_alias(kind: str, name: str, builtin_names: Iterable[str]) -> Alias | No
     )
 
 
-def describe_absent(kind: str, name: str) -> str:
+def describe_missing_component(kind: str, name: str) -> str:
     """Return the error message for a well-known name whose component dmtl lacks, and otherwise an empty string."""
-    row = _find_row(ABSENT, kind, name)
+    row = _find_row(MISSING_COMPONENTS, kind, name)
     if not row:
         return ""
     absence = f"dmtl does not have the {kind} {name!r}. The nearest that it has is {row.component!r}."
@@ -151,5 +153,7 @@ def describe_absent(kind: str, name: str) -> str:
 
 
 def _find_row(rows: Iterable[Alias], kind: str, name: str) -> Alias | None:
-    normalised_name = simplify(name)
-    return next((row for row in rows if row.kind == kind and normalised_name in map(simplify, row.names.split())), None)
+    normalised_name = normalise_alias(name)
+    return next(
+        (row for row in rows if row.kind == kind and normalised_name in map(normalise_alias, row.names.split())), None
+    )

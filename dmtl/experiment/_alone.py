@@ -12,27 +12,27 @@ from dmtl.core._decision import list_changes
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
-from dmtl.core.random import Purpose, stream
-from dmtl.experiment._checked_run import Plan, datasets_of, tasks_of
-from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES
+from dmtl.core.random import Purpose, make_rng
+from dmtl.experiment._checked_run import Plan, get_datasets, get_tasks
+from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.builder import Builder
-from dmtl.experiment.config import true_format
+from dmtl.experiment.config import get_true_format
 from dmtl.formats.table import FIRST_FORMAT_WITH_ONE_BASELINE
 from dmtl.tasks.least_squares import LeastSquaresTask
 from dmtl.tasks.linear import LinearTask
 
-__all__ = ["NETWORK_LOSSES", "plan_local", "score_alone"]
+__all__ = ["NEURAL_LOSSES", "plan_local", "score_baseline"]
 
 _SAMPLED_RANKS = 100
-_BATCHED_NUMBERS = 500_000
+_MAX_GRAM_ENTRIES = 500_000
 """Least squares is batched, so the sample has extra ranks whose Gram matrices hold up to this many numbers in all."""
 
 
 def plan_local(local: Local, draft: Draft) -> Plan:
     """Return the plan of the method ``local``. By default it trains a neural network as 'median-pull' does."""
     loss = (draft.config.task or {}).get("name")
-    is_neural_network = loss in NETWORK_LOSSES
+    is_neural_network = loss in NEURAL_LOSSES
     if local.best and (draft.config.stream or is_neural_network or loss == "hinge"):
         raise CompatibilityError("'local' has best=true, which is not for streams, networks or hinge. Leave it out.")
     if is_neural_network and local == Local() and not draft.config.stream:
@@ -42,15 +42,15 @@ def plan_local(local: Local, draft: Draft) -> Plan:
         changes = list_changes(local, method, "'local' trains a neural network as 'median-pull' does.")
         return draft._replace(settings=draft.settings.record(changes)).assemble(method)
     config = draft.config
-    if local.best and config.byzantine and true_format(config) >= FIRST_FORMAT_WITH_ONE_BASELINE:
-        is_unstated = draft.settings.find_stated("truthful_scales") is None
+    if local.best and config.byzantine and get_true_format(config) >= FIRST_FORMAT_WITH_ONE_BASELINE:
+        is_unstated = draft.settings.find_stated_value("truthful_scales") is None
         if is_unstated and any(group.attack for group in config.byzantine):
             log = draft.settings.decide("truthful_scales", True, "no attacker may distort learning alone.")
             return draft._replace(settings=log).assemble(local)
     return draft.assemble(local)
 
 
-def score_alone(plan: Plan, nodes: Sequence[Node]) -> dict[int, Mapping[str, float]]:
+def score_baseline(plan: Plan, nodes: Sequence[Node]) -> dict[int, Mapping[str, float]]:
     """Return the test metrics of the baseline by rank, for nodes with linear tasks. It makes no collective call.
 
     These are the metrics of ``local:best=true``, whatever the method of the run; see ``Datasets.prepare_baseline``.
@@ -61,27 +61,27 @@ def score_alone(plan: Plan, nodes: Sequence[Node]) -> dict[int, Mapping[str, flo
     tasks = {node.view.rank: node.task for node in nodes if isinstance(node.task, LinearTask)}
     if not tasks or plan.method._sharing is Sharing.NOTHING:
         return {}
-    run_data = datasets_of(plan, final=True)
+    run_data = get_datasets(plan, final=True)
     data = run_data.prepare_baseline()
     if not (data and data.has_scale):
         return {}
-    from dmtl.algorithms._alone import fit_once  # Other runs need not load it.
+    from dmtl.algorithms._alone import fit_alone_with_cache  # Other runs need not load it.
 
     first_task = nodes[0].task
-    sample_size = _SAMPLED_RANKS + isinstance(first_task, LeastSquaresTask) * _BATCHED_NUMBERS // first_task.dim**2
+    sample_size = _SAMPLED_RANKS + isinstance(first_task, LeastSquaresTask) * _MAX_GRAM_ENTRIES // first_task.dim**2
     # With assume_unique, NumPy does not load numpy.ma.
     honest_ranks = np.setdiff1d(np.arange(plan.topology.size), [*plan.byzantine], assume_unique=True)
-    sample = stream(config.seed, Purpose.INIT, plan.topology.size).permutation(honest_ranks)[:sample_size].tolist()
+    sample = make_rng(config.seed, Purpose.INIT, plan.topology.size).permutation(honest_ranks)[:sample_size].tolist()
     sampled_tasks = {rank: tasks[rank] for rank in sample if rank in tasks and len(tasks[rank].parts.test.y)}
     scores: dict[int, Mapping[str, float]] = {}
     with suppress(ConfigError, np.linalg.LinAlgError), np.errstate(all="ignore"):  # The run can do without a baseline.
-        cached_fits = tasks_of(plan).cache.local_fits
+        cached_fits = get_tasks(plan).cache.local_fits
         if data is not run_data:
-            builder = Builder(tuned=False)
+            builder = Builder(is_tuned=False)
             builder.ranks = sorted(sampled_tasks)
             sampled_tasks = {rank: builder.task(data, plan.task, rank) for rank in builder.ranks}
             cached_fits = {}
-        for rank, fit in zip(sampled_tasks, fit_once([*sampled_tasks.values()], cached_fits), strict=True):
+        for rank, fit in zip(sampled_tasks, fit_alone_with_cache([*sampled_tasks.values()], cached_fits), strict=True):
             metrics = sampled_tasks[rank].evaluate(fit.model)
             scores[rank] = {name: value for name, value in metrics.items() if name.startswith("test_")}
     return scores

@@ -16,24 +16,24 @@ from contextvars import ContextVar
 
 from dmtl.core._batched.task import FALLBACK_LISTENERS
 from dmtl.core._batched.values import BatchError
-from dmtl.core.errors import unknown
+from dmtl.core.errors import make_unknown_name_error
 
-__all__ = ["batching_enabled", "collect_fallbacks", "log_fallback"]
+__all__ = ["collect_fallbacks", "is_batching_enabled", "log_fallback"]
 
-_VARIABLE = "DMTL_BATCHING"
+_ENVIRONMENT_VARIABLE = "DMTL_BATCHING"
 _MODES = ("on", "off", "verbose")
 _logger = logging.getLogger("dmtl.batching")
-_collected: ContextVar[list[str] | None] = ContextVar("collected", default=None)
+_fallback_lines: ContextVar[list[str] | None] = ContextVar("collected", default=None)
 
 
 def _read_mode() -> str:
-    mode = os.environ.get(_VARIABLE) or "on"
+    mode = os.environ.get(_ENVIRONMENT_VARIABLE) or "on"
     if mode not in _MODES:
-        raise unknown(f"value of {_VARIABLE}", mode, _MODES)
+        raise make_unknown_name_error(f"value of {_ENVIRONMENT_VARIABLE}", mode, _MODES)
     return mode
 
 
-def batching_enabled() -> bool:
+def is_batching_enabled() -> bool:
     """Return whether batching is switched on. Raises ConfigError for an invalid ``DMTL_BATCHING``."""
     return _read_mode() != "off"
 
@@ -42,11 +42,11 @@ def batching_enabled() -> bool:
 def collect_fallbacks() -> Iterator[list[str]]:
     """Yield a list that receives a line for each fallback that is logged inside the ``with`` block."""
     lines: list[str] = []
-    token = _collected.set(lines)
+    token = _fallback_lines.set(lines)
     try:
         yield lines
     finally:
-        _collected.reset(token)
+        _fallback_lines.reset(token)
 
 
 def log_fallback(work: str, reason: Exception | str) -> None:
@@ -60,7 +60,7 @@ def log_fallback(work: str, reason: Exception | str) -> None:
         repr(reason) if unexpected_error else reason,
         exc_info=unexpected_error,
     )
-    if (lines := _collected.get()) is not None:
+    if (lines := _fallback_lines.get()) is not None:
         lines.append(f"{work}: {f'its code cannot run on batched arrays ({reason!r})' if unexpected_error else reason}")
 
 

@@ -7,16 +7,16 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import wraps
 from typing import Generic, TypeVar
 
-from dmtl.core._batched.groups import FEWEST
-from dmtl.experiment._batching import batching_enabled, log_fallback
+from dmtl.core._batched.groups import MIN_BATCH_NODES
+from dmtl.experiment._batching import is_batching_enabled, log_fallback
 
-__all__ = ["BatchedCache", "once"]
+__all__ = ["BatchedCache", "cache_on_instance"]
 
 S = TypeVar("S")
 T = TypeVar("T")
 
 
-def once(function: Callable[[S], T]) -> Callable[[S], T]:
+def cache_on_instance(function: Callable[[S], T]) -> Callable[[S], T]:
     """Decorate a function of one argument so that it runs once for each object, which then stores the result.
 
     This resembles ``cached_property``, but the call stays visible, which suits collective calls.
@@ -51,7 +51,7 @@ class BatchedCache(Generic[T]):
     ) -> None:
         self._compute_one = compute_one
         self._compute_many = compute_many
-        self._ranks = ranks if batching_enabled() else ()
+        self._ranks = ranks if is_batching_enabled() else ()
         self._block_size = block_size
         self._tried_blocks: set[int] = set()
         self._values: dict[int, T] = {}
@@ -59,14 +59,14 @@ class BatchedCache(Generic[T]):
     def __call__(self, rank: int) -> T:
         """Return the value of a rank."""
         if rank not in self._values:
-            self._compute_block_of(rank)
+            self._compute_block(rank)
         return self._values.pop(rank) if rank in self._values else self._compute_one(rank)
 
-    def _compute_block_of(self, rank: int) -> None:
+    def _compute_block(self, rank: int) -> None:
         """Compute and store the values of the block that contains ``rank``, unless it is too small or was tried."""
         start = bisect_left(self._ranks, rank) // self._block_size * self._block_size
         block = self._ranks[start : start + self._block_size]
-        if start in self._tried_blocks or len(block) < FEWEST or rank not in block:
+        if start in self._tried_blocks or len(block) < MIN_BATCH_NODES or rank not in block:
             return
         self._tried_blocks.add(start)
         try:

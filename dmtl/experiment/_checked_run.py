@@ -28,21 +28,21 @@ from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
-from dmtl.experiment._caches import once
+from dmtl.experiment._caches import cache_on_instance
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
-from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment._rank_tasks import RankTasks, TaskCache
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.config import Config
 from dmtl.experiment.datasets import Datasets
 from dmtl.experiment.nodes import NodeFactory
-from dmtl.experiment.placement import by_rows
-from dmtl.experiment.rough import rough_text
-from dmtl.experiment.specs import make
+from dmtl.experiment.placement import place_by_rows
+from dmtl.experiment.rough import round_decimals
+from dmtl.experiment.specs import make_from_spec
 from dmtl.experiment.stages.data import NATURAL, GivenTasks
-from dmtl.experiment.stages.method import on_graph
+from dmtl.experiment.stages.method import bind_and_wrap
 from dmtl.experiment.stages.network import Byzantine
-from dmtl.experiment.termination import agreed_rounds
+from dmtl.experiment.termination import choose_robust_rounds
 from dmtl.experiment.wrappers import as_shared
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
@@ -54,14 +54,14 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Plan",
+    "apply_decisions",
     "choose_rounds",
+    "copy_plan",
     "count_tuning_rounds",
-    "datasets_of",
+    "get_datasets",
+    "get_decision_log",
+    "get_tasks",
     "hash_data",
-    "settings_of",
-    "tasks_of",
-    "vary",
-    "with_settings",
 ]
 
 
@@ -192,7 +192,7 @@ class Plan:
         ndarray of shape (n_ranks,)
             The process of each rank.
         """
-        return by_rows([len(rows) for rows in self.rows], self.topology.mixing.links, processes)
+        return place_by_rows([len(rows) for rows in self.rows], self.topology.mixing.links, processes)
 
     def answers(self) -> bytes:
         """Serialise the results of all collective calls, so that a rank can rejoin without repeating them.
@@ -214,11 +214,13 @@ class Plan:
         hash_data(self)
         variants = [self]
         if self.config.tune:
-            variants += [self._variant(indices, final) for final in (False, True) for indices in self._grid.all_indices]
+            variants += [
+                self._get_variant(indices, final) for final in (False, True) for indices in self._grid.all_indices
+            ]
         # The `algorithm` of a central method is not an Algorithm, and has no step size.
         has_common_step = isinstance(self.algorithm, Algorithm) and self.algorithm.common_step
         for variant in variants:
-            variant._data.agree()
+            variant._data.agree_on_preprocessing()
             if has_common_step:
                 variant._tasks.gather_lipschitz_constants(variant.method)
             variant._resolve_strengths()
@@ -235,7 +237,7 @@ class Plan:
     @cached_property
     def exact_identity(self) -> str:
         """The hash of all bits of the inputs, which runs of formats 1 and 2 store in place of `data_identity`."""
-        return hash_inputs(self.config, self.topology.text, "".join(self._data.digests()))
+        return hash_inputs(self.config, self.topology.text, "".join(self._data.gather_row_hashes()))
 
     @cached_property
     def run_identity(self) -> str:
@@ -270,7 +272,7 @@ class Plan:
         str
             The task's label in the data, or a name such as ``"rank 3"``.
         """
-        return self._data.label(rank)
+        return self._data.get_label(rank)
 
     def dataset(self, rank: int) -> Dataset:
         """Return a rank's local data as its task sees them.
@@ -285,7 +287,7 @@ class Plan:
         Dataset
             The training, held-out and test rows: imputed, scaled, and poisoned if the rank poisons its data.
         """
-        return self._data.dataset(rank)
+        return self._data.prepare_dataset(rank)
 
     def scaling(self, rank: int) -> tuple[Scale, Vec | None]:
         """Return the scale and the imputed values with which a rank preprocesses its features.
@@ -302,7 +304,7 @@ class Plan:
         imputed : ndarray of shape (n_features,) or None
             The values that replace missing features, or None if none is missing.
         """
-        return self._final._data.scaling(rank)
+        return self._final_plan._data.get_feature_scaling(rank)
 
     def units(self, rank: int) -> tuple[float, float]:
         """Return the offset and unit of a rank's targets. Its model predicts ``(y - level) / unit``.
@@ -319,7 +321,7 @@ class Plan:
         unit : float
             The value by which they are then divided.
         """
-        return self._final._data.units(rank)
+        return self._final_plan._data.get_target_units(rank)
 
     def data_warnings(self) -> list[str]:
         """Return warnings about the user's columns, such as inconsistent units. Call `agree` first.
@@ -329,7 +331,7 @@ class Plan:
         list of str
             Sentences that quote no cell.
         """
-        return self._final._data.warnings()
+        return self._final_plan._data.list_warnings()
 
     def private_notes(self, ranks: Sequence[int]) -> list[str]:
         """Return the notes that only the sites of these ranks may read, such as notes on withheld statistics.
@@ -344,7 +346,7 @@ class Plan:
         list of str
             Sentences that must not leave the process.
         """
-        return self._final._data.private_notes(ranks)
+        return self._final_plan._data.list_private_notes(ranks)
 
     @property
     def absolute_method(self) -> Method:
@@ -387,7 +389,7 @@ class Plan:
         CompatibilityError
             If its task does not suit the method or the screen.
         """
-        final = self._final
+        final = self._final_plan
         task = final._tasks.get(rank)
         add_tuning = partial(self._add_tuning, rank) if self.config.tune else None
         node = final._factory.node(rank, task, final._tasks.is_stochastic(task), add_tuning)
@@ -412,8 +414,8 @@ class Plan:
             The same run on that graph.
         """
         if self.setup:  # The survivors keep the seals that all ranks announced before round 0.
-            return vary(self, info=info, setup=lambda _: self._set_up_method())
-        return vary(self, info=info, algorithm=on_graph(self.method, self.config, info))
+            return copy_plan(self, info=info, setup=lambda _: self._set_up_method())
+        return copy_plan(self, info=info, algorithm=bind_and_wrap(self.method, self.config, info))
 
     @cached_property
     def _cache(self) -> TaskCache:
@@ -438,14 +440,14 @@ class Plan:
     def _tasks(self) -> RankTasks:
         return RankTasks(self.config, self.task, self._data, self._cache)
 
-    @once
+    @cache_on_instance
     def _resolve_strengths(self) -> Method:
         """Return the method with its relative strengths converted to numbers. The first call may be collective."""
         if self.setup:  # An attacker could copy gradients that are sent before the seals, so sealed records carry them.
             return self.method
         return self._tasks.resolve_strengths(self.method, self.info.members)
 
-    @once
+    @cache_on_instance
     def _set_up_method(self) -> Mapping[int, Algorithm[Any]]:
         """Run the method's ``setup``, which is collective, and return the algorithms of the dishonest ranks."""
         return self.setup(self) if self.setup else {}
@@ -457,7 +459,7 @@ class Plan:
         return NodeFactory(
             self.config,
             self.info,
-            self.algorithm if method is self.method else on_graph(method, self.config, self.info),
+            self.algorithm if method is self.method else bind_and_wrap(method, self.config, self.info),
             self.screen,
             {rank: None if rank in dishonest_algorithms else faults.attack for rank, faults in self.byzantine.items()},
             self.conditions,
@@ -474,20 +476,22 @@ class Plan:
         from dmtl.experiment._tuning_folds import make_fold_builder
 
         has_folds = self._grid.folds > 1
-        build_fold = make_fold_builder(self._final._data.dataset(rank), self.config, rank) if has_folds else None
+        build_fold = (
+            make_fold_builder(self._final_plan._data.prepare_dataset(rank), self.config, rank) if has_folds else None
+        )
 
         @cache
         def make_choice(indices: Indices, is_final: bool) -> wrappers.Choice:
             if build_fold and not is_final:
-                variant = self._variant(indices[:-1], is_final)
+                variant = self._get_variant(indices[:-1], is_final)
                 task = build_fold(variant.task, indices[-1])
             else:
-                variant = self._variant(indices, is_final)
+                variant = self._get_variant(indices, is_final)
                 task = variant._tasks.get(rank)
-            method = variant._factory.method(rank, task, variant._tasks.is_stochastic(task), trial=not is_final)
+            method = variant._factory.make_method(rank, task, variant._tasks.is_stochastic(task), trial=not is_final)
             return wrappers.Choice(method, task)
 
-        return self._grid.add_trials(final_method, final_task, make_choice, lambda: self._final._factory.reach)
+        return self._grid.add_trials(final_method, final_task, make_choice, lambda: self._final_plan._factory.reach)
 
     @cached_property
     def _grid(self) -> TuningGrid:
@@ -496,60 +500,60 @@ class Plan:
         return TuningGrid(self.config, self.method, self.algorithm, self.task, self.screen, bool(self.byzantine))
 
     @cached_property
-    def _variant(self) -> Callable[[Indices, bool], Plan]:
+    def _get_variant(self) -> Callable[[Indices, bool], Plan]:
         """A cached function that returns the plan of a point of the tuning grid, as a trial or as the final run."""
 
         @cache
         def make_variant(indices: Indices, is_final: bool) -> Plan:
-            config, method, task = self._grid.configure(indices, is_final)
-            algorithm = on_graph(method, self.config, self.info)
-            return vary(self, config=config, method=method, task=task, algorithm=algorithm)
+            config, method, task = self._grid.configure_variant(indices, is_final)
+            algorithm = bind_and_wrap(method, self.config, self.info)
+            return copy_plan(self, config=config, method=method, task=task, algorithm=algorithm)
 
         return make_variant
 
     @property
-    def _final(self) -> Plan:
+    def _final_plan(self) -> Plan:
         """The plan of the run that produces the models. With ``--tune`` it is a variant on all training rows."""
-        return self._variant(self._grid.first_indices, True) if self.config.tune else self
+        return self._get_variant(self._grid.first_indices, True) if self.config.tune else self
 
 
-def vary(plan: Plan, **changes: Any) -> Plan:
+def copy_plan(plan: Plan, **changes: Any) -> Plan:
     """Return a copy of a plan with some fields changed. The copy shares the plan's cache."""
     new_plan = replace(plan, **changes)
     vars(new_plan)["_cache"] = plan._cache
     return new_plan
 
 
-def settings_of(plan: Plan) -> Settings:
+def get_decision_log(plan: Plan) -> DecisionLog:
     """Return the decision log of a plan, which holds the user's request and the planner's decisions."""
-    return Settings(plan.request or plan.config, plan.config, plan.decisions)
+    return DecisionLog(plan.request or plan.config, plan.config, plan.decisions)
 
 
-def with_settings(plan: Plan, log: Settings, **changes: Any) -> Plan:
+def apply_decisions(plan: Plan, log: DecisionLog, **changes: Any) -> Plan:
     """Return a copy of a plan with the configuration and decisions of a log, and any further ``changes``.
 
     The copy shares the plan's cache.
     """
-    return vary(plan, config=log.config, decisions=log.decisions, **changes)
+    return copy_plan(plan, config=log.config, decisions=log.decisions, **changes)
 
 
-@once
+@cache_on_instance
 def hash_data(plan: Plan) -> str:
     """Compute ``Plan.data_identity``. It is collective if the processes have read different rows."""
     # `apart` must not decide this: the hash may not depend on how the ranks are divided among processes.
-    if isinstance(plan.task, GivenTasks) or (source := make("data", plan.config.data)).own or source.splits:
-        rows_hash = "".join(plan._data.digests())
+    if isinstance(plan.task, GivenTasks) or (source := make_from_spec("data", plan.config.data)).own or source.splits:
+        rows_hash = "".join(plan._data.gather_row_hashes())
     else:
         rows_hash = plan._data.hash_roughly()
-    return hash_inputs(plan.config, rough_text(plan.topology.text), rows_hash)
+    return hash_inputs(plan.config, round_decimals(plan.topology.text), rows_hash)
 
 
-def datasets_of(plan: Plan, final: bool = False) -> Datasets:
+def get_datasets(plan: Plan, final: bool = False) -> Datasets:
     """Return the data of a plan's ranks, or with ``final`` the data of the final run after ``--tune``."""
-    return (plan._final if final else plan)._data
+    return (plan._final_plan if final else plan)._data
 
 
-def tasks_of(plan: Plan) -> RankTasks:
+def get_tasks(plan: Plan) -> RankTasks:
     """Return the tasks of a plan's ranks."""
     return plan._tasks
 
@@ -565,6 +569,6 @@ def choose_rounds(plan: Plan) -> tuple[int, int]:
         return 0, plan.config.rounds
 
     def gather_step_counts(sampled_ranks: range) -> list[float]:
-        return plan._final._tasks.gather_rounds_needed(sampled_ranks, distributed=bool(plan.seat))
+        return plan._final_plan._tasks.gather_rounds_needed(sampled_ranks, is_distributed=bool(plan.seat))
 
-    return count_tuning_rounds(plan), agreed_rounds(plan.method, plan.topology.size, gather_step_counts)
+    return count_tuning_rounds(plan), choose_robust_rounds(plan.method, plan.topology.size, gather_step_counts)

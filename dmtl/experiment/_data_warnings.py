@@ -7,25 +7,25 @@ from collections.abc import Sequence
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.text import list_names
+from dmtl._inputs.text import quote_names
 from dmtl.core.types import Mask
 from dmtl.data._gaps import KnownValues
 from dmtl.data.pool import Pool
-from dmtl.data.scale import Scale, Statistics, bound_rounding, deviation_ratios, divide_features
+from dmtl.data.scale import Scale, Statistics, bound_rounding_error, compute_deviation_ratios, split_feature_blocks
 from dmtl.data.sparse import is_sparse
 
-__all__ = ["column_name", "warn_of_gaps", "warn_of_scales"]
+__all__ = ["get_column_name", "warn_of_missing_values", "warn_of_scales"]
 
-_MOST = 5
+_MAX_WARNED_COLUMNS = 5
 """The maximum number of columns that get a warning of one kind."""
-_TOO_LARGE = 100.0
-_TOO_SMALL = 1e-4
+_MAX_SPREAD_RATIO = 100.0
+_MIN_SPREAD_RATIO = 1e-4
 """A task's column is on another scale if its spread, in common standard deviations, lies outside these two limits."""
-_GAP = 5.0
+_MIN_SPREAD_JUMP = 5.0
 """Different units cause a jump by this factor in the sorted spreads of the tasks, whereas skewness causes none."""
 
 
-def column_name(pool: Pool, feature: int) -> str:
+def get_column_name(pool: Pool, feature: int) -> str:
     """Return the name of the user's column from which a feature comes."""
     if not pool.features:
         return f"x[:, {feature}]"
@@ -35,7 +35,7 @@ def column_name(pool: Pool, feature: int) -> str:
     return next((column for column in pool.schema.categories if name.startswith(f"{column}=")), name)
 
 
-def warn_of_gaps(pool: Pool, task_names: Sequence[str], observed_values: Sequence[KnownValues]) -> list[str]:
+def warn_of_missing_values(pool: Pool, task_names: Sequence[str], observed_values: Sequence[KnownValues]) -> list[str]:
     """Return a warning for each column of which some tasks have no value, or too few to disclose their mean."""
     lacks_values = np.array([values.count == 0 for values in observed_values])
     if pool.min_count > 1:
@@ -44,7 +44,7 @@ def warn_of_gaps(pool: Pool, task_names: Sequence[str], observed_values: Sequenc
     return [
         f"the column {column!r} has {shortage} in the training rows of {names}, "
         "so the common mean fills the gaps there."
-        for column, names in _by_column(pool, task_names, lacks_values).items()
+        for column, names in _list_tasks_by_column(pool, task_names, lacks_values).items()
     ]
 
 
@@ -56,37 +56,37 @@ def warn_of_scales(pool: Pool, task_names: Sequence[str], statistics: Sequence[S
             f"Scale them yourself{advise('data.min_count', None, ', or lower {}')}."
         ]
     is_off_scale = np.empty((len(statistics), len(scale.mean)), np.bool_)
-    for block in divide_features(statistics):
-        is_off_scale[:, block] = _find_other_scales(pool, statistics, scale, block)
+    for block in split_feature_blocks(statistics):
+        is_off_scale[:, block] = _find_outlying_scales(pool, statistics, scale, block)
     return [
         f"the column {column!r} is on another scale in {names} than in the other tasks. Check its units."
-        for column, names in _by_column(pool, task_names, is_off_scale).items()
+        for column, names in _list_tasks_by_column(pool, task_names, is_off_scale).items()
     ]
 
 
-def _find_other_scales(pool: Pool, statistics: Sequence[Statistics], scale: Scale, block: slice) -> Mask:
+def _find_outlying_scales(pool: Pool, statistics: Sequence[Statistics], scale: Scale, block: slice) -> Mask:
     """Return a mask (tasks, features) of the features in ``block`` whose scale differs from that of most tasks."""
-    ratios = deviation_ratios(statistics, scale, block)
+    ratios = compute_deviation_ratios(statistics, scale, block)
     is_varying = np.array(
-        [np.sqrt(np.abs(moments.variance[block])) > bound_rounding(moments.mean[block]) for moments in statistics]
+        [np.sqrt(np.abs(moments.variance[block])) > bound_rounding_error(moments.mean[block]) for moments in statistics]
     )
     sorted_ratios = np.sort(np.fmax(ratios, 1.0), axis=0)
-    first_outlying_ratio = np.where(sorted_ratios[1:] > _GAP * sorted_ratios[:-1], sorted_ratios[1:], np.inf).min(
-        axis=0, initial=np.inf
-    )
-    is_large = (ratios > _TOO_LARGE) & (ratios >= first_outlying_ratio)
-    is_off_scale: Mask = np.isfinite(ratios) & (is_large | (is_varying & (ratios > 0) & (ratios < _TOO_SMALL)))
+    first_outlying_ratio = np.where(
+        sorted_ratios[1:] > _MIN_SPREAD_JUMP * sorted_ratios[:-1], sorted_ratios[1:], np.inf
+    ).min(axis=0, initial=np.inf)
+    is_large = (ratios > _MAX_SPREAD_RATIO) & (ratios >= first_outlying_ratio)
+    is_off_scale: Mask = np.isfinite(ratios) & (is_large | (is_varying & (ratios > 0) & (ratios < _MIN_SPREAD_RATIO)))
     if is_sparse(pool.x):  # The few entries of a rare feature say nothing about its units.
         is_off_scale &= is_varying.all(axis=0)
     return is_off_scale
 
 
-def _by_column(pool: Pool, task_names: Sequence[str], is_affected: Mask) -> dict[str, str]:
+def _list_tasks_by_column(pool: Pool, task_names: Sequence[str], is_affected: Mask) -> dict[str, str]:
     """Map the first few columns marked in ``is_affected`` (tasks, features) to the names of their marked tasks."""
     tasks_by_column: dict[str, str] = {}
     for feature in np.flatnonzero(is_affected.any(axis=0)).tolist():
-        if len(tasks_by_column) == _MOST:
+        if len(tasks_by_column) == _MAX_WARNED_COLUMNS:
             break
         affected_tasks = [task_names[rank] for rank in np.flatnonzero(is_affected[:, feature]).tolist()]
-        tasks_by_column.setdefault(column_name(pool, feature), list_names(affected_tasks))
+        tasks_by_column.setdefault(get_column_name(pool, feature), quote_names(affected_tasks))
     return tasks_by_column

@@ -30,7 +30,7 @@ class EarlierRun:
         self.marginals = self._honest[0].marginals
         self._folder = folder
 
-    def find_marginals(self) -> Mat:
+    def get_marginals(self) -> Mat:
         """Return the marginal distributions of the run's ``--features auto``; raise ConfigError if it has none."""
         if self.marginals is None:
             raise ConfigError(f"--start-from {self._folder}: that run did not have --features auto. Use its features.")
@@ -49,26 +49,31 @@ class EarlierRun:
         facts = self._facts
         if not (facts.image_shape and facts.pixel_bounds and facts.pixel_range and pool.pixel_bounds):
             return pool
-        from dmtl.data._images.pixels import differ_in_scale, find_channel_move, spell_bounds, spell_shape
+        from dmtl.data._images.pixels import (
+            find_channel_move,
+            format_image_shape,
+            format_pixel_bounds,
+            has_different_scale,
+        )
 
         if not (axis_move := find_channel_move(pool.image_shape, facts.image_shape)):
             raise ConfigError(
-                f"--start-from {self._folder}: that run had images of {spell_shape(facts.image_shape)}, and these have "
-                f"{spell_shape(pool.image_shape)}. Use the same size and number of channels."
+                f"--start-from {self._folder}: that run had images of {format_image_shape(facts.image_shape)}, and "
+                f"these have {format_image_shape(pool.image_shape)}. Use the same size and number of channels."
             )
         stored_bounds = facts.pixel_bounds[0] / facts.pixel_range, facts.pixel_bounds[1] / facts.pixel_range
         new_bounds = pool.pixel_bounds[0] / get_pixel_range(pool), pool.pixel_bounds[1] / get_pixel_range(pool)
-        if differ_in_scale(stored_bounds, new_bounds):
+        if has_different_scale(stored_bounds, new_bounds):
             raise ConfigError(
-                f"--start-from {self._folder}: that run read its pixels as {spell_bounds(stored_bounds)}, and these "
-                f"are read as {spell_bounds(new_bounds)}. Give floating-point numbers in the first range."
+                f"--start-from {self._folder}: that run read its pixels as {format_pixel_bounds(stored_bounds)}, and "
+                f"these are read as {format_pixel_bounds(new_bounds)}. Give floating-point numbers in the first range."
             )
         x = np.moveaxis(pool.x.reshape(-1, *pool.image_shape), *axis_move).reshape(pool.x.shape)
         return replace(pool, x=x, image_shape=facts.image_shape)
 
-    def scaled_like(self, label: str) -> Model | None:
+    def find_scale_model(self, label: str) -> Model | None:
         """Return the stored model whose scales a task reuses, or None for a new task if there was no common scale."""
-        return self.models.get(label) or self._common_scale
+        return self.models.get(label) or self._common_scale_model
 
     def first_model(self, label: str) -> Vec:
         """Return the stored parameters of a task, or for a new task the mean parameters of the honest tasks."""
@@ -77,7 +82,7 @@ class EarlierRun:
         return parameters
 
     @cached_property
-    def _common_scale(self) -> Model | None:
+    def _common_scale_model(self) -> Model | None:
         """The first honest model if all honest models have the same scales, and otherwise None."""
         scales = [[*model.mean, *model.deviation, model.facts.level, model.facts.unit] for model in self._honest]
         return self._honest[0] if all(scale == scales[0] for scale in scales) else None

@@ -8,17 +8,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mask
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.data._disclosure import Gate
 from dmtl.data._holding_out import hold_out_groups
-from dmtl.data.split import TEST, spread_out
-from dmtl.experiment._checked_run import Plan, datasets_of
-from dmtl.experiment.config import true_format
+from dmtl.data.split import TEST, draw_stratified_order
+from dmtl.experiment._checked_run import Plan, get_datasets
+from dmtl.experiment.config import get_true_format
 from dmtl.formats.table import FIRST_FORMAT_WITH_KEPT_CLASSES
 
 __all__ = ["CALIBRATION", "Labels", "assign_folds"]
 
-_ALWAYS_LEARNT = -1
+_NEVER_HELD_OUT = -1
 CALIBRATION = -2
 """The fold numbers of rows that are never held out, and of rows that enter no fit."""
 
@@ -40,28 +40,32 @@ def assign_folds(plan: Plan, fold_count: int, is_private: Mask | None = None) ->
     for rank, rank_rows in enumerate(plan.rows):
         if not len(rank_rows):
             continue
-        rows = rank_rows[datasets_of(plan).parts(rank) != TEST] if plan.config.test else rank_rows
+        rows = rank_rows[get_datasets(plan).parts(rank) != TEST] if plan.config.test else rank_rows
         _, first_rows, group_of_row = np.unique(pool.group[rows], return_index=True, return_inverse=True)
         is_shared = np.bincount(group_of_row, ~is_private[rows]) > 0
-        parameter_count = plan.dataset(rank).x.shape[1] + 1 if gate.active else 0
-        rng = stream(plan.config.seed, Purpose.PARTITION, zlib.crc32(plan.label(rank).encode()), round=1)
-        position = np.argsort(spread_out(pool.y[rows[first_rows]] if pool.classes else np.zeros(len(first_rows)), rng))
-        folds[rows] = _ALWAYS_LEARNT
+        parameter_count = plan.dataset(rank).x.shape[1] + 1 if gate.is_active else 0
+        rng = make_rng(plan.config.seed, Purpose.PARTITION, zlib.crc32(plan.label(rank).encode()), round=1)
+        position = np.argsort(
+            draw_stratified_order(pool.y[rows[first_rows]] if pool.classes else np.zeros(len(first_rows)), rng)
+        )
+        folds[rows] = _NEVER_HELD_OUT
         for part_count in range(min(fold_count, len(first_rows)), 1, -1):
             part_of_group = position * part_count // len(first_rows)
-            if _keeps_classes(plan):
+            if _must_keep_classes(plan):
                 part_of_group = hold_out_groups(
                     part_of_group[group_of_row], group_of_row, pool.y[rows].astype(np.int64)
                 )[first_rows]
-            if gate.allows(int(np.bincount(part_of_group[is_shared], minlength=part_count).min()), parameter_count):
+            if gate.can_disclose(
+                int(np.bincount(part_of_group[is_shared], minlength=part_count).min()), parameter_count
+            ):
                 folds[rows] = rng.permutation(fold_count)[part_of_group[group_of_row]]
                 break
     return _align_folds(plan, folds, gate, is_private) if plan.config.shared_rows == "together" else folds
 
 
-def _keeps_classes(plan: Plan) -> bool:
+def _must_keep_classes(plan: Plan) -> bool:
     """Return whether the training rows of every fold must keep all classes, which earlier formats do not require."""
-    return bool(plan.pool.classes) and true_format(plan.config) >= FIRST_FORMAT_WITH_KEPT_CLASSES
+    return bool(plan.pool.classes) and get_true_format(plan.config) >= FIRST_FORMAT_WITH_KEPT_CLASSES
 
 
 def _align_folds(plan: Plan, folds: Labels, gate: Gate, is_private: Mask) -> Labels:
@@ -73,7 +77,7 @@ def _align_folds(plan: Plan, folds: Labels, gate: Gate, is_private: Mask) -> Lab
     all_rows = np.concatenate(sorted(plan.rows, key=len))
     _, first_rows, groups = np.unique(plan.pool.group[all_rows], return_index=True, return_inverse=True)
     fold_of_group = folds[all_rows[first_rows]]
-    if _keeps_classes(plan):
+    if _must_keep_classes(plan):
         task_of_row = np.arange(len(plan.rows)).repeat(sorted(map(len, plan.rows)))
         labels = task_of_row * plan.pool.classes + plan.pool.y[all_rows].astype(np.int64)
         is_predicted = fold_of_group[groups] >= 0
@@ -83,7 +87,7 @@ def _align_folds(plan: Plan, folds: Labels, gate: Gate, is_private: Mask) -> Lab
         )
     group_of_row = np.zeros(len(folds), np.int64)
     group_of_row[all_rows] = groups
-    min_fold_size = gate.count_needed(plan.dataset(0).x.shape[1] + 1)
+    min_fold_size = gate.count_required_rows(plan.dataset(0).x.shape[1] + 1)
     previous_folds = fold_of_group[:0]
     while not np.array_equal(previous_folds, fold_of_group):
         previous_folds = fold_of_group.copy()
@@ -94,6 +98,6 @@ def _align_folds(plan: Plan, folds: Labels, gate: Gate, is_private: Mask) -> Lab
             disclosed_counts = np.bincount(fold_index, np.isin(rank_groups, group_of_row[rows[~is_private[rows]]]))
             fold_of_group[
                 rank_groups[((disclosed_counts < min_fold_size) | (sizes == len(rank_groups)))[fold_index]]
-            ] = _ALWAYS_LEARNT
+            ] = _NEVER_HELD_OUT
     folds[all_rows] = fold_of_group[groups]
     return folds

@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from dmtl.experiment.config import Config, identity, load
-from dmtl.experiment.user_code import files
+from dmtl.experiment.config import Config, parse_config, select_result_settings
+from dmtl.experiment.user_code import list_source_files
 
 __all__ = ["hash_inputs", "hash_job", "hash_run", "hash_stored_run"]
 
@@ -23,20 +23,20 @@ def hash_inputs(config: Config, graph: str, rows: str) -> str:
     digest = hashlib.sha256((graph + rows).encode())
     if schedule := (config.time_varying or {}).get("path"):
         digest.update(Path(schedule).read_bytes())
-    for path in files(msgspec.to_builtins(config)):
+    for path in list_source_files(msgspec.to_builtins(config)):
         digest.update(Path(path).read_bytes())
     return digest.hexdigest()
 
 
 def hash_run(config: Config, ranks: int, inputs_hash: str) -> str:
     """Hash everything that affects a node's state. A resumed run may change its length and evaluation interval."""
-    settings = {**identity(config), "rounds": 0, "eval_every": 0, "ranks": ranks}
+    settings = {**select_result_settings(config), "rounds": 0, "eval_every": 0, "ranks": ranks}
     return _hash_settings(settings, inputs_hash)
 
 
 def hash_stored_run(settings: Mapping[str, Any], inputs_hash: str) -> str:
     """Return ``hash_run`` for the settings in a run folder, without reading data or importing code."""
-    config = load(settings)
+    config = parse_config(settings)
     return hash_run(config, config.ranks, inputs_hash)
 
 
@@ -45,7 +45,7 @@ def hash_job(config: Config, inputs_hash: str) -> str:
 
     Each may read its own copy of the data from another path.
     """
-    settings = identity(config)
+    settings = select_result_settings(config)
     # Without --out the name of the run folder is derived from the data path, so the paths must be equal.
     if config.out and "path" in settings["data"]:
         settings["data"] = {**settings["data"], "path": ""}

@@ -18,18 +18,18 @@ from dmtl.core.types import Attack, Method
 from dmtl.experiment.config import Config
 from dmtl.experiment.solvers import has_batches
 
-__all__ = ["explain_knowledge", "warn_of_ignored_batches"]
+__all__ = ["explain_stale_inboxes", "warn_of_ignored_batches"]
 
-_MAY_DRAW = frozenset({"batch", "rng", "default_rng", "step"})
+_SAMPLING_NAMES = frozenset({"batch", "rng", "default_rng", "step"})
 """Code with one of these names requests a mini-batch, has its own random generator, or calls another method's step."""
 
 
 def warn_of_ignored_batches(method: Method, config: Config, tasks: Sequence[Task]) -> list[str]:
     """Return a warning if the loss has a batch size, and the step of the user's method never asks for a batch."""
     step = getattr(type(method), "step", None)
-    if not (has_batches(config, tasks) and _is_own(step)):
+    if not (has_batches(config, tasks) and _is_user_function(step)):
         return []
-    if not _MAY_DRAW.isdisjoint(_collect_names(type(method))):
+    if not _SAMPLING_NAMES.isdisjoint(_collect_names(type(method))):
         return []
     return [
         f"the batch size has no effect on {type(method).__name__!r}, which never calls view.batch(), so its gradients "
@@ -37,7 +37,7 @@ def warn_of_ignored_batches(method: Method, config: Config, tasks: Sequence[Task
     ]
 
 
-def explain_knowledge(attacks: Iterable[Attack | None]) -> list[str]:
+def explain_stale_inboxes(attacks: Iterable[Attack | None]) -> list[str]:
     """Return a note for each user-defined attack that reads its inbox without declaring ``rushing``.
 
     Such an attack sees the messages of the previous round, which its author may not expect.
@@ -46,26 +46,26 @@ def explain_knowledge(attacks: Iterable[Attack | None]) -> list[str]:
         f"the attack {attack_class.__name__!r} sees the messages of the previous round, whereas 'alie' and its like "
         f"see those of the current one. Set rushing = True in its class for these, or rushing = False to keep it so."
         for attack_class in dict.fromkeys(type(attack) for attack in attacks if attack)
-        if _is_own(attack_class.__call__)
-        and not _declares_rushing(attack_class)
-        and _reads_inbox(attack_class.__call__.__code__)
+        if _is_user_function(attack_class.__call__)
+        and not _has_declared_rushing(attack_class)
+        and _is_inbox_used(attack_class.__call__.__code__)
     ]
 
 
-def _is_own(function: Any) -> bool:
+def _is_user_function(function: Any) -> bool:
     return isfunction(function) and not (function.__module__ or "").startswith("dmtl.")
 
 
-def _declares_rushing(attack_class: type[Attack]) -> bool:
+def _has_declared_rushing(attack_class: type[Attack]) -> bool:
     return getattr_static(attack_class, "rushing") is not getattr_static(Attack, "rushing")
 
 
-def _is_library(function: Any) -> bool:
+def _is_library_function(function: Any) -> bool:
     """Return whether a function belongs to Python, NumPy, SciPy or PyTorch, which never call ``view.batch``."""
     return (function.__module__ or "").partition(".")[0] in {*sys.stdlib_module_names, "numpy", "scipy", "torch"}
 
 
-def _reads_inbox(code: CodeType) -> bool:
+def _is_inbox_used(code: CodeType) -> bool:
     """Return whether ``__call__(self, outbox, inbox, ...)`` uses its inbox."""
     if code.co_argcount < 3:
         return False
@@ -80,7 +80,9 @@ def _reads_inbox(code: CodeType) -> bool:
 
 def _collect_names(owner: type) -> set[str]:
     """Return the names in the user's methods of a class, and in the functions that these call, directly or not."""
-    pending_functions = [member for base in owner.__mro__ for member in _list_functions(base) if _is_own(member)]
+    pending_functions = [
+        member for base in owner.__mro__ for member in _list_functions(base) if _is_user_function(member)
+    ]
     visited_functions = set(pending_functions)
     names: set[str] = set()
     while pending_functions:
@@ -96,7 +98,7 @@ def _collect_names(owner: type) -> set[str]:
             for member in _list_functions(referent_class)
         ]
         callees = {
-            referent for referent in referents if isfunction(referent) and not _is_library(referent)
+            referent for referent in referents if isfunction(referent) and not _is_library_function(referent)
         } - visited_functions
         visited_functions |= callees
         pending_functions += callees

@@ -13,17 +13,17 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.algorithms.common.slopes import in_numbers
+from dmtl.algorithms.common.slopes import resolve_method_strengths
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Vec
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.checks import check_task
 from dmtl.experiment.config import Config
 from dmtl.experiment.datasets import Datasets
-from dmtl.experiment.nodes import lipschitz
-from dmtl.experiment.specs import describe
+from dmtl.experiment.nodes import compute_lipschitz_constant
+from dmtl.experiment.specs import describe_as_spec
 from dmtl.experiment.stages.data import GivenTasks
-from dmtl.experiment.termination import needed
+from dmtl.experiment.termination import count_steps_to_converge
 
 __all__ = ["RankTasks", "TaskCache"]
 
@@ -42,7 +42,9 @@ class TaskCache:
     gradients: dict[Any, list[Vec]] = field(default_factory=dict)
     """The gradients by which relative strengths are scaled. They do not depend on the strength."""
     local_fits: dict[int, Any] = field(default_factory=dict)
-    """The best local models, which the baseline, ``--personalise`` and the silent twin share; see ``fit_once``."""
+    """The best local models, which the baseline, ``--personalise`` and the silent twin share; see
+    ``fit_alone_with_cache``.
+    """
 
 
 @dataclass(frozen=True)
@@ -77,12 +79,14 @@ class RankTasks:
 
     def allgather(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
         """Return ``statistic(rank)`` of all ranks. It must depend neither on the method's strengths nor the device."""
-        task_settings = describe("task", self.settings) | {"device": ""}
+        task_settings = describe_as_spec("task", self.settings) | {"device": ""}
         return self.data.allgather(f"{topic}, {task_settings}", statistic)
 
     def gather_lipschitz_constants(self, method: Method) -> list[float]:
         """Return the Lipschitz constant of each rank's gradient, multiplied by the method's gain."""
-        constants = self.allgather("curvature", lambda rank: [np.array([lipschitz(self.get(rank), method)])])
+        constants = self.allgather(
+            "curvature", lambda rank: [np.array([compute_lipschitz_constant(self.get(rank), method)])]
+        )
         return [float(constant[0]) for (constant,) in constants]
 
     def resolve_strengths(self, method: Method, members: Sequence[int]) -> Method:
@@ -95,18 +99,18 @@ class RankTasks:
                 self.cache.gradients[key] = [vector for (vector,) in gradients]
             return [self.cache.gradients[key][rank] for rank in members]
 
-        return in_numbers(method, gather_gradients, self.config.agreement == "robust")
+        return resolve_method_strengths(method, gather_gradients, self.config.agreement == "robust")
 
-    def gather_rounds_needed(self, sampled_ranks: range, distributed: bool) -> list[float]:
+    def gather_rounds_needed(self, sampled_ranks: range, is_distributed: bool) -> list[float]:
         """Return the number of steps that each sampled rank needs to converge alone. An attacker claims infinity."""
 
         def count_steps(rank: int) -> list[Vec]:
-            if rank not in sampled_ranks and not distributed:
+            if rank not in sampled_ranks and not is_distributed:
                 return [np.zeros(1)]
             task = self.get(rank)  # Building a task gathers the common scale, so every process must take part.
-            if self.data.attacks(rank):
+            if self.data.is_attacker(rank):
                 return [np.array([np.inf])]
-            return [np.array([needed(task, self.config) if rank in sampled_ranks else 0])]
+            return [np.array([count_steps_to_converge(task, self.config) if rank in sampled_ranks else 0])]
 
         step_counts = self.allgather("rounds", count_steps)
         return [float(step_counts[rank][0][0]) for rank in sampled_ranks]

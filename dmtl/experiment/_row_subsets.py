@@ -30,20 +30,20 @@ from numpy.typing import NDArray
 
 from dmtl._mixed.own_task import make_own_tasks, make_tasks_from_sums
 from dmtl._mixed.pooled import fit_pooled
-from dmtl._mixed.summary import Design, summarise_numbers
+from dmtl._mixed.summary import Design, summarise_least_squares
 from dmtl.algorithms._mixed_model.subsets import Subset, TestRows
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mask, Vec
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.data._disclosure import Gate
 from dmtl.data.pool import Dataset, RowValues
 from dmtl.data.sparse import is_sparse
 from dmtl.data.split import is_training
-from dmtl.experiment._checked_run import Plan, datasets_of, tasks_of
+from dmtl.experiment._checked_run import Plan, get_datasets, get_tasks
 from dmtl.experiment._folds import Labels, assign_folds
 
-__all__ = ["add_subsets", "choose_left_out", "fit_pooled_models", "list_test_weights", "true_targets"]
+__all__ = ["choose_excluded_rows", "fit_pooled_models", "list_test_weights", "make_subsets", "unscale_test_targets"]
 
 
 class LeftOut(NamedTuple):
@@ -54,7 +54,7 @@ class LeftOut(NamedTuple):
     """Whether these rows are so few that the site must leave them out of all its other summaries too."""
 
 
-def add_subsets(
+def make_subsets(
     plan: Plan, full_subset: Subset, needs_complete_rows: bool, fold_count: int, disclosing_ranks: Collection[int]
 ) -> list[Subset]:
     """Return ``full_subset``, followed by the subset of complete rows and the subsets of the folds, if requested.
@@ -64,7 +64,7 @@ def add_subsets(
     subsets = [full_subset]
     private_rows = dict[int, Mask]()
     if needs_complete_rows:
-        complete_subset, private_rows = _make_complete(plan, full_subset, disclosing_ranks)
+        complete_subset, private_rows = _make_complete_subset(plan, full_subset, disclosing_ranks)
         full_subset.substitutes = {rank: complete_subset.own_tasks[rank] for rank in private_rows}
         subsets.append(complete_subset)
     if fold_count:
@@ -72,7 +72,7 @@ def add_subsets(
     return subsets
 
 
-def _make_complete(
+def _make_complete_subset(
     plan: Plan, full_subset: Subset, disclosing_ranks: Collection[int]
 ) -> tuple[Subset, dict[int, Mask]]:
     """Return the subset of the complete rows, and the training rows that some ranks keep out of every summary."""
@@ -82,16 +82,20 @@ def _make_complete(
     tasks = dict[int, Any]()
     private_rows = dict[int, Mask]()
     for rank in full_subset.own_tasks:
-        x: Any = datasets_of(plan).unscaled(rank).x
+        x: Any = get_datasets(plan).get_unscaled_data(rank).x
         is_missing = np.isnan(x.toarray() if is_sparse(x) else x)
         if not is_missing.any():
             continue
         data = plan.dataset(rank)
         has_weight = data.weights.train > 0 if data.weights else np.ones(len(data.y), np.bool_)
-        groups = np.arange(len(has_weight)) if data.groups is None else _align(plan, rank, data.groups, len(has_weight))
-        is_missing = _align(plan, rank, is_missing, len(has_weight))
-        rng = stream(plan.config.seed, Purpose.PARTITION, zlib.crc32(plan.label(rank).encode()), round=2)
-        exclusion = choose_left_out(is_missing, has_weight, groups, gate, design.features, rng)
+        groups = (
+            np.arange(len(has_weight))
+            if data.groups is None
+            else _align_to_rows(plan, rank, data.groups, len(has_weight))
+        )
+        is_missing = _align_to_rows(plan, rank, is_missing, len(has_weight))
+        rng = make_rng(plan.config.seed, Purpose.PARTITION, zlib.crc32(plan.label(rank).encode()), round=2)
+        exclusion = choose_excluded_rows(is_missing, has_weight, groups, gate, design.features, rng)
         if exclusion is None:
             subset.substitutes[rank] = None
             continue
@@ -103,7 +107,7 @@ def _make_complete(
     return subset, private_rows
 
 
-def choose_left_out(
+def choose_excluded_rows(
     is_missing: Mask, has_weight: Mask, groups: Labels, gate: Gate, feature_count: int, rng: np.random.Generator
 ) -> LeftOut | None:
     """Return the rows that a site excludes from the estimate of effects, or None if too few remain for a summary.
@@ -117,7 +121,7 @@ def choose_left_out(
 
     def can_summarise(rows: Mask) -> bool:
         size = int(np.count_nonzero(rows & has_weight))
-        return size > 0 and gate.allows(size, feature_count) and gate.allows(count_groups(rows))
+        return size > 0 and gate.can_disclose(size, feature_count) and gate.can_disclose(count_groups(rows))
 
     rows = np.array(is_missing.any(axis=1))
     is_private = bool((rows & has_weight).any()) and not can_summarise(rows)
@@ -132,11 +136,11 @@ def choose_left_out(
 
 def _make_folds(plan: Plan, design: Design, fold_count: int, private_rows: Mapping[int, Mask]) -> list[Subset]:
     """Return the subset of each fold. Private rows are predicted like any others, but no fold learns from them."""
-    ranks = datasets_of(plan).ranks
+    ranks = get_datasets(plan).ranks
     is_private = np.zeros(len(plan.pool.y), np.bool_)
     for rank, mask in private_rows.items():
         training_rows = _list_training_rows(plan, rank)
-        is_private[training_rows] = _align(plan, rank, mask, len(training_rows))
+        is_private[training_rows] = _align_to_rows(plan, rank, mask, len(training_rows))
     folds = assign_folds(plan, fold_count, is_private)
     fold_labels = [folds[_list_training_rows(plan, rank)] for rank in ranks]
     subsets = [Subset("fold", design) for _ in range(fold_count)]
@@ -146,7 +150,7 @@ def _make_folds(plan: Plan, design: Design, fold_count: int, private_rows: Mappi
             for rank, rank_folds in zip(ranks, fold_labels, strict=True)
         ]
         for fold, subset in enumerate(subsets):
-            own_tasks = make_tasks_from_sums([rank_folds.add_others(fold) for rank_folds in sums], design)
+            own_tasks = make_tasks_from_sums([rank_folds.sum_other_folds(fold) for rank_folds in sums], design)
             subset.own_tasks = dict(zip(ranks, own_tasks, strict=True))
             subset.test_rows = {
                 rank: partial(rank_folds.take_test_rows, fold) for rank, rank_folds in zip(ranks, sums, strict=True)
@@ -154,7 +158,7 @@ def _make_folds(plan: Plan, design: Design, fold_count: int, private_rows: Mappi
         return subsets
     datasets = dict(zip(ranks, map(plan.dataset, ranks), strict=True))
     aligned_labels = {
-        rank: _align(plan, rank, rank_folds, len(datasets[rank].y))
+        rank: _align_to_rows(plan, rank, rank_folds, len(datasets[rank].y))
         for rank, rank_folds in zip(ranks, fold_labels, strict=True)
     }
 
@@ -165,7 +169,7 @@ def _make_folds(plan: Plan, design: Design, fold_count: int, private_rows: Mappi
 
     def take_test_rows(rank: int, fold: int) -> TestRows:
         data, task = build_fold_task(rank, fold)
-        return TestRows(true_targets(data), list_test_weights(data), task.predictions)
+        return TestRows(unscale_test_targets(data), list_test_weights(data), task.predictions)
 
     for fold, subset in enumerate(subsets):
         own_tasks = make_own_tasks([build_fold_task(rank, fold)[1] for rank in ranks], design)
@@ -181,12 +185,12 @@ class _FoldSums:
     """
 
     def __init__(self, plan: Plan, rank: int, fold_labels: Labels, is_private: Mask | None, fold_count: int) -> None:
-        task: Any = tasks_of(plan).get(rank)
-        rows: Observations = task._observations()
+        task: Any = get_tasks(plan).get(rank)
+        rows: Observations = task._get_observations()
         row_weights = plan.dataset(rank).weights if plan.pool.weights is not None else None
         # A task has dropped rows of weight 0.
         has_weight = row_weights.train > 0 if row_weights else np.ones(len(rows.y), np.bool_)
-        fold_labels = _align(plan, rank, np.where(fold_labels < 0, fold_count, fold_labels), len(has_weight))[
+        fold_labels = _align_to_rows(plan, rank, np.where(fold_labels < 0, fold_count, fold_labels), len(has_weight))[
             has_weight
         ]
         order = np.argsort(fold_labels.astype(np.int8), kind="stable")
@@ -205,10 +209,10 @@ class _FoldSums:
             if is_private is None
             else [take_observations(part[~is_private[has_weight][part]]) for part in parts]
         )
-        self._summaries = [summarise_numbers(fold) for fold in disclosed_folds]
+        self._summaries = [summarise_least_squares(fold) for fold in disclosed_folds]
         self._units = plan.units(rank)
 
-    def add_others(self, fold: int) -> Summary:
+    def sum_other_folds(self, fold: int) -> Summary:
         """Return the sufficient statistics of a fold's training rows, by adding up the other folds.
 
         Subtracting the fold from the total would leave rounding errors where a column is all zeros.
@@ -248,7 +252,7 @@ def fit_pooled_models(plan: Plan, folds: Sequence[Subset], disclosing_ranks: Col
             fold.pooled = model if np.isfinite(model).all() else None
 
 
-def true_targets(data: Dataset) -> Vec:
+def unscale_test_targets(data: Dataset) -> Vec:
     """Return the targets of the test rows in the units of the user."""
     return data.level + data.unit * data.test_y.astype(np.float64)
 
@@ -260,10 +264,10 @@ def list_test_weights(data: Dataset) -> Vec:
 
 def _list_training_rows(plan: Plan, rank: int) -> Labels:
     rows = plan.rows[rank]
-    return rows[is_training(datasets_of(plan).parts(rank))] if plan.config.test or plan.config.held_out else rows
+    return rows[is_training(get_datasets(plan).parts(rank))] if plan.config.test or plan.config.held_out else rows
 
 
-def _align(plan: Plan, rank: int, values: NDArray[Any], length: int) -> NDArray[Any]:
+def _align_to_rows(plan: Plan, rank: int, values: NDArray[Any], length: int) -> NDArray[Any]:
     """Return a rank's per-row ``values``, repeated or cut to ``length`` if poisoning changed the number of rows."""
     if len(values) == length:
         return values

@@ -32,19 +32,19 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from dmtl._inputs.files import read_text
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.core.errors import ConfigError
 
 __all__ = [
     "ConsentError",
     "admit_stored_code",
     "admit_stored_settings",
-    "asking_for_consent",
+    "has_import_path",
     "is_in_run_folder",
     "is_own_code",
     "list_import_paths",
-    "names_code",
-    "sign",
+    "sign_config",
+    "use_consent_prompt",
 ]
 
 Consent = Callable[[str, Path], None]
@@ -52,7 +52,7 @@ Consent = Callable[[str, Path], None]
 
 _SIGNATURE = "# signature: "
 _WORKING_FOLDER = "# started in: "
-_FREE_TEXTS = ("name", "out", "start_from", "tasks")
+_FREE_TEXT_KEYS = ("name", "out", "start_from", "tasks")
 _IMPORT_KEYS = ("name", "", "module", "loss", "source")
 """The settings of a component that are import paths if they have a colon."""
 _SPEC_WITH_CODE = re.compile(r"\.[^:.]*:\W*[^\W\d]|(torch|samples)\s*:", re.IGNORECASE)
@@ -64,20 +64,21 @@ class ConsentError(ConfigError):
     """The user has not consented to running code that a stored run names."""
 
 
-def admit_stored_code(import_path: str, settings_file: Path, is_of_model: bool = False) -> None:
+def admit_stored_code(import_path: str, settings_file: Path, is_from_model: bool = False) -> None:
     """Raise ConsentError unless the code that a stored run names is the user's own, or the user agrees to run it.
 
     ``settings_file`` is the configuration of that run. ``is_from_model`` says that the import path comes from a model
     file.
     """
-    if is_own_code(import_path, settings_file, is_of_model):
+    if is_own_code(import_path, settings_file, is_from_model):
         return
     if ask_consent := _consent.get():
         ask_consent(import_path, settings_file)
         return
     raise ConsentError(
-        f"the run in {settings_file.parent} names the code {visible(import_path)}, and you may not have written this. "
-        f"It would run with all your rights: read it, then import it yourself or give trust_code=True to dmtl.load."
+        f"the run in {settings_file.parent} names the code {escape_controls(import_path)}, and you may not have "
+        f"written this. It would run with all your rights: read it, then import it yourself or give trust_code=True to "
+        f"dmtl.load."
     )
 
 
@@ -96,7 +97,7 @@ def admit_stored_settings(
 
 
 @contextmanager
-def asking_for_consent(ask_consent: Consent) -> Iterator[None]:
+def use_consent_prompt(ask_consent: Consent) -> Iterator[None]:
     """Within the ``with`` block, let ``ask_consent`` decide on stored code that is not the user's own.
 
     Outside such a block, that code is refused.
@@ -108,7 +109,7 @@ def asking_for_consent(ask_consent: Consent) -> Iterator[None]:
         _consent.reset(token)
 
 
-def is_own_code(import_path: str, settings_file: Path, is_of_model: bool = False) -> bool:
+def is_own_code(import_path: str, settings_file: Path, is_from_model: bool = False) -> bool:
     """Return whether stored code counts as the user's own, so that it may run without consent."""
     if _is_loaded(import_path):
         return True
@@ -121,7 +122,7 @@ def is_own_code(import_path: str, settings_file: Path, is_of_model: bool = False
             return False
         settings = tomllib.loads(text)
         model_import_paths = list_import_paths({key: settings.get(key) for key in ("task", "features")})
-        return (not is_of_model or import_path in model_import_paths) and _is_same_module(
+        return (not is_from_model or import_path in model_import_paths) and _is_same_module(
             module, working_folder, run_folder
         )
     except (OSError, ValueError, ImportError, RuntimeError):
@@ -149,7 +150,7 @@ def list_import_paths(settings: Mapping[str, Any]) -> list[str]:
         elif isinstance(value, str) and ":" in value and (key in _IMPORT_KEYS or _SPEC_WITH_CODE.search(value)):
             yield value
 
-    keys = [key for key in settings if key not in _FREE_TEXTS]
+    keys = [key for key in settings if key not in _FREE_TEXT_KEYS]
     return [*dict.fromkeys(path for key in keys for path in find_paths(settings[key], "spec", key == "data"))]
 
 
@@ -212,14 +213,14 @@ def _is_same_module(module: str, working_folder: Path, run_folder: Path) -> bool
     return is_same and not is_shipped_with_run
 
 
-def names_code(text: str) -> bool:
+def has_import_path(text: str) -> bool:
     """Return whether a configuration seems to name code: FILE.py:NAME or package.module:NAME."""
     return bool(re.search(r'\w\.\w+:[A-Za-z_]|\b(name|module|loss|source) = "\w+:[A-Za-z_]\w*"', text))
 
 
-def sign(text: str) -> str:
+def sign_config(text: str) -> str:
     """Return the text of a configuration, with its working folder and a signature if it names code."""
-    key = _read_key(can_create=True) if names_code(text) else b""
+    key = _read_key(can_create=True) if has_import_path(text) else b""
     if not key:
         return text
     text += f"{_WORKING_FOLDER}{quote(os.fsencode(Path.cwd()))}\n"

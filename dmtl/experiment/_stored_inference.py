@@ -22,13 +22,13 @@ __all__ = [
     "OwnPosterior",
     "Population",
     "Verdict",
-    "compress_own",
+    "compress_posterior",
     "describe_coding",
-    "own_arrays",
-    "population_arrays",
-    "read_own",
+    "get_verdict",
+    "pack_population",
+    "pack_posterior",
     "read_population",
-    "verdict_at",
+    "read_posterior",
 ]
 
 
@@ -102,11 +102,11 @@ class Population(NamedTuple):
 
 
 _POPULATION_ARRAYS = tuple(name for name in Population._fields if name != "names")
-_LARGEST_DENSE = 64
+_MAX_DENSE_PARAMETERS = 64
 """The maximum number of parameters for which a model stores its whole covariance in double precision."""
 _JITTER = 1e-10
 """The relative amount that is added to the variances, so that a singular covariance has a Cholesky factor."""
-_MAY_BE_INFINITE = ("effects_freedom", "noise_freedom", "freedom", "effect_table")
+_UNBOUNDED_FIELDS = ("effects_freedom", "noise_freedom", "freedom", "effect_table")
 
 
 def describe_coding(schema: Schema | None, means: Vec, deviations: Vec, target_offset: float = 0.0) -> Coding:
@@ -125,13 +125,13 @@ def describe_coding(schema: Schema | None, means: Vec, deviations: Vec, target_o
     )
 
 
-def compress_own(posterior: OwnPosterior) -> OwnPosterior:
+def compress_posterior(posterior: OwnPosterior) -> OwnPosterior:
     """Add a Cholesky ``factor`` to the posterior of a large model, and return other posteriors unchanged.
 
     The factor is stored in place of the covariance, and takes a quarter of its bytes.
     """
     size = len(posterior.covariance)
-    if size <= _LARGEST_DENSE:
+    if size <= _MAX_DENSE_PARAMETERS:
         return posterior
     try:
         root = np.linalg.cholesky(posterior.covariance + np.diag(_JITTER * np.diagonal(posterior.covariance) + 1e-60))
@@ -151,7 +151,7 @@ def _expand_factor(factor: NDArray[np.float32], size: int) -> Mat:
     return root @ root.T
 
 
-def own_arrays(posterior: OwnPosterior) -> dict[str, NDArray[Any]]:
+def pack_posterior(posterior: OwnPosterior) -> dict[str, NDArray[Any]]:
     """Return the arrays that store an ``OwnPosterior``."""
     fields = {
         "noise": posterior.noise,
@@ -167,7 +167,7 @@ def own_arrays(posterior: OwnPosterior) -> dict[str, NDArray[Any]]:
     return arrays | {"own.factor": posterior.factor}
 
 
-def verdict_at(tasks: Inference | Population, index: int) -> Verdict:
+def get_verdict(tasks: Inference | Population, index: int) -> Verdict:
     """Return the verdict on the task at ``index`` of the arrays."""
     flag = Flag(int(tasks.flags[index]))
     return Verdict(
@@ -175,13 +175,13 @@ def verdict_at(tasks: Inference | Population, index: int) -> Verdict:
     )
 
 
-def population_arrays(inference: Inference | Population) -> dict[str, NDArray[Any]]:
+def pack_population(inference: Inference | Population) -> dict[str, NDArray[Any]]:
     """Return the arrays that store a ``Population``, without the names of its tasks."""
     fields = {name: getattr(inference, name) for name in _POPULATION_ARRAYS}
     return {f"population.{name}": np.atleast_1d(value) for name, value in fields.items() if value is not None}
 
 
-def read_own(arrays: Mapping[str, Any], size: int) -> OwnPosterior | None:
+def read_posterior(arrays: Mapping[str, Any], size: int) -> OwnPosterior | None:
     """Return the posterior of a model of ``size`` parameters, if there is one; raise ValueError if it is damaged."""
     if "own.factor" in arrays:
         factor = _read_fields(arrays, "own", {"factor": (size * (size + 1) // 2,)})["factor"]
@@ -231,7 +231,7 @@ def _read_fields(arrays: Mapping[str, Any], prefix: str, shapes: Mapping[str, tu
         array = arrays.get(f"{prefix}.{name}")
         if array is None or array.shape != (shape or (1,)):
             raise ValueError(f"its array {prefix}.{name} is missing or has the wrong shape")
-        if np.isnan(array).any() or (name not in _MAY_BE_INFINITE and np.isinf(array).any()):
+        if np.isnan(array).any() or (name not in _UNBOUNDED_FIELDS and np.isinf(array).any()):
             raise ValueError(f"its array {prefix}.{name} is not finite")
         fields[name] = array if shape else float(array[0])
     return fields

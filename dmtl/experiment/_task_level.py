@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import list_some
+from dmtl._inputs.text import join_first_items
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Method, Vec
@@ -20,7 +20,7 @@ from dmtl.tasks.linear import LinearTask
 
 __all__ = ["warn_of_task_level_columns"]
 
-_MOST_NAMES = 3
+_MAX_LISTED_NAMES = 3
 
 
 def warn_of_task_level_columns(
@@ -37,22 +37,26 @@ def warn_of_task_level_columns(
     if isinstance(task, GivenTasks):
         linear_tasks = [linear_task for linear_task in task.tasks if isinstance(linear_task, LinearTask)]
         widths = {linear_task.parts.train.x.shape[1] for linear_task in linear_tasks}
-        columns = _find_columns(linear_task.parts.train.x for linear_task in linear_tasks) if len(widths) == 1 else []
+        columns = (
+            _find_task_level_columns(linear_task.parts.train.x for linear_task in linear_tasks)
+            if len(widths) == 1
+            else []
+        )
     elif own_ranks:
-        columns = _gather_columns(pool, rows, own_ranks)
+        columns = _gather_task_level_columns(pool, rows, own_ranks)
     else:
-        columns = _find_columns(pool.x[rank_rows] for rank_rows in rows)
+        columns = _find_task_level_columns(pool.x[rank_rows] for rank_rows in rows)
     if not columns:
         return []
     names = [repr(pool.features[column]) if pool.features else f"number {column}" for column in columns]
-    name_list = list_some(names, _MOST_NAMES)
+    name_list = join_first_items(names, _MAX_LISTED_NAMES)
     return [
         f"'empirical-bayes' leaves most of the effect of a column that is constant within each task in the intercepts, "
         f"so the coefficients of these are too small: {name_list}. Use --algorithm mixed-model to estimate them."
     ]
 
 
-def _find_constants(x: Any) -> Vec:
+def _find_constant_values(x: Any) -> Vec:
     """Return the constant value of each column of ``x`` (m, p), or NaN if it varies. Missing values are ignored."""
     if is_sparse(x):
         minima = x.nanmin(axis=0).toarray().ravel()
@@ -63,7 +67,7 @@ def _find_constants(x: Any) -> Vec:
     return np.where(minima == maxima, minima, np.nan)
 
 
-def _find_columns(tables: Iterable[Any]) -> list[int]:
+def _find_task_level_columns(tables: Iterable[Any]) -> list[int]:
     """Return the columns that are constant within each table and differ between tables."""
     minima: Any = np.inf
     maxima: Any = -np.inf
@@ -71,7 +75,7 @@ def _find_columns(tables: Iterable[Any]) -> list[int]:
     for x in tables:
         if not x.shape[0]:
             continue
-        constants = _find_constants(x)
+        constants = _find_constant_values(x)
         minima = np.minimum(minima, constants)
         maxima = np.maximum(maxima, constants)
         if np.isnan(minima).all():
@@ -80,11 +84,11 @@ def _find_columns(tables: Iterable[Any]) -> list[int]:
     return np.flatnonzero(minima < maxima).tolist() if has_several_rows else []
 
 
-def _gather_columns(pool: Pool, rows: Sequence[NDArray[np.int64]], own_ranks: OwnRanks) -> list[int]:
+def _gather_task_level_columns(pool: Pool, rows: Sequence[NDArray[np.int64]], own_ranks: OwnRanks) -> list[int]:
     """Return the columns that are constant on every rank and not 0 on all. No value leaves a rank."""
 
     def pack_column_flags(rank: int) -> tuple[bytes, bytes]:
-        constants = _find_constants(pool.x[rows[rank]]) if len(rows[rank]) else np.zeros(pool.x.shape[1])
+        constants = _find_constant_values(pool.x[rows[rank]]) if len(rows[rank]) else np.zeros(pool.x.shape[1])
         return np.packbits(~np.isnan(constants)).tobytes(), np.packbits(np.abs(constants) > 0).tobytes()
 
     width = pool.x.shape[1]

@@ -6,20 +6,20 @@ from collections.abc import Mapping
 from typing import Any
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.registry import BUILTIN, look_up_alias, names
-from dmtl.experiment.specs import BUDGETS, Explained, Given, Spec, parse, settings
+from dmtl.experiment.registry import BUILTIN, list_component_names, look_up_alias
+from dmtl.experiment.specs import BUDGET_KEYS, Explained, Given, Spec, get_setting_types, parse_spec
 
-__all__ = ["translate", "translate_components"]
+__all__ = ["translate_alias", "translate_components"]
 
 
-def translate(kind: str, spec: Spec) -> Spec:
+def translate_alias(kind: str, spec: Spec) -> Spec:
     """Return a spec under dmtl's name for its component. A spec that names no alias is returned as it is."""
     alias = None if isinstance(spec, Given) else look_up_alias(kind, spec["name"])
     if alias is None:
         return spec
-    implied_spec = parse(alias.component, kind)
+    implied_spec = parse_spec(alias.component, kind)
     if "" in spec and len(implied_spec) > 1:  # A value without a key sets the first setting.
-        implied_spec.pop(next(iter(settings(kind, implied_spec["name"]))), None)
+        implied_spec.pop(next(iter(get_setting_types(kind, implied_spec["name"]))), None)
     noun = "loss" if kind == "task" else kind
     screen = f" with the screen {alias.screen!r}" if alias.screen else ""
     sentence = f"{spec['name']!r} runs as the {noun} {alias.component!r}{screen}. {alias.difference}"
@@ -34,9 +34,9 @@ def translate_components(components: Mapping[str, Any]) -> dict[str, Any]:
     specs = dict(components)
     for key, spec in components.items():
         if isinstance(spec, dict):
-            specs[key] = translate(key.replace("_", "-"), spec)
+            specs[key] = translate_alias(key.replace("_", "-"), spec)
     *pre_screens, screen = components["screen"]
-    screen = translate("screen", screen)
+    screen = translate_alias("screen", screen)
     method_name = components["algorithm"]["name"]
     alias = look_up_alias("algorithm", method_name)
     if alias and alias.screen:
@@ -46,20 +46,20 @@ def translate_components(components: Mapping[str, Any]) -> dict[str, Any]:
                 f"Use --algorithm {alias.component}."
             )
         method = specs["algorithm"]
-        screen_keys = [key for key in method if key in (*BUDGETS, *settings("screen", alias.screen))]
+        screen_keys = [key for key in method if key in (*BUDGET_KEYS, *get_setting_types("screen", alias.screen))]
         screen = screen | {"name": alias.screen} | {key: method.pop(key) for key in screen_keys}
-    specs["screen"] = [*(translate("pre-screen", spec) for spec in pre_screens), screen]
+    specs["screen"] = [*(translate_alias("pre-screen", spec) for spec in pre_screens), screen]
     specs["byzantine"] = [_translate_group(group) for group in components["byzantine"]]
     return specs
 
 
 def _translate_group(group: Mapping[str, Any]) -> dict[str, Any]:
     """Translate the attack and poison of a Byzantine group. An attack that names a poison becomes the poison."""
-    faults = {kind: translate(kind, group[kind]) for kind in ("attack", "poison") if group.get(kind)}
+    faults = {kind: translate_alias(kind, group[kind]) for kind in ("attack", "poison") if group.get(kind)}
     attack = faults.get("attack")
     if attack and "poison" not in faults and attack["name"] not in BUILTIN["attack"]:
-        poison = translate("poison", attack)
-        if poison["name"] in BUILTIN["poison"] and attack["name"] not in names("attack"):
+        poison = translate_alias("poison", attack)
+        if poison["name"] in BUILTIN["poison"] and attack["name"] not in list_component_names("attack"):
             sentence = (
                 f"{attack['name']!r} runs as the poison {poison['name']!r}: the Byzantine ranks train on false data."
             )

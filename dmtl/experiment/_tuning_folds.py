@@ -18,17 +18,17 @@ from dmtl.algorithms.regularised._alternating import Alternating
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.core._decision import Decision, Notice
 from dmtl.core.errors import CompatibilityError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Mask, Method, Needs, Screen
 from dmtl.data.pool import Dataset
 from dmtl.experiment.builder import can_change_ridge
-from dmtl.experiment.config import Config, true_format
+from dmtl.experiment.config import Config, get_true_format
 from dmtl.formats.table import FIRST_FORMAT_WITH_RARE_EVENTS, FIRST_FORMAT_WITH_TUNING_FOLDS
 
 __all__ = ["assign_folds", "choose_folds", "choose_trial_solver", "make_fold_builder"]
 
-_FOLDS = 5
+_DEFAULT_FOLDS = 5
 _TRIAL_RHO = 0.2
 """ADMM's initial rho in trials. If smaller, the strong first penalty keeps all models at 0, and rho overshoots."""
 _CONVEX_LOSSES = ("least-squares", "logistic", "softmax", "hinge", "poisson", "negative-binomial")
@@ -40,7 +40,7 @@ _NO_FOLD = -1
 
 def choose_folds(config: Config, method: Method, info: GraphInfo, has_byzantine: bool, screen: Screen) -> Decision:
     """Decide the setting ``tune_folds`` of a run with ``--tune``."""
-    if true_format(config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
+    if get_true_format(config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
         return Decision("tune_folds", None, "settings of this format are tuned on one split.")
     bound_method = method if info.topology.directed else method._bind_to_graph(info)
     has_exact_sums = Needs.STATIC in bound_method.needs
@@ -71,7 +71,7 @@ def choose_folds(config: Config, method: Method, info: GraphInfo, has_byzantine:
             "which can choose badly. Leave out --rounds."
         )
         return Decision("tune_folds", 1, warning, Notice.WARNING)
-    return Decision("tune_folds", _FOLDS, "--tune cross-validates a convex penalty.")
+    return Decision("tune_folds", _DEFAULT_FOLDS, "--tune cross-validates a convex penalty.")
 
 
 def choose_trial_solver(algorithm: Algorithm[Any]) -> Algorithm[Any]:
@@ -112,20 +112,20 @@ def make_fold_builder(data: Dataset, config: Config, rank: int) -> Callable[[Tas
     """Return a cached function that builds a rank's task from task settings and the number of a fold."""
     # Tasks with the same rows hold out the same ones, or each would learn its held-out noise from the others.
     is_shared = config.shared_rows == "together"
-    rng = stream(config.seed, Purpose.PARTITION, 0 if is_shared else rank, 1)
-    keeps_classes = true_format(config) < FIRST_FORMAT_WITH_RARE_EVENTS
+    rng = make_rng(config.seed, Purpose.PARTITION, 0 if is_shared else rank, 1)
+    keeps_classes = get_true_format(config) < FIRST_FORMAT_WITH_RARE_EVENTS
     fold_of_row = assign_folds(data, config.tune_folds or 1, rng, not is_shared, keeps_classes)
 
     @cache
     def build_fold_task(settings: Any, fold: int) -> Any:
         if can_change_ridge(settings) and settings.l2:
             return build_fold_task(replace(settings, l2=0.0), fold).ridged(settings)
-        return settings.build(_hold_out(data, fold_of_row == fold))
+        return settings.build(_hold_out_rows(data, fold_of_row == fold))
 
     return build_fold_task
 
 
-def _hold_out(data: Dataset, is_held_out: Mask) -> Dataset:
+def _hold_out_rows(data: Dataset, is_held_out: Mask) -> Dataset:
     """Return the data with the training rows marked in ``is_held_out`` moved to the held-out rows."""
     training_rows = np.flatnonzero(~is_held_out)
     held_out_rows = np.flatnonzero(is_held_out)

@@ -24,9 +24,9 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Method, Needs, Screen
 from dmtl.experiment._tuning_folds import choose_trial_solver
-from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.termination import ADMM_TRIAL, FOLD_TRIAL, HINGE, TRIAL, TRIAL_BESIDE
-from dmtl.experiment.tuning import Candidates, candidates, swept
+from dmtl.experiment.config import Config, get_true_format
+from dmtl.experiment.termination import ADMM_TRIAL_STOP, BYZANTINE_TRIAL_ROUNDS, FOLD_TRIAL_STOP, HINGE_STOP, TRIAL_STOP
+from dmtl.experiment.tuning import Candidates, add_warm_sweep, parse_candidates
 from dmtl.formats.table import FIRST_FORMAT_WITH_RARE_EVENTS
 
 __all__ = ["Indices", "TuningGrid"]
@@ -47,7 +47,7 @@ class TuningGrid:
     has_byzantine: bool
 
     @property
-    def _robust(self) -> bool:
+    def _is_robust(self) -> bool:
         return self.config.agreement == "robust"
 
     @property
@@ -59,11 +59,11 @@ class TuningGrid:
     def _loss_unit(self) -> float:
         """The loss log(2) of a coin toss for classes and counts, and 0 for other targets; see ``Voted``."""
         has_unit = (self.config.task or {}).get("name") in ("logistic", "softmax", "hinge", *COUNT_LOSSES)
-        return log(2) if has_unit and true_format(self.config) >= FIRST_FORMAT_WITH_RARE_EVENTS else 0.0
+        return log(2) if has_unit and get_true_format(self.config) >= FIRST_FORMAT_WITH_RARE_EVENTS else 0.0
 
     @cached_property
     def _candidates(self) -> Candidates:
-        return candidates(self.config.tune, self.method, self.task, self._robust, self.folds > 1)
+        return parse_candidates(self.config.tune, self.method, self.task, self._is_robust, self.folds > 1)
 
     @property
     def first_indices(self) -> Indices:
@@ -80,7 +80,7 @@ class TuningGrid:
         """The fixed length of a trial if ranks distrust each other, or 0 if trials run until convergence."""
         uses_screen = not self.screen.linear and not self.algorithm.needs & (Needs.UNSCREENED | Needs.STATIC)
         has_distrust = (self.has_byzantine or uses_screen) and self.method._sharing is not Sharing.NOTHING
-        return TRIAL_BESIDE if self._robust and has_distrust else 0
+        return BYZANTINE_TRIAL_ROUNDS if self._is_robust and has_distrust else 0
 
     @property
     def total_rounds(self) -> int:
@@ -91,26 +91,26 @@ class TuningGrid:
     @property
     def _fold_stop(self) -> str:
         """The stopping criterion of a trial on a fold."""
-        if self.config.stop == HINGE:
-            return HINGE
-        return ADMM_TRIAL if choose_trial_solver(self.algorithm)._convergence.settles_abruptly else FOLD_TRIAL
+        if self.config.stop == HINGE_STOP:
+            return HINGE_STOP
+        return ADMM_TRIAL_STOP if choose_trial_solver(self.algorithm)._convergence.settles_abruptly else FOLD_TRIAL_STOP
 
-    def configure(self, indices: Indices, is_final: bool) -> tuple[Config, Method, TaskSettings]:
+    def configure_variant(self, indices: Indices, is_final: bool) -> tuple[Config, Method, TaskSettings]:
         """Return the configuration, method and task settings of one variant.
 
         The final run trains on the held-out rows too, unless the screen or the method validates models on them.
         """
-        method, task = self._candidates.at(indices, self.method, self.task)
+        method, task = self._candidates.apply_values(indices, self.method, self.task)
         needs_held_out = self.screen.needs_held_out or method.needs_held_out or method.holds_out
         held_out = 0.0 if is_final and not needs_held_out else self.config.held_out
-        trial_stop = "" if self.rounds_per_trial else TRIAL
+        trial_stop = "" if self.rounds_per_trial else TRIAL_STOP
         if self.folds > 1:  # Each rank takes its folds from the rows of the final run.
             held_out = 0.0
             trial_stop = self._fold_stop
         stop = self.config.stop if is_final else trial_stop
         return msgspec.structs.replace(self.config, tune="", held_out=held_out, stop=stop), method, task
 
-    def _list_shaped_choices(self, make_choice: Callable[[Indices, bool], Choice]) -> list[Choice]:
+    def _list_shape_variants(self, make_choice: Callable[[Indices, bool], Choice]) -> list[Choice]:
         """Return the variants whose messages may differ in shape, through an integer setting or the trial solver."""
         paths = self._candidates.paths
         points = [*product(*(range(len(path.labels)) if path.counts else [path.first] for path in paths))]
@@ -148,14 +148,14 @@ class TuningGrid:
         variant, and ``get_reach`` returns the graph's parameters for averages over all ranks.
         """
         needs_averages = method.message_shape(task)[0] and not self.rounds_per_trial
-        choices = self._list_shaped_choices(make_choice)
+        choices = self._list_shape_variants(make_choice)
         shape = self._find_largest_shape(task.dim, choices)
         is_padded = any(variant.message_shape(variant_task) != shape for variant, variant_task in choices)
         arguments = (method, self._candidates.paths, make_choice, shape, get_reach() if needs_averages else Reach())
-        if self._robust:
+        if self._is_robust:
             rounds = 0 if self.config.stop else self.config.rounds
             voting_method = Voted(
                 *arguments, self.rounds_per_trial, rounds, self.folds, is_padded=is_padded, unit=self._loss_unit
             )
-            return swept(voting_method, self.config.tune, task)
+            return add_warm_sweep(voting_method, self.config.tune, task)
         return Tuned(*arguments, is_padded=is_padded)

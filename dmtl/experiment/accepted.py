@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from dmtl.algorithms.coupled.in_a_loop import has_form
+from dmtl.algorithms.coupled.in_a_loop import has_loop_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import DmtlError
 from dmtl.core.types import Recovery
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan
-from dmtl.experiment.registry import find
+from dmtl.experiment.registry import find_component
 
-__all__ = ["OPTIONS", "OWN_LOOP", "accepted", "recovery_of"]
+__all__ = ["OPTIONS", "OWN_LOOP", "find_recovery", "list_supported_options"]
 
 OPTIONS: Mapping[str, Mapping[str, str]] = MappingProxyType(
     {"screen": {"screen": "auto"}, "compression": {"compressor": "bfloat16"}, "lossy links": {"link": "drop=0.1"}}
@@ -27,11 +27,13 @@ OPTIONS: Mapping[str, Mapping[str, str]] = MappingProxyType(
 OWN_LOOP = "own loop"
 """The one option that is not a setting of a run: ``dmtl.join(method=NAME)``."""
 
-_SMALL = MappingProxyType({"data": "synthetic:features=3,rows=20", "ranks": 4, "topology": "complete", "rounds": 999})
+_PROBE_SETTINGS = MappingProxyType(
+    {"data": "synthetic:features=3,rows=20", "ranks": 4, "topology": "complete", "rounds": 999}
+)
 """A small run that is planned but never started. It has many rounds, so that no method warns of having too few."""
 
 
-def accepted(method: str) -> list[str] | None:
+def list_supported_options(method: str) -> list[str] | None:
     """Return the options that a method supports, or None if it cannot be planned with its defaults."""
     default_plan = _try_plan(method, {})
     if default_plan is None:
@@ -42,13 +44,13 @@ def accepted(method: str) -> list[str] | None:
     supported_options = [
         option for option, run in plans.items() if run and set(run.warnings) <= set(default_plan.warnings)
     ]
-    cls = find("algorithm", method)
-    if issubclass(cls, InnerOuter) or has_form(cls):
+    cls = find_component("algorithm", method)
+    if issubclass(cls, InnerOuter) or has_loop_form(cls):
         supported_options.append(OWN_LOOP)
     return supported_options
 
 
-def recovery_of(method: str) -> Recovery | None:
+def find_recovery(method: str) -> Recovery | None:
     """Return a method's way to recover from a dead rank, or None if it sends nothing or cannot be planned."""
     default_plan = _try_plan(method, {})
     return default_plan.algorithm.recovery if default_plan and default_plan.node(0).message_shape[0] else None
@@ -57,7 +59,7 @@ def recovery_of(method: str) -> Recovery | None:
 def _try_plan(method: str, settings: Mapping[str, str]) -> Plan | None:
     """Plan a small run with these settings. Return None if it is refused."""
     try:
-        run = plan(load({**_SMALL, "algorithm": method, **settings}))
+        run = plan(parse_config({**_PROBE_SETTINGS, "algorithm": method, **settings}))
         run.node(0)  # This runs the checks that need a task.
     except DmtlError:
         return None

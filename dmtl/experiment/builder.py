@@ -25,15 +25,15 @@ from dmtl.tasks.softmax import Softmax
 
 __all__ = ["Builder", "can_change_ridge"]
 
-_LINEAR = (LeastSquares, Logistic, Softmax)
+_LINEAR_SETTINGS = (LeastSquares, Logistic, Softmax)
 """The settings whose ``build`` accepts batches and whose tasks have ``ridged``. A subclass might support neither."""
 
 
 class Builder:
     """A factory of the ranks' tasks. ``is_tuned`` says that the same rows will be requested with several ridges."""
 
-    def __init__(self, tuned: bool) -> None:
-        self._tuned = tuned
+    def __init__(self, is_tuned: bool) -> None:
+        self._tuned = is_tuned
         self._builders: dict[tuple[float, TaskSettings, int], Any] = {}
         """The results of ``_get_builder``, by held-out fraction, settings and number of ``ranks``."""
         self.ranks: Sequence[int] = ()
@@ -43,7 +43,7 @@ class Builder:
 
     def task(self, data: Datasets, settings: TaskSettings, rank: int) -> Any:
         """Return the task that ``settings`` build from a rank's data."""
-        task = self._build(data, settings, rank)
+        task = self._build_unshared(data, settings, rank)
         if data.config.test_set == "common" and isinstance(task, RowTask):
             self._share_test_rows(task)
         return task
@@ -51,53 +51,53 @@ class Builder:
     def _share_test_rows(self, task: RowTask) -> None:
         """Let a new task reuse the previous task's test rows if they are equal, so that they are stored only once."""
         test_part = task.parts.test
-        if type(test_part) is type(self._test_part) and all(map(_equal_values, test_part, self._test_part)):
+        if type(test_part) is type(self._test_part) and all(map(_has_equal_values, test_part, self._test_part)):
             object.__setattr__(task, "parts", task.parts._replace(test=self._test_part))
         self._test_part = task.parts.test
 
-    def _build(self, data: Datasets, settings: TaskSettings, rank: int) -> Any:
+    def _build_unshared(self, data: Datasets, settings: TaskSettings, rank: int) -> Any:
         linear_settings: Any = settings
         if not can_change_ridge(linear_settings):
-            return settings.build(data.dataset(rank))
+            return settings.build(data.prepare_dataset(rank))
         if self._tuned:
-            return self._get_builder(data, _without_ridge(linear_settings))(rank).ridged(linear_settings)
+            return self._get_builder(data, _remove_ridge(linear_settings))(rank).ridged(linear_settings)
         return self._get_builder(data, linear_settings)(rank)
 
     def _get_builder(self, data: Datasets, settings: TaskSettings) -> Any:
         """Return a function from a rank to its task, which builds whole blocks of ranks at once."""
         key = data.config.held_out, settings, len(self.ranks)
         if key not in self._builders:
-            data.agree()  # A collective call must not happen inside an attempt that may be repeated.
+            data.agree_on_preprocessing()  # A collective call must not happen inside an attempt that may be repeated.
 
             def build_one(rank: int) -> Any:
-                return settings.build(data.dataset(rank))
+                return settings.build(data.prepare_dataset(rank))
 
             def build_many(block: Sequence[int]) -> Iterator[tuple[int, Any]]:
-                for ranks, batched_data in data.node_batches(block):
+                for ranks, batched_data in data.make_node_batches(block):
                     try:
                         tasks = _split_batch(settings.build(batched_data), len(ranks))
                     except BatchError as error:  # Tasks with other numbers of rows may still form batches.
                         log_fallback(f"the construction of {len(ranks)} tasks", error)
                         continue
-                    if _equal_bits(tasks[0], build_one(ranks[0])):
+                    if _is_bitwise_equal(tasks[0], build_one(ranks[0])):
                         yield from zip(ranks, tasks, strict=True)
                     else:
                         log_fallback(
                             f"the construction of {len(ranks)} tasks", f"rank {ranks[0]} gets other bits alone"
                         )
 
-            batched_builder = BatchedCache(build_one, build_many, self.ranks or data.ranks, data.block)
+            batched_builder = BatchedCache(build_one, build_many, self.ranks or data.ranks, data.block_size)
             self._builders[key] = cache(batched_builder) if self._tuned else batched_builder
         return self._builders[key]
 
 
 def can_change_ridge(settings: Any) -> bool:
     """Return whether the tasks of these settings can be derived from the tasks without a ridge."""
-    return type(settings) in _LINEAR and not isinstance(settings.l2, str)
+    return type(settings) in _LINEAR_SETTINGS and not isinstance(settings.l2, str)
 
 
 @cache
-def _without_ridge(settings: Any) -> Any:
+def _remove_ridge(settings: Any) -> Any:
     return replace(settings, l2=0.0)
 
 
@@ -107,7 +107,7 @@ def _split_batch(task: Any, count: int) -> list[Any]:
     return [type(task)(**arguments) for arguments in values]
 
 
-def _equal_values(left: Any, right: Any) -> bool:
+def _has_equal_values(left: Any, right: Any) -> bool:
     """Return whether two dense arrays or tensors are equal and on the same device, or other values are identical."""
     if not (hasattr(left, "device") and hasattr(right, "device")):
         return left is right
@@ -115,14 +115,14 @@ def _equal_values(left: Any, right: Any) -> bool:
     return is_alike and bool((left == right).all())
 
 
-def _equal_bits(left: Any, right: Any) -> bool:
+def _is_bitwise_equal(left: Any, right: Any) -> bool:
     """Return whether two tasks, or parts of them, have the same types, bits and memory layout."""
     if type(left) is not type(right):
         return False
     if is_dataclass(left):
-        return all(_equal_bits(getattr(left, field.name), getattr(right, field.name)) for field in fields(left))
+        return all(_is_bitwise_equal(getattr(left, field.name), getattr(right, field.name)) for field in fields(left))
     if isinstance(left, tuple):
-        return all(map(_equal_bits, left, right))
+        return all(map(_is_bitwise_equal, left, right))
     if isinstance(left, np.ndarray):
         left_layout, right_layout = (
             (array.shape, array.dtype, array.flags.forc, array.flags.fnc, array.tobytes()) for array in (left, right)

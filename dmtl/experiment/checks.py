@@ -1,6 +1,6 @@
 """Checks of a run before round 0: whether method, screen, graph, links and tasks are compatible.
 
-Components declare their requirements. ``check_run`` examines the components that all ranks share, and ``on_rank``
+Components declare their requirements. ``check_run`` examines the components that all ranks share, and ``check_rank``
 examines the task of one rank. An incompatible choice raises a CompatibilityError that names an alternative. A doubtful
 choice gives a warning, and an *objection* is an error that ``--force`` turns into a warning.
 """
@@ -13,13 +13,13 @@ from typing import Any, cast
 
 import numpy as np
 
-from dmtl._inputs.kinds import Kind, mark
+from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.algorithms import wrappers
 from dmtl.algorithms.wrappers.until import SETTLED
 from dmtl.core._needs import Sharing
-from dmtl.core.errors import CompatibilityError, ConfigError, unknown
+from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.task import (
     Clipping,
     Curved,
@@ -33,33 +33,33 @@ from dmtl.core.task import (
     as_task,
 )
 from dmtl.core.types import Algorithm, Compressor, Method, Needs, Screen
-from dmtl.experiment._defence.bounds import ends_personalised
+from dmtl.experiment._defence.bounds import is_sure_to_personalise
 from dmtl.experiment._defence.screen_checks import (
-    BEYOND,
-    check_changing,
+    BEYOND_GUARANTEE,
     check_screen,
     describe_shortfalls,
+    has_model_sized_messages,
+    list_data_objections,
+    list_graph_objections,
     name_task,
-    object_to_data,
-    object_to_graph,
-    sends_models,
     warn_of_exposure,
+    warn_of_low_degrees,
     warn_of_small_draws,
 )
-from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.registry import methods_without, tasks_that_are
-from dmtl.experiment.termination import GAP, certifies, parse_stop, unreliable
-from dmtl.experiment.user_code import is_place
-from dmtl.experiment.wrappers import private_layers, trains_private_layers
+from dmtl.experiment.config import Config, get_true_format
+from dmtl.experiment.registry import format_methods_without, format_tasks_with
+from dmtl.experiment.termination import GAP, describe_unreliability, is_gap_criterion, parse_stop
+from dmtl.experiment.user_code import is_import_path
+from dmtl.experiment.wrappers import can_train_private_layers, list_private_layers
 from dmtl.formats.table import FORMAT
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
 from dmtl.tasks.linear import LinearTask
 
-__all__ = ["check_run", "check_task", "has_plain_links", "on_rank"]
+__all__ = ["check_rank", "check_run", "check_task", "has_plain_links"]
 
-ABILITIES: Mapping[Needs, tuple[type[Any], str]] = MappingProxyType(
+TASK_ABILITIES: Mapping[Needs, tuple[type[Any], str]] = MappingProxyType(
     {
         Needs.PROX: (Proximable, "needs a proximal map"),
         Needs.SMOOTH: (Smooth, "needs a smooth gradient"),
@@ -73,9 +73,9 @@ ABILITIES: Mapping[Needs, tuple[type[Any], str]] = MappingProxyType(
 )
 """For each requirement, the class of tasks that meet it and the beginning of the error message."""
 
-WHOLE = Needs.SMOOTH | Needs.PROX | Needs.DUAL | Needs.CURVED | Needs.LIKELIHOOD
+WHOLE_TASK_NEEDS = Needs.SMOOTH | Needs.PROX | Needs.DUAL | Needs.CURVED | Needs.LIKELIHOOD
 """The requirements that involve all parameters and all rows of a task."""
-_UNUSED: Mapping[str, tuple[Any, ...]] = MappingProxyType({"l2": ("auto", 1e-3, "0.001"), "batch": (0, "0")})
+_NEUTRAL_VALUES: Mapping[str, tuple[Any, ...]] = MappingProxyType({"l2": ("auto", 1e-3, "0.001"), "batch": (0, "0")})
 """For each task setting that a self-contained method ignores, the values that count as not given."""
 
 
@@ -94,22 +94,22 @@ def check_run(
 
     ``is_auto`` says whether ``--screen auto`` has chosen the screen.
     """
-    warnings = _check_common(method, screen, topology, byzantine, config)
+    warnings = _check_method_on_graph(method, screen, topology, byzantine, config)
     warnings += warn_of_exposure(method, screen, byzantine, config, is_auto)
     warnings += _check_links(method, conditions, config)
     if changing:
-        warnings += check_changing(screen, changing, byzantine, config)
+        warnings += warn_of_low_degrees(screen, changing, byzantine, config)
     if changing and not byzantine and not (method.needs & (Needs.UNSCREENED | Needs.EDGEWISE) or config.personalise):
         # An attacked run loses its guarantee instead.
         warnings += warn_of_small_draws(screen, topology, changing, config)
     warnings += _check_wrappers(method, conditions, byzantine, config)
     warnings += _check_cnn(config)
     if method.self_contained:
-        warnings += _check_unused(method, config)
+        warnings += _check_unused_settings(method, config)
     if compressor:
         warnings += _check_compressor(method, screen, compressor, conditions, config)
         if compressor.coarse:
-            warnings += _check_coarse(method, config)
+            warnings += _check_coarse_compressor(method, config)
     return warnings
 
 
@@ -118,7 +118,7 @@ def has_plain_links(topology: Topology, is_time_varying: bool, compressor: Compr
     return not (is_time_varying or topology.directed or (compressor and compressor.coarse))
 
 
-def _check_common(
+def _check_method_on_graph(
     method: Method, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config
 ) -> list[str]:
     """Check method, screen and graph against each other, and return the warnings."""
@@ -127,23 +127,23 @@ def _check_common(
     if Needs.UNDIRECTED in method.needs and topology.directed:
         raise CompatibilityError(
             f"{name!r} needs an undirected graph and {graph_name!r} is directed. "
-            f"Use {methods_without(Needs.UNDIRECTED)}, or make the links go both ways."
+            f"Use {format_methods_without(Needs.UNDIRECTED)}, or make the links go both ways."
         )
     # Uniform weights are doubly stochastic on a regular graph, but not in the rounds of a changing one.
     has_uneven_weights = config.time_varying is not None and config.weights == "uniform"
-    if Needs.DOUBLY_STOCHASTIC in method.needs and (has_uneven_weights or not _columns_sum_to_one(topology)):
+    if Needs.DOUBLY_STOCHASTIC in method.needs and (has_uneven_weights or not _is_column_stochastic(topology)):
         raise CompatibilityError(
             f"{name!r} needs weights whose columns sum to one; {config.weights!r} on {graph_name!r} has others. "
             f"Use --weights metropolis."
         )
     warnings = []
     if Needs.UNSCREENED not in method.needs:
-        warnings = _raise_unless_forced(object_to_graph(screen, topology, byzantine, config), config)
+        warnings = _raise_unless_forced(list_graph_objections(screen, topology, byzantine, config), config)
         shortfalls = describe_shortfalls(method, screen, topology, byzantine, config)
-        if byzantine and ends_personalised(config):
+        if byzantine and is_sure_to_personalise(config):
             warnings += shortfalls
         elif byzantine:  # A user who injects more attackers than a screen withstands is measuring its breakdown.
-            warnings += [mark(Kind.UNBOUNDED, BEYOND + shortfall) for shortfall in shortfalls]
+            warnings += [tag_sentence(Kind.UNBOUNDED, BEYOND_GUARANTEE + shortfall) for shortfall in shortfalls]
         else:
             warnings += _raise_unless_forced(shortfalls, config)
     return [*warnings, *_check_stability(method, topology, config)]
@@ -157,18 +157,18 @@ def _check_cnn(config: Config) -> list[str]:
         "'frank-wolfe' is for convex losses, and does not train 'cnn': its first step discards the initial weights. "
         "Use 'laplacian', 'cross-stitch' or 'relationship-network'."
     )
-    if true_format(config) < FORMAT:  # A stored run must still resume.
+    if get_true_format(config) < FORMAT:  # A stored run must still resume.
         return [objection]
     return _raise_unless_forced([objection], config)
 
 
-def _check_unused(method: Method, config: Config) -> list[str]:
+def _check_unused_settings(method: Method, config: Config) -> list[str]:
     """Warn of settings that are ignored by a method which learns its own ridge from all rows."""
     task = config.task or {}
     name = config.algorithm["name"]
     ignored_settings = [
         f"{key}={task[key]}"
-        for key, neutral_values in _UNUSED.items()
+        for key, neutral_values in _NEUTRAL_VALUES.items()
         if key in task and task[key] not in neutral_values
     ]
     if config.start_from:
@@ -187,7 +187,7 @@ def _check_links(method: Method, conditions: Conditions, config: Config) -> list
         obstacle = f"transport {config.transport!r}" if config.asynchronous else f"link {config.link!r}"
         raise CompatibilityError(
             f"{name!r} needs every message in its own round, and {obstacle} delivers messages of earlier rounds. "
-            f"Use {methods_without(Needs.FRESH)}, or --transport sync."
+            f"Use {format_methods_without(Needs.FRESH)}, or --transport sync."
         )
     disruptions = {
         "a time-varying graph": config.time_varying,
@@ -199,7 +199,7 @@ def _check_links(method: Method, conditions: Conditions, config: Config) -> list
         obstacle = next(obstacle for obstacle, is_present in disruptions.items() if is_present)
         raise CompatibilityError(
             f"{name!r} needs every link in every round, and there is {obstacle}. "
-            f"Leave it out, or use {methods_without(Needs.STATIC)}."
+            f"Leave it out, or use {format_methods_without(Needs.STATIC)}."
         )
     if config.time_varying and conditions.link.age:
         raise CompatibilityError(
@@ -236,19 +236,19 @@ def _check_wrappers(method: Method, conditions: Conditions, byzantine: Collectio
 
 def _check_private(method: Method, config: Config) -> None:
     name = config.algorithm["name"]
-    if method.needs & (WHOLE | Needs.WEIGHTED) or method._sharing is Sharing.ROWS:
+    if method.needs & (WHOLE_TASK_NEEDS | Needs.WEIGHTED) or method._sharing is Sharing.ROWS:
         raise CompatibilityError(
             f"{name!r} works on the whole of a task, and --private keeps layers on their rank. "
-            f"Use {methods_without(WHOLE | Needs.WEIGHTED)}, or leave out --private."
+            f"Use {format_methods_without(WHOLE_TASK_NEEDS | Needs.WEIGHTED)}, or leave out --private."
         )
     if config.stream and isinstance(method, wrappers.Serving):
         raise CompatibilityError(f"{name!r} does not combine --stream with --private. Leave one of them out.")
-    if not (method.step_size or trains_private_layers(method)):
+    if not (method.step_size or can_train_private_layers(method)):
         remedy = f"Give one: {name}:step_size=0.1." if method.step_size is None else "Use 'diffusion:step_size=0.1'."
         raise CompatibilityError(
             f"private layers are trained with the step size of the method, and {name!r} has none. {remedy}"
         )
-    if certifies(config.stop):
+    if is_gap_criterion(config.stop):
         raise CompatibilityError(
             "--stop gap=... needs a convex objective, and networks with --private layers have none. Leave one of them "
             "out."
@@ -258,11 +258,11 @@ def _check_private(method: Method, config: Config) -> None:
 def _check_stream(method: Method, config: Config) -> None:
     name = config.algorithm["name"]
     # Methods that need every link work on all rows, except those that are made for streams.
-    unsupported_needs = WHOLE if isinstance(method, wrappers.Serving) else WHOLE | Needs.STATIC
+    unsupported_needs = WHOLE_TASK_NEEDS if isinstance(method, wrappers.Serving) else WHOLE_TASK_NEEDS | Needs.STATIC
     if method.needs & unsupported_needs or method._sharing is Sharing.ROWS:
         raise CompatibilityError(
             f"{name!r} works on all of a rank's rows at once, and --stream shows it a few at a time. "
-            f"Use {methods_without(WHOLE | Needs.STATIC)}, or leave out --stream."
+            f"Use {format_methods_without(WHOLE_TASK_NEEDS | Needs.STATIC)}, or leave out --stream."
         )
     if method.step_size is None:
         raise CompatibilityError(
@@ -287,7 +287,7 @@ def _check_tune(method: Method, conditions: Conditions, byzantine: Collection[in
         "--compress": config.compressor,
         f"--stop {config.stop}": config.stop and parse_stop(config.stop).figure != SETTLED,
         f"Byzantine rank {min(byzantine, default=0)}, which could decide alone": byzantine and not is_voted,
-        unreliable(conditions, config): unreliable(conditions, config),
+        describe_unreliability(conditions, config): describe_unreliability(conditions, config),
     }
     if obstacle := next((name for name, is_present in obstacles.items() if is_present), ""):
         raise CompatibilityError(
@@ -306,7 +306,7 @@ def _check_stop(method: Method, conditions: Conditions, byzantine: Collection[in
         )
     if not method._sharing.has_messages:
         return []
-    obstacle = "compressed messages" if config.compressor else unreliable(conditions, config)
+    obstacle = "compressed messages" if config.compressor else describe_unreliability(conditions, config)
     if obstacle:
         raise CompatibilityError(
             f"--stop {config.stop} asks all ranks in the same round, and there is {obstacle}. Leave one of them out."
@@ -329,7 +329,7 @@ def _check_compressor(
     if Needs.STATIC in method.needs:
         raise CompatibilityError(
             f"{name!r} needs exact sums over all ranks, and {codec!r} makes messages inexact. "
-            f"Leave out --compress, or use {methods_without(Needs.STATIC)}."
+            f"Leave out --compress, or use {format_methods_without(Needs.STATIC)}."
         )
     if not method._sharing.has_messages:
         return [f"{name!r} sends nothing, so --compress has no effect."]
@@ -345,7 +345,7 @@ def _check_compressor(
             f"{codec!r} sends differences from earlier messages, and {name!r} sends another vector in each round, so "
             f"they never become small. Leave it out, or use --compress bfloat16 or quantise:bits=8,feedback=false."
         )
-    if obstacle := unreliable(conditions, config):
+    if obstacle := describe_unreliability(conditions, config):
         raise CompatibilityError(
             f"{codec!r} sends differences from earlier messages, none of which may be missing, and there is "
             f"{obstacle}. Leave it out, or use --compress bfloat16 or quantise:bits=8,feedback=false."
@@ -357,9 +357,9 @@ def check_task(candidate: Any, rank: int, config: Config) -> Task:
     """Return an object as the task of a rank. A task from the user's code is called once to check its results."""
     name = (config.task or {}).get("name", "")
     task = as_task(candidate)
-    if not is_place(name):
+    if not is_import_path(name):
         return task
-    w = np.asarray(task.start(stream(config.seed, Purpose.START)), config.dtype)
+    w = np.asarray(task.start(make_rng(config.seed, Purpose.START)), config.dtype)
     loss = task.loss(w)
     gradient = task.grad(w)
     if np.shape(loss) != ():
@@ -374,7 +374,7 @@ def check_task(candidate: Any, rank: int, config: Config) -> Task:
     return task
 
 
-def on_rank(
+def check_rank(
     algorithm: Algorithm[Any],
     screen: Screen,
     task: Task,
@@ -391,27 +391,27 @@ def on_rank(
         _check_layers(task, rank, config)
     _check_abilities(algorithm, task, rank, config)
     if is_honest:
-        _raise_unless_forced(object_to_data(algorithm, screen, task, rank, config), config)
+        _raise_unless_forced(list_data_objections(algorithm, screen, task, rank, config), config)
     if Needs.UNSCREENED not in algorithm.needs:
         check_screen(algorithm, screen, task, rank, config)
     if config.stream and not isinstance(task, Windowed):
         raise CompatibilityError(
             f"--stream shows a task a few rows at a time, which rank {rank}'s {name_task(task)} does not support. "
-            f"Use the task {tasks_that_are(Windowed)}."
+            f"Use the task {format_tasks_with(Windowed)}."
         )
     if compressor and isinstance(algorithm, Algorithm):  # A central method sends nothing.
-        _check_vectors(algorithm, task, config)
+        _check_compressible(algorithm, task, config)
 
 
 def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: Config) -> None:
     """Raise CompatibilityError if a rank's task lacks something that the method needs, such as a proximal map."""
     name = config.algorithm["name"]
     method = algorithm._unwrap()
-    for need, (ability, reason) in ABILITIES.items():
+    for need, (ability, reason) in TASK_ABILITIES.items():
         if need in algorithm.needs and not isinstance(task, ability):
             raise CompatibilityError(
                 f"{name!r} {reason}, which rank {rank}'s {name_task(task)} does not support. "
-                f"Use the task {tasks_that_are(ability)}, or the algorithm {methods_without(need)}."
+                f"Use the task {format_tasks_with(ability)}, or the algorithm {format_methods_without(need)}."
             )
     if Needs.DUAL in algorithm.needs and isinstance(task, LinearTask) and task.ridges is not None:
         raise CompatibilityError(
@@ -424,7 +424,9 @@ def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: C
             f"{name!r} with score=held-out judges neighbours on held-out rows, and rank {rank} has none. "
             f"Give each task held-out rows, or leave out score."
         )
-    if certifies(config.stop) and (requirement := cast(wrappers.CertifiedStop, algorithm).lacks(task)):
+    if is_gap_criterion(config.stop) and (
+        requirement := cast(wrappers.CertifiedStop, algorithm).describe_missing_requirement(task)
+    ):
         raise CompatibilityError(
             f"rank {rank} has no certificate for --stop, which needs {requirement}. Or leave out --stop."
         )
@@ -437,7 +439,7 @@ def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: C
 
 def _check_layers(task: Task, rank: int, config: Config) -> None:
     """Check that a rank's task has all layers that ``--private`` names, and at least one layer left to share."""
-    private_names = private_layers(config)
+    private_names = list_private_layers(config)
     if not task.layers:
         raise CompatibilityError(
             f"--private keeps layers on their rank, and {(config.task or {}).get('name', 'the task')!r} of rank {rank} "
@@ -445,21 +447,23 @@ def _check_layers(task: Task, rank: int, config: Config) -> None:
         )
     for name in private_names:
         if name not in task.layers:
-            raise unknown("layer", name, task.layers)
+            raise make_unknown_name_error("layer", name, task.layers)
     if set(private_names) == set(task.layers):
         raise ConfigError("--private names all layers, and nothing is left to share. Use the algorithm 'local'.")
 
 
-def _check_vectors(algorithm: Algorithm[Any], task: Task, config: Config) -> None:
+def _check_compressible(algorithm: Algorithm[Any], task: Task, config: Config) -> None:
     """Check that a method sends models of its task, and no other numbers that must arrive exactly."""
-    if not sends_models(algorithm, task, config) and not algorithm.alternates:  # Such a method sends parts of models.
+    if (
+        not has_model_sized_messages(algorithm, task, config) and not algorithm.alternates
+    ):  # Such a method sends parts of models.
         raise CompatibilityError(
             f"{config.algorithm['name']!r} sends values that must arrive exactly, so its messages cannot be "
             f"compressed. Leave out --compress, or use 'diffusion', 'laplacian' or 'network-lasso'."
         )
 
 
-def _columns_sum_to_one(topology: Topology) -> bool:
+def _is_column_stochastic(topology: Topology) -> bool:
     links, link_weights, self_weights = topology.mixing
     sums = self_weights + np.bincount(links.source, link_weights, links.size)
     return bool(np.allclose(sums, 1.0, rtol=0, atol=1e-9))
@@ -485,7 +489,7 @@ def _check_stability(method: Method, topology: Topology, config: Config) -> list
     return _raise_unless_forced([objection], config)
 
 
-def _check_coarse(method: Method, config: Config) -> list[str]:
+def _check_coarse_compressor(method: Method, config: Config) -> list[str]:
     """Check the momentum and the corrections of a method against a coarse compressor, and return the warnings."""
     if not method.needs_plain_links:
         return []
@@ -502,5 +506,5 @@ def _raise_unless_forced(objections: Iterable[str], config: Config) -> list[str]
     """Raise the first objection, or with --force return all of them as warnings."""
     reasons = list(objections)
     if reasons and not config.force:
-        raise CompatibilityError(mark(Kind.NEEDS_FORCE, f"{reasons[0]} To run it anyway, add --force."))
-    return [mark(Kind.FORCED, f"forced: {reason}") for reason in reasons]
+        raise CompatibilityError(tag_sentence(Kind.NEEDS_FORCE, f"{reasons[0]} To run it anyway, add --force."))
+    return [tag_sentence(Kind.FORCED, f"forced: {reason}") for reason in reasons]

@@ -10,54 +10,69 @@ from typing import Any, Literal, TypeVar
 
 import msgspec
 
-from dmtl.core.errors import ConfigError, unknown
-from dmtl.experiment._defence.byzantine_count import is_name
+from dmtl.core.errors import ConfigError, make_unknown_name_error
+from dmtl.experiment._defence.byzantine_count import is_task_name
 from dmtl.experiment._translation import translate_components
-from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine, mark_stated, overridden, read_file, spelled
-from dmtl.experiment.specs import LARGEST, Spec
-from dmtl.formats.settings import UNSTORED, completed, format_of, is_dump, numbered, without_additions
+from dmtl.experiment.settings import (
+    DEFAULTS,
+    SPEC_KEYS,
+    apply_overrides,
+    combine_settings,
+    mark_stated,
+    normalise_specs,
+    read_settings_file,
+)
+from dmtl.experiment.specs import MAX_INTEGER, Spec
+from dmtl.formats.settings import (
+    NEW_SETTINGS_MARKER,
+    add_format_version,
+    detect_format,
+    fill_format_defaults,
+    is_dump,
+    strip_added_settings,
+)
 from dmtl.formats.table import FORMAT
 from dmtl.network.conditions import parse_link
-from dmtl.network.generators.common import MOST_RANKS
+from dmtl.network.generators.common import MAX_RANKS
 
 __all__ = [
     "OPEN_END",
     "ByzantineGroup",
     "Config",
     "Planning",
-    "combine",
-    "digest",
-    "identity",
+    "combine_settings",
+    "get_true_format",
+    "hash_config",
     "is_stated",
-    "load",
-    "read_file",
+    "parse_config",
+    "read_settings_file",
+    "select_result_settings",
     "to_toml",
-    "true_format",
 ]
 
 S = TypeVar("S", bound=msgspec.Struct)
 
-_SPELLED = (*SPEC_KEYS, "screen", "byzantine")
+_COMPONENT_KEYS = (*SPEC_KEYS, "screen", "byzantine")
 """The settings that hold components, which may be given in several forms."""
-_HOUSEKEEPING = (
+_HOUSEKEEPING_KEYS = (
     *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline", "twin", "baseline"),
     *("checkpoint_every", "on_failure", "patience", "stall_warn", "slow", "pace", "format", "interface", "returns"),
     *("curve_rows", "planning"),
 )
 """The settings that change no result of a planned run, and so are not part of its identity."""
-_TIMING = ("transport", "slow", "pace", "max_age")
+_TIMING_KEYS = ("transport", "slow", "pace", "max_age")
 """The settings that change results only if ranks are asynchronous."""
-_MOST = {"seed": 2**63 - 1, "ranks": MOST_RANKS}
+_UPPER_LIMITS = {"seed": 2**63 - 1, "ranks": MAX_RANKS}
 """The upper limits of single settings: the largest integer of TOML, and the size of the largest graph."""
 OPEN_END = 10**9
 """The value of ``rounds`` for a run that the user's own loop ends."""
-_AT_LEAST_0 = (
+_NON_NEGATIVE_KEYS = (
     *("rounds", "eval_every", "seed", "ranks", "stall_warn", "stream"),
     *("patience", "checkpoint_every", "pace", "max_age", "seconds", "curve_rows"),
 )
 
 
-def _default_component(key: str) -> Any:
+def _make_component_field(key: str) -> Any:
     return msgspec.field(default_factory=lambda: {"name": DEFAULTS[key]})
 
 
@@ -277,7 +292,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     """
 
     name: str = "run"
-    data: Spec = _default_component("data")
+    data: Spec = _make_component_field("data")
     task: Spec | None = None
     partition: Spec | None = None
     tasks: str = ""
@@ -288,10 +303,10 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     features: Spec | None = None
     stream: int = 0
     private: str = ""
-    topology: Spec = _default_component("topology")
+    topology: Spec = _make_component_field("topology")
     weights: str = "auto"
     time_varying: Spec | None = None
-    algorithm: Spec = _default_component("algorithm")
+    algorithm: Spec = _make_component_field("algorithm")
     compressor: Spec | None = None
     screen: list[Spec] = msgspec.field(default_factory=lambda: [{"name": "average"}])
     byzantine: list[ByzantineGroup] = []
@@ -343,17 +358,19 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     planning: Planning = Planning()
 
     def __post_init__(self) -> None:
-        msgspec.structs.force_setattr(self, "planning", _convert(self.planning, Planning, "planning"))
-        components = translate_components({key: spelled(key, getattr(self, key)) for key in _SPELLED})
-        for key in _SPELLED:
+        msgspec.structs.force_setattr(self, "planning", _convert_to_struct(self.planning, Planning, "planning"))
+        components = translate_components({key: normalise_specs(key, getattr(self, key)) for key in _COMPONENT_KEYS})
+        for key in _COMPONENT_KEYS:
             value = components[key]
             if key == "byzantine":
                 value = [_parse_group(index, group) for index, group in enumerate(value)]
             msgspec.structs.force_setattr(self, key, value)
-        for key in _AT_LEAST_0:
+        for key in _NON_NEGATIVE_KEYS:
             if not getattr(self, key) >= 0:
                 raise ConfigError(f"{key} is {getattr(self, key)}. It must be at least 0.")
-            if isinstance(getattr(self, key), int) and getattr(self, key) > (upper_limit := _MOST.get(key, LARGEST)):
+            if isinstance(getattr(self, key), int) and getattr(self, key) > (
+                upper_limit := _UPPER_LIMITS.get(key, MAX_INTEGER)
+            ):
                 raise ConfigError(f"{key} is {getattr(self, key)}. It is at most {upper_limit:,}.")
         for key in ("test", "held_out"):
             if not 0 <= getattr(self, key) < 1:
@@ -378,42 +395,46 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         return self.eval_every or (0 if self.stop else max(1, self.rounds // 50))
 
 
-def true_format(config: Config) -> int:
-    """Return the format version of the settings, which is the current one for new settings; see ``UNSTORED``."""
-    return format_of({"format": config.format, "preprocessing": config.preprocessing})
+def get_true_format(config: Config) -> int:
+    """Return the format version of the settings, which is the current one for new settings; see
+    ``NEW_SETTINGS_MARKER``.
+    """
+    return detect_format({"format": config.format, "preprocessing": config.preprocessing})
 
 
-def load(raw: Mapping[str, Any]) -> Config:
+def parse_config(raw: Mapping[str, Any]) -> Config:
     """Validate settings given in any form that the module ``settings`` accepts. Raises ConfigError for a mistake."""
-    settings = overridden({}, numbered(raw))
+    settings = apply_overrides({}, add_format_version(raw))
     if not is_dump(settings):
         settings = mark_stated(settings, settings)
     for key in settings:
         if key not in Config.__struct_fields__:
-            raise unknown("setting", key, Config.__struct_fields__)
+            raise make_unknown_name_error("setting", key, Config.__struct_fields__)
     if isinstance(scale := settings.get("standardise"), bool):
         settings["standardise"] = "own" if scale else "none"  # A stored run may hold a boolean.
     if settings["format"] < FORMAT:
         full_settings = {**DEFAULTS, "screen": "average", **settings}
-        settings = completed({key: spelled(key, value) for key, value in full_settings.items()}, settings["format"])
+        settings = fill_format_defaults(
+            {key: normalise_specs(key, value) for key, value in full_settings.items()}, settings["format"]
+        )
     elif settings.get("preprocessing", "robust") == "robust":
-        settings |= UNSTORED  # The result then equals a Config that was created directly.
+        settings |= NEW_SETTINGS_MARKER  # The result then equals a Config that was created directly.
     # Components bypass the conversion, which would copy their specs and so lose the objects that these refer to.
-    components = {key: settings.pop(key) for key in _SPELLED if key in settings}
-    return Config(**msgspec.structs.asdict(_convert(settings, Config, "")) | components)
+    components = {key: settings.pop(key) for key in _COMPONENT_KEYS if key in settings}
+    return Config(**msgspec.structs.asdict(_convert_to_struct(settings, Config, "")) | components)
 
 
 def is_stated(config: Config, key: str) -> bool:
     """Return whether the user has stated a setting: it differs from its default, or is recorded as a stated default."""
-    return key in config.planning.stated_defaults or getattr(config, key) != getattr(_make_default(), key)
+    return key in config.planning.stated_defaults or getattr(config, key) != getattr(_make_default_config(), key)
 
 
 @cache
-def _make_default() -> Config:
+def _make_default_config() -> Config:
     return Config()
 
 
-def _convert(settings: object, struct_type: type[S], key_path: str) -> S:
+def _convert_to_struct(settings: object, struct_type: type[S], key_path: str) -> S:
     """Convert settings to a struct, turning a validation error into a ConfigError that begins with ``key_path``."""
     try:
         return msgspec.convert(settings, struct_type, strict=False)
@@ -427,27 +448,27 @@ def _convert(settings: object, struct_type: type[S], key_path: str) -> S:
 
 def _parse_group(index: int, settings: dict[str, Any]) -> ByzantineGroup:
     faults = {key: settings.pop(key, None) for key in ("attack", "poison")}
-    group = _convert(settings, ByzantineGroup, f"byzantine[{index}]")
-    ranks = tuple(rank if is_name(rank) else int(rank) for rank in group.ranks)
+    group = _convert_to_struct(settings, ByzantineGroup, f"byzantine[{index}]")
+    ranks = tuple(rank if is_task_name(rank) else int(rank) for rank in group.ranks)
     return msgspec.structs.replace(group, ranks=ranks, **faults)
 
 
 def to_toml(config: Config) -> str:
-    """Return the whole configuration as TOML, which ``load`` reads back."""
+    """Return the whole configuration as TOML, which ``parse_config`` reads back."""
     import tomli_w
 
     settings = {"format": FORMAT} | msgspec.to_builtins(config) | {"format": FORMAT}  # The format is the first line.
     if not settings["planning"]:
         del settings["planning"]
-    return tomli_w.dumps({key: _without_none(value) for key, value in settings.items() if value is not None})
+    return tomli_w.dumps({key: _drop_none(value) for key, value in settings.items() if value is not None})
 
 
-def identity(config: Config) -> dict[str, Any]:
+def select_result_settings(config: Config) -> dict[str, Any]:
     """Return all settings that can change the result of a run."""
-    settings = without_additions(msgspec.to_builtins(config))
+    settings = strip_added_settings(msgspec.to_builtins(config))
     link = parse_link(config.link)
     settings["link"] = astuple(link if config.asynchronous else replace(link, delay=0.0, jitter=0.0))
-    for key in {*_HOUSEKEEPING, *_TIMING} - set(_TIMING if config.asynchronous else ()):
+    for key in {*_HOUSEKEEPING_KEYS, *_TIMING_KEYS} - set(_TIMING_KEYS if config.asynchronous else ()):
         settings.pop(key, None)
     for key in ("compressor", "features", "private", "shift", "start_from", "stream", "tune"):
         if not settings[key]:  # An unused setting must not change the digest of a stored run.
@@ -463,12 +484,12 @@ def identity(config: Config) -> dict[str, Any]:
     return settings
 
 
-def digest(config: Config) -> str:
+def hash_config(config: Config) -> str:
     """Return the hexadecimal hash of the settings that can change a result."""
-    return hashlib.sha256(msgspec.json.encode(identity(config), order="deterministic")).hexdigest()
+    return hashlib.sha256(msgspec.json.encode(select_result_settings(config), order="deterministic")).hexdigest()
 
 
-def _without_none(value: Any) -> Any:
+def _drop_none(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _without_none(item) for key, item in value.items() if item is not None}
-    return [_without_none(item) for item in value] if isinstance(value, list | tuple) else value
+        return {key: _drop_none(item) for key, item in value.items() if item is not None}
+    return [_drop_none(item) for item in value] if isinstance(value, list | tuple) else value

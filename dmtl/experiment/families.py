@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from dmtl.experiment.registry import names
+from dmtl.experiment.registry import list_component_names
 
 __all__ = [
     "DEFENDED_RELATIVES",
@@ -18,12 +18,12 @@ __all__ = [
     "RECOMMENDATIONS",
     "RECOMMENDED",
     "Family",
-    "families",
-    "family_of",
+    "format_method_name",
+    "format_screen_name",
+    "get_family_name",
     "is_recommended",
-    "is_variant",
-    "name_method",
-    "name_screen",
+    "is_screened_variant",
+    "list_families",
 ]
 
 _OTHERS = "others"
@@ -37,75 +37,79 @@ class Family(NamedTuple):
     members: tuple[str, ...]
 
 
-def _family(name: str, description: str, members: str) -> Family:
+def _make_family(name: str, description: str, members: str) -> Family:
     return Family(name, description, tuple(members.split()))
 
 
 _METHODS = (
-    _family(
+    _make_family(
         "regularised",
         "a model for each task, one prior or penalty on all of them",
         """auto central-fista central-ista central-pnopt central-sparsa clustered dgsp dinuzzo dirty dmtrl dnsp dsml
         empirical-bayes frank-wolfe hierarchical joint-sparse mean-regularised mixed-model mocha pmtl relationship rmtfl
         robust-mtl shared-subspace smtl trace-norm""",
     ),
-    _family(
+    _make_family(
         "coupled",
         "a model for each task, tied to those of its neighbours",
         """amtl bounded-pull collaborative cross-stitch dada laplacian laplacian-diffusion local many-task-hierarchy
         median-pull model-propagation network-lasso private-coordinate-descent relationship-network""",
     ),
-    _family(
+    _make_family(
         "one model",
         "all ranks minimise the sum of their losses",
         "dadmm diffusion exact-diffusion extra gradient-tracking nids pairwise-gossip pdmm pg-extra",
     ),
-    _family(
+    _make_family(
         "local steps",
         "many steps between two exchanges, for neural networks",
         """apfl ditto dpfl fedala fedavg-gossip fednova-gossip fedprox-gossip gt-adam local-gossip local-tracking pfedme
         scaffold-gossip""",
     ),
-    _family(
+    _make_family(
         "task weights",
         "one model, with learned weights of the tasks",
         "aligned-mtl cagrad famo mgda mgda-ub nash-mtl uncertainty-weighted upgrad",
     ),
-    _family("online", "rows that arrive one after the other", "dmtc dmtc-joint drom resilient-mtl"),
-    _family("mixtures", "a few common models, shared by ranks or by rows", "clustered-fl fedem fedspd ifca"),
+    _make_family("online", "rows that arrive one after the other", "dmtc dmtc-joint drom resilient-mtl"),
+    _make_family("mixtures", "a few common models, shared by ranks or by rows", "clustered-fl fedem fedspd ifca"),
 )
 _SCREENS = (
-    _family("coordinate-wise", "each parameter by itself", "anchored-median meamed median phocas trimmed-mean w-msr"),
-    _family(
+    _make_family(
+        "coordinate-wise", "each parameter by itself", "anchored-median meamed median phocas trimmed-mean w-msr"
+    ),
+    _make_family(
         "self-centred",
         "by the distance from the local model",
         "balance centred-clipping cge cs-he cs-plus gts huber nna rtc self-centred-clipping sketch-guard tv",
     ),
-    _family(
+    _make_family(
         "pairwise", "by the distances between all models", "bulyan faba geometric-median ios krum mda multi-krum smea"
     ),
-    _family("loss-based", "by the loss on local held-out rows", "evidential gate-cap-anchor loss-weighted ubar"),
-    _family("not robust", "for networks without Byzantine ranks", "average"),
+    _make_family("loss-based", "by the loss on local held-out rows", "evidential gate-cap-anchor loss-weighted ubar"),
+    _make_family("not robust", "for networks without Byzantine ranks", "average"),
 )
 _ATTACKS = (
-    _family(
+    _make_family(
         "own state",
         "from what the Byzantine rank has itself",
         "constant extreme gaussian nan omit shrink sign-flip silent stale two-faced uniform-noise",
     ),
-    _family(
+    _make_family(
         "neighbours",
         "from the messages of honest neighbours",
         "alie boost dissensus drag fang-krum fang-trim forge hidden ipm mimic min-max min-sum mirror sybil zero-sum",
     ),
-    _family("networks", "from the messages of honest neighbours, and gradients at them", "backdoor creep edge teach"),
-    _family(
+    _make_family(
+        "networks", "from the messages of honest neighbours, and gradients at them", "backdoor creep edge teach"
+    ),
+    _make_family(
         "omniscient",
         "from the graph, the screen and all data",
         "drift hug isolation line-search loss-hugging lure push spectral",
     ),
-    _family("combined", "made of other attacks", "dual sleeper"),
-    _family("malformed", "against the transport", "flood mute oversize side-channel truncate wrong-type"),
+    _make_family("combined", "made of other attacks", "dual sleeper"),
+    _make_family("malformed", "against the transport", "flood mute oversize side-channel truncate wrong-type"),
 )
 
 FAMILIES: Mapping[str, tuple[Family, ...]] = MappingProxyType(
@@ -142,7 +146,7 @@ DEFENDED_RELATIVES: Mapping[str, str] = MappingProxyType(
     {name: relative for relative, members in _WITHOUT_DEFENCE.items() for name in members.split()}
 )
 """For each method that no screen fully defends, the closest one of its family that ``--screen auto`` defends."""
-_WITH_VARIANT = (
+_WITH_SCREENED_VARIANT = (
     *("clustered", "dmtrl", "dsml", "hierarchical", "joint-sparse", "mean-regularised", "relationship", "rmtfl"),
     *("robust-mtl", "smtl", "trace-norm"),
 )
@@ -154,23 +158,23 @@ def is_recommended(kind: str, name: str) -> bool:
     return kind == "algorithm" and name in RECOMMENDED
 
 
-def is_variant(method: Mapping[str, Any]) -> bool:
+def is_screened_variant(method: Mapping[str, Any]) -> bool:
     """Return whether a method's spec selects the screened variant of a penalty, which differs from its paper's."""
-    return method.get("name") in _WITH_VARIANT and bool(method.get("screened"))
+    return method.get("name") in _WITH_SCREENED_VARIANT and bool(method.get("screened"))
 
 
-def name_method(method: Mapping[str, Any]) -> str:
+def format_method_name(method: Mapping[str, Any]) -> str:
     """Return the display name of a run's method."""
-    return f"{method.get('name', '')}{' (screened variant)' * is_variant(method)}"
+    return f"{method.get('name', '')}{' (screened variant)' * is_screened_variant(method)}"
 
 
-def name_screen(method: Mapping[str, Any], screen: str) -> str:
+def format_screen_name(method: Mapping[str, Any], screen: str) -> str:
     """Return the display name of a run's screen. It is "built-in" for a self-screening method with ``average``."""
     has_builtin_screen = method.get("name") in _SELF_SCREENING and method.get("robust", True)
     return "built-in" if has_builtin_screen and screen == "average" else screen
 
 
-def families(kind: str) -> list[Family]:
+def list_families(kind: str) -> list[Family]:
     """Return the families of a kind with their registered components, the recommended ones first.
 
     The list is empty for a kind without families.
@@ -181,7 +185,7 @@ def families(kind: str) -> list[Family]:
     def get_priority(name: str) -> int:
         return RECOMMENDED.index(name) if is_recommended(kind, name) else len(RECOMMENDED)
 
-    remaining_names = sorted(names(kind), key=get_priority)
+    remaining_names = sorted(list_component_names(kind), key=get_priority)
     filled_families = []
     for family in (*FAMILIES[kind], Family(_OTHERS, "from other packages", tuple(remaining_names))):
         if members := tuple(name for name in remaining_names if name in family.members):
@@ -190,9 +194,9 @@ def families(kind: str) -> list[Family]:
     return filled_families
 
 
-def family_of(kind: str, name: str) -> str:
+def get_family_name(kind: str, name: str) -> str:
     """Return the name of the family of a registered component, or an empty string if it has none."""
     for family in FAMILIES.get(kind, ()):  # This comes first, to spare every rank reading all entry points.
         if name in family.members:
             return family.name
-    return _OTHERS if kind in FAMILIES and name in names(kind) else ""
+    return _OTHERS if kind in FAMILIES and name in list_component_names(kind) else ""

@@ -12,9 +12,9 @@ import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import Reach
-from dmtl.algorithms.consensus.typical import largest_typical
-from dmtl.algorithms.wrappers.until import FIRST, SETTLED, Until
-from dmtl.attacks.omniscient import Knowledge, informed, parts
+from dmtl.algorithms.consensus.typical import compute_robust_maximum
+from dmtl.algorithms.wrappers.until import MIN_STEPS_BEFORE_CHECK, SETTLED, Until
+from dmtl.attacks.omniscient import Knowledge, bind_knowledge, walk_attacks
 from dmtl.core._batched.values import RankSet
 from dmtl.core._classifier import Classifier
 from dmtl.core._needs import Payload, Sharing
@@ -24,25 +24,25 @@ from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, View
-from dmtl.experiment._defence.bounds import has_learnt_strength, starts_alone
+from dmtl.experiment._defence.bounds import has_learnt_strength, has_local_start
 from dmtl.experiment._defence.payload import find_payload
-from dmtl.experiment.checks import on_rank
-from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.termination import TRIAL_ROUNDS, certifies, parse_stop
+from dmtl.experiment.checks import check_rank
+from dmtl.experiment.config import Config, get_true_format
+from dmtl.experiment.termination import MAX_TRIAL_ROUNDS, is_gap_criterion, parse_stop
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.screens.average import Average
-from dmtl.screens.compiled import use_sums
+from dmtl.screens.compiled import apply_sums_setting
 
 if TYPE_CHECKING:
     from dmtl.algorithms._alone import LocalFits
     from dmtl.attacks._teaching import Backdoor
 
-__all__ = ["NodeFactory", "common_smoothness", "lipschitz"]
+__all__ = ["NodeFactory", "compute_common_smoothness", "compute_lipschitz_constant"]
 
-_WHOLE_STEP = ("fedavg-gossip", "fedprox-gossip")
+_UNDAMPED_METHODS = ("fedavg-gossip", "fedprox-gossip")
 """The consensus methods that the compressor's gamma does not damp if ``own_vector`` is 'copy'."""
-_TYPICAL = 100
+_MAX_TRUSTING_RATIO = 100
 """With ``agreement="trusting"``, one rank can raise the common Lipschitz constant to this multiple of the median."""
 
 
@@ -63,7 +63,7 @@ class NodeFactory:
     task: Callable[[int], Task]
     """A function that returns the task of any rank, for central methods and omniscient attacks."""
     constants: Callable[[], Sequence[float]]
-    """A function that returns the Lipschitz constants of all ranks; see ``lipschitz``."""
+    """A function that returns the Lipschitz constants of all ranks; see ``compute_lipschitz_constant``."""
     forgers: Mapping[int, Algorithm[Any]] = field(default_factory=dict)
     """Byzantine ranks that run a dishonest form of the method in place of their attack on messages."""
     local_fits: LocalFits = field(default_factory=dict, compare=False)
@@ -88,39 +88,43 @@ class NodeFactory:
         step. Raises ConfigError or CompatibilityError if its data or its task do not suit the run.
         """
         if self._backdoor and isinstance(task, Classifier) and task.classes:
-            task = task._watch_trigger(self._backdoor.value)
+            task = task._add_trigger_metric(self._backdoor.value)
         knows_byzantine = rank in self.byzantine or self.screen.needs_byzantine
         colluders = self._colluders if knows_byzantine else ()
         view = self.info.topology.view(rank, self.config.seed, is_stochastic, colluders)
-        method = self.forgers.get(rank) or self.method(rank, task, is_stochastic)
+        method = self.forgers.get(rank) or self.make_method(rank, task, is_stochastic)
         if not (self._tried_ranks or self._is_central or self.forgers):
-            _check_first_message(self._with_common_step(task), task, view)
+            _check_first_message(self._apply_common_step(task), task, view)
             self._tried_ranks.add(rank)
         shape = method.message_shape(task)
         attack = self.byzantine.get(rank) if shape[0] else None  # Without messages there is nothing to attack.
         if attack:
-            attack = informed(attack, self._make_knowledge(rank))
+            attack = bind_knowledge(attack, self._make_knowledge(rank))
         channel = self._make_channel(view, shape, method.consensus and not self.screen.anchored)
         if channel and channel.compressor and self.config.own_vector == "copy":
-            is_damped = method.consensus and self.config.algorithm["name"] not in _WHOLE_STEP
+            is_damped = method.consensus and self.config.algorithm["name"] not in _UNDAMPED_METHODS
             channel.gamma = channel.compressor.step if is_damped else 1.0
         if add_tuning:
             method = add_tuning(method, task)
         if self.config.personalise and shape[0]:  # A survivor without neighbours trains locally.
             method = self._add_personalising(method, rank, task, is_tuned=add_tuning is not None)
-        return use_sums(Node(view, task, method, self.screen, attack, channel, self.config.dtype), self.config.sums)
+        return apply_sums_setting(
+            Node(view, task, method, self.screen, attack, channel, self.config.dtype), self.config.sums
+        )
 
-    def method(self, rank: int, task: Task, stochastic: bool, trial: bool = False) -> Algorithm[Any]:
+    def make_method(self, rank: int, task: Task, stochastic: bool, trial: bool = False) -> Algorithm[Any]:
         """Return the method of a rank's node. Ranks share one object where they can, so that they can be batched.
 
         ``trial`` says whether it is for a trial of --tune. Raises CompatibilityError if the task does not suit the
         method.
         """
-        on_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
-        method = self._central[rank] if self._is_central else self._with_common_step(task)
+        check_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
+        method = self._central_algorithms[rank] if self._is_central else self._apply_common_step(task)
         if has_learnt_strength(self.config):
-            method = self._with_shared_fits
-        if not self.config.stop or certifies(self.config.stop):  # A bound on the optimality gap ends the run itself.
+            method = self._method_with_shared_fits
+        if not self.config.stop or is_gap_criterion(
+            self.config.stop
+        ):  # A bound on the optimality gap ends the run itself.
             return method
         key = id(method), method.message_shape(task), stochastic, trial  # This factory keeps the id valid.
         if key not in self._with_stopping:
@@ -130,13 +134,13 @@ class NodeFactory:
                 method = choose_trial_solver(method)
             stopping_method = self._add_stopping(method, method.message_shape(task), stochastic)
             if trial:  # One candidate that barely converges must not use up the rounds of all others.
-                stopping_method = replace(stopping_method, most=TRIAL_ROUNDS + 10 * stopping_method.first)
+                stopping_method = replace(stopping_method, most=MAX_TRIAL_ROUNDS + 10 * stopping_method.first)
             self._with_stopping[key] = stopping_method
         return self._with_stopping[key]
 
     def _add_personalising(self, method: Algorithm[Any], rank: int, task: Task, is_tuned: bool) -> Algorithm[Any]:
         """Wrap the method so that each rank personalises its model after the last round."""
-        from dmtl.algorithms._alone import AUTO_PARAMETERS
+        from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS
         from dmtl.algorithms.wrappers._personalised.method import Personalised  # Other runs need not load it.
         from dmtl.legacy._group_step import choose_group_step
 
@@ -145,17 +149,17 @@ class NodeFactory:
             self.config.rounds,
             self.info.topology.size,
             self.local_fits,
-            starts_alone(self.config, self.screen) and not is_tuned,  # The final run's settings have no --tune.
+            has_local_start(self.config, self.screen) and not is_tuned,  # The final run's settings have no --tune.
             has_twin=bool(self.byzantine and self.config.twin),
             # No metric of a run depends on a Byzantine rank's final model, and for a wide task the step takes seconds.
-            skips_last_step=rank in self.byzantine and task.dim > AUTO_PARAMETERS,
+            skips_last_step=rank in self.byzantine and task.dim > MAX_MIXED_PARAMETERS,
             reads_models=self._payload is not Payload.OTHER,
-            group_step=choose_group_step(true_format(self.config)),
+            group_step=choose_group_step(get_true_format(self.config)),
             keeps_model=has_learnt_strength(self.config),
         )
 
     @cached_property
-    def _with_shared_fits(self) -> Algorithm[Any]:
+    def _method_with_shared_fits(self) -> Algorithm[Any]:
         """The gossip method that learns its strength, set to share its local fits with the personalising step."""
         return cast("Algorithm[Any]", replace(cast(Any, self.algorithm), local_fits=self.local_fits))
 
@@ -176,7 +180,13 @@ class NodeFactory:
         needs_averages = goal.figure != SETTLED or (is_noisy and info.diameter < self.config.rounds)
         reach = Reach(info.diameter, info.roots if needs_averages else ())
         return Until(
-            method, goal, shape, reach, max(FIRST, first_test, method.least_rounds), is_noisy, bounded=self._robust
+            method,
+            goal,
+            shape,
+            reach,
+            max(MIN_STEPS_BEFORE_CHECK, first_test, method.least_rounds),
+            is_noisy,
+            bounded=self._is_robust,
         )
 
     @property
@@ -184,7 +194,7 @@ class NodeFactory:
         return self.algorithm._sharing is Sharing.ROWS
 
     @property
-    def _robust(self) -> bool:
+    def _is_robust(self) -> bool:
         return self.config.agreement == "robust"
 
     @property
@@ -192,12 +202,12 @@ class NodeFactory:
         """The parameters of the graph with which ranks compute a maximum or an average over all ranks."""
         return Reach(self.info.diameter, self.info.roots)
 
-    def _with_common_step(self, task: Task) -> Algorithm[Any]:
+    def _apply_common_step(self, task: Task) -> Algorithm[Any]:
         """Return the method with the default step size that all ranks share, if it needs one."""
         needs_step_size = self.algorithm.common_step and self.algorithm._unwrap().step_size is None
         if not (needs_step_size and isinstance(task, Smooth)):
             return self.algorithm
-        own_smoothness = 0.0 if self.algorithm.lowers_gain else lipschitz(task, self.algorithm)
+        own_smoothness = 0.0 if self.algorithm.lowers_gain else compute_lipschitz_constant(task, self.algorithm)
         if (smoothness := max(self._smoothness, own_smoothness)) not in self._by_smoothness:
             self._by_smoothness[smoothness] = self.algorithm.with_smoothness(smoothness)
         return self._by_smoothness[smoothness]
@@ -205,15 +215,15 @@ class NodeFactory:
     @cached_property
     def _smoothness(self) -> float:
         """The Lipschitz constant on which all ranks agree before round 0."""
-        return common_smoothness(self.constants(), self.screen.linear, self.algorithm.steepest, self._robust)
+        return compute_common_smoothness(self.constants(), self.screen.linear, self.algorithm.steepest, self._is_robust)
 
     def _make_channel(self, view: View, shape: tuple[int, int], is_consensus: bool) -> Channel | None:
         """Return a rank's channel, or None if its links are perfect and its attack is not rushing."""
         conditions = self.conditions
         age = None
         if conditions.unreliable and not self.config.asynchronous:  # Asynchronous transports drop messages themselves.
-            age = conditions.age
-        rushing_ranks = self._rushing if shape[0] else frozenset()
+            age = conditions.find_age
+        rushing_ranks = self._rushing_ranks if shape[0] else frozenset()
         join_round = conditions.joins.get(view.rank, 0)
         if not (age or join_round or self.changing or self.compressor or view.rank in rushing_ranks):
             return None
@@ -223,7 +233,7 @@ class NodeFactory:
             self.config.dtype,
             age=age,
             find_ages=conditions.find_ages if age else None,
-            reach=conditions.reach,
+            reach=conditions.max_lookback,
             schedule=self.changing,
             joins=join_round,
             compressor=self.compressor,
@@ -239,17 +249,17 @@ class NodeFactory:
     @cached_property
     def _backdoor(self) -> Backdoor | None:
         """The first attack that plants a backdoor, whose success every rank reports."""
-        attacks = (part for attack in self.byzantine.values() for part in parts(attack))
+        attacks = (part for attack in self.byzantine.values() for part in walk_attacks(attack))
         backdoors = (attack for attack in attacks if is_instance_of(attack, "dmtl.attacks._teaching:Backdoor"))
         return cast("Backdoor | None", next(backdoors, None))
 
     @cached_property
-    def _rushing(self) -> frozenset[int]:
+    def _rushing_ranks(self) -> frozenset[int]:
         """The ranks that receive before they send."""
         return frozenset(rank for rank, attack in self.byzantine.items() if attack and attack.rushing)
 
     @cached_property
-    def _central(self) -> Sequence[Algorithm[Any]]:
+    def _central_algorithms(self) -> Sequence[Algorithm[Any]]:
         """The algorithms of all ranks, for a central method."""
         tasks = [self.task(rank) for rank in range(self.info.ranks)]
         return cast(CentralMethod, self.algorithm).with_tasks(tasks, self.info)
@@ -289,15 +299,15 @@ def _check_first_message(wrapped_method: Algorithm[Any], task: Task, view: View)
     )
 
 
-def lipschitz(task: Task, method: Method) -> float:
+def compute_lipschitz_constant(task: Task, method: Method) -> float:
     """Return the Lipschitz constant of a task's gradient times the method's gain, or 0 if it is not known."""
     if not isinstance(task, Smooth):
         return 0.0
     return task.smoothness * (method.gain(task) if isinstance(method, Algorithm) else 1.0)
 
 
-def common_smoothness(
-    constants: Sequence[float], trusted: bool, max_method_ratio: float = inf, robust: bool = True
+def compute_common_smoothness(
+    constants: Sequence[float], is_trusted: bool, max_method_ratio: float = inf, is_robust: bool = True
 ) -> float:
     """Return the Lipschitz constant L for the common step size 1 / L, given the ``constants`` of all ranks' tasks.
 
@@ -306,11 +316,11 @@ def common_smoothness(
     smaller step that it needs. Without ``is_robust``, outliers count up to 100 times the median. In any case L is at
     most ``max_method_ratio`` times the median, which is a limit that the method sets.
     """
-    if robust and not trusted:
-        max_typical = largest_typical(constants)
+    if is_robust and not is_trusted:
+        max_typical = compute_robust_maximum(constants)
         constants = [max(constant, 0.0) if constant <= max_typical else max_typical for constant in constants]
     max_constant = max(constants)
-    max_ratio = max_method_ratio if trusted else min(max_method_ratio, _TYPICAL)
+    max_ratio = max_method_ratio if is_trusted else min(max_method_ratio, _MAX_TRUSTING_RATIO)
     return (
         max_constant
         if max_ratio == inf

@@ -9,7 +9,7 @@ import click
 
 from dmtl.core.errors import ConfigError
 
-__all__ = ["OPTIONS", "SYNONYMS", "experiment", "parsed"]
+__all__ = ["OPTIONS", "SYNONYMS", "add_experiment_options", "parse_options"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -336,7 +336,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
 """The options of an experiment, in the sections and the order of ``--help``."""
 
 
-def experiment(function: F) -> F:
+def add_experiment_options(function: F) -> F:
     """Add the options that describe an experiment to a command."""
     for option in reversed([option for options in OPTIONS.values() for option in options]):
         function = option(function)
@@ -356,13 +356,15 @@ def select_options(*names: str) -> Callable[[F], F]:
     return add_options
 
 
-def parsed(arguments: Sequence[str], marker: str) -> dict[str, Any]:
+def parse_options(arguments: Sequence[str], marker: str) -> dict[str, Any]:
     """Parse command-line arguments into a dictionary of options; raise ConfigError for an invalid argument.
 
     ``marker`` is the flag after which the arguments stand, for error messages.
     """
     try:
-        options = click.command(marker)(experiment(lambda **_: None)).make_context(marker, [*arguments]).params
+        options = (
+            click.command(marker)(add_experiment_options(lambda **_: None)).make_context(marker, [*arguments]).params
+        )
     except click.UsageError as error:
         raise ConfigError(f"after {marker}: {error.format_message()} See 'dmtl run --help-all'.") from None
     return {key: value for key, value in options.items() if value not in (None, ()) and key != "trust_code"}

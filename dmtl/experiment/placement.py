@@ -11,19 +11,19 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config
 from dmtl.network.conditions import parse_joins
-from dmtl.network.weights import Links, linked
+from dmtl.network.weights import Links, build_links
 
-__all__ = ["by_rows", "divided", "placed"]
+__all__ = ["agree_on_placement", "place_by_costs", "place_by_rows"]
 
-FEW = 0.02
+MIN_CROSSING_SHARE = 0.02
 """If a smaller fraction of links crosses processes, reordering would save less time than it costs."""
-_IMBALANCE = 1.05
+_MAX_IMBALANCE = 1.05
 """The maximum load of a process as a multiple of the mean load, unless a single rank causes the excess."""
 _RESOLUTION = 100
 """The integer weight that stands for the mean cost of a rank, since METIS takes only integers."""
 
 
-def placed(
+def agree_on_placement(
     config: Config, row_counts: Sequence[int], make_links: Callable[[], Links], collective: Collective
 ) -> NDArray[np.int64]:
     """Return the process of each rank, given the ranks' ``row_counts``. The call is collective.
@@ -41,7 +41,7 @@ def placed(
         return np.arange(rank_count) * (np.arange(rank_count) < collective.size)
 
     def compute_assignment() -> list[int]:
-        assignment: list[int] = by_rows(row_counts, graph, collective.size).tolist()
+        assignment: list[int] = place_by_rows(row_counts, graph, collective.size).tolist()
         return assignment
 
     graph = make_links()  # All processes build it, so that all raise its errors.
@@ -51,13 +51,15 @@ def placed(
     return np.array(process_of_rank, np.int64)
 
 
-def by_rows(row_counts: Sequence[int], links: Links, processes: int) -> NDArray[np.int64]:
+def place_by_rows(row_counts: Sequence[int], links: Links, processes: int) -> NDArray[np.int64]:
     """Return the process of each rank, keeping neighbours together and balancing the number of rows."""
     fixed_cost = max(1.0, float(np.mean(row_counts)))  # A round costs something even with few rows.
-    return divided([count + fixed_cost for count in row_counts], links, processes)
+    return place_by_costs([count + fixed_cost for count in row_counts], links, processes)
 
 
-def divided(costs: Sequence[float], links: Links, processes: int, can_partition: bool = True) -> NDArray[np.int64]:
+def place_by_costs(
+    costs: Sequence[float], links: Links, processes: int, can_partition: bool = True
+) -> NDArray[np.int64]:
     """Return the process of each rank, balancing their ``costs``. No process is empty if there are enough ranks.
 
     By default each process gets consecutive ranks. With ``can_partition`` the graph is partitioned instead, if that
@@ -67,18 +69,18 @@ def divided(costs: Sequence[float], links: Links, processes: int, can_partition:
     def count_crossing(process_of_rank: NDArray[np.int64]) -> int:
         return int((process_of_rank[links.source] != process_of_rank[links.target]).sum())
 
-    consecutive_assignment = _cut(np.arange(len(costs)), costs, processes)
+    consecutive_assignment = _split_consecutively(np.arange(len(costs)), costs, processes)
     if (
         not can_partition
         or len(costs) <= processes
-        or count_crossing(consecutive_assignment) <= FEW * len(links.source)
+        or count_crossing(consecutive_assignment) <= MIN_CROSSING_SHARE * len(links.source)
     ):
         return consecutive_assignment
-    undirected_links = linked(links.pairs, links.size, directed=False) if links.directed else links
-    return min([consecutive_assignment, *_partition(costs, undirected_links, processes)], key=count_crossing)
+    undirected_links = build_links(links.pairs, links.size, directed=False) if links.directed else links
+    return min([consecutive_assignment, *_partition_graph(costs, undirected_links, processes)], key=count_crossing)
 
 
-def _partition(costs: Sequence[float], links: Links, processes: int) -> Iterator[NDArray[np.int64]]:
+def _partition_graph(costs: Sequence[float], links: Links, processes: int) -> Iterator[NDArray[np.int64]]:
     """Yield balanced assignments from both methods of METIS, or from the reverse Cuthill-McKee order without METIS."""
     try:
         import pymetis
@@ -86,7 +88,7 @@ def _partition(costs: Sequence[float], links: Links, processes: int) -> Iterator
         from scipy.sparse import csgraph, csr_array
 
         matrix = csr_array((np.ones(len(links.source)), links.source, links.start), shape=(links.size, links.size))
-        yield _cut(csgraph.reverse_cuthill_mckee(matrix, symmetric_mode=True), costs, processes)
+        yield _split_consecutively(csgraph.reverse_cuthill_mckee(matrix, symmetric_mode=True), costs, processes)
         return
     graph = pymetis.CSRAdjacency(links.start.tolist(), links.source.tolist())
     fair_share = sum(costs) / processes
@@ -95,11 +97,11 @@ def _partition(costs: Sequence[float], links: Links, processes: int) -> Iterator
     for is_recursive in (True, False):
         parts = np.array(pymetis.part_graph(processes, graph, vweights=weights, recursive=is_recursive)[1], np.int64)
         loads = np.bincount(parts, costs, processes)
-        is_balanced = loads.min() > 0 and loads.max() < max(_IMBALANCE * fair_share, fair_share + max(costs))
-        yield parts if is_balanced else _cut(np.argsort(parts, kind="stable"), costs, processes)
+        is_balanced = loads.min() > 0 and loads.max() < max(_MAX_IMBALANCE * fair_share, fair_share + max(costs))
+        yield parts if is_balanced else _split_consecutively(np.argsort(parts, kind="stable"), costs, processes)
 
 
-def _cut(order: NDArray[np.int64], costs: Sequence[float], processes: int) -> NDArray[np.int64]:
+def _split_consecutively(order: NDArray[np.int64], costs: Sequence[float], processes: int) -> NDArray[np.int64]:
     """Return the process of each rank if each process gets consecutive ranks of ``order``."""
     cumulative_costs = np.concatenate(([0.0], np.cumsum(np.asarray(costs, np.float64)[order])))
     midpoints = (cumulative_costs[:-1] + cumulative_costs[1:]) / 2 / cumulative_costs[-1]

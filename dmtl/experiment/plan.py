@@ -29,12 +29,12 @@ from dmtl.core.task import Task, as_task
 from dmtl.core.types import Method
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
-from dmtl.experiment._checked_run import Plan, settings_of, vary, with_settings
+from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_decision_log
 from dmtl.experiment._defence.budget import decide_budgets
 from dmtl.experiment._defence.choice import decide_screen
 from dmtl.experiment._defence.precedence import decide_screened_form
-from dmtl.experiment._own_components import explain_knowledge
-from dmtl.experiment._planner.decisions import Settings, has_auto_screen, list_sentences, name_method_and_screen
+from dmtl.experiment._own_components import explain_stale_inboxes
+from dmtl.experiment._planner.decisions import DecisionLog, has_auto_screen, list_reasons, name_method_and_screen
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.evaluations import decide_evaluations
 from dmtl.experiment._planner.exact_local import decide_exact_local
@@ -43,17 +43,17 @@ from dmtl.experiment._planner.inferences import decide_attack, list_explanations
 from dmtl.experiment._planner.personalising import can_personalise, decide_personalising
 from dmtl.experiment._planner.rounds import agree_on_rounds, decide_rounds
 from dmtl.experiment._planner.scales import decide_scales
-from dmtl.experiment._planner.situation import Situation
+from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment._planner.strength import decide_strength
 from dmtl.experiment._task_level import warn_of_task_level_columns
-from dmtl.experiment.config import Config, Planning, true_format
+from dmtl.experiment.config import Config, Planning, get_true_format
 from dmtl.experiment.solvers import count_batches, decide_solver
-from dmtl.experiment.specs import Spec, describe, describe_screen, explicit, make, make_screen
-from dmtl.experiment.stages._preparation import prepare
+from dmtl.experiment.specs import Spec, complete_spec, describe_as_spec, describe_screen, make_from_spec, make_screen
+from dmtl.experiment.stages._preparation import prepare_data_and_network
 from dmtl.experiment.stages.method import check_method, decide_held_out
 from dmtl.experiment.stages.network import Byzantine
-from dmtl.experiment.wrappers import wrapped
-from dmtl.legacy._defence_rules import choose_rules
+from dmtl.experiment.wrappers import apply_wrappers
+from dmtl.legacy._defence_rules import choose_defence_rules
 from dmtl.network.conditions import ANY_TIME
 
 __all__ = ["Byzantine", "Draft", "Plan", "plan", "plan_for_runner"]
@@ -101,7 +101,7 @@ def plan(config: Config, ranks: int = 0, seat: Collective | None = None, tasks: 
     >>> plan.node(0).view.sources
     (1, 2, 3)
     """
-    return _plan_ranks(config, ranks, seat, tasks, _Caller())
+    return _plan_with_rank_count(config, ranks, seat, tasks, _Caller())
 
 
 def plan_for_runner(
@@ -116,10 +116,10 @@ def plan_for_runner(
     ``choose_topology`` returns the topology for a number of ranks, in place of that of the configuration. It serves
     a caller that learns the number only from the rows.
     """
-    return _plan_ranks(config, ranks, collective, tasks, _Caller(True, choose_topology))
+    return _plan_with_rank_count(config, ranks, collective, tasks, _Caller(True, choose_topology))
 
 
-def _plan_ranks(
+def _plan_with_rank_count(
     config: Config, ranks: int, collective: Collective | None, tasks: Sequence[Any] | None, caller: _Caller
 ) -> Plan:
     """Return the plan for the number of ranks that the arguments, the processes or the data call for."""
@@ -142,11 +142,11 @@ def _make_plan(
     request: Config, ranks: int, collective: Collective | None, tasks: Sequence[Task], caller: _Caller
 ) -> Plan:
     """Make all decisions of a run, and return its plan."""
-    rules = choose_rules(true_format(request))
-    method = make("algorithm", request.algorithm)
-    log, method = decide_screened_form(Settings(request, request), method, rules)
+    rules = choose_defence_rules(get_true_format(request))
+    method = make_from_spec("algorithm", request.algorithm)
+    log, method = decide_screened_form(DecisionLog(request, request), method, rules)
     log = decide_attack(log, method)
-    log, facts = prepare(log, method, rules, ranks, collective, tasks, caller.choose_topology)
+    log, facts = prepare_data_and_network(log, method, rules, ranks, collective, tasks, caller.choose_topology)
 
     draft = Draft(log, rules, caller.has_runner, partial(_plan_method, facts))
     run = _run_method_planner(method, draft)
@@ -197,7 +197,7 @@ def _run_method_planner(method: Method, draft: Draft) -> Plan:
     return draft.assemble(method)
 
 
-def _plan_method(facts: Situation, log: Settings, method: Method) -> Plan:
+def _plan_method(facts: RunFacts, log: DecisionLog, method: Method) -> Plan:
     """Decide the defence of a method, and return its plan.
 
     Personalising is decided first, because that last step lowers the demands on the screen.
@@ -207,7 +207,7 @@ def _plan_method(facts: Situation, log: Settings, method: Method) -> Plan:
     log = decide_personalising(log, method, facts)
     log, method = decide_strength(log, method, facts)
     if method is not facts.requested_method:
-        log = log.spell_out(algorithm=describe("algorithm", method))
+        log = log.set_without_record(algorithm=describe_as_spec("algorithm", method))
     log, method = decide_step_size(log, method, facts.data, count_batches(facts))
     linked_method = method.for_links(facts.network.plain_links)
     changes = list_changes(method, linked_method, "this default suits the links of the run.")
@@ -216,7 +216,7 @@ def _plan_method(facts: Situation, log: Settings, method: Method) -> Plan:
     return decide_screen(log, linked_method, facts, partial(_complete_plan, facts, linked_method))
 
 
-def _complete_plan(facts: Situation, method: Method, log: Settings) -> Plan:
+def _complete_plan(facts: RunFacts, method: Method, log: DecisionLog) -> Plan:
     """Decide the settings that follow from the screen, and return the checked plan."""
     network = facts.network
     data = facts.data
@@ -226,10 +226,10 @@ def _complete_plan(facts: Situation, method: Method, log: Settings) -> Plan:
     log = decide_rounds(log, method, screen, facts)
     log = decide_scales(log, method, data)
 
-    bound_method = facts.bind(method)
+    bound_method = facts.bind_method(method)
     warnings = check_method(log, method, bound_method, screen, facts)
-    algorithm = explicit("algorithm", method, log.config.algorithm)
-    config = log.spell_out(algorithm=algorithm, screen=describe_screen(screen)).config
+    algorithm = complete_spec("algorithm", method, log.config.algorithm)
+    config = log.set_without_record(algorithm=algorithm, screen=describe_screen(screen)).config
     return Plan(
         config=config,
         request=log.request,
@@ -237,7 +237,7 @@ def _complete_plan(facts: Situation, method: Method, log: Settings) -> Plan:
         topology=network.topology,
         info=facts.info,
         method=method,
-        algorithm=wrapped(bound_method, config, facts.info),
+        algorithm=apply_wrappers(bound_method, config, facts.info),
         screen=screen,
         byzantine=network.byzantine,
         pool=data.pool,
@@ -255,7 +255,7 @@ def _complete_plan(facts: Situation, method: Method, log: Settings) -> Plan:
     )
 
 
-def _record_planning(run: Plan, request: Config, facts: Situation) -> Plan:
+def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
     """Return the plan with a configuration that also holds the decisions which its values do not show."""
     config = run.config
     planning = Planning(
@@ -266,22 +266,22 @@ def _record_planning(run: Plan, request: Config, facts: Situation) -> Plan:
         last_third=run.last_third,
         can_personalise=can_personalise(config, run.method, facts),
     )
-    return with_settings(run, settings_of(run).spell_out(planning=planning))
+    return apply_decisions(run, get_decision_log(run).set_without_record(planning=planning))
 
 
-def _add_messages(run: Plan, request: Config, facts: Situation) -> Plan:
+def _add_messages(run: Plan, request: Config, facts: RunFacts) -> Plan:
     """Return the plan with the notes and warnings of its decisions, its components and its data."""
     explanations = [*list_explanations(request), *list_explanations(facts.network.config), *facts.data.notes]
     inferences = (
         *dict.fromkeys(explanations),
-        *list_sentences(run.decisions, Notice.LOG),
-        *explain_knowledge(faults.attack for faults in run.byzantine.values()),
+        *list_reasons(run.decisions, Notice.LOG),
+        *explain_stale_inboxes(faults.attack for faults in run.byzantine.values()),
         *run.inferences,
     )
     warnings = (
-        *list_sentences(run.decisions, Notice.WARNING),
+        *list_reasons(run.decisions, Notice.WARNING),
         *run.warnings,
         *warn_of_task_level_columns(run.method, run.task, run.pool, run.rows, run.own if run.apart else None),
     )
-    notes = (*list_sentences(run.decisions, Notice.NOTE), *inferences)
-    return vary(run, notes=notes, inferences=inferences, warnings=warnings)
+    notes = (*list_reasons(run.decisions, Notice.NOTE), *inferences)
+    return copy_plan(run, notes=notes, inferences=inferences, warnings=warnings)

@@ -16,24 +16,30 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms import wrappers
-from dmtl.algorithms.consensus.census import Census, capacity
+from dmtl.algorithms.consensus.census import Census, compute_link_capacity
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.coupled.local import Local
 from dmtl.core.errors import DmtlError
 from dmtl.core.node import Node
 from dmtl.core.types import Needs, Recovery
-from dmtl.experiment._checked_run import vary
+from dmtl.experiment._checked_run import copy_plan
 from dmtl.experiment.config import OPEN_END
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.stages.method import on_graph
-from dmtl.experiment.termination import certifies, unreliable
-from dmtl.network.survivors import Survivors, parts
+from dmtl.experiment.stages.method import bind_and_wrap
+from dmtl.experiment.termination import describe_unreliability, is_gap_criterion
+from dmtl.network.survivors import Survivors, label_surviving_parts
 
-__all__ = ["Handling", "handling", "regroup", "rounds_needed", "steps_left"]
+__all__ = [
+    "Handling",
+    "choose_failure_handling",
+    "compute_remaining_step_share",
+    "count_rounds_for_rejoin",
+    "enable_regrouping",
+]
 
-STEPS = 30
+WARM_RESTART_STEPS = 30
 """The steps that a warm-started method is assumed to need to make up for a restart."""
-_CACHED_GRAPHS = 16
+_MAX_CACHED_GRAPHS = 16
 """The number of graphs that a process caches. Each step in which survivors learn of failed links may add one."""
 
 
@@ -49,7 +55,7 @@ class Handling:
     """A clause that says why no rank can rejoin from an earlier round. It is empty if one can."""
 
 
-def handling(plan: Plan, node: Node) -> Handling:
+def choose_failure_handling(plan: Plan, node: Node) -> Handling:
     """Return a run's reaction to failures. The result is the same for each of its nodes."""
     config = plan.config
     recovery = plan.algorithm.recovery
@@ -67,8 +73,8 @@ def handling(plan: Plan, node: Node) -> Handling:
         "with compressed messages": plan.compressor,
         "with --stream": config.stream,
         "on a directed graph": plan.topology.directed,
-        f"with {unreliable(plan.conditions, config)}": unreliable(plan.conditions, config),
-        "with messages of one or two numbers": capacity(node.message_shape, node.dtype) < 1,
+        f"with {describe_unreliability(plan.conditions, config)}": describe_unreliability(plan.conditions, config),
+        "with messages of one or two numbers": compute_link_capacity(node.message_shape, node.dtype) < 1,
     }
     if condition := next((text for text, is_present in obstacles.items() if is_present), ""):
         must_stop = recovery is not Recovery.GOES_ON
@@ -80,24 +86,30 @@ def handling(plan: Plan, node: Node) -> Handling:
     return Handling(regroups=True)
 
 
-def regroup(plan: Plan, nodes: Sequence[Node]) -> None:
+def enable_regrouping(plan: Plan, nodes: Sequence[Node]) -> None:
     """Wrap the method of each node in one that can regroup. The nodes' states are unchanged."""
     network = _Network(plan)
     for node in nodes:
         node.algorithm = wrappers.Regrouped(node.algorithm, node.message_shape, network)
 
 
-def rounds_needed(plan: Plan, round: int) -> int:
+def count_rounds_for_rejoin(plan: Plan, round: int) -> int:
     """Return the length that a run needs if a rank rejoins in ``round`` and all ranks then restart."""
-    return Census.begun(round, round).end(plan.info.diameter, 1) + 1 + _Network(plan).enough(round, plan.info)
+    return (
+        Census.begin(round, round).compute_end_round(plan.info.diameter, 1)
+        + 1
+        + _Network(plan).count_catch_up_rounds(round, plan.info)
+    )
 
 
-def steps_left(plan: Plan, info: GraphInfo, round: int) -> float:
+def compute_remaining_step_share(plan: Plan, info: GraphInfo, round: int) -> float:
     """Return the fraction of the run's steps that ranks can still take on a part of the graph, from ``round`` on."""
-    return (1 - round / plan.config.rounds) * _rounds_per_step(plan, plan.info) / _rounds_per_step(plan, info)
+    return (
+        (1 - round / plan.config.rounds) * _count_rounds_per_step(plan, plan.info) / _count_rounds_per_step(plan, info)
+    )
 
 
-def _rounds_per_step(plan: Plan, info: GraphInfo) -> int:
+def _count_rounds_per_step(plan: Plan, info: GraphInfo) -> int:
     """Return the rounds that one step takes on a graph: several if it computes an exact average, else one."""
     return max(len(info.roots), 1) if Needs.STATIC in plan.algorithm.needs else 1
 
@@ -130,11 +142,11 @@ class _Network:
         self.warm = plan.algorithm.recovery is not Recovery.REPEATS and not plan.config.tune
 
         def make_graph(silent_links: bytes) -> _Graph:
-            return _Graph(*parts(plan.topology, np.frombuffer(silent_links, np.int64).tolist()))
+            return _Graph(*label_surviving_parts(plan.topology, np.frombuffer(silent_links, np.int64).tolist()))
 
-        self._graph = lru_cache(_CACHED_GRAPHS)(make_graph)
+        self._graph = lru_cache(_MAX_CACHED_GRAPHS)(make_graph)
 
-    def info(self, rank: int, silent: NDArray[np.int64]) -> GraphInfo:
+    def describe_component(self, rank: int, silent: NDArray[np.int64]) -> GraphInfo:
         """Return the properties of the connected component that contains ``rank`` when these links are silent."""
         graph = self._graph(silent.tobytes())
         if (component := int(graph.part[rank])) not in graph.infos:
@@ -142,24 +154,28 @@ class _Network:
             graph.infos[component] = GraphInfo(survivors, dtype=self._plan.config.dtype)
         return graph.infos[component]
 
-    def enough(self, changed: int, info: GraphInfo) -> int:
+    def count_catch_up_rounds(self, changed: int, info: GraphInfo) -> int:
         """Return the number of rounds in which a restart catches up with a run that was interrupted in ``changed``."""
-        rounds_per_step = _rounds_per_step(self._plan, info)
-        equivalent_rounds = changed // _rounds_per_step(self._plan, self._plan.info) * rounds_per_step
-        return min(equivalent_rounds, info.diameter + STEPS * rounds_per_step) if self.warm else equivalent_rounds
+        rounds_per_step = _count_rounds_per_step(self._plan, info)
+        equivalent_rounds = changed // _count_rounds_per_step(self._plan, self._plan.info) * rounds_per_step
+        return (
+            min(equivalent_rounds, info.diameter + WARM_RESTART_STEPS * rounds_per_step)
+            if self.warm
+            else equivalent_rounds
+        )
 
     def node(self, rank: int, silent: NDArray[np.int64]) -> tuple[Node, NDArray[np.intp]]:
         """Return a rank's node on its connected component, and the indices of its remaining neighbours among all."""
         graph = self._graph(silent.tobytes())
         plan = self._plan
         if rank not in graph.nodes:
-            info = self.info(rank, silent)
+            info = self.describe_component(rank, silent)
             component = int(graph.part[rank])
             assert isinstance(info.topology, Survivors)
             if component not in graph.plans:
                 graph.plans[component] = plan.among(info)
             node = self._make_local_node(graph.plans[component], rank) if info.ranks == 1 else None
-            graph.nodes[rank] = node or graph.plans[component].node(rank), info.topology.rows(rank)
+            graph.nodes[rank] = node or graph.plans[component].node(rank), info.topology.find_live_sources(rank)
         return graph.nodes[rank]
 
     def _make_local_node(self, plan: Plan, rank: int) -> Node | None:
@@ -167,9 +183,9 @@ class _Network:
 
         A penalty that was chosen for many tasks would only harm the model of a single one.
         """
-        if plan.algorithm.recovery is Recovery.GOES_ON or certifies(plan.config.stop):
+        if plan.algorithm.recovery is Recovery.GOES_ON or is_gap_criterion(plan.config.stop):
             return None
         try:
-            return vary(plan, method=Local(), algorithm=on_graph(Local(), plan.config, plan.info)).node(rank)
+            return copy_plan(plan, method=Local(), algorithm=bind_and_wrap(Local(), plan.config, plan.info)).node(rank)
         except DmtlError:
             return None

@@ -14,25 +14,35 @@ from importlib import import_module
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
-from dmtl.core.errors import ConfigError, unknown
+from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.core.types import Needs
-from dmtl.experiment._aliases import Alias, describe_absent, find_alias
-from dmtl.experiment.user_code import as_component, import_component, is_place
+from dmtl.experiment._aliases import Alias, describe_missing_component, find_alias
+from dmtl.experiment.user_code import as_component, import_component, is_import_path
 
 if TYPE_CHECKING:
     from importlib import metadata
 
-__all__ = ["BUILTIN", "find", "kinds", "look_up_alias", "methods_without", "named", "names", "tasks_that_are", "where"]
+__all__ = [
+    "BUILTIN",
+    "find_component",
+    "format_methods_without",
+    "format_tasks_with",
+    "get_component_name",
+    "get_import_path",
+    "list_component_kinds",
+    "list_component_names",
+    "look_up_alias",
+]
 
 FOLDERS = (
     *("algorithms", "algorithms.penalties", "attacks", "data", "network", "network.compressors"),
     *("network.generators", "network.time_varying", "screens", "tasks"),
 )
-_CONFUSED = {"algorithm": ("screen", "task"), "attack": ("poison",), "poison": ("attack",)}
+_CONFUSABLE_KINDS = {"algorithm": ("screen", "task"), "attack": ("poison",), "poison": ("attack",)}
 """For some kinds, the other kinds whose names users give in their place."""
 
 
-def _collect_built_in() -> dict[str, Mapping[str, str]]:
+def _collect_builtin_paths() -> dict[str, Mapping[str, str]]:
     paths_by_kind: dict[str, Mapping[str, str]] = {}
     for folder in FOLDERS:
         components: Mapping[str, Mapping[str, str]] = import_module(f"dmtl.{folder}").COMPONENTS
@@ -41,34 +51,34 @@ def _collect_built_in() -> dict[str, Mapping[str, str]]:
     return paths_by_kind
 
 
-BUILTIN: Mapping[str, Mapping[str, str]] = MappingProxyType(_collect_built_in())
+BUILTIN: Mapping[str, Mapping[str, str]] = MappingProxyType(_collect_builtin_paths())
 """The import path ``module:attribute`` of each built-in component, by kind and name."""
 
 
-def kinds() -> list[str]:
+def list_component_kinds() -> list[str]:
     """Return all kinds of components, in alphabetical order."""
     return sorted(BUILTIN)
 
 
 @cache
-def _all_entry_points() -> Any:  # The type depends on the version of Python.
+def _read_entry_points() -> Any:  # The type depends on the version of Python.
     """Read the entry points of all installed packages, which opens a file for each package."""
     from importlib import metadata  # This import takes as long as those of all components of a run.
 
     return metadata.entry_points()
 
 
-def entry_points(group: str) -> metadata.EntryPoints:
+def select_entry_points(group: str) -> metadata.EntryPoints:
     """Return the entry points of one group."""
-    points: metadata.EntryPoints = _all_entry_points().select(group=group)
+    points: metadata.EntryPoints = _read_entry_points().select(group=group)
     return points
 
 
 @cache
-def _discover(kind: str) -> dict[str, metadata.EntryPoint]:
+def _discover_plugins(kind: str) -> dict[str, metadata.EntryPoint]:
     """Return the components of one kind that other packages add. Raises ConfigError if a name is taken."""
     points_by_name: dict[str, metadata.EntryPoint] = {}
-    for point in entry_points(group=f"dmtl.{kind.removesuffix('s')}s".replace("-", "_")):
+    for point in select_entry_points(group=f"dmtl.{kind.removesuffix('s')}s".replace("-", "_")):
         if point.name in BUILTIN[kind] or point.name in points_by_name:
             raise ConfigError(
                 f"the {kind} {point.name!r} of {point.value} has a name that is taken. "
@@ -78,61 +88,61 @@ def _discover(kind: str) -> dict[str, metadata.EntryPoint]:
     return points_by_name
 
 
-def names(kind: str) -> list[str]:
+def list_component_names(kind: str) -> list[str]:
     """Return all names of one kind, built-in and third-party, in alphabetical order."""
     if kind not in BUILTIN:
-        raise unknown("kind", kind, BUILTIN)
-    return sorted({*BUILTIN[kind], *_discover(kind)})
+        raise make_unknown_name_error("kind", kind, BUILTIN)
+    return sorted({*BUILTIN[kind], *_discover_plugins(kind)})
 
 
-def where(kind: str, name: str) -> str:
+def get_import_path(kind: str, name: str) -> str:
     """Return the import path ``module:attribute`` of a component, without importing it."""
-    if is_place(name):
+    if is_import_path(name):
         return name
     if name in BUILTIN.get(kind, ()):  # This comes first, to spare every rank reading all entry points.
         return BUILTIN[kind][name]
-    if name not in names(kind):
-        raise _explain_unknown(kind, name)
-    return _discover(kind)[name].value
+    if name not in list_component_names(kind):
+        raise _make_unknown_name_error(kind, name)
+    return _discover_plugins(kind)[name].value
 
 
 def look_up_alias(kind: str, name: str) -> Alias | None:
     """Return the alias that a name matches, or None if there is none or a component has exactly that name."""
-    if name in BUILTIN[kind] or is_place(name):
+    if name in BUILTIN[kind] or is_import_path(name):
         return None
     alias = find_alias(kind, name, BUILTIN[kind])
-    return alias if alias and name not in names(kind) else None
+    return alias if alias and name not in list_component_names(kind) else None
 
 
-def _explain_unknown(kind: str, name: str) -> ConfigError:
+def _make_unknown_name_error(kind: str, name: str) -> ConfigError:
     """Return the error for a name that no component of this kind has."""
-    if message := describe_absent(kind, name):
+    if message := describe_missing_component(kind, name):
         return ConfigError(message)
     if alias := look_up_alias(kind, name):
         screen = f" It needs the screen {alias.screen!r}." if alias.screen else ""
         hint = f"Did you mean {alias.component!r}?{screen} {alias.difference}"
         return ConfigError(f"unknown {kind} {name!r}. {hint.strip()}")
-    for other_kind in _CONFUSED.get(kind, ()):
+    for other_kind in _CONFUSABLE_KINDS.get(kind, ()):
         if name != "auto" and (alias := find_alias(other_kind, name, BUILTIN[other_kind])):
             option = "loss" if other_kind == "task" else other_kind
             return ConfigError(f"unknown {kind} {name!r}. It belongs to another option: --{option} {alias.component}.")
-    return unknown(kind, name, names(kind))
+    return make_unknown_name_error(kind, name, list_component_names(kind))
 
 
-def named(kind: str, path: str) -> str:
+def get_component_name(kind: str, path: str) -> str:
     """Return the registered name of the component at an import path, or the path itself if it has none."""
     # 'auto' may mean another component in a later release, so a stored run has the component's own name.
     builtin_names = (name for name in sorted(BUILTIN[kind]) if BUILTIN[kind][name] == path and name != "auto")
     return next(builtin_names, "") or next(
-        (name for name, point in _discover(kind).items() if point.value == path), path
+        (name for name, point in _discover_plugins(kind).items() if point.value == path), path
     )
 
 
-def find(kind: str, name: str) -> Any:
+def find_component(kind: str, name: str) -> Any:
     """Import a component: a frozen dataclass whose fields are its settings, or a function for mixing weights."""
-    if is_place(name) or (":" in name and kind in ("task", "features")):  # A stored model may name __main__:Loss.
+    if is_import_path(name) or (":" in name and kind in ("task", "features")):  # A stored model may name __main__:Loss.
         return import_component(kind, name)
-    path = where(kind, name)
+    path = get_import_path(kind, name)
     module, _, attribute = path.partition(":")
     try:
         component = getattr(import_module(module), attribute)
@@ -141,20 +151,20 @@ def find(kind: str, name: str) -> Any:
     return component if name in BUILTIN[kind] else as_component(kind, component, path)
 
 
-def tasks_that_are(ability: type[Any]) -> str:
+def format_tasks_with(ability: type[Any]) -> str:
     """Return the names of the tasks that inherit from ``ability`` as a phrase, such as "'hinge' or 'softmax'"."""
     task_names = []
-    for name in names("task"):
-        task = typing.get_type_hints(find("task", name).build).get("return")
+    for name in list_component_names("task"):
+        task = typing.get_type_hints(find_component("task", name).build).get("return")
         if isinstance(task, type) and issubclass(task, ability):
             task_names.append(name)
     return _join_with_or(task_names)
 
 
-def methods_without(needs: Needs) -> str:
+def format_methods_without(needs: Needs) -> str:
     """Return the names of common methods that have none of these ``needs``, as a phrase for a message."""
     common_methods = ("diffusion", "laplacian", "network-lasso", "fedavg-gossip")
-    return _join_with_or([name for name in common_methods if not find("algorithm", name)().needs & needs])
+    return _join_with_or([name for name in common_methods if not find_component("algorithm", name)().needs & needs])
 
 
 def _join_with_or(choices: list[str]) -> str:

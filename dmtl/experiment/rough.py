@@ -18,32 +18,38 @@ from numpy.typing import NDArray
 from dmtl.core.types import Vec
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Pool
-from dmtl.data.sparse import arrays
+from dmtl.data.sparse import get_storage_arrays
 
-__all__ = ["rough_rows", "rough_tasks", "rough_text"]
+__all__ = ["hash_distributed_rows", "hash_rows_roughly", "round_decimals"]
 
-DIGITS = 9
+HASHED_DIGITS = 9
 """The significant digits that are hashed. Rounding errors of 1e-15 change them in one case of a million."""
 _WEIGHTS = 1 + np.arange(2**15) * 0.6180339887498949 % 1
 """The weight of each position in a block of numbers. All are different, and between 1 and 2."""
 
 
-def rough_text(text: str) -> str:
+def round_decimals(text: str) -> str:
     """Round the long decimal fractions in a text."""
-    return re.sub(r"\d+\.\d{10,}", lambda number: f"{float(number[0]):.{DIGITS}g}", text) if "." in text else text
+    return (
+        re.sub(r"\d+\.\d{10,}", lambda number: f"{float(number[0]):.{HASHED_DIGITS}g}", text) if "." in text else text
+    )
 
 
-def rough_rows(pool: Pool, rows: Sequence[NDArray[np.int64]]) -> str:
+def hash_rows_roughly(pool: Pool, rows: Sequence[NDArray[np.int64]]) -> str:
     """Return the hexadecimal hash of a pool and of the ``rows`` of each rank."""
     digest = hashlib.sha256(repr((pool.x.shape, [*map(len, rows)])).encode())
-    for array in (*arrays(pool.x), pool.y, pool.task, pool.group, pool.test, np.concatenate(rows)):
+    for array in (*get_storage_arrays(pool.x), pool.y, pool.task, pool.group, pool.test, np.concatenate(rows)):
         if array is not None:
-            digest.update(_round(_add_up(array)) if array.dtype.kind == "f" else np.ascontiguousarray(array).data)
+            digest.update(
+                _encode_rounded(_compute_weighted_sums(array))
+                if array.dtype.kind == "f"
+                else np.ascontiguousarray(array).data
+            )
     return digest.hexdigest()
 
 
-def rough_tasks(pool: Pool, own_ranks: OwnRanks) -> str:
-    """Return the same hash as ``rough_rows``, from a pool that has only this process's tasks. It is collective.
+def hash_distributed_rows(pool: Pool, own_ranks: OwnRanks) -> str:
+    """Return the same hash as ``hash_rows_roughly``, from a pool that has only this process's tasks. It is collective.
 
     The tasks must be generated, and have equally many rows.
     """
@@ -52,13 +58,13 @@ def rough_tasks(pool: Pool, own_ranks: OwnRanks) -> str:
 
     def sum_rank_rows(rank: int) -> list[Vec]:
         parts = (array[starts[rank] : starts[rank] + rows_per_task] for array in (pool.x, pool.y))
-        return [np.concatenate([_add_up(part, rank * part.size) for part in parts])]
+        return [np.concatenate([_compute_weighted_sums(part, rank * part.size) for part in parts])]
 
     totals = np.sum(own_ranks.ask_numbers("sums of the rows", sum_rank_rows), axis=0).reshape(2, -1)
     digest = hashlib.sha256(
         repr(((own_ranks.size * rows_per_task, pool.x.shape[1]), [rows_per_task] * own_ranks.size)).encode()
     )
-    digest.update(b"".join(map(_round, totals)))
+    digest.update(b"".join(map(_encode_rounded, totals)))
     for divisor in (rows_per_task, 1, 1):  # These give the task, the group and the index of each row.
         for start in range(0, own_ranks.size * rows_per_task, len(_WEIGHTS)):
             digest.update(
@@ -68,7 +74,7 @@ def rough_tasks(pool: Pool, own_ranks: OwnRanks) -> str:
 
 
 @np.errstate(over="ignore")
-def _add_up(array: NDArray[Any], position: int = 0) -> Vec:
+def _compute_weighted_sums(array: NDArray[Any], position: int = 0) -> Vec:
     """Return the weighted sums (3,) of an array's positive values, negative values and indicators of NaN.
 
     The weights depend on the position of each value, and the first value has the given ``position``.
@@ -86,5 +92,5 @@ def _add_up(array: NDArray[Any], position: int = 0) -> Vec:
     return totals
 
 
-def _round(totals: Vec) -> bytes:
-    return " ".join(f"{total:.{DIGITS}g}" for total in totals).encode()
+def _encode_rounded(totals: Vec) -> bytes:
+    return " ".join(f"{total:.{HASHED_DIGITS}g}" for total in totals).encode()

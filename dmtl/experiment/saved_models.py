@@ -34,12 +34,12 @@ from dmtl.data._auto_features import is_dictionary, make_dictionary
 from dmtl.data._dictionary import GRID, Dictionary
 from dmtl.data.tables.schema import Schema
 from dmtl.experiment._stored_code import admit_stored_code, is_own_code, list_import_paths
-from dmtl.experiment._stored_inference import OwnPosterior, Population, read_own, read_population
-from dmtl.experiment.specs import make
+from dmtl.experiment._stored_inference import OwnPosterior, Population, read_population, read_posterior
+from dmtl.experiment.specs import make_from_spec
 from dmtl.formats._run_files import ChosenFiles, choose_files
 from dmtl.formats.host_files import Place
-from dmtl.formats.numbers import NewerFormatError, checked
-from dmtl.formats.settings import completed
+from dmtl.formats.numbers import NewerFormatError, check_format_number
+from dmtl.formats.settings import fill_format_defaults
 
 if TYPE_CHECKING:
     from dmtl.data._images.pixels import ImageFormat
@@ -47,16 +47,16 @@ if TYPE_CHECKING:
 __all__ = [
     "Facts",
     "Model",
-    "completed_model",
+    "fill_model_defaults",
     "get_image_format",
-    "make_component",
+    "make_model_component",
     "mark_own_code",
     "read_model",
     "read_models",
-    "unpacked_model",
+    "unpack_model",
 ]
 
-MODELS_OF_FORMAT_1 = "dmtl.legacy.models:model_files"
+MODELS_OF_FORMAT_1 = "dmtl.legacy.models:rebuild_model_files"
 """The import path of the function that rebuilds the models of format 1. It needs the planner, so it loads lazily."""
 
 
@@ -166,12 +166,12 @@ def get_image_format(facts: Facts) -> ImageFormat | None:
     return ImageFormat(facts.columns, shape, facts.pixel_range or 1, facts.pixel_bounds)
 
 
-def make_component(model: Model, kind: Literal["task", "features"]) -> Any:
+def make_model_component(model: Model, kind: Literal["task", "features"]) -> Any:
     """Create the settings of a model's loss, or its feature map. Raises ConfigError for code that lacks consent."""
     if model.origin:
-        for import_path in _list_code(model):
-            admit_stored_code(import_path, model.origin, is_of_model=True)
-    return make(kind, model.facts.task if kind == "task" else model.facts.mapping or {})
+        for import_path in _list_model_import_paths(model):
+            admit_stored_code(import_path, model.origin, is_from_model=True)
+    return make_from_spec(kind, model.facts.task if kind == "task" else model.facts.mapping or {})
 
 
 def mark_own_code(model: Model) -> Model:
@@ -180,11 +180,13 @@ def mark_own_code(model: Model) -> Model:
     A model without an origin needs no run folder to prove that its code may run.
     """
     origin = model.origin
-    is_own = origin and all(is_own_code(import_path, origin, is_of_model=True) for import_path in _list_code(model))
+    is_own = origin and all(
+        is_own_code(import_path, origin, is_from_model=True) for import_path in _list_model_import_paths(model)
+    )
     return model._replace(origin=None) if is_own else model
 
 
-def _list_code(model: Model) -> list[str]:
+def _list_model_import_paths(model: Model) -> list[str]:
     return list_import_paths({"task": model.facts.task, "features": model.facts.mapping})
 
 
@@ -203,11 +205,11 @@ def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None
         from pkgutil import resolve_name
 
         model_files = resolve_name(MODELS_OF_FORMAT_1)
-        models = {model_rank: unpacked_model(file, root) for model_rank, file in model_files(root, rank).items()}
+        models = {model_rank: unpack_model(file, root) for model_rank, file in model_files(root, rank).items()}
     models_by_task: dict[str, Model] = {}
     for model_rank, model in models.items():
         label = model.facts.label
-        origin = root.absolute() / "config.toml" if _list_code(model) else None
+        origin = root.absolute() / "config.toml" if _list_model_import_paths(model) else None
         models_by_task[label if label not in models_by_task else f"{label} ({model_rank})"] = model._replace(
             origin=origin
         )
@@ -226,16 +228,16 @@ def read_model(location: Place) -> Model:
         content = location.read()
     except OSError as error:
         raise ResultsError(f"{location} holds no model of dmtl, or a damaged one: {error}.") from error
-    return unpacked_model(content, location)
+    return unpack_model(content, location)
 
 
-def completed_model(model: Model, format_version: int) -> Model:
+def fill_model_defaults(model: Model, format_version: int) -> Model:
     """Return the model with defaults for the settings that were added after its ``format_version``."""
-    specs = completed({"task": model.facts.task, "features": model.facts.mapping}, format_version)
+    specs = fill_format_defaults({"task": model.facts.task, "features": model.facts.mapping}, format_version)
     return model._replace(facts=msgspec.structs.replace(model.facts, task=specs["task"], mapping=specs["features"]))
 
 
-def unpacked_model(content: bytes, source: object) -> Model:
+def unpack_model(content: bytes, source: object) -> Model:
     """Return the model in the bytes of a file; raise ResultsError if they are damaged or hold no model."""
     from safetensors.numpy import load
 
@@ -243,10 +245,10 @@ def unpacked_model(content: bytes, source: object) -> Model:
         header_length = int.from_bytes(content[:8], "little")
         # The library returns the metadata for files only, and would open a pipe.
         metadata = msgspec.json.decode(content[8 : 8 + header_length])["__metadata__"]
-        format_version = checked(int(metadata.get("dmtl.format", 2)), source)
+        format_version = check_format_number(int(metadata.get("dmtl.format", 2)), source)
         facts = msgspec.json.decode(metadata["dmtl"], type=Facts)
         task_names = msgspec.json.decode(metadata.get("dmtl.tasks", "[]"), type=list[str])
-        return completed_model(_model(facts, load(content), task_names), format_version)
+        return fill_model_defaults(_assemble_model(facts, load(content), task_names), format_version)
     except NewerFormatError:
         raise
     except Exception as error:  # A damaged file may raise nearly anything.
@@ -254,7 +256,7 @@ def unpacked_model(content: bytes, source: object) -> Model:
         raise ResultsError(f"{source} holds no model of dmtl, or a damaged one: {reason}.") from error
 
 
-def _model(facts: Facts, arrays: Mapping[str, Any], task_names: Sequence[str]) -> Model:
+def _assemble_model(facts: Facts, arrays: Mapping[str, Any], task_names: Sequence[str]) -> Model:
     """Assemble a model from the arrays of its file; raise ValueError if they do not fit together."""
     suffixes = [f".{layer}" for layer in facts.layers] or [""]
     models = np.array(
@@ -277,14 +279,14 @@ def _model(facts: Facts, arrays: Mapping[str, Any], task_names: Sequence[str]) -
     if limits is not None and (limits.shape not in shapes or not np.isfinite(limits).all()):
         raise ValueError("its limits on counts do not fit its features")
     model = model._replace(training_moments=moments, count_limits=limits)
-    posterior = read_own(arrays, size)
+    posterior = read_posterior(arrays, size)
     population = read_population(arrays, size, task_names)
     model = model._replace(own=posterior, population=population, marginals=_read_marginals(facts, arrays))
     complete_arrays = {
         key.removeprefix("complete."): array for key, array in arrays.items() if key.startswith("complete.")
     }
     return model._replace(
-        complete_own=read_own(complete_arrays, size),
+        complete_own=read_posterior(complete_arrays, size),
         complete_population=read_population(complete_arrays, size, task_names),
     )
 

@@ -8,7 +8,7 @@ matrix. Byzantine ranks have four forms, of which the first two need ``attack=``
     {3: "alie", 7: SignFlip()}             each rank with its attack or poison
     [{"count": 2, "attack": "alie"}, ..]   groups, as a configuration stores them
 
-``config.load`` then validates the values.
+``config.parse_config`` then validates the values.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from dmtl.core.types import PreScreen
 from dmtl.data.pool import Poison
 from dmtl.experiment._defence.byzantine_count import parse_count
 from dmtl.experiment._stored_code import admit_stored_settings
-from dmtl.experiment.registry import BUILTIN, names
-from dmtl.experiment.specs import Given, Spec, describe, parse, parse_chain
+from dmtl.experiment.registry import BUILTIN, list_component_names
+from dmtl.experiment.specs import Given, Spec, describe_as_spec, parse_screen_chain, parse_spec
 from dmtl.experiment.user_code import BASES, as_component
-from dmtl.formats.settings import is_dump, numbered
+from dmtl.formats.settings import add_format_version, is_dump
 from dmtl.network.generators.given import GivenGraph
 from dmtl.network.weights import as_text
 from dmtl.screens.piped import Piped
@@ -44,12 +44,12 @@ from dmtl.screens.piped import Piped
 __all__ = [
     "DEFAULTS",
     "SPEC_KEYS",
-    "combine",
-    "gathered",
+    "apply_overrides",
+    "combine_settings",
     "mark_stated",
-    "overridden",
-    "read_file",
-    "spelled",
+    "merge_options",
+    "normalise_specs",
+    "read_settings_file",
     "to_spec",
 ]
 
@@ -57,9 +57,9 @@ SPEC_KEYS = ("data", "shift", "features", "task", "partition", "topology", "time
 """The settings whose value is one component."""
 DEFAULTS = {"data": "synthetic", "topology": "ring", "algorithm": "diffusion"}
 """The components that every run has, with their defaults."""
-_OPTIONAL = ("shift", "features", "time_varying", "compressor")
+_OPTIONAL_COMPONENTS = ("shift", "features", "time_varying", "compressor")
 """The components that the word "none" leaves out."""
-_FLAGS = {"compress": "compressor", "split": "splits"}
+_SETTING_BY_FLAG = {"compress": "compressor", "split": "splits"}
 """The settings of those command-line options whose name differs."""
 _IMAGE_SETS = ("images", "mnist", "fashion-mnist", "cifar10", "cifar100")
 """The image data sets. If a local folder of the same name holds the user's tables, that folder is read instead."""
@@ -68,11 +68,11 @@ _STATED_AS_ZERO = ("held_out", "curve_rows")
 _FETCHED_SETS = ("school", "landmine", "computer-survey", "parkinsons", "wisdm")
 """The downloaded data sets. A local folder of the same name is read instead, unless it is empty or holds results."""
 _FAULTS = ("attack", "poison")
-_COUNT = re.compile(r"[-+.\d\s]*|[-+.,\d\s%]*@.*|.*%\s*")
+_COUNT_PATTERN = re.compile(r"[-+.\d\s]*|[-+.,\d\s%]*@.*|.*%\s*")
 """The pattern of a number or share of Byzantine ranks, even a malformed one, as opposed to the names of tasks."""
 
 
-def gathered(flags: Mapping[str, Any], stored_settings: Mapping[str, Any] | None = None) -> dict[str, Any]:
+def merge_options(flags: Mapping[str, Any], stored_settings: Mapping[str, Any] | None = None) -> dict[str, Any]:
     """Merge command-line options into settings.
 
     From the lowest priority to the highest, the sources are the ``stored_settings`` of a resumed run, the file
@@ -84,22 +84,22 @@ def gathered(flags: Mapping[str, Any], stored_settings: Mapping[str, Any] | None
     }
     path = options.pop("config", None)
     assignments = options.pop("assignments", ())
-    file_settings = numbered(read_file(os.fspath(path)), path) if path else {}
+    file_settings = add_format_version(read_settings_file(os.fspath(path)), path) if path else {}
     if stored_settings:
         file_settings = {
-            **overridden(stored_settings, file_settings),
+            **apply_overrides(stored_settings, file_settings),
             "format": stored_settings["format"],
             "out": stored_settings["out"],
         }
-    settings = combine(file_settings, options, assignments)
+    settings = combine_settings(file_settings, options, assignments)
     if path:
         # An attack alone is valid if the file has the Byzantine ranks.
-        explicit_settings = overridden({"byzantine": 1}, options)
+        explicit_settings = apply_overrides({"byzantine": 1}, options)
         admit_stored_settings(Path(path), settings, explicit_settings)
     return settings
 
 
-def read_file(path: str) -> dict[str, Any]:
+def read_settings_file(path: str) -> dict[str, Any]:
     """Return the settings in a TOML file."""
     try:
         return tomllib.loads(read_input(path))
@@ -111,11 +111,11 @@ def read_file(path: str) -> dict[str, Any]:
         raise ConfigError(f"--config {path} is not TOML: {error}.") from None
 
 
-def combine(
+def combine_settings(
     file_settings: Mapping[str, Any], flags: Mapping[str, Any], assignments: Sequence[str] = ()
 ) -> dict[str, Any]:
     """Return the settings of a file, overridden by flags, and both by ``key.key=value`` assignments."""
-    settings = overridden(overridden({}, file_settings), flags)
+    settings = apply_overrides(apply_overrides({}, file_settings), flags)
     changed_keys = [str(key).replace("-", "_") for key in flags]
     for text in assignments:
         path, equals, value = text.partition("=")
@@ -124,7 +124,7 @@ def combine(
         keys = path.strip().replace("-", "_").split(".")
         NESTING.check(f"--set {keys[0]}", len(keys))
         check_nesting(f"--set {keys[0]}", value)
-        _assign(settings, keys, _parse_value(value.strip()))
+        _assign_nested(settings, keys, _parse_value(value.strip()))
         changed_keys.append(keys[0])
     # A file that dmtl has written names every setting, so the result no longer shows which of them were changed.
     return mark_stated(settings, changed_keys) if is_dump(settings) and not is_dump(flags) else settings
@@ -137,20 +137,24 @@ def mark_stated(settings: Mapping[str, Any], stated_keys: Collection[str]) -> di
     if isinstance(planning, msgspec.Struct):
         planning = msgspec.to_builtins(planning)
     recorded_keys = planning.get("stated_defaults", ()) if isinstance(planning, Mapping) else None
-    if not (zero_keys and isinstance(recorded_keys, list | tuple)):  # ``config.load`` refuses a malformed table.
+    if not (
+        zero_keys and isinstance(recorded_keys, list | tuple)
+    ):  # ``config.parse_config`` refuses a malformed table.
         return dict(settings)
     stated_defaults = [*recorded_keys, *(key for key in zero_keys if key not in recorded_keys)]
     return {**settings, "planning": {**planning, "stated_defaults": stated_defaults}}
 
 
-def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
+def apply_overrides(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
     """Apply changes, given in any form, to settings. An attack or a poison alone applies to all Byzantine ranks."""
-    overrides = {_FLAGS.get(key, str(key).replace("-", "_")): _to_builtin(value) for key, value in changes.items()}
+    overrides = {
+        _SETTING_BY_FLAG.get(key, str(key).replace("-", "_")): _to_builtin(value) for key, value in changes.items()
+    }
     for key, value in overrides.items():
         _check_depth(key, value)
     if isinstance(overrides.get("tune"), bool):  # True is the option without a value.
         overrides["tune"] = "auto" if overrides["tune"] else ""
-    if _is_none(overrides.get("private")):
+    if _is_word_none(overrides.get("private")):
         overrides["private"] = ""
     if isinstance(overrides.get("splits"), str):
         overrides["splits"] = [overrides["splits"]]
@@ -170,18 +174,22 @@ def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[
     return {**settings, **overrides}
 
 
-def spelled(key: str, value: Any) -> Any:
+def normalise_specs(key: str, value: Any) -> Any:
     """Convert every component in the value of a setting to a spec."""
     if key in SPEC_KEYS:
-        is_left_out = (value is None and key not in DEFAULTS) or (key in _OPTIONAL and _is_none(value))
+        is_left_out = (value is None and key not in DEFAULTS) or (key in _OPTIONAL_COMPONENTS and _is_word_none(value))
         return None if is_left_out else to_spec(key.replace("_", "-"), value, key)
     if key == "screen":
         if isinstance(value, str):
-            return parse_chain(value, key)
+            return parse_screen_chain(value, key)
         parts = [*value.pre, value.screen] if isinstance(value, Piped) else value
         parts = parts if isinstance(parts, list | tuple) else [parts]
         specs = [to_spec("pre-screen" if isinstance(part, PreScreen) else key, part, key) for part in parts]
-        return [*specs, {"name": "average"}] if parts and isinstance(parts[-1], PreScreen) else parse_chain(specs, key)
+        return (
+            [*specs, {"name": "average"}]
+            if parts and isinstance(parts[-1], PreScreen)
+            else parse_screen_chain(specs, key)
+        )
     if key == "byzantine":
         return [
             group
@@ -213,8 +221,10 @@ def to_spec(kind: str, component: Any, setting_name: str) -> Spec:
         values = {field.name: getattr(component, field.name) for field in dataclasses.fields(component) if field.init}
         component = as_component(kind, type(component), type(component).__qualname__)(**values)
     if isinstance(component, BASES[kind]):
-        return Given(describe(kind, component), component)
-    return parse(_name_source(component) if kind == "data" and isinstance(component, str) else component, setting_name)
+        return Given(describe_as_spec(kind, component), component)
+    return parse_spec(
+        _add_source_name(component) if kind == "data" and isinstance(component, str) else component, setting_name
+    )
 
 
 def _check_depth(setting: str, value: Any) -> None:
@@ -233,14 +243,14 @@ def _check_depth(setting: str, value: Any) -> None:
 
 
 def _is_zero(value: Any) -> bool:
-    """Return whether a value is the number 0, or a text that ``config.load`` reads as that number."""
+    """Return whether a value is the number 0, or a text that ``config.parse_config`` reads as that number."""
     try:
         return float(value) == 0
     except (TypeError, ValueError, OverflowError):
         return False
 
 
-def _is_none(value: Any) -> bool:
+def _is_word_none(value: Any) -> bool:
     return isinstance(value, str) and value == "none"
 
 
@@ -253,13 +263,13 @@ def _to_builtin(value: Any) -> Any:
 
 def _parse_groups(byzantine: Any) -> list[dict[str, Any]]:
     """Convert Byzantine ranks in any form to a list of groups."""
-    value = None if _is_none(byzantine) else _to_builtin(byzantine)
+    value = None if _is_word_none(byzantine) else _to_builtin(byzantine)
     if isinstance(value, str | float):
         text = str(value)
         try:
             value = [int(part) for part in text.split(",") if part.strip()] if "," in text else int(text)
         except ValueError:
-            if isinstance(value, float) or _COUNT.fullmatch(text):
+            if isinstance(value, float) or _COUNT_PATTERN.fullmatch(text):
                 count = parse_count(text)
                 return [{"attack": None, "poison": None, "count": text}] if count.number or count.share else []
             value = [part.strip() for part in text.split(",") if part.strip()]
@@ -267,7 +277,7 @@ def _parse_groups(byzantine: Any) -> list[dict[str, Any]]:
         return [{"attack": None, "poison": None, "count": value}] if value else []
     if isinstance(value, Mapping):
         if all(type(_to_builtin(rank)) in (int, str) and rank not in ("count", "ranks", *_FAULTS) for rank in value):
-            return [{"ranks": [_to_builtin(rank)], _name_fault(fault): fault} for rank, fault in value.items()]
+            return [{"ranks": [_to_builtin(rank)], _get_fault_kind(fault): fault} for rank, fault in value.items()]
     elif isinstance(value, Iterable):
         parts = [
             msgspec.structs.asdict(part) if isinstance(part, msgspec.Struct) else _to_builtin(part) for part in value
@@ -282,34 +292,36 @@ def _parse_groups(byzantine: Any) -> list[dict[str, Any]]:
     )
 
 
-def _name_fault(fault: Any) -> str:
+def _get_fault_kind(fault: Any) -> str:
     return "poison" if isinstance(fault, Poison) else "attack"
 
 
-def _name_source(text: str) -> str:
+def _add_source_name(text: str) -> str:
     """Return a data source with the prefix ``file:`` or ``images:`` if it is a bare path, and otherwise unchanged.
 
     The path names a file or a folder, and may be followed by settings.
     """
     name = text.partition(":")[0].strip()
-    is_named = name in BUILTIN["data"] or name in names("data")  # ``names`` reads a file of each package.
+    is_named = name in BUILTIN["data"] or name in list_component_names(
+        "data"
+    )  # ``list_component_names`` reads a file of each package.
     is_path = text in (*_IMAGE_SETS, *_FETCHED_SETS) and Path(text).exists()
     if is_path and text in _FETCHED_SETS:  # The folder may come from --data school --out school.
         files = {file.name for file in Path(text).glob("[!.]*")}
         is_path = bool(files) and files.isdisjoint(("config.toml", "study.json"))
     if is_named and not is_path:
         return text
-    from dmtl.data._images.layouts import holds_images  # These imports load the table readers.
-    from dmtl.data.tables.formats import names_data
+    from dmtl.data._images.layouts import is_image_path  # These imports load the table readers.
+    from dmtl.data.tables.formats import is_data_path
 
-    if not names_data(text):
+    if not is_data_path(text):
         return text
-    if holds_images(Path(text.partition(",")[0]).expanduser()):
+    if is_image_path(Path(text.partition(",")[0]).expanduser()):
         return text if text in _IMAGE_SETS[1:] else f"images:{text}"
     return f"file:{text}"
 
 
-def _assign(settings: dict[str, Any], path: list[str], value: Any) -> None:
+def _assign_nested(settings: dict[str, Any], path: list[str], value: Any) -> None:
     """Set one nested value. A component given as a string is parsed into its settings first."""
     key, *inner_keys = path
     if not inner_keys:
@@ -321,7 +333,7 @@ def _assign(settings: dict[str, Any], path: list[str], value: Any) -> None:
     elif not isinstance(table, dict):
         raise ConfigError(f"--set {'.'.join(path)}: {key!r} is a single value. Write --set {key}=VALUE.")
     settings[key] = dict(table)
-    _assign(settings[key], inner_keys, value)
+    _assign_nested(settings[key], inner_keys, value)
 
 
 def _parse_value(text: str) -> Any:

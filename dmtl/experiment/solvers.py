@@ -6,28 +6,33 @@ from collections.abc import Sequence
 from math import ceil
 
 from dmtl.algorithms.common.solvers import is_asynchronous
-from dmtl.core._decision import METHOD, Circumstances
+from dmtl.core._decision import METHOD_PREFIX, MethodFacts
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Curved, Proximable, Task
 from dmtl.core.types import Method, Needs, Screen
-from dmtl.experiment._defence.bounds import exposed
-from dmtl.experiment._planner.decisions import Settings
-from dmtl.experiment._planner.situation import Situation
-from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.termination import certifies
+from dmtl.experiment._defence.bounds import count_byzantine_neighbours
+from dmtl.experiment._planner.decisions import DecisionLog
+from dmtl.experiment._planner.situation import RunFacts
+from dmtl.experiment.config import Config, get_true_format
+from dmtl.experiment.termination import is_gap_criterion
 from dmtl.formats.table import FIRST_FORMAT_WITH_HELD_OUT_SCORES
 
-__all__ = ["count_batches", "decide_solver", "has_batches", "needs_gradients"]
+__all__ = ["count_batches", "decide_solver", "has_batches", "is_gradient_only"]
 
 
-def decide_solver(log: Settings, method: Method, screen: Screen, facts: Situation) -> tuple[Settings, Method]:
+def decide_solver(log: DecisionLog, method: Method, screen: Screen, facts: RunFacts) -> tuple[DecisionLog, Method]:
     """Apply the decisions of ``Method._decide_settings``. Raises CompatibilityError if an option rules them out."""
     decisions = method._decide_settings(_describe_run(log, screen, facts))
     # The hook ``for_links`` of a user's subclass may have chosen the same settings, without knowing the screen.
     log, method = log.change_method(method, decisions, revises=True)
     config = log.config
     limit = method._force_limit
-    if limit and getattr(method, limit.setting) is not None and Needs.DUAL in method.needs and certifies(config.stop):
+    if (
+        limit
+        and getattr(method, limit.setting) is not None
+        and Needs.DUAL in method.needs
+        and is_gap_criterion(config.stop)
+    ):
         raise CompatibilityError(
             f"--stop {config.stop} certifies {config.algorithm['name']!r} with unbounded duals, and a cap or a screen "
             f"bounds them. Use --stop settled=0.1%, or leave out cap and screen."
@@ -40,7 +45,7 @@ def decide_solver(log: Settings, method: Method, screen: Screen, facts: Situatio
     return log, method
 
 
-def _describe_run(log: Settings, screen: Screen, facts: Situation) -> Circumstances:
+def _describe_run(log: DecisionLog, screen: Screen, facts: RunFacts) -> MethodFacts:
     """Return the facts of the run from which a method chooses its unstated settings."""
     config = log.config
     network = facts.network
@@ -48,25 +53,25 @@ def _describe_run(log: Settings, screen: Screen, facts: Situation) -> Circumstan
     is_lossy = network.conditions.unreliable or config.asynchronous
     is_complete = not (is_lossy or config.time_varying or config.splits or config.join)
     is_distorted = network.byzantine or not screen.linear or config.compressor or network.topology.directed
-    can_choose = true_format(config) >= FIRST_FORMAT_WITH_HELD_OUT_SCORES
-    return Circumstances(
+    can_choose = get_true_format(config) >= FIRST_FORMAT_WITH_HELD_OUT_SCORES
+    return MethodFacts(
         name=config.algorithm["name"],
-        is_open=lambda name: can_choose and log.find_stated(METHOD + name) is None,
+        is_open=lambda name: can_choose and log.find_stated_value(METHOD_PREFIX + name) is None,
         tasks=facts.tasks,
         rounds=config.rounds,
         has_stream=bool(config.stream),
         has_screen=not screen.linear,
         can_hold_out=facts.can_hold_out,
-        attackers=max(exposed(network.topology, known_attackers).values(), default=0),
+        attackers=max(count_byzantine_neighbours(network.topology, known_attackers).values(), default=0),
         has_complete_rounds=is_complete,
         has_exact_messages=is_complete and not is_distorted,
-        needs_gradients=needs_gradients(config, facts.tasks),
-        prefers_local_solves=_prefers_local_solves(config, screen, facts),
+        needs_gradients=is_gradient_only(config, facts.tasks),
+        prefers_local_solves=_is_local_solve_preferred(config, screen, facts),
         batches=count_batches(facts),
     )
 
 
-def _prefers_local_solves(config: Config, screen: Screen, facts: Situation) -> bool:
+def _is_local_solve_preferred(config: Config, screen: Screen, facts: RunFacts) -> bool:
     """Return whether a method should solve its local problem exactly in each round, in place of a gradient step."""
     # Without an anchored screen or personalising, long steps would only speed up a drift that attackers cause.
     if not (facts.hides_attackers and facts.rules.solves_locally and (config.personalise or screen.anchored)):
@@ -77,7 +82,7 @@ def _prefers_local_solves(config: Config, screen: Screen, facts: Situation) -> b
     return loss.get("name") == "least-squares" and loss.get("l2") != "auto"
 
 
-def count_batches(facts: Situation) -> int:
+def count_batches(facts: RunFacts) -> int:
     """Return the largest number of mini-batches in an epoch of any rank."""
     if facts.tasks:
         return max(task.batches for task in facts.tasks)
@@ -90,7 +95,7 @@ def has_batches(config: Config, tasks: Sequence[Task]) -> bool:
     return bool((config.task or {}).get("batch")) or any(task.batches > 1 for task in tasks)
 
 
-def needs_gradients(config: Config, tasks: Sequence[Task]) -> bool:
+def is_gradient_only(config: Config, tasks: Sequence[Task]) -> bool:
     """Return whether the losses allow only gradient steps and rule out faster solvers, whatever the messages are."""
     has_mixed_tasks = len({(isinstance(task, Proximable), isinstance(task, Curved)) for task in tasks}) > 1
     return bool(has_batches(config, tasks) or has_mixed_tasks or config.stream or config.private)

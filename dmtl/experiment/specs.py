@@ -19,50 +19,50 @@ import numpy as np
 
 from dmtl._inputs.files import NESTING
 from dmtl.algorithms.penalties.penalty import Linked, Penalty
-from dmtl.core.errors import CompatibilityError, ConfigError, unknown
+from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
 from dmtl.core.types import Attack, Screen
-from dmtl.experiment.registry import BUILTIN, find, look_up_alias, named, names
-from dmtl.experiment.user_code import is_place
-from dmtl.legacy import renamed
+from dmtl.experiment.registry import BUILTIN, find_component, get_component_name, list_component_names, look_up_alias
+from dmtl.experiment.user_code import is_import_path
+from dmtl.legacy import rename_keywords
 from dmtl.network.topology import Topology, as_networkx
 from dmtl.network.weights import Graph
 from dmtl.screens.piped import Piped
 
 __all__ = [
-    "BUDGETS",
-    "LARGEST",
+    "BUDGET_KEYS",
+    "MAX_INTEGER",
     "NESTED_KINDS",
     "Explained",
     "Given",
     "Spec",
+    "build_topology",
+    "complete_spec",
     "convert_setting",
-    "describe",
+    "describe_as_spec",
     "describe_screen",
-    "explicit",
-    "make",
+    "get_setting_types",
+    "make_from_spec",
+    "make_optional",
     "make_screen",
-    "optional",
-    "parse",
-    "parse_chain",
-    "settings",
-    "weighted",
+    "parse_screen_chain",
+    "parse_spec",
 ]
 
 Spec = dict[str, Any]
 """A component's ``name`` and its given settings. A value without a key is stored under '', for the first field."""
 
-BUDGETS = ("b", "f")
+BUDGET_KEYS = ("b", "f")
 """The two symbols that papers use for the number of Byzantine neighbours. A built-in component accepts either."""
-LARGEST = 10**9
+MAX_INTEGER = 10**9
 """The largest integer that a setting may have, so that counts and indices fit into machine integers."""
-EXTREME = 1e30
+MAX_MAGNITUDE = 1e30
 """The largest finite number in a setting, and the inverse of the smallest, so that products of a few stay finite."""
 NESTED_KINDS: Mapping[Any, str] = {Attack: "attack", Penalty: "penalty", Penalty | None: "penalty", Linked: "penalty"}
 """For each type of setting that is itself a component, the kind of that component."""
 
 
 class Given(dict[str, Any]):
-    """The spec of a component that was given as an object. ``make`` returns that same object."""
+    """The spec of a component that was given as an object. ``make_from_spec`` returns that same object."""
 
     def __init__(self, spec: Spec, component: Any) -> None:
         super().__init__(spec)
@@ -80,7 +80,7 @@ class Explained(dict[str, Any]):
         return Explained({**self, **changes}, self.sentence)
 
 
-def parse(text: Any, setting_name: str) -> Spec:
+def parse_spec(text: Any, setting_name: str) -> Spec:
     """Parse one component into a spec. A graph may be given as a bare file path.
 
     ``setting_name`` is the option or key that holds the component.
@@ -94,7 +94,7 @@ def parse(text: Any, setting_name: str) -> Spec:
     ):  # An import path has a colon.
         text = f"file:{text}"
     name, _, settings_text = text.strip().partition(":")
-    if is_place(name):
+    if is_import_path(name):
         attribute, _, settings_text = settings_text.partition(":")
         name = f"{name}:{attribute}"
     if not name:
@@ -111,7 +111,7 @@ def parse(text: Any, setting_name: str) -> Spec:
     return spec
 
 
-def parse_chain(text: Any, setting_name: str) -> list[Spec]:
+def parse_screen_chain(text: Any, setting_name: str) -> list[Spec]:
     """Return the specs of pre-screens and a screen joined by ``+``, or of a list of them.
 
     Pre-screens alone are followed by the average.
@@ -119,19 +119,21 @@ def parse_chain(text: Any, setting_name: str) -> list[Spec]:
     parts: list[Any] = text.split("+") if isinstance(text, str) else text if isinstance(text, list) else [text]
     if not parts:
         raise ConfigError(f"{setting_name} is an empty list. Leave it out, or name a component in it.")
-    specs = [parse(part, setting_name) for part in parts]
+    specs = [parse_spec(part, setting_name) for part in parts]
     last_name = specs[-1]["name"]
     if last_name in BUILTIN["screen"] or last_name == "auto":  # Other names make every rank read all entry points.
         return specs
     is_screen = (
-        last_name in names("screen") if look_up_alias("pre-screen", last_name) else last_name not in names("pre-screen")
+        last_name in list_component_names("screen")
+        if look_up_alias("pre-screen", last_name)
+        else last_name not in list_component_names("pre-screen")
     )
     return specs if is_screen else [*specs, {"name": "average"}]
 
 
-def settings(kind: str, name: str) -> dict[str, Any]:
+def get_setting_types(kind: str, name: str) -> dict[str, Any]:
     """Return the settings of a component with their types, in order."""
-    return _get_field_types(find(kind, name))
+    return _get_field_types(find_component(kind, name))
 
 
 @cache
@@ -144,10 +146,10 @@ def _get_field_types(component: Any) -> dict[str, Any]:
 
 def convert_setting(component: type, key: str, value: Any, setting_name: str) -> Any:
     """Convert a value to the type of a component's setting; ``setting_name`` begins the message of a ConfigError."""
-    return _convert(value, _get_field_types(component)[key], setting_name)
+    return _convert_value(value, _get_field_types(component)[key], setting_name)
 
 
-def make(kind: str, spec: Spec) -> Any:
+def make_from_spec(kind: str, spec: Spec) -> Any:
     """Create the component of a spec. Raises ConfigError for the first invalid setting."""
     return _make_nested(kind, spec, 0)
 
@@ -159,24 +161,24 @@ def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
     if isinstance(spec, Given):
         return spec.component
     name = spec["name"]
-    hints = settings(kind, name)
+    hints = get_setting_types(kind, name)
     values: dict[str, Any] = {}
-    component = find(kind, name)
-    for key, value in renamed(spec, getattr(component, "_former_keywords", {}), f"{kind} {name!r}").items():
+    component = find_component(kind, name)
+    for key, value in rename_keywords(spec, getattr(component, "_former_keywords", {}), f"{kind} {name!r}").items():
         if key == "name":
             continue
         field = key or next(iter(hints), "")
-        if field in BUDGETS and name in BUILTIN[kind]:
-            field = next((letter for letter in BUDGETS if letter in hints), field)
+        if field in BUDGET_KEYS and name in BUILTIN[kind]:
+            field = next((letter for letter in BUDGET_KEYS if letter in hints), field)
         if field not in hints:
-            raise _unknown_setting(kind, name, key or str(value), hints)
+            raise _make_unknown_setting_error(kind, name, key or str(value), hints)
         if field in values:
             raise ConfigError(f"{kind} {name!r} has {field!r} twice. Give it once.")
         if hints[field] in NESTED_KINDS:
-            inner_spec = parse(_strip_brackets(value), f"{field} of {kind} {name!r}")
+            inner_spec = parse_spec(_strip_brackets(value), f"{field} of {kind} {name!r}")
             values[field] = _make_nested(NESTED_KINDS[hints[field]], inner_spec, depth + 1)
         else:
-            values[field] = _convert(value, hints[field], f"{kind} {name!r} has {field}={value!r}")
+            values[field] = _convert_value(value, hints[field], f"{kind} {name!r} has {field}={value!r}")
     missing_keys = [
         declared_field.name
         for declared_field in dataclasses.fields(component)
@@ -191,21 +193,21 @@ def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
     return component(**values)
 
 
-def optional(kind: str, spec: Spec | None) -> Any:
+def make_optional(kind: str, spec: Spec | None) -> Any:
     """Create the component of a spec, or return None if there is no spec."""
-    return make(kind, spec) if spec else None
+    return make_from_spec(kind, spec) if spec else None
 
 
-def explicit(kind: str, component: Any, spec: Spec | None = None) -> Spec | None:
+def complete_spec(kind: str, component: Any, spec: Spec | None = None) -> Spec | None:
     """Return the full spec of a component that was created from ``spec``, or None if there is no component."""
     if isinstance(spec, Given) and spec.component is component:
         return spec
-    return None if component is None else describe(kind, component)
+    return None if component is None else describe_as_spec(kind, component)
 
 
-def describe(kind: str, component: Any) -> Spec:
+def describe_as_spec(kind: str, component: Any) -> Spec:
     """Return the full spec of a component: its name and every setting that is not None."""
-    name = named(kind, f"{type(component).__module__}:{type(component).__qualname__}")
+    name = get_component_name(kind, f"{type(component).__module__}:{type(component).__qualname__}")
     fields = dataclasses.fields(component) if dataclasses.is_dataclass(component) else ()
     values = {field.name: value for field in fields if (value := getattr(component, field.name)) is not None}
     return {"name": name, **{key: _describe_value(value) for key, value in values.items()}}
@@ -214,13 +216,13 @@ def describe(kind: str, component: Any) -> Spec:
 def _describe_value(value: Any) -> Any:
     """Return a setting's value, or its spec if it is itself a component."""
     kind = next((kind for base, kind in NESTED_KINDS.items() if isinstance(value, base)), "")
-    return describe(kind, value) if kind else value
+    return describe_as_spec(kind, value) if kind else value
 
 
 def make_screen(specs: list[Spec]) -> Screen:
     """Create the screen of the last spec, preceded by the pre-screens of the others."""
-    pre_screens = tuple(make("pre-screen", spec) for spec in specs[:-1])
-    screen: Screen = make("screen", specs[-1])
+    pre_screens = tuple(make_from_spec("pre-screen", spec) for spec in specs[:-1])
+    screen: Screen = make_from_spec("screen", specs[-1])
     merging_name = next((spec["name"] for spec, part in zip(specs, pre_screens, strict=False) if part.merges), "")
     if merging_name and screen.by_neighbour:
         raise CompatibilityError(
@@ -230,10 +232,10 @@ def make_screen(specs: list[Spec]) -> Screen:
     return Piped(pre_screens, screen) if pre_screens else screen
 
 
-def weighted(graph: Graph, weights: str) -> Topology:
+def build_topology(graph: Graph, weights: str) -> Topology:
     """Return the topology that consists of a graph and the mixing weights named by ``weights``."""
-    rule = find("weights", weights)
-    if not is_place(weights):
+    rule = find_component("weights", weights)
+    if not is_import_path(weights):
         return Topology(graph, rule.on(graph))
     try:
         matrix = np.asarray(rule(as_networkx(graph)), np.float64)
@@ -248,8 +250,8 @@ def weighted(graph: Graph, weights: str) -> Topology:
 def describe_screen(screen: Screen) -> list[Spec]:
     """Return the full specs of a screen and its pre-screens. This is the inverse of ``make_screen``."""
     if not isinstance(screen, Piped):
-        return [describe("screen", screen)]
-    return [*(describe("pre-screen", part) for part in screen.pre), describe("screen", screen.screen)]
+        return [describe_as_spec("screen", screen)]
+    return [*(describe_as_spec("pre-screen", part) for part in screen.pre), describe_as_spec("screen", screen.screen)]
 
 
 def _split_settings(text: str) -> list[str]:
@@ -282,13 +284,13 @@ def _is_required(field: dataclasses.Field[Any]) -> bool:
     return field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
 
 
-def _unknown_setting(kind: str, name: str, key: str, hints: Mapping[str, Any]) -> ConfigError:
+def _make_unknown_setting_error(kind: str, name: str, key: str, hints: Mapping[str, Any]) -> ConfigError:
     if not hints:
         return ConfigError(f"{kind} {name!r} has no settings, got {key!r}. Write {name} alone.")
-    return unknown(f"setting of {kind} {name!r}:", key, hints)
+    return make_unknown_name_error(f"setting of {kind} {name!r}:", key, hints)
 
 
-def _convert(value: Any, hint: Any, setting_name: str) -> Any:
+def _convert_value(value: Any, hint: Any, setting_name: str) -> Any:
     """Convert a value to the type of its field. If that type allows strings too, a numeric string becomes a number."""
     allowed_types = typing.get_args(hint) or (hint,)
     if isinstance(value, str) and str in allowed_types and float in allowed_types:
@@ -303,13 +305,13 @@ def _convert(value: Any, hint: Any, setting_name: str) -> Any:
         if float in allowed_types and (words := [word for option in allowed_types for word in typing.get_args(option)]):
             reason = f"it must be a float, or {' or '.join(map(str, words))}"
         raise ConfigError(f"{setting_name}. {reason[0].upper()}{reason[1:]}.") from None
-    if isinstance(typed_value, int) and abs(typed_value) > LARGEST:
-        raise ConfigError(f"{setting_name}. It is at most {LARGEST:,}.")
+    if isinstance(typed_value, int) and abs(typed_value) > MAX_INTEGER:
+        raise ConfigError(f"{setting_name}. It is at most {MAX_INTEGER:,}.")
     if (
         isinstance(typed_value, float)
         and isfinite(typed_value)
         and typed_value
-        and not 1 / EXTREME <= abs(typed_value) <= EXTREME
+        and not 1 / MAX_MAGNITUDE <= abs(typed_value) <= MAX_MAGNITUDE
     ):
-        raise ConfigError(f"{setting_name}. It is 0 or between {1 / EXTREME:g} and {EXTREME:g}.")
+        raise ConfigError(f"{setting_name}. It is 0 or between {1 / MAX_MAGNITUDE:g} and {MAX_MAGNITUDE:g}.")
     return typed_value

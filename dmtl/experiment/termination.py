@@ -15,73 +15,75 @@ from math import ceil, inf, isfinite, nan
 
 import numpy as np
 
-from dmtl.algorithms.consensus.question import VOTE, vote
-from dmtl.algorithms.consensus.typical import largest_typical
-from dmtl.algorithms.wrappers.until import SETTLED, STALLED, START, Goal, steps_alone
+from dmtl.algorithms.consensus.question import VOTE, compute_vote
+from dmtl.algorithms.consensus.typical import compute_robust_maximum
+from dmtl.algorithms.wrappers.until import INITIAL_LOSS_SHARE, SETTLED, STALLED, Goal, count_local_steps_to_converge
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Method
 from dmtl.experiment.config import Config
 from dmtl.network.conditions import Conditions
 
 __all__ = [
-    "ADMM_TRIAL",
-    "DEFAULT",
-    "FAST",
-    "FIXED",
-    "FOLD_TRIAL",
+    "ADMM_TRIAL_STOP",
+    "BYZANTINE_TRIAL_ROUNDS",
+    "DEFAULT_STOP",
+    "FAST_SOLVER_STOP",
+    "FOLD_TRIAL_STOP",
     "GAP",
-    "HINGE",
-    "MOST",
+    "HINGE_STOP",
+    "MAX_RUN_ROUNDS",
+    "MAX_TRIAL_ROUNDS",
+    "MIN_FIXED_ROUNDS",
     "NOT_CONVERGED",
-    "TRIAL",
-    "TRIAL_BESIDE",
-    "TRIAL_ROUNDS",
-    "agreed_rounds",
-    "certifies",
+    "TRIAL_STOP",
+    "choose_robust_rounds",
+    "count_steps_to_converge",
     "describe_change",
     "describe_unconverged",
+    "describe_unreliability",
     "find_trend",
+    "is_gap_criterion",
     "measure_change",
-    "needed",
     "parse_stop",
-    "unreliable",
 ]
 
 GAP = "gap"
 STEADY = "steady"
 SCORES = "scores"
-HINGE = "scores=4%"
+HINGE_STOP = "scores=4%"
 """The criterion for dual methods on the hinge loss, which still changes long after the predicted classes are steady."""
-DEFAULT = "settled=0.01%"
+DEFAULT_STOP = "settled=0.01%"
 """The criterion for gradient steps, which can make slow progress for a long time."""
-FAST = "steady=0.5%"
+FAST_SOLVER_STOP = "steady=0.5%"
 """The criterion for accelerated solvers, whose remaining error is far below their change in the last third."""
-TRIAL = "settled=0.1%"
+TRIAL_STOP = "settled=0.1%"
 """The criterion for trials that only compare hyperparameters."""
-FOLD_TRIAL = "steady=3%"
+FOLD_TRIAL_STOP = "steady=3%"
 """The criterion for the trials of cross-validation. Such a change of predictions is about 0.1% of a squared error."""
-ADMM_TRIAL = "steady=10%"
+ADMM_TRIAL_STOP = "steady=10%"
 """The criterion for ADMM in cross-validation. The last third of its few steps removes most of the remaining error."""
-TRIAL_ROUNDS = 2000
+MAX_TRIAL_ROUNDS = 2000
 """The maximum number of rounds of a trial, in addition to ten times the rounds before its first convergence test."""
-TRIAL_BESIDE = 200
+BYZANTINE_TRIAL_ROUNDS = 200
 """The rounds of a trial with Byzantine ranks."""
-FIXED = 300
+MIN_FIXED_ROUNDS = 300
 """The minimum number of rounds of a run that cannot detect convergence."""
-MOST = 10_000
+MAX_RUN_ROUNDS = 10_000
 """The rounds after which a run ends if it does not converge."""
-ASKED = 64
+MAX_SAMPLED_RANKS = 64
 """The maximum number of ranks that estimate the rounds they need, because one process may compute all estimates."""
-MOVING = 0.02
+MAX_CONVERGED_CHANGE = 0.02
 """A larger relative change of the loss in the last third counts as not converged. It allows for mini-batch noise."""
 NOT_CONVERGED = "not converged"
 """The phrase that all warnings about unconverged losses share."""
-_GAPS = 1e9
+_MAX_GAP = 1e9
 
 
-def agreed_rounds(method: Method, rank_count: int, gather_step_counts: Callable[[range], Sequence[float]]) -> int:
+def choose_robust_rounds(
+    method: Method, rank_count: int, gather_step_counts: Callable[[range], Sequence[float]]
+) -> int:
     """Choose the number of rounds of a run with Byzantine ranks.
 
     ``gather_step_counts`` returns the steps that each rank of a sample needs to converge alone. If fewer than half of
@@ -89,18 +91,24 @@ def agreed_rounds(method: Method, rank_count: int, gather_step_counts: Callable[
     another. The steps of a rank alone say something about the method only with the default step size.
     """
     if method.step_size is not None:
-        return method.planned_rounds or FIXED
+        return method.planned_rounds or MIN_FIXED_ROUNDS
     return int(
-        min(MOST, max(FIXED, largest_typical(gather_step_counts(range(0, rank_count, ceil(rank_count / ASKED))))))
+        min(
+            MAX_RUN_ROUNDS,
+            max(
+                MIN_FIXED_ROUNDS,
+                compute_robust_maximum(gather_step_counts(range(0, rank_count, ceil(rank_count / MAX_SAMPLED_RANKS)))),
+            ),
+        )
     )
 
 
-def needed(task: Task, config: Config) -> int:
+def count_steps_to_converge(task: Task, config: Config) -> int:
     """Return the number of steps in which a task converges alone, or 0 if it is not smooth or uses mini-batches."""
     if not isinstance(task, Smooth) or task.batches > 1:
         return 0
-    x = np.asarray(task.start(stream(config.seed, Purpose.START)), config.dtype)
-    return steps_alone(task, x, parse_stop(TRIAL).limit, MOST)
+    x = np.asarray(task.start(make_rng(config.seed, Purpose.START)), config.dtype)
+    return count_local_steps_to_converge(task, x, parse_stop(TRIAL_STOP).limit, MAX_RUN_ROUNDS)
 
 
 def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]]) -> str:
@@ -109,7 +117,7 @@ def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]]) -> str:
     ``losses`` has each honest rank's loss at the start, before the last third and at the end. Each rank counts with its
     relative change, so that one with large losses does not hide the others.
     """
-    if abs(_average_change(losses, START, VOTE)) <= MOVING:
+    if abs(_average_change(losses, INITIAL_LOSS_SHARE, VOTE)) <= MAX_CONVERGED_CHANGE:
         return ""
     return (
         f"the models have {NOT_CONVERGED} after {rounds} rounds: the training losses "
@@ -121,12 +129,12 @@ def find_trend(losses: Sequence[Sequence[float]]) -> int:
     """Return -1 if the losses were still falling, 1 if they were rising, and 0 if they have converged.
 
     ``losses`` is as in ``describe_unconverged``. Targets with a large mean make the first loss hundreds of times the
-    last, so a floor of ``START`` times the first loss would hide a slow descent. A loss therefore counts as vanished
-    only if its square root is below ``START`` times that of the first loss. The change of each rank is clipped, so that
-    one among many cannot decide alone.
+    last, so a floor of ``INITIAL_LOSS_SHARE`` times the first loss would hide a slow descent. A loss therefore counts
+    as vanished only if its square root is below ``INITIAL_LOSS_SHARE`` times that of the first loss. The change of each
+    rank is clipped, so that one among many cannot decide alone.
     """
-    change = _average_change(losses, START**2, VOTE)
-    return int(np.sign(change)) if abs(change) > MOVING else 0
+    change = _average_change(losses, INITIAL_LOSS_SHARE**2, VOTE)
+    return int(np.sign(change)) if abs(change) > MAX_CONVERGED_CHANGE else 0
 
 
 def measure_change(losses: Sequence[Sequence[float]]) -> float:
@@ -136,7 +144,7 @@ def measure_change(losses: Sequence[Sequence[float]]) -> float:
     Vanished losses count as constant.
     """
     with np.errstate(over="ignore"):
-        return float(np.expm1(_average_change(losses, START**2, inf)))
+        return float(np.expm1(_average_change(losses, INITIAL_LOSS_SHARE**2, inf)))
 
 
 def describe_change(change: float) -> str:
@@ -151,11 +159,11 @@ def _average_change(losses: Sequence[Sequence[float]], floor: float, limit: floa
 
     ``floor`` times a rank's first loss is added to both of its losses, so that a loss near 0 counts as constant.
     """
-    changes = [vote(curve[-1] + floor * curve[0], curve[-2] + floor * curve[0], limit) for curve in losses]
+    changes = [compute_vote(curve[-1] + floor * curve[0], curve[-2] + floor * curve[0], limit) for curve in losses]
     return sum(changes) / len(changes) if changes else 0.0
 
 
-def unreliable(conditions: Conditions, config: Config) -> str:
+def describe_unreliability(conditions: Conditions, config: Config) -> str:
     """Return a phrase for the first setting that can make a message late or missing, or an empty string."""
     settings = {
         f"transport {config.transport!r}": config.asynchronous,
@@ -167,7 +175,7 @@ def unreliable(conditions: Conditions, config: Config) -> str:
     return next((name for name, is_present in settings.items() if is_present), "")
 
 
-def certifies(stop: str) -> bool:
+def is_gap_criterion(stop: str) -> bool:
     """Return whether a stopping criterion, which may be empty, is a bound on the optimality gap."""
     return bool(stop) and parse_stop(stop).figure == GAP
 
@@ -179,7 +187,7 @@ def parse_stop(text: str) -> Goal:
         limit = float(value.removesuffix("%")) / (100 if value.endswith("%") else 1)
     except ValueError:
         limit = nan
-    max_limit = {GAP: _GAPS, SETTLED: 1.0, STEADY: 1.0, SCORES: 1.0}.get(criterion, 1e9)
+    max_limit = {GAP: _MAX_GAP, SETTLED: 1.0, STEADY: 1.0, SCORES: 1.0}.get(criterion, 1e9)
     if (
         not criterion.isidentifier()
         or not (isfinite(limit) and 0 < limit <= max_limit)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dmtl.algorithms import wrappers
 from dmtl.core._component import Component
-from dmtl.core.errors import ConfigError, DmtlError, unknown
+from dmtl.core.errors import ConfigError, DmtlError, make_unknown_name_error
 from dmtl.core.strengths import Scaled, is_relative
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method
@@ -17,17 +17,17 @@ from dmtl.experiment.specs import convert_setting
 if TYPE_CHECKING:
     from dmtl.algorithms.wrappers.voted import Voted
 
-__all__ = ["AUTO", "HELD_OUT", "Candidates", "candidates", "swept"]
+__all__ = ["AUTO", "DEFAULT_HELD_OUT", "Candidates", "add_warm_sweep", "parse_candidates"]
 
 AUTO = "auto"
-HELD_OUT = 0.25
+DEFAULT_HELD_OUT = 0.25
 """The fraction of training groups used for validation, if the user holds out none."""
-FACTORS = (10.0, 3.0, 1.0, 0.3, 0.1, 0.03, 0.01)
+STRENGTH_FACTORS = (10.0, 3.0, 1.0, 0.3, 0.1, 0.03, 0.01)
 """Strengths relative to the default. The strongest comes first, because weak ones then converge in few rounds."""
-RIDGES = (100.0, 10.0, 1.0, 0.1)
+RIDGE_FACTORS = (100.0, 10.0, 1.0, 0.1)
 """Values of l2 relative to the default."""
-STRONGER = {"strength": (100.0, 30.0), "l2": (1e5, 1e4, 1e3)}
-WEAKER = {"strength": (0.003, 0.001), "l2": (0.01, 0.001)}
+STRONGER_FACTORS = {"strength": (100.0, 30.0), "l2": (1e5, 1e4, 1e3)}
+WEAKER_FACTORS = {"strength": (0.003, 0.001), "l2": (0.01, 0.001)}
 """The extensions of the grids of strength and l2, which are tried while the best value is at an end."""
 
 
@@ -66,14 +66,14 @@ class Candidates(NamedTuple):
     changes: tuple[tuple[Callable[[Method, TaskSettings], tuple[Method, TaskSettings]], ...], ...]
     """For each path and each of its values, a function that returns the method and the task with that value."""
 
-    def at(self, indices: Sequence[int], method: Method, task: TaskSettings) -> tuple[Method, TaskSettings]:
+    def apply_values(self, indices: Sequence[int], method: Method, task: TaskSettings) -> tuple[Method, TaskSettings]:
         """Return the method and the task with the values at these indices."""
         for path, index in zip(self.changes, indices, strict=True):
             method, task = path[index](method, task)
         return method, task
 
 
-def candidates(
+def parse_candidates(
     text: str, method: Method, task: TaskSettings, has_open_ends: bool = False, is_fine: bool = False
 ) -> Candidates:
     """Parse the value of ``--tune``: ``auto``, ``l2`` or ``KEY=V1:V2``, or several of these joined by commas.
@@ -85,7 +85,7 @@ def candidates(
     if text == AUTO:
         names = [
             name
-            for name, is_tunable in ((_STRENGTH, bool(_strengths(method))), (_RIDGE, _has_ridge(task)))
+            for name, is_tunable in ((_STRENGTH, bool(_get_strengths(method))), (_RIDGE, _has_ridge(task)))
             if is_tunable
         ]
         if not names:
@@ -99,7 +99,7 @@ def candidates(
     return Candidates(tuple(path for path, _ in parsed_paths), tuple(changes for _, changes in parsed_paths))
 
 
-def swept(method: Voted, text: str, task: Task) -> Voted:
+def add_warm_sweep(method: Voted, text: str, task: Task) -> Voted:
     """Return a method that sweeps the grids with warm starts if its solver allows that, or else ``method``.
 
     Values that the user gives may be far apart or change the solver, so each of them is trained until convergence.
@@ -125,11 +125,11 @@ def _parse_path(
     """Return the search path of one hyperparameter, and a function for each value that applies it."""
     key, has_values, values = text.partition("=")
     stronger_factors, weaker_factors = (
-        ends.get(key, ()) if has_open_ends and not has_values else () for ends in (STRONGER, WEAKER)
+        ends.get(key, ()) if has_open_ends and not has_values else () for ends in (STRONGER_FACTORS, WEAKER_FACTORS)
     )
-    if not has_values and key == _STRENGTH and _strengths(method):
+    if not has_values and key == _STRENGTH and _get_strengths(method):
         fine_grid = _FINE_NORMS if is_relative(method) or isinstance(method, Scaled) else _FINE_SQUARES
-        factors = fine_grid.factors if is_fine else [*stronger_factors, *FACTORS, *weaker_factors]
+        factors = fine_grid.factors if is_fine else [*stronger_factors, *STRENGTH_FACTORS, *weaker_factors]
         changes = tuple(lambda m, t, by=factor: (_scale_strengths(m, by), t) for factor in factors)
         labels = tuple(_describe_strengths(_scale_strengths(method, factor)) for factor in factors)
         if is_fine:
@@ -139,14 +139,16 @@ def _parse_path(
         ), changes
     owner: Any = method if _has_field(method, key) else task
     if not _has_field(owner, key):
-        raise unknown("setting for --tune", key, [field.name for field in (*_fields(method), *_fields(task))])
+        raise make_unknown_name_error(
+            "setting for --tune", key, [field.name for field in (*_get_fields(method), *_get_fields(task))]
+        )
     if has_values:
         grid = [_parse_number(owner, key, value) for value in values.split(":")]
     elif key == _RIDGE:
         default_ridge = getattr(task, _RIDGE) if _has_ridge(task) else 0.0
         grid = [
             factor * (default_ridge or 1e-3)
-            for factor in (_FINE_RIDGES.factors if is_fine else (*stronger_factors, *RIDGES, *weaker_factors))
+            for factor in (_FINE_RIDGES.factors if is_fine else (*stronger_factors, *RIDGE_FACTORS, *weaker_factors))
         ]
     else:
         raise ConfigError(f"--tune {key}: which values? Write --tune {key}=0.01:0.1:1.")
@@ -178,7 +180,7 @@ def _describe_strengths(component: Any) -> str:
     """Return the strengths of a method or of its penalty as they are written on the command line."""
     return ",".join(
         _describe_strengths(value) if isinstance(value, Component) else _describe_value(name, value)
-        for name, value in _strengths(component).items()
+        for name, value in _get_strengths(component).items()
     )
 
 
@@ -193,15 +195,15 @@ def _parse_number(owner: Any, key: str, text: str) -> Any:
     return convert_setting(type(owner), key, text if text.endswith("%") else float(text), f"--tune has {key}={text}")
 
 
-def _fields(component: Any) -> Sequence[Any]:
+def _get_fields(component: Any) -> Sequence[Any]:
     return fields(component) if is_dataclass(component) else ()
 
 
 def _has_field(component: Any, key: str) -> bool:
-    return any(field.name == key for field in _fields(component))
+    return any(field.name == key for field in _get_fields(component))
 
 
-def _strengths(component: Any) -> Mapping[str, Any]:
+def _get_strengths(component: Any) -> Mapping[str, Any]:
     """Return the strength hyperparameters of a method or a penalty, by name."""
     names = getattr(component, "strengths", ("strength",))
     return {name: getattr(component, name) for name in names if getattr(component, name, None) is not None}
@@ -211,7 +213,7 @@ def _scale_strengths(component: Any, factor: float) -> Any:
     """Multiply all strengths of a method or a penalty by a factor. A norm bound is divided by its square root."""
     changes = dict[str, Any]()
     bounds = getattr(component, "norms", ())
-    for name, value in _strengths(component).items():
+    for name, value in _get_strengths(component).items():
         multiplier = factor**-0.5 if name in bounds else factor
         if isinstance(value, Component):
             changes[name] = _scale_strengths(value, factor)

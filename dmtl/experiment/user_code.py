@@ -19,11 +19,11 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, PreScreen, Screen, TimeVarying
 from dmtl.data.pool import Data, FeatureMap, Partition, Poison, Shift
-from dmtl.legacy.members import restore
+from dmtl.legacy.members import restore_former_members
 from dmtl.network.generators.common import GraphGenerator
-from dmtl.places import checked, named
+from dmtl.places import guard_imports, load_object
 
-__all__ = ["as_component", "checked", "files", "import_component", "is_place", "named"]
+__all__ = ["as_component", "guard_imports", "import_component", "is_import_path", "list_source_files", "load_object"]
 
 BASES: Mapping[str, tuple[Any, ...]] = MappingProxyType(
     {
@@ -46,12 +46,12 @@ BASES: Mapping[str, tuple[Any, ...]] = MappingProxyType(
 """The classes from which a component of each kind may inherit. A plain class is combined with the first."""
 
 
-def is_place(name: str) -> bool:
+def is_import_path(name: str) -> bool:
     """Return whether ``name`` is an import path. A registered name never contains a dot."""
     return "." in name
 
 
-def files(settings: Any) -> list[str]:
+def list_source_files(settings: Any) -> list[str]:
     """Return the source files that a configuration names anywhere, in alphabetical order."""
     if isinstance(settings, str):
         file, _, name = settings.rpartition(":")
@@ -59,12 +59,12 @@ def files(settings: Any) -> list[str]:
     if isinstance(settings, Mapping):
         settings = list(settings.values())
     parts = settings if isinstance(settings, list | tuple) else ()
-    return sorted({file for part in parts for file in files(part)})
+    return sorted({file for part in parts for file in list_source_files(part)})
 
 
 def import_component(kind: str, path: str) -> Any:
     """Import the component at an import path."""
-    return as_component(kind, named(path, f"the {kind}"), path)
+    return as_component(kind, load_object(path, f"the {kind}"), path)
 
 
 def as_component(kind: str, cls: Any, path: str) -> Any:
@@ -79,7 +79,8 @@ def as_component(kind: str, cls: Any, path: str) -> Any:
     is_plain_task = kind == "task" and not hasattr(cls, "build")
     if is_plain_task and (missing_methods := [name for name in ("loss", "grad", "evaluate") if not hasattr(cls, name)]):
         raise ConfigError(
-            f"the task {path!r} lacks 'build' or {', '.join(map(repr, missing_methods))}. {_refer_to(TaskSettings)}"
+            f"the task {path!r} lacks 'build' or {', '.join(map(repr, missing_methods))}. "
+            f"{_refer_to_docs(TaskSettings)}"
         )
     try:
         typing.get_type_hints(getattr(cls, "__init__") if is_plain_task else cls)  # noqa: B009
@@ -89,27 +90,27 @@ def as_component(kind: str, cls: Any, path: str) -> Any:
         return _make_settings_class(cls, path)
     if not dataclasses.is_dataclass(cls):
         raise ConfigError(f"the {kind} {path!r} is no dataclass. Write @dataclass(frozen=True) above the class.")
-    restore()
-    from dmtl.legacy.components import adopted_class
+    restore_former_members()
+    from dmtl.legacy.components import adapt_class
 
-    cls = adopted_class(kind, cls)
+    cls = adapt_class(kind, cls)
     if not any(base in cls.__mro__ for base in BASES[kind]):
-        cls = _add_base(cls, BASES[kind][0])
+        cls = _add_base_class(cls, BASES[kind][0])
     if missing_methods := sorted(getattr(cls, "__abstractmethods__", ())):
         raise ConfigError(
-            f"the {kind} {path!r} lacks {', '.join(map(repr, missing_methods))}. {_refer_to(BASES[kind][0])}"
+            f"the {kind} {path!r} lacks {', '.join(map(repr, missing_methods))}. {_refer_to_docs(BASES[kind][0])}"
         )
     return cls
 
 
-def _refer_to(base: type[Any]) -> str:
+def _refer_to_docs(base: type[Any]) -> str:
     """Return the sentence that refers the user to the documentation of a base class."""
     public_module = base.__module__.partition("._")[0]
     return f"{public_module}.{base.__name__} says what each method does."
 
 
 @cache
-def _add_base(plain_class: type[Any], base: type[Any]) -> type[Any]:
+def _add_base_class(plain_class: type[Any], base: type[Any]) -> type[Any]:
     """Return a plain dataclass as a subclass of ``base``.
 
     The result is cached, because instances of two different dataclasses are never equal. The annotations are repeated

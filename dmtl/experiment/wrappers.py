@@ -14,19 +14,19 @@ from dmtl.core.task import Task
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import GAP, parse_stop
 
-__all__ = ["as_shared", "private_layers", "trains_private_layers", "wrapped"]
+__all__ = ["apply_wrappers", "as_shared", "can_train_private_layers", "list_private_layers"]
 
 _MEDIAN_PULL = "dmtl.algorithms._median_pull.method:MedianPull"
 
 
-def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
+def apply_wrappers(method: Any, config: Config, info: GraphInfo) -> Any:
     """Apply the wrappers that the configuration asks for, from the inside out: private layers, stream, stop."""
-    if trains_private_layers(method) and (method.hold_out or config.private):
+    if can_train_private_layers(method) and (method.hold_out or config.private):
         from dmtl.algorithms._median_pull.validated_pull import ValidatedPull  # Only neural networks need that package.
 
-        method = ValidatedPull(method, private_layers(config) if config.private else ())
+        method = ValidatedPull(method, list_private_layers(config) if config.private else ())
     elif config.private:
-        method = wrappers.Personal(method, private_layers(config))
+        method = wrappers.Personal(method, list_private_layers(config))
     if config.stream:
         method = wrappers.Streamed(method, config.stream)
     if config.stop and (goal := parse_stop(config.stop)).figure == GAP:
@@ -34,16 +34,16 @@ def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     return method
 
 
-def trains_private_layers(method: Any) -> bool:
+def can_train_private_layers(method: Any) -> bool:
     """Return whether a method trains the layers of ``--private`` itself, so that they need no step size."""
     return is_instance_of(method, _MEDIAN_PULL) and (method.hold_out > 0 or method.trust_majority is not None)
 
 
-def private_layers(config: Config) -> tuple[str, ...]:
+def list_private_layers(config: Config) -> tuple[str, ...]:
     """Return the names of the layers that are not shared."""
     return tuple(part.strip() for part in config.private.split(","))
 
 
 def as_shared(task: Task, config: Config) -> Task:
     """Return a rank's task as a function of the shared parameters, with the private layers at their initial values."""
-    return wrappers.starting(task, private_layers(config), config.seed) if config.private else task
+    return wrappers.make_initial_shared_task(task, list_private_layers(config), config.seed) if config.private else task

@@ -13,11 +13,11 @@ from typing import NamedTuple
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
 
-__all__ = ["BLOCK", "LARGEST", "Place", "Stamp", "list_folder", "list_members", "parse_name"]
+__all__ = ["MAX_ARCHIVE_BYTES", "TAR_BLOCK_BYTES", "Place", "Stamp", "list_folder", "list_members", "parse_file_name"]
 
-BLOCK = 512
+TAR_BLOCK_BYTES = 512
 """The block size of a tar archive in bytes. Each member is padded to a multiple of it."""
-LARGEST = 2**40
+MAX_ARCHIVE_BYTES = 2**40
 """The maximum size of an archive in bytes."""
 _MAGIC, _MAGIC_AT = b"ustar", 257
 _NAME = re.compile(r"(?P<host>[^.]+)\.(?P<run>\d{1,9})(?P<round>\.\d{6,12})?\.(?P<kind>jsonl|tar)")
@@ -71,9 +71,9 @@ class Place(NamedTuple):
     """The time of writing in seconds since 1970, or 0 if it is unknown."""
     stamp: Stamp = Stamp()
 
-    def read(self, most: int = LARGEST) -> bytes:
+    def read(self, most: int = MAX_ARCHIVE_BYTES) -> bytes:
         """Return the content. Raise OSError if it cannot be read, or is larger than ``most`` bytes."""
-        with open_regular(self.path, most if self.start < 0 else LARGEST) as file:
+        with open_regular(self.path, most if self.start < 0 else MAX_ARCHIVE_BYTES) as file:
             if self.start < 0:
                 return file.read()
             if self.size > most:
@@ -93,7 +93,7 @@ def list_folder(folder: Path) -> list[Path]:
         raise ResultsError(f"{folder}: {error.strerror or error}. Give the folder of a run.") from None
 
 
-def parse_name(name: str) -> FileName | None:
+def parse_file_name(name: str) -> FileName | None:
     """Return the parts of a file name, or None if it is not the name of a host's file."""
     match = _NAME.fullmatch(name)
     if not match:
@@ -109,27 +109,27 @@ def list_members(path: Path) -> Mapping[str, Place]:
         status = path.stat()
     except OSError:
         return {}
-    return _archive(path, status.st_size, status.st_mtime_ns)
+    return _scan_archive(path, status.st_size, status.st_mtime_ns)
 
 
 @lru_cache(maxsize=16)
-def _archive(path: Path, size: int, mtime_ns: int) -> Mapping[str, Place]:
+def _scan_archive(path: Path, size: int, mtime_ns: int) -> Mapping[str, Place]:
     """Return the location of each complete member of an archive, which may be damaged in any way.
 
     ``size`` and ``mtime_ns`` are part of the cache key, so that a changed file is scanned again.
     """
     members: dict[str, Place] = {}
-    if size < BLOCK:
+    if size < TAR_BLOCK_BYTES:
         return members
     try:
-        with open_regular(path, LARGEST) as file, mmap(file.fileno(), 0, access=ACCESS_READ) as content:
-            offset = 0 if _header(content, 0) else _next_header(content, 0)
+        with open_regular(path, MAX_ARCHIVE_BYTES) as file, mmap(file.fileno(), 0, access=ACCESS_READ) as content:
+            offset = 0 if _parse_header(content, 0) else _find_next_header(content, 0)
             while offset >= 0:
-                header = _header(content, offset)
+                header = _parse_header(content, offset)
                 assert header is not None
-                start = offset + BLOCK
-                end = start + header.size + -header.size % BLOCK
-                offset = end if _header(content, end) else _next_header(content, start)
+                start = offset + TAR_BLOCK_BYTES
+                end = start + header.size + -header.size % TAR_BLOCK_BYTES
+                offset = end if _parse_header(content, end) else _find_next_header(content, start)
                 # A member that was cut off reaches into the next one, or beyond the end.
                 if header.isreg() and end <= (offset if offset >= 0 else len(content)):
                     stamp = Stamp.parse(header.uname)
@@ -139,22 +139,25 @@ def _archive(path: Path, size: int, mtime_ns: int) -> Mapping[str, Place]:
     return members
 
 
-def _next_header(content: mmap, start: int) -> int:
+def _find_next_header(content: mmap, start: int) -> int:
     """Return the offset of the first valid header at or after ``start``, or -1 if there is none."""
     offset = start
     while (offset := content.find(_MAGIC, offset + _MAGIC_AT) - _MAGIC_AT) >= start:
-        if _header(content, offset):
+        if _parse_header(content, offset):
             return offset
         offset += 1
     return -1
 
 
-def _header(content: mmap, offset: int) -> tarfile.TarInfo | None:
+def _parse_header(content: mmap, offset: int) -> tarfile.TarInfo | None:
     """Return the tar header at an offset, or None if there is no valid one."""
-    if not 0 <= offset <= len(content) - BLOCK or content[offset + _MAGIC_AT : offset + _MAGIC_AT + 5] != _MAGIC:
+    if (
+        not 0 <= offset <= len(content) - TAR_BLOCK_BYTES
+        or content[offset + _MAGIC_AT : offset + _MAGIC_AT + 5] != _MAGIC
+    ):
         return None
     try:
-        header = tarfile.TarInfo.frombuf(content[offset : offset + BLOCK], "utf-8", "replace")
+        header = tarfile.TarInfo.frombuf(content[offset : offset + TAR_BLOCK_BYTES], "utf-8", "replace")
     except tarfile.HeaderError:
         return None
     return header if header.size >= 0 else None

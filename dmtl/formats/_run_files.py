@@ -28,23 +28,30 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from dmtl._inputs.files import open_regular, read_text
-from dmtl._inputs.text import list_some, visible
+from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.core.errors import DmtlError
-from dmtl.formats._archives import Place, Stamp, list_folder, list_members, parse_name
+from dmtl.formats._archives import Place, Stamp, list_folder, list_members, parse_file_name
 
-__all__ = ["COPY_ADVICE", "LARGEST_EVENTS", "LONGEST_LINE", "ChosenFiles", "choose_files", "loss_marker"]
+__all__ = [
+    "COPY_ADVICE",
+    "MAX_EVENT_BYTES",
+    "MAX_EVENT_FILE_BYTES",
+    "ChosenFiles",
+    "choose_files",
+    "format_loss_marker_name",
+]
 
 COPY_ADVICE = "copy the files of all hosts into one folder"
-LONGEST_LINE = 2**24
+MAX_EVENT_BYTES = 2**24
 """The maximum size of one event in bytes."""
-LARGEST_EVENTS = 2**33
+MAX_EVENT_FILE_BYTES = 2**33
 """The maximum size of a host's file of events in bytes."""
 _HASH_STORED_RUN = "dmtl.experiment._hashes:hash_stored_run"
 """The import path of the function that hashes stored settings.
 
 It needs the planner's reader of settings, so it is imported only for a folder with several runs.
 """
-_BEGINNING = re.compile(rb'"event": "(?:start|joined)"')
+_START_EVENT = re.compile(rb'"event": "(?:start|joined)"')
 _RANK_FILE = re.compile(r"rank-(\d{4,9})(\..+)")
 _Count = Annotated[int, msgspec.Meta(ge=0, lt=10**12)]
 
@@ -67,7 +74,7 @@ class _Start(msgspec.Struct):
     """Whether the rank joined a running job, as shown by a later event 'joined'."""
 
     @property
-    def order(self) -> tuple[int, bool, float, int]:
+    def sort_key(self) -> tuple[int, bool, float, int]:
         """A key that sorts later starts last. For numbered starts, the order does not depend on the hosts' clocks."""
         number = Stamp.parse(self.stamp).number or self.start_number
         return number, self.resumed is not None, self.time, self.resumed or 0
@@ -98,12 +105,12 @@ class _Run:
     def number(self) -> int:
         return max((file.number for file in self.files), default=0)
 
-    def may_have(self, file: _EventFile) -> bool:
+    def can_include(self, file: _EventFile) -> bool:
         """Return whether the run number in a file's name is compatible with this run's number."""
         return not (file.number and self.number) or file.number == self.number
 
 
-def loss_marker(run: int) -> str:
+def format_loss_marker_name(run: int) -> str:
     """Return the name of the empty file which marks that the run with this number has lost a rank."""
     return f".lost.{run}"
 
@@ -116,7 +123,7 @@ def choose_files(folder: Path) -> ChosenFiles:
     paths = list_folder(folder)
     runs = _group_by_run(folder, [*_find_event_files(paths)])
     if len(runs) > 1:
-        runs.sort(key=lambda run: (_fits_settings(folder, run.first), run.first.time, run.number))
+        runs.sort(key=lambda run: (_has_matching_settings(folder, run.first), run.first.time, run.number))
     current_run = runs.pop() if runs else _Run(_Start("start"))
     return ChosenFiles(folder, paths, current_run, [file.path for run in runs for file in run.files])
 
@@ -134,7 +141,7 @@ class ChosenFiles:
         """The records of fits. Each entry in them names its model by a hash."""
         self._paths = paths
         self._run = run
-        self._archives = {path: name for path in paths if (name := parse_name(path.name)) and name.kind == "tar"}
+        self._archives = {path: name for path in paths if (name := parse_file_name(path.name)) and name.kind == "tar"}
         self.number = run.number or max((name.run for name in self._archives.values()), default=0)
         """The number of the run's first start, which its files have in their names, or 0 if there are no files."""
 
@@ -149,28 +156,28 @@ class ChosenFiles:
     @property
     def has_lost_rank(self) -> bool:
         """Whether the run has lost a rank, so that the remaining ranks may have continued without it."""
-        return (self.folder / loss_marker(self.number)).exists()
+        return (self.folder / format_loss_marker_name(self.number)).exists()
 
     @property
     def latest_stamp(self) -> Stamp:
         """The stamp of the latest start, which has only a number in earlier formats."""
-        return Stamp.parse(self._latest.stamp)._replace(number=self._latest.order[0])
+        return Stamp.parse(self._latest_start.stamp)._replace(number=self._latest_start.sort_key[0])
 
     @cached_property
     def outdated_ranks(self) -> list[int]:
         """The ranks whose events in this folder all precede the latest start."""
-        return [rank for rank, starts in sorted(self._starts.items()) if not self._is_of_latest(starts[-1])]
+        return [rank for rank, starts in sorted(self._starts.items()) if not self._is_in_latest_start(starts[-1])]
 
     @property
     def members(self) -> Mapping[str, Place]:
         """The locations of the states and models of all starts, by name. The newest of equal names is taken."""
-        return self._sorted_members[0]
+        return self._members_and_foreign_files[0]
 
     @cached_property
     def results(self) -> Mapping[str, Place]:
         """The locations of the states and models that the latest start has written, by name."""
         stamps = [location.stamp for location in self.members.values()]
-        latest_stamp = max([Stamp.parse(self._latest.stamp), *stamps], key=lambda stamp: stamp.number)
+        latest_stamp = max([Stamp.parse(self._latest_start.stamp), *stamps], key=lambda stamp: stamp.number)
         outdated_ranks = set(self.outdated_ranks)
 
         def is_current(name: str, location: Place) -> bool:
@@ -204,12 +211,12 @@ class ChosenFiles:
 
     def describe_other_runs(self) -> list[str]:
         """Return a list with one warning if the folder has files of another run, and otherwise an empty list."""
-        names = sorted(visible(path.name) for path in (*self.other_events, *self._sorted_members[1]))
+        names = sorted(escape_controls(path.name) for path in (*self.other_events, *self._members_and_foreign_files[1]))
         if not names:
             return []
         return [
-            f"{self.folder} also has results of another run, which are left out: {list_some(names, 4)}. Collect the "
-            f"files of each run in a folder of its own."
+            f"{self.folder} also has results of another run, which are left out: {join_first_items(names, 4)}. Collect "
+            f"the files of each run in a folder of its own."
         ]
 
     def describe_outdated_models(self) -> list[str]:
@@ -223,8 +230,8 @@ class ChosenFiles:
         if not ranks:
             return []
         return [
-            f"the models of {'rank' if len(ranks) == 1 else 'ranks'} {list_some(ranks, 4)} in {self.folder} are from "
-            f"before the run last resumed, and are left out. If the hosts share no disk, {COPY_ADVICE}."
+            f"the models of {'rank' if len(ranks) == 1 else 'ranks'} {join_first_items(ranks, 4)} in {self.folder} are "
+            f"from before the run last resumed, and are left out. If the hosts share no disk, {COPY_ADVICE}."
         ]
 
     @cached_property
@@ -234,21 +241,21 @@ class ChosenFiles:
         for path, rank in self.events.items():
             for start in _read_starts(path, rank):
                 starts.setdefault(start.rank, []).append(start)
-        return {rank: sorted(rank_starts, key=lambda start: start.order) for rank, rank_starts in starts.items()}
+        return {rank: sorted(rank_starts, key=lambda start: start.sort_key) for rank, rank_starts in starts.items()}
 
     @cached_property
-    def _latest(self) -> _Start:
+    def _latest_start(self) -> _Start:
         starts = (start for rank_starts in self._starts.values() for start in rank_starts if not start.has_joined)
-        return max(starts, key=lambda start: start.order, default=self._run.first)
+        return max(starts, key=lambda start: start.sort_key, default=self._run.first)
 
-    def _is_of_latest(self, start: _Start) -> bool:
+    def _is_in_latest_start(self, start: _Start) -> bool:
         """Return whether a rank's start event belongs to the latest start of the run."""
-        latest_start = self._latest
+        latest_start = self._latest_start
         if start.has_joined and not start.stamp:
             return latest_start.resumed is None or start.time >= latest_start.time
         if start.stamp or latest_start.stamp:
             return start.stamp == latest_start.stamp
-        if start.order[:2] != latest_start.order[:2]:
+        if start.sort_key[:2] != latest_start.sort_key[:2]:
             return False
         if start.start_number or start.resumed == latest_start.resumed:
             return True
@@ -264,7 +271,7 @@ class ChosenFiles:
         return start.time >= (previous_time + latest_start.time) / 2
 
     @cached_property
-    def _sorted_members(self) -> tuple[dict[str, Place], set[Path]]:
+    def _members_and_foreign_files(self) -> tuple[dict[str, Place], set[Path]]:
         """The ``members`` of this run, and the files that have members of other runs."""
         start_times = {file.path.name: file.first.time if file.first else 0.0 for file in self._run.files}
         foreign_names = {path.name for path in self.other_events}
@@ -286,12 +293,12 @@ class ChosenFiles:
                 is_older = 0 < location.written < start_times.get(events_name, 0.0) - 2
                 if location.stamp.run != self.run_id if location.stamp.run else is_older or not may_belong:
                     foreign_files.add(path)
-                elif name not in members or _order_member(location) >= _order_member(members[name]):
+                elif name not in members or _get_recency_key(location) >= _get_recency_key(members[name]):
                     members[name] = location
         return members, foreign_files
 
 
-def _order_member(location: Place) -> tuple[int, int]:
+def _get_recency_key(location: Place) -> tuple[int, int]:
     return location.stamp.number, location.written
 
 
@@ -311,7 +318,7 @@ def _select_models(members: Mapping[str, Place]) -> dict[int, Place]:
 def _find_event_files(paths: Iterable[Path]) -> Iterator[_EventFile]:
     for path in paths:
         match = _RANK_FILE.fullmatch(path.name)
-        name = parse_name(path.name)
+        name = parse_file_name(path.name)
         if match and match[2] == ".jsonl":
             rank = int(match[1])
             yield _EventFile(path, rank, 0, next(_read_starts(path, rank), None))
@@ -324,15 +331,15 @@ def _read_starts(path: Path, rank: int) -> Iterator[_Start]:
     last_starts = dict[int, _Start]()
     with (
         suppress(OSError, ValueError),
-        open_regular(path, LARGEST_EVENTS) as file,
+        open_regular(path, MAX_EVENT_FILE_BYTES) as file,
         mmap(file.fileno(), 0, access=ACCESS_READ) as content,
     ):
         end = 0
-        while match := _BEGINNING.search(content, end):
+        while match := _START_EVENT.search(content, end):
             line_start = content.rfind(b"\n", 0, match.start()) + 1
             end = content.find(b"\n", match.end()) % (len(content) + 1)
             try:
-                event = _DECODER.decode(content[line_start : min(end, line_start + LONGEST_LINE)])
+                event = _DECODER.decode(content[line_start : min(end, line_start + MAX_EVENT_BYTES)])
             except (ValueError, RecursionError, msgspec.DecodeError):
                 continue
             event.rank = event.rank if rank < 0 else rank
@@ -360,7 +367,11 @@ def _group_by_run(folder: Path, files: list[_EventFile]) -> list[_Run]:
         starts = _read_starts(file.path, file.rank) if len(fresh_files) > 1 else ()
         start_times = {start.rank: start.time for start in starts if start.resumed is None}
         run = next(
-            (run for run in inferred_runs if run.may_have(file) and _is_one_job(folder, run, first_event, start_times)),
+            (
+                run
+                for run in inferred_runs
+                if run.can_include(file) and _is_one_job(folder, run, first_event, start_times)
+            ),
             None,
         )
         if run is None:
@@ -369,7 +380,7 @@ def _group_by_run(folder: Path, files: list[_EventFile]) -> list[_Run]:
         run.began |= start_times
     for file, first_event in resumed_files:  # A later release may have other hashes for the same run.
         matching_runs = [run for run in stamped_runs.values() if first_event.run in ("", run.first.run)]
-        candidates = [run for run in (*matching_runs, *inferred_runs) if run.may_have(file)]
+        candidates = [run for run in (*matching_runs, *inferred_runs) if run.can_include(file)]
         run = max(candidates, key=lambda run: (run.first.run == first_event.run, run.first.time), default=None)
         if run is None:
             inferred_runs.append(run := _Run(first_event))
@@ -387,7 +398,7 @@ def _is_one_job(folder: Path, run: _Run, first_event: _Start, start_times: Mappi
     return first_event.run == run.first.run or "\npath = " in _read_settings(folder)
 
 
-def _fits_settings(folder: Path, start: _Start) -> bool:
+def _has_matching_settings(folder: Path, start: _Start) -> bool:
     """Return whether the hash in a start event matches the folder's ``config.toml``."""
     import tomllib
     from pkgutil import resolve_name

@@ -6,13 +6,13 @@ import errno
 import os
 from pathlib import Path
 
-__all__ = ["make_folder", "sync", "sync_path"]
+__all__ = ["make_folder", "sync_descriptor", "sync_path"]
 
 _UNSUPPORTED = (errno.EINVAL, errno.ENOTSUP, errno.ENOSYS)
 """The error numbers of file systems that do not support ``fsync``, such as some that use FUSE."""
 
 
-def sync(handle: int) -> None:
+def sync_descriptor(handle: int) -> None:
     """Wait until an open file is on the disk. Raise OSError if it cannot be written."""
     try:
         os.fsync(handle)
@@ -28,7 +28,7 @@ def sync_path(path: Path) -> None:
     except PermissionError:  # A folder may be writable but not readable.
         return
     try:
-        sync(handle)
+        sync_descriptor(handle)
     finally:
         os.close(handle)
 

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from dmtl.formats.numbers import refuse_newer
+from dmtl.formats.numbers import refuse_newer_format
 
-__all__ = ["upgraded_event"]
+__all__ = ["upgrade_event"]
 
 _FORMER_NAMES = {"verdicts": "status", "refused": "rejected"}
 """The current name of each key that evaluations had in format 1."""
 
 
-def upgraded_event(stored_event: Mapping[str, Any]) -> dict[str, Any]:
+def upgrade_event(stored_event: Mapping[str, Any]) -> dict[str, Any]:
     """Return an event with the current keys. Raise NewerFormatError for the start event of a newer format."""
     if stored_event.get("event") == "start":
-        refuse_newer(stored_event.get("format"), "a file of events")
+        refuse_newer_format(stored_event.get("format"), "a file of events")
     event = {key: value for key, value in stored_event.items() if key not in _FORMER_NAMES}
     event = {
         current_key: stored_event[former_key]

@@ -43,24 +43,41 @@ from typing import Any
 
 import msgspec
 
-from dmtl.formats._archives import BLOCK, LARGEST, Place, Stamp, list_folder, list_members, parse_name
+from dmtl.formats._archives import (
+    MAX_ARCHIVE_BYTES,
+    TAR_BLOCK_BYTES,
+    Place,
+    Stamp,
+    list_folder,
+    list_members,
+    parse_file_name,
+)
 from dmtl.formats._run_files import choose_files
-from dmtl.formats.durable import sync, sync_path
+from dmtl.formats.durable import sync_descriptor, sync_path
 
-__all__ = ["LARGEST", "HostFiles", "Place", "Stamp", "host", "last_run", "members", "remove_old"]
+__all__ = [
+    "MAX_ARCHIVE_BYTES",
+    "HostFiles",
+    "Place",
+    "Stamp",
+    "find_last_run_number",
+    "find_run_members",
+    "get_host_prefix",
+    "remove_old_runs",
+]
 
 _NAME_BYTES, _CHECKSUM = 100, slice(148, 154)
 _BATCH, _PARTS = 2**18, 512
 """The numbers of bytes and of parts at which buffered records are written. One ``writev`` takes up to 1,024 parts."""
-_LINES = 128
+_EVENTS_PER_BATCH = 128
 """The number of events that are formatted together."""
-SHARED = 2**30
+MAX_SHARED_MEMBER_BYTES = 2**30
 """The maximum size in bytes of a member in an archive that several ranks share."""
 _ENCODER = msgspec.json.Encoder(enc_hook=lambda array: array.tolist())
 
 
 @cache
-def host() -> str:
+def get_host_prefix() -> str:
     """Return the name that this host's files begin with."""
     name = re.sub(r"[^\w-]", "-", socket.gethostname().partition(".")[0])[:40] or "host"
     try:
@@ -87,14 +104,17 @@ class HostFiles:
 
     def log_all(self, events: Iterable[tuple[int, Mapping[str, Any]]]) -> None:
         """Append events, each with its rank."""
-        now, name = round(time(), 3), f"{host()}.{self.run}.jsonl"
+        now, name = round(time(), 3), f"{get_host_prefix()}.{self.run}.jsonl"
         time_fields = {"time": now}
         start_fields = {"stamp": self._stamp, **time_fields} if self._stamp else time_fields
         records = (
             {"rank": rank, **event, **(start_fields if event.get("event") == "start" else time_fields)}
             for rank, event in events
         )
-        self._append_all((name, (_lines(batch),)) for batch in iter(lambda: list(islice(records, _LINES)), []))
+        self._append_all(
+            (name, (_format_event_lines(batch),))
+            for batch in iter(lambda: list(islice(records, _EVENTS_PER_BATCH)), [])
+        )
 
     def add(self, name: str, content: bytes, round: int | None = None) -> None:
         """Append a member to the archive of final states, or to that of the checkpoints of a ``round``."""
@@ -103,11 +123,13 @@ class HostFiles:
     def add_all(self, members: Iterable[tuple[str, bytes]], round: int | None = None) -> None:
         """Append members, given as pairs of name and content, to the same archive as ``add`` does."""
         name_suffix, now = f".{self.run}.tar" if round is None else f".{self.run}.{round:06d}.tar", int(time())
-        shared_name = host() + name_suffix
+        shared_name = get_host_prefix() + name_suffix
         self._append_all(
             (
-                shared_name if len(content) <= SHARED else f"{host()}-{_owner(name)}{name_suffix}",
-                (_head(name, len(content), now, self._stamp), content, bytes(-len(content) % BLOCK)),
+                shared_name
+                if len(content) <= MAX_SHARED_MEMBER_BYTES
+                else f"{get_host_prefix()}-{_get_owner(name)}{name_suffix}",
+                (_make_header(name, len(content), now, self._stamp), content, bytes(-len(content) % TAR_BLOCK_BYTES)),
             )
             for name, content in members
         )
@@ -116,7 +138,7 @@ class HostFiles:
         """Wait until all members that were added are on the disk."""
         for name in self._unsynced:
             if name in self._open:
-                sync(self._open[name])
+                sync_descriptor(self._open[name])
             else:
                 with suppress(FileNotFoundError):  # The checkpoint may have been deleted since.
                     sync_path(self.folder / name)
@@ -129,17 +151,21 @@ class HostFiles:
         The last state of each rank is never deleted, because a rank that has died may return.
         """
         archives = dict[Path, int]()
-        for path in self.folder.glob(f"{host()}*.{self.run}.*.tar"):
-            name = parse_name(path.name)
-            if name and name.round is not None and re.fullmatch(r"(-rank-\d+)?", name.host.removeprefix(host())):
+        for path in self.folder.glob(f"{get_host_prefix()}*.{self.run}.*.tar"):
+            name = parse_file_name(path.name)
+            if (
+                name
+                and name.round is not None
+                and re.fullmatch(r"(-rank-\d+)?", name.host.removeprefix(get_host_prefix()))
+            ):
                 archives[path] = name.round
         obsolete_rounds = set(select_rounds(sorted(set(archives.values()))))
         for old_archive in sorted(
             (path for path in archives if archives[path] in obsolete_rounds), key=archives.__getitem__
         ):
             later_archives = [path for path, round in archives.items() if round > archives[old_archive]]
-            owners = {_owner(member) for path in later_archives for member in list_members(path)}
-            if owners.issuperset(map(_owner, list_members(old_archive))):
+            owners = {_get_owner(member) for path in later_archives for member in list_members(path)}
+            if owners.issuperset(map(_get_owner, list_members(old_archive))):
                 # Other ranks have written there too, and may not have waited for the disk yet.
                 for path in (*later_archives, self.folder):
                     sync_path(path)
@@ -148,9 +174,9 @@ class HostFiles:
     def close(self) -> None:
         """Close all files."""
         for name in list(self._open):
-            self._close(name)
+            self._close_file(name)
 
-    def _close(self, name: str) -> None:
+    def _close_file(self, name: str) -> None:
         if name in self._open:
             os.close(self._open.pop(name))
 
@@ -180,7 +206,7 @@ class HostFiles:
         if name not in self._open:
             if name.endswith(".tar"):  # Only one archive is open at a time.
                 for old_name in [open_name for open_name in self._open if open_name.endswith(".tar")]:
-                    self._close(old_name)
+                    self._close_file(old_name)
             # A pipe without a reader would block.
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
             self._open[name] = os.open(self.folder / name, flags, self._mode)
@@ -194,7 +220,7 @@ class HostFiles:
                 written_bytes -= len(part)
 
 
-def _lines(events: list[dict[str, Any]]) -> bytes:
+def _format_event_lines(events: list[dict[str, Any]]) -> bytes:
     """Return one line of JSON for each event, with a line break both before and after it."""
     parts = msgspec.json.format(_ENCODER.encode(events), indent=0)[1:-1].split(b'}, {"rank": ')
     if len(parts) > len(events):  # An event itself contains a list of dictionaries that begin with "rank".
@@ -202,20 +228,20 @@ def _lines(events: list[dict[str, Any]]) -> bytes:
     return b"\n%b\n" % b'}\n\n{"rank": '.join(parts)
 
 
-def _owner(member: str) -> str:
+def _get_owner(member: str) -> str:
     """Return the rank to which a member belongs, in the form "rank-0003"."""
     return member.partition(".")[0]
 
 
-def _head(name: str, size: int, mtime: int, stamp: str) -> bytes:
+def _make_header(name: str, size: int, mtime: int, stamp: str) -> bytes:
     """Return the tar header of a member, by writing its name into a cached header.
 
     ``tarfile`` takes ten times as long, and most headers differ only in the name.
     """
     name_bytes = name.encode()
     if len(name_bytes) > _NAME_BYTES:
-        return _make_head(name, size, mtime, stamp)
-    blank_header, checksum = _blank_head(size, mtime, stamp)
+        return _make_header_with_tarfile(name, size, mtime, stamp)
+    blank_header, checksum = _make_blank_header(size, mtime, stamp)
     return b"%b%b%06o%b" % (
         name_bytes,
         blank_header[len(name_bytes) : _CHECKSUM.start],
@@ -225,34 +251,34 @@ def _head(name: str, size: int, mtime: int, stamp: str) -> bytes:
 
 
 @lru_cache(maxsize=64)
-def _blank_head(size: int, mtime: int, stamp: str) -> tuple[bytes, int]:
+def _make_blank_header(size: int, mtime: int, stamp: str) -> tuple[bytes, int]:
     """Return the tar header of a member without a name, and its checksum, which is the sum of its bytes."""
-    blank_header = _make_head("", size, mtime, stamp)
+    blank_header = _make_header_with_tarfile("", size, mtime, stamp)
     return blank_header, int(blank_header[_CHECKSUM], 8)
 
 
-def _make_head(name: str, size: int, mtime: int, stamp: str) -> bytes:
+def _make_header_with_tarfile(name: str, size: int, mtime: int, stamp: str) -> bytes:
     header = tarfile.TarInfo(name)
     header.size, header.mtime = size, mtime
     header.uname = stamp
     return header.tobuf(tarfile.GNU_FORMAT)
 
 
-def last_run(folder: Path) -> int:
+def find_last_run_number(folder: Path) -> int:
     """Return the highest run number among the files in a folder, or 0 if there is none. A new run must exceed it."""
-    return max((name.run for path in list_folder(folder) if (name := parse_name(path.name))), default=0)
+    return max((name.run for path in list_folder(folder) if (name := parse_file_name(path.name))), default=0)
 
 
-def members(folder: Path) -> Mapping[str, Place]:
+def find_run_members(folder: Path) -> Mapping[str, Place]:
     """Return the locations of the states and models of all starts of the folder's run, by name."""
     return choose_files(folder).members
 
 
-def remove_old(folder: Path, run: int) -> None:
+def remove_old_runs(folder: Path, run: int) -> None:
     """Delete the files of the runs before ``run``, and the files of single ranks and processes, unless ``run`` is 0."""
     if not run:
         return
-    old_files = [path for path in list_folder(folder) if (name := parse_name(path.name)) and name.run < run]
+    old_files = [path for path in list_folder(folder) if (name := parse_file_name(path.name)) and name.run < run]
     fit_records = [path for path in folder.glob("fit-*.json") if re.fullmatch(r"fit-\d{4,5}", path.stem)]
     for path in (*old_files, *folder.glob("rank-*"), *folder.glob(".rank-*"), *fit_records):
         path.unlink(missing_ok=True)

@@ -5,22 +5,22 @@ from __future__ import annotations
 from dmtl.core.errors import ResultsError
 from dmtl.formats.table import FORMAT
 
-__all__ = ["NewerFormatError", "checked", "refuse_newer"]
+__all__ = ["NewerFormatError", "check_format_number", "refuse_newer_format"]
 
 
 class NewerFormatError(ResultsError):
     """A file was written by a later release. Readers that skip damaged files do not skip this one."""
 
 
-def refuse_newer(number: object, source: object) -> None:
+def refuse_newer_format(number: object, source: object) -> None:
     """Raise NewerFormatError if ``number`` belongs to a later format. ``source`` names the file in the message."""
     if type(number) is int and number > FORMAT:
         raise NewerFormatError(f"{source} has format {number} and this dmtl reads formats 1 to {FORMAT}: upgrade dmtl.")
 
 
-def checked(number: object, source: object) -> int:
+def check_format_number(number: object, source: object) -> int:
     """Return the format number that a file declares. Raise ResultsError if this version cannot read that format."""
-    refuse_newer(number, source)
+    refuse_newer_format(number, source)
     if type(number) is not int or number < 1:
         raise ResultsError(f"{source} has format {str(number)[:20]!r}, and a format is a number from 1 to {FORMAT}.")
     return number

@@ -12,17 +12,26 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from dmtl.formats.numbers import checked
+from dmtl.formats.numbers import check_format_number
 from dmtl.formats.table import FORMAT, SETTINGS
 
-__all__ = ["UNSTORED", "completed", "format_of", "is_dump", "map_specs", "numbered", "resumed", "without_additions"]
+__all__ = [
+    "NEW_SETTINGS_MARKER",
+    "add_format_version",
+    "detect_format",
+    "fill_format_defaults",
+    "is_dump",
+    "map_specs",
+    "strip_added_settings",
+    "update_resumed_settings",
+]
 
 Change = Callable[[str, dict[str, Any]], dict[str, Any]]
 """A function that takes the kind and the spec of a component, and returns its new spec."""
 
-DIGESTS = 2
+DIGEST_BASE_FORMAT = 2
 """The format whose settings are included in every digest."""
-UNSTORED = {"format": 3, "preprocessing": "robust"}
+NEW_SETTINGS_MARKER = {"format": 3, "preprocessing": "robust"}
 """The pair of values that marks settings as new, and not stored.
 
 ``Config.format`` keeps its released default 3, but no run of format 3 has this pair.
@@ -35,53 +44,53 @@ _KINDS = {
     "poison": "poison",
 }
 _SPEC_KEYS = (*_KINDS, "screen", "byzantine")
-_ALWAYS = frozenset(
+_DUMPED_KEYS = frozenset(
     "name data tasks test held_out standardise stream private topology weights algorithm screen byzantine rounds stop "  # noqa: SIM905
     "eval_every seed dtype ranks link splits join slow pace max_age seconds transport force on_failure patience "
     "checkpoint_every out overwrite stall_warn trace".split()
 )
 """The settings that appear in every configuration that was written in format 1 or 2."""
-_EDITED = 5
+_MAX_DELETED_KEYS = 5
 """The number of settings that a user may have deleted from a configuration of format 1 or 2."""
 
 
 def is_dump(raw_settings: Mapping[str, Any]) -> bool:
     """Return whether nearly all settings are named, as in a file that dmtl has written."""
-    return len(_ALWAYS - raw_settings.keys()) <= _EDITED
+    return len(_DUMPED_KEYS - raw_settings.keys()) <= _MAX_DELETED_KEYS
 
 
-def format_of(raw_settings: Mapping[str, Any], source: object = "the configuration") -> int:
+def detect_format(raw_settings: Mapping[str, Any], source: object = "the configuration") -> int:
     """Return the format of settings, from their key "format" or else from the keys that they have.
 
     Settings that were written by hand have the current format. ``source`` names the settings in errors.
     """
     if "format" in raw_settings:
-        number = checked(raw_settings["format"], source)
-        return FORMAT if all(raw_settings.get(key) == value for key, value in UNSTORED.items()) else number
+        number = check_format_number(raw_settings["format"], source)
+        return FORMAT if all(raw_settings.get(key) == value for key, value in NEW_SETTINGS_MARKER.items()) else number
     if not is_dump(raw_settings) or any(value is None for value in raw_settings.values()):  # TOML has no None.
         return FORMAT
     return 2 if raw_settings.keys() & {"tune", "start_from", "place", "timeline"} else 1
 
 
-def numbered(raw_settings: Mapping[str, Any], source: object = "the configuration") -> dict[str, Any]:
+def add_format_version(raw_settings: Mapping[str, Any], source: object = "the configuration") -> dict[str, Any]:
     """Return the settings with an explicit format number, so that later overrides cannot change the detected format.
 
     Raises ResultsError for a newer format.
     """
-    format_entry = {"format": format_of(raw_settings, source)}
+    format_entry = {"format": detect_format(raw_settings, source)}
     return {**format_entry, **raw_settings, **format_entry}  # The number is the first key.
 
 
-def completed(raw_settings: Mapping[str, Any], version: int) -> dict[str, Any]:
+def fill_format_defaults(raw_settings: Mapping[str, Any], version: int) -> dict[str, Any]:
     """Return settings of format ``version`` with each later setting added, at the value that it implicitly had."""
-    settings = map_specs(raw_settings, _of_format_1) if version == 1 else dict(raw_settings)
+    settings = map_specs(raw_settings, _upgrade_format_1_spec) if version == 1 else dict(raw_settings)
     for later_version in range(version + 1, FORMAT + 1):
         additions = SETTINGS.get(later_version, {})
         settings = map_specs({**additions.get("config", {}), **settings}, partial(_complete_spec, additions))
     return settings
 
 
-def resumed(
+def update_resumed_settings(
     stored_settings: Mapping[str, Any], old_settings: Mapping[str, Any], new_settings: Mapping[str, Any]
 ) -> dict[str, Any] | None:
     """Return the settings to store when a run of an earlier format resumes, or None if they need no change.
@@ -94,10 +103,10 @@ def resumed(
     changes = {
         key: value for key, value in new_settings.items() if value != old_settings[key] and key not in ignored_keys
     }
-    return {**numbered(stored_settings), **changes} if changes else None
+    return {**add_format_version(stored_settings), **changes} if changes else None
 
 
-def _of_format_1(kind: str, spec: dict[str, Any]) -> dict[str, Any]:
+def _upgrade_format_1_spec(kind: str, spec: dict[str, Any]) -> dict[str, Any]:
     """Return a component's spec of format 1 with the changes that the table of added settings cannot express."""
     if kind == "screen" and spec["name"] in ("balance", "sketch-guard"):
         return {"stop" if key == "horizon" else key: value for key, value in spec.items()}
@@ -110,20 +119,24 @@ def _complete_spec(additions: Mapping[str, Mapping[str, Any]], kind: str, spec: 
     return spec | {key: value for key, value in additions.get(f"{kind} {spec['name']}", {}).items() if key not in spec}
 
 
-def without_additions(current_settings: Mapping[str, Any]) -> dict[str, Any]:
+def strip_added_settings(current_settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings without each later addition that has the value which it implicitly had before."""
     settings = dict(current_settings)
-    for later_version in range(DIGESTS + 1, FORMAT + 1):
+    for later_version in range(DIGEST_BASE_FORMAT + 1, FORMAT + 1):
         additions = SETTINGS.get(later_version, {})
-        settings = map_specs(_without(additions.get("config", {}), settings), partial(_component_without, additions))
+        settings = map_specs(
+            _strip_earlier_values(additions.get("config", {}), settings), partial(_strip_spec_additions, additions)
+        )
     return settings
 
 
-def _component_without(additions: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
-    return _without(additions.get(f"{kind} {spec['name']}", {}), spec)
+def _strip_spec_additions(
+    additions: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]
+) -> dict[str, Any]:
+    return _strip_earlier_values(additions.get(f"{kind} {spec['name']}", {}), spec)
 
 
-def _without(earlier_values: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
+def _strip_earlier_values(earlier_values: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings without those that equal their ``earlier_values``.
 
     An added setting that is absent has the current default, and is marked by None.
@@ -137,19 +150,20 @@ def _without(earlier_values: Mapping[str, Any], settings: Mapping[str, Any]) -> 
 def map_specs(raw_settings: Mapping[str, Any], change: Change) -> dict[str, Any]:
     """Return the settings with ``change`` applied to each component's spec that is a mapping, including nested ones."""
     settings = {
-        key: _change(_KINDS[key], value, change) if key in _KINDS else value for key, value in raw_settings.items()
+        key: _map_nested_spec(_KINDS[key], value, change) if key in _KINDS else value
+        for key, value in raw_settings.items()
     }
     if isinstance(chain := raw_settings.get("screen"), list | tuple):
         kinds = ["pre-screen"] * (len(chain) - 1) + ["screen"]
-        settings["screen"] = [_change(kind, spec, change) for kind, spec in zip(kinds, chain, strict=False)]
+        settings["screen"] = [_map_nested_spec(kind, spec, change) for kind, spec in zip(kinds, chain, strict=False)]
     if isinstance(groups := raw_settings.get("byzantine"), list | tuple):
         settings["byzantine"] = [map_specs(group, change) if isinstance(group, Mapping) else group for group in groups]
     return settings
 
 
-def _change(kind: str, spec: Any, change: Change) -> Any:
+def _map_nested_spec(kind: str, spec: Any, change: Change) -> Any:
     """Apply ``change`` to the specs nested in ``spec``, and then to ``spec`` itself. Other values pass unchanged."""
     if not (isinstance(spec, Mapping) and isinstance(spec.get("name"), str)):
         return spec
     inner_kind = "attack" if kind == "attack" else "penalty"
-    return change(kind, {key: _change(inner_kind, value, change) for key, value in spec.items()})
+    return change(kind, {key: _map_nested_spec(inner_kind, value, change) for key, value in spec.items()})

@@ -20,7 +20,7 @@ Each change to a released interface needs the following step.
 * If a module moves, add a line to ``MOVED`` of ``dmtl/legacy/paths.py``.
 * If a class or function gets another name in its module, add a line to ``FORMER_NAMES`` of ``dmtl/legacy/_names.py``.
 * If a member of a class gets another name, add a line to ``RENAMED`` of ``dmtl/legacy/members.py``.
-* If a setting or a keyword of a class gets another name, put ``@former_keywords(old="new")`` above the class.
+* If a setting or a keyword of a class gets another name, put ``@accept_former_keywords(old="new")`` above the class.
 * If a key of JSON output gets another name, add a line to ``dmtl/legacy/keys.py``.
 * If a component gains a setting, put it last, with a default.
 * If a change leads to other models, add a setting that can select the former behaviour, and let ``dmtl/formats/``
@@ -35,7 +35,14 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, TypeVar
 
-__all__ = ["FormerInterfaceWarning", "alias", "former_keywords", "renamed", "takes", "warn"]
+__all__ = [
+    "FormerInterfaceWarning",
+    "accept_former_keywords",
+    "can_call_with",
+    "make_deprecated_property",
+    "rename_keywords",
+    "warn_deprecated",
+]
 
 T = TypeVar("T", bound=type)
 
@@ -44,10 +51,10 @@ class FormerInterfaceWarning(DeprecationWarning):
     """A program uses the interface of an earlier release."""
 
 
-def warn(former_usage: str, successor: str) -> None:
+def warn_deprecated(former_usage: str, successor: str) -> None:
     """Warn that ``former_usage`` is deprecated, and attribute the warning to the nearest line of the user's code."""
     frame = sys._getframe()
-    while frame.f_back and str(frame.f_globals.get("__name__")).partition(".")[0] in _INSIDE:
+    while frame.f_back and str(frame.f_globals.get("__name__")).partition(".")[0] in _INTERNAL_PACKAGES:
         frame = frame.f_back
     namespace = frame.f_globals
     warnings.warn_explicit(
@@ -60,20 +67,20 @@ def warn(former_usage: str, successor: str) -> None:
     )
 
 
-_INSIDE = ("dmtl", "importlib", "_frozen_importlib", "_frozen_importlib_external")
+_INTERNAL_PACKAGES = ("dmtl", "importlib", "_frozen_importlib", "_frozen_importlib_external")
 
 
-def alias(former_name: str, successor: str, getter: Callable[[Any], Any]) -> property:
+def make_deprecated_property(former_name: str, successor: str, getter: Callable[[Any], Any]) -> property:
     """Return a property for a former attribute, which warns and then returns ``getter(self)``."""
 
     def read(self: Any) -> Any:
-        warn(former_name, successor)
+        warn_deprecated(former_name, successor)
         return getter(self)
 
     return property(read, doc=f"Deprecated: use {successor}.")
 
 
-def takes(function: Any, argument_count: int) -> bool:
+def can_call_with(function: Any, argument_count: int) -> bool:
     """Return whether ``function`` can be called with this number of positional arguments."""
     from inspect import signature
 
@@ -86,18 +93,18 @@ def takes(function: Any, argument_count: int) -> bool:
     return True
 
 
-def renamed(keywords: dict[str, Any], successors: dict[str, str], owner: str) -> dict[str, Any]:
+def rename_keywords(keywords: dict[str, Any], successors: dict[str, str], owner: str) -> dict[str, Any]:
     """Return the keywords under their present names, and warn of each former name.
 
     A keyword that is given under both names is left unchanged, so that the callee refuses it.
     """
     renames = {key: new_key for key, new_key in successors.items() if key in keywords and new_key not in keywords}
     for key, new_key in renames.items():
-        warn(f"{key!r} of {owner}", repr(new_key))
+        warn_deprecated(f"{key!r} of {owner}", repr(new_key))
     return {renames.get(key, key): value for key, value in keywords.items()}
 
 
-def former_keywords(**successors: str) -> Callable[[T], T]:
+def accept_former_keywords(**successors: str) -> Callable[[T], T]:
     """Return a decorator that lets a class accept keywords by their former names.
 
     For a component, the former names also work as settings in a spec.
@@ -108,7 +115,7 @@ def former_keywords(**successors: str) -> Callable[[T], T]:
 
         @wraps(original_init)
         def initialise(self: Any, *arguments: Any, **keywords: Any) -> None:
-            original_init(self, *arguments, **renamed(keywords, successors, cls.__name__))
+            original_init(self, *arguments, **rename_keywords(keywords, successors, cls.__name__))
 
         cls.__init__, cls._former_keywords = initialise, successors
         return cls

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from dmtl.core.types import Method
 from dmtl.experiment._defence.auto_screen import JUDGING_SCREEN, DefenceRules, Judging
-from dmtl.experiment._defence.bounds import exposed
+from dmtl.experiment._defence.bounds import count_byzantine_neighbours
 from dmtl.experiment.config import Config
 from dmtl.experiment.specs import Spec
 from dmtl.experiment.stages.network import Network
 
-__all__ = ["choose_rules"]
+__all__ = ["choose_defence_rules"]
 
 
 class _Format9(DefenceRules):
@@ -28,26 +28,26 @@ class _Format9(DefenceRules):
 class _Format8(_Format9):
     is_blind = False
 
-    def have_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
+    def has_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
         return has_natural_tasks
 
-    def prefers_personalising(self, config: Config, tasks_differ: bool) -> bool:
+    def is_personalising_preferred(self, config: Config, tasks_differ: bool) -> bool:
         return tasks_differ
 
-    def choose_outright(self, config: Config) -> Spec | None:
+    def choose_fixed_screen(self, config: Config) -> Spec | None:
         return None
 
     def choose_budget(self, network: Network) -> int:
-        return max(exposed(network.topology, network.byzantine).values(), default=1)
+        return max(count_byzantine_neighbours(network.topology, network.byzantine).values(), default=1)
 
-    def substitute(self, name: str) -> str:
+    def substitute_screen(self, name: str) -> str:
         return name
 
 
 class _Format7(_Format8):
     yielding_options = ()
 
-    def prefers_personalising(self, config: Config, tasks_differ: bool) -> bool:
+    def is_personalising_preferred(self, config: Config, tasks_differ: bool) -> bool:
         return False
 
 
@@ -67,6 +67,6 @@ class _Format6(_Format7):
 _EARLIER_RULES = {6: _Format6, 7: _Format7, 8: _Format8, 9: _Format9}
 
 
-def choose_rules(format_version: int) -> DefenceRules:
+def choose_defence_rules(format_version: int) -> DefenceRules:
     """Return the defence rules for settings of this format version."""
     return _EARLIER_RULES.get(max(format_version, min(_EARLIER_RULES)), DefenceRules)()

@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from dmtl.legacy import warn
+from dmtl.legacy import warn_deprecated
 
-__all__ = ["add_hints"]
+__all__ = ["add_method_hints"]
 
 
-def _no_penalty(method: Any) -> dict[str, Any]:
+def _make_zero_penalty_settings(method: Any) -> dict[str, Any]:
     from dmtl.algorithms.penalties import LowRank
 
     return {"penalty": LowRank(0.0)}
 
 
-_ZERO_STRENGTH = "ClusteredMTL Coupled JointSparse PMTL Relationship RelationshipNetwork TraceNorm"
+_CLASSES_WITH_STRENGTH = "ClusteredMTL Coupled JointSparse PMTL Relationship RelationshipNetwork TraceNorm"
 _UNPENALISED: Mapping[str, Any] = {
-    **{name: {"strength": 0.0} for name in _ZERO_STRENGTH.split()},
-    "CentralSolver": _no_penalty,
+    **{name: {"strength": 0.0} for name in _CLASSES_WITH_STRENGTH.split()},
+    "CentralSolver": _make_zero_penalty_settings,
     "DMTC": {"step_size": 0.3},
     "DMTCJoint": {"step_size": 0.3},
     "DSML": {"threshold": 0.0},
@@ -29,7 +29,7 @@ _UNPENALISED: Mapping[str, Any] = {
     "Hierarchical": {"own": 1e-12, "common": 1e-12},
     "RMTFL": {"features": 0.0},
     "RobustMTL": {"low_rank": 0.0},
-    "SMTL": _no_penalty,
+    "SMTL": _make_zero_penalty_settings,
 }
 _SUBLINEAR = {"DROM": True, "FrankWolfe": True}
 _USES_RANK_NUMBERS: Mapping[str, bool | Callable[[Any], bool]] = {
@@ -50,15 +50,15 @@ class _Hint:
 
     def __get__(self, method: Any, owner: type) -> Any:
         if method is not None:  # Tools such as ``dataclasses`` and ``help`` read every attribute of a class.
-            warn(f"Method.{self._name}", "a table in your own tests")
+            warn_deprecated(f"Method.{self._name}", "a table in your own tests")
         built_in_names = (base.__name__ for base in owner.__mro__ if base.__module__.startswith("dmtl."))
         value = next((self._values[name] for name in built_in_names if name in self._values), self._default)
         if not callable(value):
             return value
-        return value(method) if method is not None or value is _no_penalty else self
+        return value(method) if method is not None or value is _make_zero_penalty_settings else self
 
 
-def add_hints(method_class: Any) -> None:
+def add_method_hints(method_class: Any) -> None:
     """Add the former members ``unpenalised``, ``sublinear`` and ``uses_rank_numbers`` to the class ``Method``."""
     method_class.unpenalised = _Hint("unpenalised", _UNPENALISED, {})
     method_class.sublinear = _Hint("sublinear", _SUBLINEAR, False)

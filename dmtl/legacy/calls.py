@@ -8,23 +8,23 @@ from functools import update_wrapper
 from importlib import import_module
 from typing import Any
 
-from dmtl.legacy import renamed, takes, warn
-from dmtl.legacy.members import restore
+from dmtl.legacy import can_call_with, rename_keywords, warn_deprecated
+from dmtl.legacy.members import restore_former_members
 from dmtl.legacy.paths import MOVED
 
-__all__ = ["with_former"]
+__all__ = ["add_former_interface"]
 
 Function = Callable[..., Any]
 
 
-def with_former(load: Callable[[str], Any]) -> Callable[[str], Any]:
+def add_former_interface(load: Callable[[str], Any]) -> Callable[[str], Any]:
     """Return a ``__getattr__`` for ``dmtl`` that adds former modules and arguments to the names that ``load`` gives."""
 
     def get_attribute(name: str) -> Any:
         if name in MOVED or name in ("capabilities", "types"):
             return import_module(f"dmtl.{name}")
         attribute = load(name)
-        restore()
+        restore_former_members()
         if name not in _ADAPTERS:
             return attribute
         adapter, keywords = _ADAPTERS[name]
@@ -36,12 +36,14 @@ def with_former(load: Callable[[str], Any]) -> Callable[[str], Any]:
     return get_attribute
 
 
-def _load(function: Function) -> Function:
+def _adapt_load(function: Function) -> Function:
     """Wrap ``dmtl.load``, so that it accepts the keyword ``raw`` for ``source``."""
-    return lambda *arguments, **keywords: function(*arguments, **renamed(keywords, {"raw": "source"}, "dmtl.load"))
+    return lambda *arguments, **keywords: function(
+        *arguments, **rename_keywords(keywords, {"raw": "source"}, "dmtl.load")
+    )
 
 
-def _plan(function: Function) -> Function:
+def _adapt_plan(function: Function) -> Function:
     """Wrap ``dmtl.plan``, so that it accepts a configuration whose ``standardise`` is a bool."""
 
     def plan(config: Any, *arguments: Any, **keywords: Any) -> Any:
@@ -49,14 +51,14 @@ def _plan(function: Function) -> Function:
             from msgspec.structs import replace
 
             successor = "own" if config.standardise else "none"
-            warn(f"Config(standardise={config.standardise})", f"standardise={successor!r}")
+            warn_deprecated(f"Config(standardise={config.standardise})", f"standardise={successor!r}")
             config = replace(config, standardise=successor)
         return function(config, *arguments, **keywords)
 
     return plan
 
 
-def _run(function: Function) -> Function:
+def _adapt_run(function: Function) -> Function:
     """Wrap ``dmtl.run``, so that it accepts the keyword ``horizon`` and a callback ``record(state, inbox)``."""
 
     def run(*arguments: Any, **keywords: Any) -> Any:
@@ -70,16 +72,16 @@ def _run(function: Function) -> Function:
         return run_node(*arguments, **keywords)
 
     def run_node(node: Any, exchange: Any, rounds: int, record: Any = None, *arguments: Any, **keywords: Any) -> Any:
-        keywords = renamed(keywords, {"horizon": "stop"}, "dmtl.run")
-        if not takes(record, 2) or takes(record, 1):
+        keywords = rename_keywords(keywords, {"horizon": "stop"}, "dmtl.run")
+        if not can_call_with(record, 2) or can_call_with(record, 1):
             return function(node, exchange, rounds, record, *arguments, **keywords)
-        warn("a callback record(state, inbox)", "record(state) and state.inbox")
+        warn_deprecated("a callback record(state, inbox)", "record(state) and state.inbox")
         return function(node, exchange, rounds, lambda state: record(state, state.inbox), *arguments, **keywords)
 
     return run
 
 
-def _simulate(function: Function) -> Function:
+def _adapt_simulate(function: Function) -> Function:
     """Wrap ``dmtl.simulate``, so that it accepts a list of nodes as its first argument."""
 
     def simulate(*arguments: Any, **keywords: Any) -> Any:
@@ -95,7 +97,7 @@ def _simulate(function: Function) -> Function:
             isinstance(first_argument, list | tuple) and first_argument and isinstance(first_argument[0], Node)
         ):
             return function(*arguments, **keywords)
-        warn("dmtl.simulate(nodes, rounds)", "dmtl.simulate(graph, tasks, algorithm)")
+        warn_deprecated("dmtl.simulate(nodes, rounds)", "dmtl.simulate(graph, tasks, algorithm)")
         return _simulate_nodes(*arguments, **keywords)
 
     return simulate
@@ -112,9 +114,9 @@ def _simulate_nodes(
 
 
 _ADAPTERS: dict[str, tuple[Callable[[Function], Function], tuple[str, ...]]] = {
-    "load": (_load, ("raw",)),
-    "plan": (_plan, ()),
-    "run": (_run, ("horizon",)),
-    "simulate": (_simulate, ("nodes", "record", "horizon")),
+    "load": (_adapt_load, ("raw",)),
+    "plan": (_adapt_plan, ()),
+    "run": (_adapt_run, ("horizon",)),
+    "simulate": (_adapt_simulate, ("nodes", "record", "horizon")),
 }
 """For each function name, its adapter and the keywords that only the adapter accepts."""

@@ -8,12 +8,12 @@ from typing import Any
 
 import click
 
-from dmtl.legacy import warn
+from dmtl.legacy import warn_deprecated
 
-__all__ = ["former_slurm_flags"]
+__all__ = ["add_former_slurm_flags"]
 
 
-def former_slurm_flags(command: Callable[..., None]) -> Callable[..., None]:
+def add_former_slurm_flags(command: Callable[..., None]) -> Callable[..., None]:
     """Give the function of ``dmtl slurm`` the hidden flags --venv and --checkpoint-every."""
 
     @click.option("--venv", hidden=True)
@@ -23,10 +23,10 @@ def former_slurm_flags(command: Callable[..., None]) -> Callable[..., None]:
         if venv is not None:
             if options["env"] is not None:
                 raise click.UsageError("--venv is the former name of --env, and both are given. Leave out --venv.")
-            warn("--venv", "--env")
+            warn_deprecated("--venv", "--env")
             options["env"] = venv
         if checkpoint_every is not None:
-            warn("--checkpoint-every before the --", "it after the --, among the options of the run")
+            warn_deprecated("--checkpoint-every before the --", "it after the --, among the options of the run")
             arguments = (*arguments, "--checkpoint-every", str(checkpoint_every))
         command(arguments, **options)
 

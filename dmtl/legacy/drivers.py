@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 from dmtl import run, simulate
 from dmtl.core.loop import Stop as Horizon
-from dmtl.core.loop import due
+from dmtl.core.loop import is_record_due
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox
 
-__all__ = ["Horizon", "Observe", "Record", "due", "over", "run", "simulate"]
+__all__ = ["Horizon", "Observe", "Record", "is_record_due", "over", "run", "simulate"]
 
 SUCCESSOR = "dmtl.run and dmtl.simulate"
 

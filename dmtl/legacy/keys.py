@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-__all__ = ["in_check", "in_doctor", "in_report", "of_round"]
+__all__ = ["add_former_check_keys", "add_former_doctor_key", "add_former_report_keys", "make_former_round_keys"]
 
 _RUN = {
     "liars": "byzantine",
@@ -25,25 +25,31 @@ _MEMORY = {"own_data": "local_data", "together": "total"}
 _ESTIMATE = "(estimate, without Python and its libraries)"
 
 
-def of_round(event: Mapping[str, Any]) -> dict[str, Any]:
+def make_former_round_keys(event: Mapping[str, Any]) -> dict[str, Any]:
     """Return the entries that an evaluation event had under its former keys."""
-    return {"verdicts": [_verdict(status) for status in event["status"]], "refused": event["rejected"]}
+    return {"verdicts": [_to_former_status(status) for status in event["status"]], "refused": event["rejected"]}
 
 
-def in_report(document: dict[str, Any]) -> dict[str, Any]:
+def add_former_report_keys(document: dict[str, Any]) -> dict[str, Any]:
     """Return the document of ``dmtl report --json`` with its former keys."""
     runs = [
-        {**_with(run, _RUN), "online": _with(run["online"], _ONLINE), "verdicts": _verdicts(run["message_status"])}
+        {
+            **_add_former_keys(run, _RUN),
+            "online": _add_former_keys(run["online"], _ONLINE),
+            "verdicts": _to_former_status_counts(run["message_status"]),
+        }
         for run in document["runs"]
     ]
-    return {**document, "runs": runs, "grid": _with(document["grid"], _GRID)}
+    return {**document, "runs": runs, "grid": _add_former_keys(document["grid"], _GRID)}
 
 
-def in_check(document: dict[str, Any]) -> dict[str, Any]:
+def add_former_check_keys(document: dict[str, Any]) -> dict[str, Any]:
     """Return the document of ``dmtl check --json`` with its former keys."""
-    screen = _with(document["screen and Byzantine ranks"], _SCREEN)
+    screen = _add_former_keys(document["screen and Byzantine ranks"], _SCREEN)
     if "byzantine_neighbours" in screen:
-        screen["liars_among_neighbours"] = [_with(rank, _NEIGHBOURS) for rank in screen["byzantine_neighbours"]]
+        screen["liars_among_neighbours"] = [
+            _add_former_keys(rank, _NEIGHBOURS) for rank in screen["byzantine_neighbours"]
+        ]
     screens = document["agreement, screen by screen"]
     if screens:
         unproven_screens = screens["not_proven"]
@@ -55,33 +61,33 @@ def in_check(document: dict[str, Any]) -> dict[str, Any]:
     return {
         **document,
         "agreement, screen by screen": screens,
-        "traffic": _with(document["traffic"], {"per_edge_and_round": "per_link_and_round"}),
+        "traffic": _add_former_keys(document["traffic"], {"per_edge_and_round": "per_link_and_round"}),
         "screen against liars": screen,
-        f"memory of a rank {_ESTIMATE}": _with(document[f"memory per rank {_ESTIMATE}"], _MEMORY),
+        f"memory of a rank {_ESTIMATE}": _add_former_keys(document[f"memory per rank {_ESTIMATE}"], _MEMORY),
     }
 
 
-def in_doctor(check: dict[str, Any]) -> dict[str, Any]:
+def add_former_doctor_key(check: dict[str, Any]) -> dict[str, Any]:
     """Return one check of ``dmtl doctor --json`` with its former key."""
     return {**check, "cure": check["advice"]}
 
 
-def _with(table: Any, successors: Mapping[str, str]) -> Any:
+def _add_former_keys(table: Any, successors: Mapping[str, str]) -> Any:
     """Return a copy of ``table`` in which each renamed entry also has its former key. None is returned unchanged."""
     return table and {**table, **{former_key: table[key] for former_key, key in successors.items() if key in table}}
 
 
-def _verdict(status: str) -> str:
+def _to_former_status(status: str) -> str:
     return "rejected: garbage" if status == "rejected: invalid" else status
 
 
-def _verdicts(counts: Mapping[str, Any] | None) -> dict[str, Any] | None:
+def _to_former_status_counts(counts: Mapping[str, Any] | None) -> dict[str, Any] | None:
     """Return the counts of messages by status under their former keys, or None if there are no counts."""
     if counts is None:
         return None
     return {
-        "honest": {_verdict(status): count for status, count in counts["honest"].items()},
-        "liars": {_verdict(status): count for status, count in counts["byzantine"].items()},
+        "honest": {_to_former_status(status): count for status, count in counts["honest"].items()},
+        "liars": {_to_former_status(status): count for status, count in counts["byzantine"].items()},
         "false_rejects": counts["false_rejections"],
         "false_accepts": counts["false_acceptances"],
     }

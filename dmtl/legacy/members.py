@@ -1,8 +1,8 @@
 """Members that classes had in an earlier release.
 
-They are added to the classes themselves, because a user's code receives objects that the core has created. ``restore``
-runs whenever dmtl is entered from such code or loads it. It extends the classes that are already imported, and imports
-none.
+They are added to the classes themselves, because a user's code receives objects that the core has created.
+``restore_former_members`` runs whenever dmtl is entered from such code or loads it. It extends the classes that are
+already imported, and imports none.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from functools import wraps
 from operator import attrgetter
 from typing import Any
 
-from dmtl.legacy import alias, renamed, warn
+from dmtl.legacy import make_deprecated_property, rename_keywords, warn_deprecated
 
-__all__ = ["RENAMED", "restore", "with_former_members"]
+__all__ = ["RENAMED", "restore_former_members", "wrap_lazy_loader"]
 
 RENAMED: Mapping[str, Mapping[str, str]] = {
     "attacks.omniscient:Knowledge": {"liars": "byzantine"},
@@ -44,67 +44,71 @@ RENAMED: Mapping[str, Mapping[str, str]] = {
 }
 """For each class, named by its present import path, a mapping from former members to their successors."""
 
-_restored: set[str] = set()
+_restored_classes: set[str] = set()
 
 
-def restore() -> None:
+def restore_former_members() -> None:
     """Give the loaded classes their former members."""
-    for import_path in RENAMED.keys() - _restored:
+    for import_path in RENAMED.keys() - _restored_classes:
         path, _, name = import_path.partition(":")
         if cls := getattr(sys.modules.get(f"dmtl.{path}"), name, None):
-            _restored.add(import_path)
+            _restored_classes.add(import_path)
             for former_name, successor in RENAMED[import_path].items():
-                setattr(cls, former_name, alias(f"{name}.{former_name}", f"{name}.{successor}", attrgetter(successor)))
-            if name in _MORE:
-                _MORE[name](cls)
+                setattr(
+                    cls,
+                    former_name,
+                    make_deprecated_property(f"{name}.{former_name}", f"{name}.{successor}", attrgetter(successor)),
+                )
+            if name in _EXTENSIONS:
+                _EXTENSIONS[name](cls)
 
 
-def with_former_members(load: Callable[[str], Any]) -> Callable[[str], Any]:
+def wrap_lazy_loader(load: Callable[[str], Any]) -> Callable[[str], Any]:
     """Wrap a package's lazy ``__getattr__``, so that the classes that it loads have their former members."""
 
     def load_and_restore(name: str) -> Any:
         value = load(name)
-        restore()
+        restore_former_members()
         return value
 
     return load_and_restore
 
 
-def _method(cls: Any) -> None:
-    from dmtl.legacy._method_hints import add_hints
+def _extend_method(cls: Any) -> None:
+    from dmtl.legacy._method_hints import add_method_hints
 
-    add_hints(cls)
+    add_method_hints(cls)
 
 
-def _mixed(cls: Any) -> None:
+def _extend_mixed(cls: Any) -> None:
     """Let the constructor of ``Mixed`` accept the former keyword ``why`` for ``status``."""
 
     # Screens create a ``Mixed`` in each round, so for speed this replaces the named tuple's constructor entirely.
     def new(cls: Any, value: Any, trust: Any, memory: Any = (), status: Any = None, *, why: Any = ...) -> Any:
         if why is not ...:
-            warn("Mixed(why=)", "Mixed(status=)")
+            warn_deprecated("Mixed(why=)", "Mixed(status=)")
             status = why
         return tuple.__new__(cls, (value, trust, memory, status))
 
     cls.__new__, cls._former_keywords = staticmethod(wraps(cls.__new__)(new)), {"why": "status"}
 
 
-def _outbox(cls: Any) -> None:
+def _extend_outbox(cls: Any) -> None:
     """Let the constructor of ``Outbox`` accept the former keyword ``own`` for ``common``."""
     original_new, cls._former_keywords = cls.__new__, {"own": "common"}
 
     @wraps(original_new)
     def new(cls: Any, *arguments: Any, **keywords: Any) -> Any:
-        return original_new(cls, *arguments, **renamed(keywords, cls._former_keywords, "Outbox"))
+        return original_new(cls, *arguments, **rename_keywords(keywords, cls._former_keywords, "Outbox"))
 
     cls.__new__ = staticmethod(new)
 
 
-def _node(cls: Any) -> None:
-    from dmtl.legacy.nodes import extend
+def _extend_node(cls: Any) -> None:
+    from dmtl.legacy.nodes import extend_node_class
 
-    extend(cls)
+    extend_node_class(cls)
 
 
-_MORE = {"Method": _method, "Mixed": _mixed, "Node": _node, "Outbox": _outbox}
+_EXTENSIONS = {"Method": _extend_method, "Mixed": _extend_mixed, "Node": _extend_node, "Outbox": _extend_outbox}
 """For each class that needs more than renamed members, the function that extends it."""

@@ -14,57 +14,63 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.experiment._stored_code import ConsentError, admit_stored_code
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan
 from dmtl.formats._run_files import choose_files
 from dmtl.formats.host_files import Place
-from dmtl.formats.settings import format_of
-from dmtl.places import checked
+from dmtl.formats.settings import detect_format
+from dmtl.places import guard_imports
 from dmtl.results._model.model_file import pack_predictors
 from dmtl.results.checkpoints import Saved
-from dmtl.results.earlier.digests import has_data
-from dmtl.results.files import first_start, read_arrays, read_config
+from dmtl.results.earlier.digests import has_same_data
+from dmtl.results.files import read_arrays, read_config, read_first_start
 
-__all__ = ["model_files"]
+__all__ = ["rebuild_model_files"]
 
 
-def model_files(folder: Path, rank: int | None = None) -> Mapping[int, bytes]:
+def rebuild_model_files(folder: Path, rank: int | None = None) -> Mapping[int, bytes]:
     """Return the model file of each finished rank, or only of ``rank``. The result is empty unless the format is 1.
 
     Raises ResultsError if the data of the run are missing or have changed.
     """
     stored_config = read_config(folder)
-    if not stored_config or format_of(stored_config) != 1 or stored_config.get("shift"):
+    if not stored_config or detect_format(stored_config) != 1 or stored_config.get("shift"):
         return {}
     files = choose_files(folder).members
     ranks = range(min(stored_config.get("ranks", 0), 10 * len(files))) if rank is None else (rank,)
     state_files = {rank_index: files[name] for rank_index in ranks if (name := f"rank-{rank_index:04d}.npz") in files}
     if not state_files:
         return {}
-    with checked(partial(admit_stored_code, settings_file=folder / "config.toml")):
-        return _plan_model_files(folder, stored_config, state_files)
+    with guard_imports(partial(admit_stored_code, settings_file=folder / "config.toml")):
+        return _replan_and_pack_models(folder, stored_config, state_files)
 
 
-def _plan_model_files(
+def _replan_and_pack_models(
     folder: Path, stored_config: Mapping[str, Any], state_files: Mapping[int, Place]
 ) -> Mapping[int, bytes]:
     """Plan the stored run again, check that its data are unchanged, and return the model file of each finished rank."""
     error_prefix = f"{folder} has format 1, whose models need the data of the run for the scale of their features"
     try:
-        run_plan = plan(load({**stored_config, "force": True}))
+        run_plan = plan(parse_config({**stored_config, "force": True}))
     except ConsentError:
         raise
     except ConfigError as error:
         raise ResultsError(f"{error_prefix}: start in the folder in which it was started ({error})") from error
-    if (digest := first_start(folder).get("identity")) and not has_data(run_plan, digest, folder):
+    if (digest := read_first_start(folder).get("identity")) and not has_same_data(run_plan, digest, folder):
         raise ResultsError(f"{error_prefix}, and these have changed. Bring back the files that it read.")
-    return {rank: _model_file(run_plan, Saved(folder), rank, state_file) for rank, state_file in state_files.items()}
+    return {
+        rank: _pack_model_file(run_plan, Saved(folder), rank, state_file) for rank, state_file in state_files.items()
+    }
 
 
-def _model_file(run_plan: Plan, checkpoints: Saved, rank: int, state_file: Place) -> bytes:
+def _pack_model_file(run_plan: Plan, checkpoints: Saved, rank: int, state_file: Place) -> bytes:
     """Return the model file of one rank from its final state; raise ResultsError if the state file is damaged."""
     node, arrays = run_plan.node(rank), read_arrays(state_file)
-    if "model.x" not in arrays or "round" not in arrays or arrays["round"].tolist() not in checkpoints.rounds(rank):
+    if (
+        "model.x" not in arrays
+        or "round" not in arrays
+        or arrays["round"].tolist() not in checkpoints.list_rounds(rank)
+    ):
         raise ResultsError(f"{state_file} is damaged. Bring back the file of rank {rank}.")
     models, shares = node.algorithm.predictors(checkpoints.load(node, int(arrays["round"]), run_plan).model)
     # If a method restarts on loading, its model may differ from the stored one, so the stored model is used.

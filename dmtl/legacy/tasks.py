@@ -16,7 +16,7 @@ import numpy as np
 
 from dmtl.core import task as core_task
 from dmtl.core.task import PlainTask, Task
-from dmtl.legacy import takes, warn
+from dmtl.legacy import can_call_with, warn_deprecated
 
 __all__ = ["ABILITIES", "adopted_task"]
 
@@ -60,10 +60,10 @@ def adopted_task(task: Any) -> Any:
     )
     if not abilities:
         return task
-    adapter_class = _adapter(abilities)
+    adapter_class = _build_adapter_class(abilities)
     bases = [base.__name__ for base in adapter_class.__bases__[1:]] or ["Task"]
-    warn(
-        f"offering {', '.join(_members(abilities))} without a base class, as {type(task).__name__} does,",
+    warn_deprecated(
+        f"offering {', '.join(_list_member_names(abilities))} without a base class, as {type(task).__name__} does,",
         f"{' and '.join(bases)} of dmtl.core.task",
     )
     return adapter_class(task)
@@ -71,17 +71,17 @@ def adopted_task(task: Any) -> Any:
 
 def _has_form(member: Any, form: Any) -> bool:
     """Return whether a member takes ``form`` arguments, if ``form`` is a number, or else has the type ``form``."""
-    return takes(member, form) if isinstance(form, int) else isinstance(member, form)
+    return can_call_with(member, form) if isinstance(form, int) else isinstance(member, form)
 
 
-def _members(abilities: tuple[str, ...]) -> list[str]:
+def _list_member_names(abilities: tuple[str, ...]) -> list[str]:
     return sorted({name for ability in abilities for name in ABILITIES[ability]})
 
 
 @cache
-def _adapter(abilities: tuple[str, ...]) -> type[Any]:
+def _build_adapter_class(abilities: tuple[str, ...]) -> type[Any]:
     """Return a class that inherits these abilities, and forwards their members to the task that it wraps."""
-    members: dict[str, Any] = {name: property(attrgetter(f"task.{name}")) for name in _members(abilities)}
+    members: dict[str, Any] = {name: property(attrgetter(f"task.{name}")) for name in _list_member_names(abilities)}
     members["__reduce__"] = lambda self: (adopted_task, (self.task,))
     if "Windowed" in abilities:
         members["window"] = lambda self, first, last: type(self)(self.task.window(first, last))

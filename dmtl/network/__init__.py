@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
+from dmtl.core.lazy import make_lazy_exports
 
 COMPONENTS = {
     "weights": {
@@ -23,4 +23,4 @@ if TYPE_CHECKING:
     from dmtl.network.weights import metropolis as metropolis
     from dmtl.network.weights import uniform as uniform
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS, topology=("Topology",))
+    __getattr__, __dir__, __all__ = make_lazy_exports(__name__, COMPONENTS, topology=("Topology",))

@@ -12,9 +12,9 @@ from itertools import chain, islice
 
 import numpy as np
 
-from dmtl.network.weights import Links, linked
+from dmtl.network.weights import Links, build_links
 
-__all__ = ["find_parts", "find_small_cut", "find_worst_cut"]
+__all__ = ["find_connected_parts", "find_small_cut", "find_worst_cut"]
 
 Neighbours = Sequence[Sequence[int]]
 
@@ -24,11 +24,11 @@ EXACT_RANKS = 64
 """The largest number of ranks for which the minimum cut is computed by maximum flows, in a tenth of a second."""
 
 
-def find_parts(links: Links, removed_ranks: Collection[int]) -> list[list[int]]:
+def find_connected_parts(links: Links, removed_ranks: Collection[int]) -> list[list[int]]:
     """Return the (strongly) connected components that remain without the ``removed_ranks`` ranks, the largest first."""
     remaining_ranks = set(range(links.size)).difference(removed_ranks)
     if not links.directed:
-        return sorted(_split(_list_neighbours(links), remaining_ranks), key=len, reverse=True)
+        return sorted(_split_into_components(_list_neighbours(links), remaining_ranks), key=len, reverse=True)
     import networkx as nx
 
     graph = nx.DiGraph(pair for pair in links.pairs.tolist() if remaining_ranks.issuperset(pair))
@@ -46,14 +46,14 @@ def find_small_cut(links: Links) -> list[int]:
     if 2 * min(links.degree.min(), links.reversed().degree.min()) > links.size:  # Any two ranks share three neighbours.
         return []
     graph = (nx.DiGraph if links.directed else nx.Graph)(links.pairs.tolist())
-    if len(graph) < max(links.size, 3) or len(find_parts(links, ())) > 1:
+    if len(graph) < max(links.size, 3) or len(find_connected_parts(links, ())) > 1:
         return []
     if links.size <= EXACT_RANKS:
         cuts = [nx.minimum_node_cut(graph)]
     else:
         single_rank_cuts = [[rank] for rank in islice(nx.articulation_points(graph.to_undirected(as_view=True)), 1)]
         cuts = single_rank_cuts or [find_worst_cut(links, 2, range(links.size))]
-    return next((sorted(cut) for cut in cuts if len(cut) <= 2 and len(find_parts(links, cut)) > 1), [])
+    return next((sorted(cut) for cut in cuts if len(cut) <= 2 and len(find_connected_parts(links, cut)) > 1), [])
 
 
 def find_worst_cut(links: Links, count: int, candidates: Sequence[int]) -> list[int]:
@@ -67,34 +67,36 @@ def find_worst_cut(links: Links, count: int, candidates: Sequence[int]) -> list[
     neighbours = _list_neighbours(links)
     hubs = sorted(candidates, key=lambda rank: -len(neighbours[rank]))[:count]
     priority = {rank: index for index, rank in enumerate(candidates)}
-    parts = sorted((-len(part), part) for part in _split(neighbours, set(candidates)))
+    parts = sorted((-len(part), part) for part in _split_into_components(neighbours, set(candidates)))
     cut_ranks: list[int] = []
     while len(cut_ranks) < count:
         part = set(heapq.heappop(parts)[1])
         ranks_by_degree = sorted(part, key=lambda rank: (len(part.intersection(neighbours[rank])), priority[rank]))
-        cut = _find_narrowest(neighbours, ranks_by_degree, count - len(cut_ranks))
+        cut = _find_narrowest_cut(neighbours, ranks_by_degree, count - len(cut_ranks))
         cut = (
             cut
             or sorted(part.intersection(neighbours[ranks_by_degree[0]]))[: count - len(cut_ranks)]
             or ranks_by_degree
         )
         cut_ranks += cut
-        for connected_component in _split(neighbours, part.difference(cut)):
+        for connected_component in _split_into_components(neighbours, part.difference(cut)):
             heapq.heappush(parts, (-len(connected_component), connected_component))
     return min(
-        cut_ranks, hubs, key=lambda cut: max(map(len, _split(neighbours, set(candidates).difference(cut))), default=0)
+        cut_ranks,
+        hubs,
+        key=lambda cut: max(map(len, _split_into_components(neighbours, set(candidates).difference(cut))), default=0),
     )
 
 
 def _list_neighbours(links: Links) -> Neighbours:
     """Return the neighbours of each rank, ignoring the direction of links."""
     if links.directed:
-        links = linked(links.pairs, links.size, directed=False)
+        links = build_links(links.pairs, links.size, directed=False)
     sources = links.source.tolist()
     return [sources[start:end] for start, end in zip(links.start[:-1].tolist(), links.start[1:].tolist(), strict=True)]
 
 
-def _visit(neighbours: Neighbours, start: int, unvisited: set[int]) -> list[int]:
+def _search_breadth_first(neighbours: Neighbours, start: int, unvisited: set[int]) -> list[int]:
     """Return the ``unvisited`` ranks that ``start`` reaches, in breadth-first order, and remove them from that set."""
     order = [start]
     unvisited.remove(start)
@@ -106,13 +108,13 @@ def _visit(neighbours: Neighbours, start: int, unvisited: set[int]) -> list[int]
     return order
 
 
-def _split(neighbours: Neighbours, ranks: set[int]) -> list[list[int]]:
+def _split_into_components(neighbours: Neighbours, ranks: set[int]) -> list[list[int]]:
     """Return the connected components of the subgraph on ``ranks``, each in ascending order."""
     unvisited = set(ranks)
-    return [sorted(_visit(neighbours, rank, unvisited)) for rank in sorted(ranks) if rank in unvisited]
+    return [sorted(_search_breadth_first(neighbours, rank, unvisited)) for rank in sorted(ranks) if rank in unvisited]
 
 
-def _find_narrowest(neighbours: Neighbours, part: Sequence[int], max_size: int) -> list[int]:
+def _find_narrowest_cut(neighbours: Neighbours, part: Sequence[int], max_size: int) -> list[int]:
     """Return a small and balanced cut of a connected ``part``, or an empty list if no sweep finds one.
 
     The cut has at most ``max_size`` ranks. A sweep takes the ranks in breadth-first order, or in its reverse. For each
@@ -121,8 +123,11 @@ def _find_narrowest(neighbours: Neighbours, part: Sequence[int], max_size: int) 
     size = len(part)
     sources = np.repeat(part, [len(neighbours[rank]) for rank in part])
     targets = np.fromiter(chain.from_iterable(neighbours[rank] for rank in part), np.int64)
-    starts = [*part[: max(SWEEP_WORK // max(len(targets), 1), 1)], _visit(neighbours, part[0], set(part))[-1]]
-    orders = [np.array(_visit(neighbours, start, set(part))) for start in starts]
+    starts = [
+        *part[: max(SWEEP_WORK // max(len(targets), 1), 1)],
+        _search_breadth_first(neighbours, part[0], set(part))[-1],
+    ]
+    orders = [np.array(_search_breadth_first(neighbours, start, set(part))) for start in starts]
     best_score = 0.0
     best_cut: list[int] = []
     steps = np.arange(size)

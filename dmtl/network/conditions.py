@@ -14,19 +14,19 @@ from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mask
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, draw_first_numbers, stream
+from dmtl.core.random import Purpose, draw_first_numbers, make_rng
 
 __all__ = ["ANY_TIME", "Conditions", "Link", "Split", "parse_joins", "parse_link", "parse_slow", "parse_split"]
 
 Ranks = NDArray[np.int64]
 
-TICK = 1e-3
+DEFAULT_ROUND_SECONDS = 1e-3
 """The duration of a round in virtual seconds, if no pace is given."""
-_EDGES = 2**20
+_ROUND_STRIDE = 2**20
 """A number above every rank, so that ``round * stride + target`` identifies the random stream of a message."""
 ANY_TIME = "any"
 """The word that replaces the round for a rank that joins whenever its process is started."""
-_MOST = 10**9
+_MAX_NUMBER = 10**9
 """The largest number that the parsers of this module accept."""
 
 
@@ -56,7 +56,7 @@ class Split:
     end: int
     """The first round after the split."""
 
-    def cuts(self, round: int, source: int, target: int) -> bool:
+    def is_link_cut(self, round: int, source: int, target: int) -> bool:
         """Return whether the split cuts a link in a round."""
         return self.first <= round < self.end and self.group[source] != self.group[target]
 
@@ -83,7 +83,7 @@ class Conditions:
         return bool(self.pace or self.slow or self.link.delay or self.link.jitter)
 
     @property
-    def reach(self) -> int:
+    def max_lookback(self) -> int:
         """The number of past rounds that are searched for the newest message that has arrived."""
         return 3 * self.link.age
 
@@ -97,77 +97,81 @@ class Conditions:
         """Whether a message may be missing or late, or a rank may have no process yet."""
         return self.unreliable or bool(self.later)
 
-    def age(self, round: int, source: int, target: int) -> int:
+    def find_age(self, round: int, source: int, target: int) -> int:
         """Return the age in rounds of the message from ``source`` that ``target`` uses in a round, or -1 for none.
 
         If messages may be late, the target uses the newest one that has arrived. If they can only be lost, no older
         message replaces a lost one. A message that was sent while its link was down never arrives.
         """
         link, has_outages = self.link, bool(self.splits or self.joins)
-        if has_outages and not self.connected(round, source, target):
+        if has_outages and not self.is_connected(round, source, target):
             return -1
         if not (link.drop or link.age):
             return 0
         for age in range(min(3 * link.age, round) + 1):
             loss_draw, delay_draw = (
-                stream(self.seed, Purpose.LINK, source, (round - age) * _EDGES + target).random(2).tolist()
+                make_rng(self.seed, Purpose.LINK, source, (round - age) * _ROUND_STRIDE + target).random(2).tolist()
             )
             has_arrived = loss_draw >= link.drop and int(delay_draw * (link.age + 1)) <= age
-            if has_arrived and (not has_outages or self.connected(round - age, source, target)):
+            if has_arrived and (not has_outages or self.is_connected(round - age, source, target)):
                 return age
         return -1
 
     def find_ages(self, round: int, sources: Ranks, targets: Ranks) -> NDArray[np.int64]:
         """Return the age in rounds of the message that each of many links delivers in a round, or -1 for none."""
-        ages = self._find_arrived(round, 0, sources, targets).astype(np.int64) - 1
-        for age in range(1, min(self.reach, round) + 1):
+        ages = self._mark_arrivals(round, 0, sources, targets).astype(np.int64) - 1
+        for age in range(1, min(self.max_lookback, round) + 1):
             open_links = np.flatnonzero(ages < 0)
-            open_links = open_links[self._find_connected(round, sources[open_links], targets[open_links])]
+            open_links = open_links[self._mark_working_links(round, sources[open_links], targets[open_links])]
             if not len(open_links):
                 break
-            ages[open_links[self._find_arrived(round - age, age, sources[open_links], targets[open_links])]] = age
+            ages[open_links[self._mark_arrivals(round - age, age, sources[open_links], targets[open_links])]] = age
         return ages
 
-    def _find_arrived(self, round: int, age: int, sources: Ranks, targets: Ranks) -> Mask:
+    def _mark_arrivals(self, round: int, age: int, sources: Ranks, targets: Ranks) -> Mask:
         """Return a mask of the links on which the message of ``round`` has arrived within ``age`` rounds."""
         link = self.link
-        has_arrived = self._find_connected(round, sources, targets)
+        has_arrived = self._mark_working_links(round, sources, targets)
         if link.drop or link.age:
-            draws = draw_first_numbers(self.seed, Purpose.LINK, sources, round * _EDGES + targets, 2 if link.age else 1)
+            draws = draw_first_numbers(
+                self.seed, Purpose.LINK, sources, round * _ROUND_STRIDE + targets, 2 if link.age else 1
+            )
             has_arrived &= draws[0] >= link.drop
         if link.age:
             has_arrived &= draws[1] * (link.age + 1) < age + 1
         return has_arrived
 
-    def _find_connected(self, round: int, sources: Ranks, targets: Ranks) -> Mask:
+    def _mark_working_links(self, round: int, sources: Ranks, targets: Ranks) -> Mask:
         is_split = any(split.first <= round < split.end for split in self.splits)
         if not is_split and round >= max(self.joins.values(), default=0):
             return np.ones(len(sources), bool)
         links = zip(sources.tolist(), targets.tolist(), strict=True)
-        return np.array([self.connected(round, source, target) for source, target in links], bool)
+        return np.array([self.is_connected(round, source, target) for source, target in links], bool)
 
-    def connected(self, round: int, source: int, target: int) -> bool:
+    def is_connected(self, round: int, source: int, target: int) -> bool:
         """Return whether a link works in a round: both ranks have joined, and no split cuts it."""
         joined = max(self.joins.get(source, 0), self.joins.get(target, 0))
-        return round >= joined and not any(split.cuts(round, source, target) for split in self.splits)
+        return round >= joined and not any(split.is_link_cut(round, source, target) for split in self.splits)
 
     def wait(self, round: int, source: int, target: int) -> float:
         """Return the delay of a message in seconds, regardless of whether the message is lost."""
         link = self.link
-        return link.delay + (link.jitter * self._draw(round, source, target)[1] if link.jitter else 0.0)
+        return link.delay + (link.jitter * self._draw_loss_and_delay(round, source, target)[1] if link.jitter else 0.0)
 
     def delay(self, round: int, source: int, target: int) -> float:
         """Return the delay of a message in seconds, or infinity if the message is lost."""
-        is_lost = self.link.drop and self._draw(round, source, target)[0] < self.link.drop
+        is_lost = self.link.drop and self._draw_loss_and_delay(round, source, target)[0] < self.link.drop
         return float("inf") if is_lost else self.wait(round, source, target)
 
     def cost(self, rank: int, round: int) -> float:
         """Return the duration of one round of a rank, in seconds on the virtual clock."""
-        return (self.pace or TICK) * self.slow.get(rank, 1.0)
+        return (self.pace or DEFAULT_ROUND_SECONDS) * self.slow.get(rank, 1.0)
 
-    def _draw(self, round: int, source: int, target: int) -> tuple[float, float]:
+    def _draw_loss_and_delay(self, round: int, source: int, target: int) -> tuple[float, float]:
         """Return two random numbers in [0, 1) for a message. The first decides its loss, and the second its delay."""
-        loss_draw, delay_draw = stream(self.seed, Purpose.LINK, source, round * _EDGES + target).random(2).tolist()
+        loss_draw, delay_draw = (
+            make_rng(self.seed, Purpose.LINK, source, round * _ROUND_STRIDE + target).random(2).tolist()
+        )
         return loss_draw, delay_draw
 
 
@@ -176,8 +180,8 @@ def parse_link(text: str) -> Link:
     values: dict[str, float] = {}
     for part in text.split(",") if text else ():
         key, _, value = (side.strip() for side in part.partition("="))
-        number = _number(value)
-        is_valid = 0 <= number <= _MOST and (key != "age" or number.is_integer())
+        number = _parse_float(value)
+        is_valid = 0 <= number <= _MAX_NUMBER and (key != "age" or number.is_integer())
         if key not in ("delay", "jitter", "drop", "age") or key in values or not is_valid:
             raise ConfigError(
                 f"link is {text!r}: {part!r} is not understood. Write delay=SECONDS, jitter=SECONDS, "
@@ -194,10 +198,10 @@ def parse_slow(text: str, ranks: int) -> dict[int, float]:
     factors: dict[int, float] = {}
     for part in text.split(",") if text else ():
         rank, _, factor_text = part.partition(":")
-        factor = _number(factor_text.strip().removesuffix("x"))
-        if not 1 <= factor <= _MOST:
+        factor = _parse_float(factor_text.strip().removesuffix("x"))
+        if not 1 <= factor <= _MAX_NUMBER:
             raise ConfigError(f"slow is {text!r}: {part!r} is not RANK:TIMESx, such as 3:10x, with TIMES at least 1.")
-        factors[_rank(rank, ranks, f"slow is {text!r}", factors)] = factor
+        factors[_parse_rank(rank, ranks, f"slow is {text!r}", factors)] = factor
     return factors
 
 
@@ -209,10 +213,10 @@ def parse_joins(text: str, ranks: int) -> dict[int, int | None]:
     joins: dict[int, int | None] = {}
     for part in text.split(",") if text else ():
         rank, _, round = part.partition("@")
-        join_round = None if round.strip() == ANY_TIME else _whole(round)
+        join_round = None if round.strip() == ANY_TIME else _parse_whole_number(round)
         if join_round is not None and join_round < 0:
             raise ConfigError(f"join is {text!r}: {part!r} is not RANK@ROUND, such as 3@100, or RANK@any.")
-        joins[_rank(rank, ranks, f"join is {text!r}", joins)] = join_round
+        joins[_parse_rank(rank, ranks, f"join is {text!r}", joins)] = join_round
     any_time_ranks = sorted(rank for rank, join_round in joins.items() if join_round is None)
     # MPI numbers its processes from 0, so the ranks that have a process at the start must come first.
     if any_time_ranks and any_time_ranks != list(range(ranks - len(any_time_ranks), ranks)):
@@ -227,7 +231,7 @@ def parse_split(text: str, ranks: int) -> Split:
     error_prefix = f"split is {text!r}"
     groups, _, rounds = text.partition("@")
     first_text, _, end_text = rounds.partition("-")
-    if not 0 <= _whole(first_text) < _whole(end_text):
+    if not 0 <= _parse_whole_number(first_text) < _parse_whole_number(end_text):
         raise ConfigError(
             f"{error_prefix}: the rounds are missing or wrong. Write GROUP|GROUP@FIRST-END, 0-4|5-9@100-200."
         )
@@ -235,20 +239,20 @@ def parse_split(text: str, ranks: int) -> Split:
     for group_number, part in enumerate(groups.split("|")):
         for span in part.split(","):
             low_text, dash, high_text = span.partition("-")
-            lowest_rank = _rank(low_text, ranks, error_prefix, group_by_rank)
-            highest_rank = _rank(high_text, ranks, error_prefix) if dash else lowest_rank
+            lowest_rank = _parse_rank(low_text, ranks, error_prefix, group_by_rank)
+            highest_rank = _parse_rank(high_text, ranks, error_prefix) if dash else lowest_rank
             if highest_rank < lowest_rank:
                 raise ConfigError(f"{error_prefix}: {span.strip()!r} runs backwards. Write the lower rank first.")
             for rank in range(lowest_rank, highest_rank + 1):
-                group_by_rank[_rank(str(rank), ranks, error_prefix, group_by_rank)] = group_number
+                group_by_rank[_parse_rank(str(rank), ranks, error_prefix, group_by_rank)] = group_number
     missing_ranks = sorted(set(range(ranks)) - set(group_by_rank))
     if missing_ranks or len(set(group_by_rank.values())) < 2:
         problem = f"rank {missing_ranks[0]} is in no group" if missing_ranks else "all ranks are in one group"
         raise ConfigError(f"{error_prefix}: {problem}. Name every rank in one of at least two groups.")
-    return Split(group_by_rank, _whole(first_text), _whole(end_text))
+    return Split(group_by_rank, _parse_whole_number(first_text), _parse_whole_number(end_text))
 
 
-def _number(text: str) -> float:
+def _parse_float(text: str) -> float:
     """Return the number in a text, or NaN if the text is no number."""
     try:
         return float(text)
@@ -256,15 +260,15 @@ def _number(text: str) -> float:
         return float("nan")
 
 
-def _whole(text: str) -> int:
+def _parse_whole_number(text: str) -> int:
     """Return the whole number from 0 to a billion in a text, or -1 if the text is no such number."""
-    number = _number(text)
-    return int(number) if text.strip().isdecimal() and number <= _MOST else -1
+    number = _parse_float(text)
+    return int(number) if text.strip().isdecimal() and number <= _MAX_NUMBER else -1
 
 
-def _rank(text: str, ranks: int, error_prefix: str, used_ranks: Collection[int] = ()) -> int:
+def _parse_rank(text: str, ranks: int, error_prefix: str, used_ranks: Collection[int] = ()) -> int:
     """Return the rank in a text. Raise ConfigError unless it is below ``ranks`` and not among the ``used_ranks``."""
-    rank = _whole(text)
+    rank = _parse_whole_number(text)
     if not 0 <= rank < ranks:
         raise ConfigError(f"{error_prefix}: {text.strip()!r} is no rank. A rank is 0 .. {ranks - 1}.")
     if rank in used_ranks:

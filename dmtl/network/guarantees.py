@@ -22,7 +22,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.types import Screen
-from dmtl.network.robustness import Bounds, algebraic_connectivity, connectivity, margin, robustness
+from dmtl.network.robustness import (
+    Bounds,
+    compute_algebraic_connectivity,
+    compute_connectivity,
+    compute_margin,
+    compute_robustness,
+)
 
 __all__ = ["Finding", "HonestGraph"]
 
@@ -92,21 +98,24 @@ class HonestGraph:
     @cached_property
     def robust(self) -> Bounds:
         """Bounds on the largest r for which the graph is r-robust."""
-        return robustness(self.links)
+        return compute_robustness(self.links)
 
     @cached_property
     def mu(self) -> float:
         """A lower bound on the algebraic connectivity mu_2 of the honest ranks, with unit weights."""
-        return max(algebraic_connectivity(self.links) - self.lost, 0.0)
+        return max(compute_algebraic_connectivity(self.links) - self.lost, 0.0)
 
     @cached_property
     def connectivity(self) -> int | None:
         """The vertex connectivity, which is the fewest ranks whose loss disconnects the rest, or None if n > 200."""
-        return connectivity(self.links)
+        return compute_connectivity(self.links)
 
     @cached_property
     def allowance(self) -> float:
-        """The limit below which 2 rho b must stay for consensus with the given weights. ``_spectral`` derives it."""
+        """The limit below which 2 rho b must stay for consensus with the given weights.
+
+        ``_judge_by_spectrum`` derives it.
+        """
         return self.allowed(np.ones(len(self.links)))
 
     def allowed(self, factor: NDArray[np.float64]) -> float:
@@ -167,7 +176,11 @@ class HonestGraph:
 
     def averaging(self) -> Finding:
         """Judge a fixed weighted average."""
-        return Finding("impossible", "one Byzantine rank moves it without limit") if self.b else self._plain()
+        return (
+            Finding("impossible", "one Byzantine rank moves it without limit")
+            if self.b
+            else self._judge_without_attackers()
+        )
 
     def outvoting(self) -> Finding | None:
         """Judge a rule that keeps the local vector where at most b neighbours differ from all others."""
@@ -204,7 +217,7 @@ class HonestGraph:
         """
         if (self.byzantine > self.neighbours // 2).any():
             return Finding("impossible", "half or more of the values at some honest rank may be malicious")
-        if margin(self.links, self.neighbours // 2 + 1).most < 0:
+        if compute_margin(self.links, self.neighbours // 2 + 1).most < 0:
             return Finding("impossible", "two groups stay apart: each member receives mostly from its own group")
         return Finding("possible", "nothing is proven but that no two groups are stuck")
 
@@ -219,24 +232,24 @@ class HonestGraph:
         rank, where mu_2 = 2q, the necessary and the sufficient condition meet.
         """
         if self.b and self.even:
-            return self._spectral(4 * self.b - 2, "4b - 2", 2 * self.b, self.allowance)
-        return self._spectral(4 * self.b, "4b", 2 * self.b, self.allowance)
+            return self._judge_by_spectrum(4 * self.b - 2, "4b - 2", 2 * self.b, self.allowance)
+        return self._judge_by_spectrum(4 * self.b, "4b", 2 * self.b, self.allowance)
 
     def clipping_at_radius(self) -> Finding:
         """Judge CS_He and self-centred clipping at their adaptive radius: rho = 25/16, proved in ``cs-he``."""
-        return self._spectral(25 / 8 * self.b, "25/8 b", self.b + 1, self.allowance)
+        return self._judge_by_spectrum(25 / 8 * self.b, "25/8 b", self.b + 1, self.allowance)
 
     def dropping_farthest(self) -> Finding:
         """Judge GTS and RTC, which give the weight B of the farthest neighbours to the local vector: rho = 4."""
-        return self._spectral(8 * self.b, "8b", self.b + 1, self.allowance)
+        return self._judge_by_spectrum(8 * self.b, "8b", self.b + 1, self.allowance)
 
     def averaging_nearest(self) -> Finding:
         """Judge NNA, which is like ``dropping_farthest`` but divides the remaining weights by their sum 1 - B."""
         remaining_weight = 1.0 - self.b * self.heaviest
         allowance = self.allowed(1.0 / remaining_weight) if (remaining_weight > 0).all() else 0.0
-        return self._spectral(8 * self.b, "8b", self.b + 1, allowance)
+        return self._judge_by_spectrum(8 * self.b, "8b", self.b + 1, allowance)
 
-    def _spectral(self, load: float, formula: str, min_outsiders: int, allowance: float) -> Finding:
+    def _judge_by_spectrum(self, load: float, formula: str, min_outsiders: int, allowance: float) -> Finding:
         """Judge a robust sum F with |F - sum_H w_j (x_j - x)|^2 <= rho B sum_H w_j |x_j - x|^2 for all messages.
 
         ``load`` is 2 rho b, and ``formula`` is its text in the finding. ``min_outsiders`` is the fewest neighbours
@@ -251,7 +264,7 @@ class HonestGraph:
         below 0 if t < 2/M - 1 for M >= 1, and if t < 1 for M <= 1, where M may be taken as 1.
         """
         if not self.b:
-            return self._plain()
+            return self._judge_without_attackers()
         if stuck_finding := self._find_stuck_sets(min_outsiders):
             return stuck_finding
         if load < allowance:
@@ -263,7 +276,7 @@ class HonestGraph:
             return Finding("possible", f"{inequality}, which is proof with equal weights of 1 / mu_max or less only")
         return Finding("possible", f"{formula} = {load:g} >= mu_2 = {self.mu:.3g}, neither proved nor excluded")
 
-    def _plain(self) -> Finding:
+    def _judge_without_attackers(self) -> Finding:
         """Judge a weighted average without Byzantine ranks. It needs positive weights, including the self weights."""
         has_positive_weights = bool((self.weights[self.links] > 0).all() and (self.weights.diagonal() > 0).all())
         if self.robust.least >= 1 and has_positive_weights:

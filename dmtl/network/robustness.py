@@ -27,11 +27,19 @@ from networkx.algorithms.connectivity import build_auxiliary_node_connectivity, 
 from networkx.algorithms.flow import build_residual_network
 from numpy.typing import NDArray
 
-__all__ = ["EXACT", "Bounds", "algebraic_connectivity", "connectivity", "joint_robustness", "margin", "robustness"]
+__all__ = [
+    "MAX_EXACT_RANKS",
+    "Bounds",
+    "compute_algebraic_connectivity",
+    "compute_connectivity",
+    "compute_joint_robustness",
+    "compute_margin",
+    "compute_robustness",
+]
 
-EXACT = 20
+MAX_EXACT_RANKS = 20
 """The largest number of ranks for which all sets are tried."""
-_NONE = 10_000
+_UNBOUNDED = 10_000
 """A stand-in for infinity, which exceeds the number of outsiders of any rank."""
 
 Links = NDArray[np.bool_]
@@ -56,47 +64,47 @@ class Bounds(NamedTuple):
         return str(self.least) if self.exact else f"{self.least} .. {self.most}"
 
 
-def robustness(links: Links) -> Bounds:
+def compute_robustness(links: Links) -> Bounds:
     """Return bounds on the largest r for which the graph is r-robust. By convention, r is 1 for a single rank."""
-    return margin(links, np.zeros(len(links), np.int64)) if len(links) > 1 else Bounds(1, 1)
+    return compute_margin(links, np.zeros(len(links), np.int64)) if len(links) > 1 else Bounds(1, 1)
 
 
-def margin(links: Links, thresholds: Counts) -> Bounds:
+def compute_margin(links: Links, thresholds: Counts) -> Bounds:
     """Return bounds on the minimum, over pairs of disjoint sets, of the largest margin of a member of the pair.
 
     The margin of a rank is its number of outsiders minus its entry in ``thresholds`` (n,), which is the number of
     outsiders that it takes to change its value. If the result is at least 0, no two sets stay apart for ever. With
     thresholds of 0, the result is the robustness. The graph must have at least two ranks.
     """
-    thresholds = np.minimum(thresholds, _NONE // 2)
-    if len(links) <= EXACT:
-        exact_margin = _worst(_reach(links, thresholds))
+    thresholds = np.minimum(thresholds, _UNBOUNDED // 2)
+    if len(links) <= MAX_EXACT_RANKS:
+        exact_margin = _find_worst_pair_margin(_tabulate_margins(links, thresholds))
         return Bounds(exact_margin, exact_margin)
-    upper_bound = min(_of_sweep(links, thresholds), _of_singles(links, thresholds))
-    return Bounds(min(upper_bound, _of_cuts(links) - int(thresholds.max())), upper_bound)
+    upper_bound = min(_bound_margin_by_sweep(links, thresholds), _bound_margin_by_singletons(links, thresholds))
+    return Bounds(min(upper_bound, _bound_robustness_below(links) - int(thresholds.max())), upper_bound)
 
 
-def joint_robustness(links: Links, r: int) -> int | None:
+def compute_joint_robustness(links: Links, r: int) -> int | None:
     """Return the largest s <= n for which the graph is (r, s)-robust, 0 if it is not r-robust, or None for large n.
 
     With f Byzantine ranks in all, each of which sends the same message to all neighbours, W-MSR reaches consensus if
     and only if the graph is (f + 1, f + 1)-robust.
     """
     n = len(links)
-    if n > EXACT:
+    if n > MAX_EXACT_RANKS:
         return None
     if n < 2:
         return n
     reached_counts, set_sizes = np.zeros(1 << n, np.int16), np.zeros(1 << n, np.int16)
     for rank in range(n):
-        _with(reached_counts, rank)[...] += _outsiders(links, rank) >= r
-        _with(set_sizes, rank)[...] += 1
-    reached_counts[reached_counts == set_sizes] = _NONE  # The definition exempts such a set.
-    reached_counts[0] = _NONE
-    return min(n, int((reached_counts[1:-1] + _least_of_subsets(reached_counts)[-2:0:-1]).min()))
+        _view_sets_containing(reached_counts, rank)[...] += _count_outsiders(links, rank) >= r
+        _view_sets_containing(set_sizes, rank)[...] += 1
+    reached_counts[reached_counts == set_sizes] = _UNBOUNDED  # The definition exempts such a set.
+    reached_counts[0] = _UNBOUNDED
+    return min(n, int((reached_counts[1:-1] + _minimise_over_subsets(reached_counts)[-2:0:-1]).min()))
 
 
-def connectivity(links: Links, lost_count: int = 0) -> int | None:
+def compute_connectivity(links: Links, lost_count: int = 0) -> int | None:
     """Return the vertex connectivity after the worst loss of ``lost_count`` ranks, or None above 200 ranks.
 
     The worst loss takes members of a minimum cut, so each lost rank reduces the connectivity by one.
@@ -107,10 +115,10 @@ def connectivity(links: Links, lost_count: int = 0) -> int | None:
         return 0
     if np.array_equal(links, links.T):
         return max(int(nx.node_connectivity(nx.from_numpy_array(links))) - lost_count, 0)
-    return max(_directed_connectivity(links) - lost_count, 0)
+    return max(_compute_directed_connectivity(links) - lost_count, 0)
 
 
-def _directed_connectivity(links: Links) -> int:
+def _compute_directed_connectivity(links: Links) -> int:
     """Return the fewest ranks whose removal leaves a directed graph not strongly connected.
 
     networkx follows paths from one rank to the others and not back, and so finds a number that is too large. Among more
@@ -132,27 +140,29 @@ def _directed_connectivity(links: Links) -> int:
     return min_cut_size
 
 
-def algebraic_connectivity(links: Links) -> float:
+def compute_algebraic_connectivity(links: Links) -> float:
     """Return mu_2, the second smallest eigenvalue of the undirected Laplacian with unit weights, or 0 for one rank."""
     if len(links) < 2:
         return 0.0
     # The value is rounded so that floating-point noise does not decide a bound.
-    return round(float(np.linalg.eigvalsh(_laplacian(links))[1]), 9) + 0.0
+    return round(float(np.linalg.eigvalsh(_build_laplacian(links))[1]), 9) + 0.0
 
 
-def _laplacian(links: Links) -> NDArray[np.float64]:
+def _build_laplacian(links: Links) -> NDArray[np.float64]:
     undirected_links = (links | links.T).astype(np.float64)
     laplacian: NDArray[np.float64] = np.diag(undirected_links.sum(axis=1)) - undirected_links
     return laplacian
 
 
-def _with(table: Reach, rank: int) -> Reach:
+def _view_sets_containing(table: Reach, rank: int) -> Reach:
     """Return a view of the entries of the sets that contain ``rank``."""
     return table.reshape(-1, 2, 1 << rank)[:, 1]
 
 
-def _outsiders(links: Links, rank: int) -> NDArray[np.uint8]:
-    """Return the number of outsiders of ``rank`` in each set that contains it, in the shape of ``_with``."""
+def _count_outsiders(links: Links, rank: int) -> NDArray[np.uint8]:
+    """Return the number of outsiders of ``rank`` in each set that contains it, in the shape of
+    ``_view_sets_containing``.
+    """
     n = len(links)
     sets = np.arange(1 << n, dtype=np.uint32).reshape(-1, 2, 1 << rank)[:, 1]
     senders = np.uint32(sum(1 << int(source) for source in np.flatnonzero(links[rank])))
@@ -160,24 +170,24 @@ def _outsiders(links: Links, rank: int) -> NDArray[np.uint8]:
     return count
 
 
-def _reach(links: Links, thresholds: Counts) -> Reach:
+def _tabulate_margins(links: Links, thresholds: Counts) -> Reach:
     """Return the largest margin of a member of each set. The empty set gets a huge margin, which excludes it."""
     n = len(links)
-    margins = np.full(1 << n, -_NONE, np.int16)
+    margins = np.full(1 << n, -_UNBOUNDED, np.int16)
     for rank in range(n):
-        member_margins = _with(margins, rank)
-        np.maximum(member_margins, _outsiders(links, rank) - np.int16(thresholds[rank]), out=member_margins)
-    margins[0] = _NONE
+        member_margins = _view_sets_containing(margins, rank)
+        np.maximum(member_margins, _count_outsiders(links, rank) - np.int16(thresholds[rank]), out=member_margins)
+    margins[0] = _UNBOUNDED
     return margins
 
 
-def _worst(margins: Reach) -> int:
+def _find_worst_pair_margin(margins: Reach) -> int:
     """Return the minimum, over all pairs of disjoint sets, of the larger of their two ``margins``."""
     # The complement of set s has the index 2^n - 1 - s.
-    return int(np.maximum(margins[1:-1], _least_of_subsets(margins)[-2:0:-1]).min())
+    return int(np.maximum(margins[1:-1], _minimise_over_subsets(margins)[-2:0:-1]).min())
 
 
-def _least_of_subsets(table: Reach) -> Reach:
+def _minimise_over_subsets(table: Reach) -> Reach:
     """Return, for each set, the smallest entry of the table among its subsets."""
     minima = table.copy()
     for rank in range(len(table).bit_length() - 1):
@@ -186,7 +196,7 @@ def _least_of_subsets(table: Reach) -> Reach:
     return minima
 
 
-def _of_cuts(links: Links) -> int:
+def _bound_robustness_below(links: Links) -> int:
     """Return a lower bound on the robustness.
 
     One of two disjoint sets S has at most n / 2 members, and at least mu_2 |S| (n - |S|) / n links lead to its
@@ -194,30 +204,30 @@ def _of_cuts(links: Links) -> int:
     """
     n = len(links)
     if np.array_equal(links, links.T):
-        return ceil(algebraic_connectivity(links) * ((n + 1) // 2) / n - 1e-9)
+        return ceil(compute_algebraic_connectivity(links) * ((n + 1) // 2) / n - 1e-9)
     graph = nx.from_numpy_array(links.T, create_using=nx.DiGraph)
     condensation = nx.condensation(graph)
     return int(sum(degree == 0 for _, degree in condensation.in_degree()) == 1)
 
 
-def _of_sweep(links: Links, thresholds: Counts) -> int:
+def _bound_margin_by_sweep(links: Links, thresholds: Counts) -> int:
     """Return an upper bound on the margin, by sorting the ranks along the Fiedler vector and trying every cut."""
-    order = np.argsort(np.linalg.eigh(_laplacian(links))[1][:, 1], kind="stable")
+    order = np.argsort(np.linalg.eigh(_build_laplacian(links))[1][:, 1], kind="stable")
     sorted_links, sorted_thresholds = links[np.ix_(order, order)], thresholds[order, None]
     # Entry (i, t) is the number of sources of rank i among the first t + 1 ranks.
     prefix_counts = np.cumsum(sorted_links, axis=1, dtype=np.int64)[:, :-1]
     suffix_counts = sorted_links.sum(axis=1, keepdims=True) - prefix_counts
     is_in_prefix = np.arange(len(links))[:, None] <= np.arange(len(links) - 1)
     margins = (
-        np.where(is_in_prefix, suffix_counts - sorted_thresholds, -_NONE).max(axis=0),
-        np.where(is_in_prefix, -_NONE, prefix_counts - sorted_thresholds).max(axis=0),
+        np.where(is_in_prefix, suffix_counts - sorted_thresholds, -_UNBOUNDED).max(axis=0),
+        np.where(is_in_prefix, -_UNBOUNDED, prefix_counts - sorted_thresholds).max(axis=0),
     )
     return int(np.maximum(*margins).min())
 
 
-def _of_singles(links: Links, thresholds: Counts) -> int:
+def _bound_margin_by_singletons(links: Links, thresholds: Counts) -> int:
     """Return an upper bound on the margin, from pairs of single ranks and from one rank against all others."""
     singleton_margins = links.sum(axis=1) - thresholds
     complement_margins = links - thresholds[:, None]
-    np.fill_diagonal(complement_margins, -_NONE)
+    np.fill_diagonal(complement_margins, -_UNBOUNDED)
     return int(min(np.sort(singleton_margins)[1], np.maximum(singleton_margins, complement_margins.max(axis=0)).min()))

@@ -2,8 +2,9 @@
 
 Theory of operation
 -------------------
-Up to ``DENSE`` ranks LAPACK gets the whole matrix. Beyond, Lanczos' iteration finds both ends of the spectrum from
-products with the sparse matrix, among the vectors that sum to 0. It keeps three vectors. It ends in one of three ways:
+Up to ``MAX_DENSE_RANKS`` ranks LAPACK gets the whole matrix. Beyond, Lanczos' iteration finds both ends of the spectrum
+from products with the sparse matrix, among the vectors that sum to 0. It keeps three vectors. It ends in one of three
+ways:
 
 * It runs out of directions. The graph then has few distinct eigenvalues, as a hypercube or a star has, and all of them
   are known.
@@ -30,9 +31,9 @@ from numpy.typing import NDArray
 
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["DENSE", "Laplacian", "Mode"]
+__all__ = ["MAX_DENSE_RANKS", "Laplacian", "Mode"]
 
-DENSE = 2048
+MAX_DENSE_RANKS = 2048
 """The largest number of ranks for which a dense matrix (n, n) is built. It takes 34 MB, and its eigenvalues a second.
 """
 _LEAST, _MOST = 200, 3000
@@ -79,18 +80,18 @@ class Laplacian:
 
         For a large graph, each distinct value appears once, and the result is None if there are more than a few.
         """
-        if self.size <= DENSE:
+        if self.size <= MAX_DENSE_RANKS:
             return np.linalg.eigvalsh(self.dense())[1:]
-        return self._search.values if self._search.exhausted else None
+        return self._lanczos_result.values if self._lanczos_result.exhausted else None
 
     @cached_property
-    def ends(self) -> tuple[float, float]:
+    def extreme_values(self) -> tuple[float, float]:
         """The eigenvalues lambda_2 and lambda_n, which are both 0 for one rank.
 
         For a large graph, they may be accurate to only four and two digits.
         """
         if self.values is None:
-            return self.slowest.value, float(self._search.values[-1])
+            return self.slowest_mode.value, float(self._lanczos_result.values[-1])
         return (float(self.values[0]), float(self.values[-1])) if len(self.values) else (0.0, 0.0)
 
     @property
@@ -99,30 +100,30 @@ class Laplacian:
 
         They are powers of 1.01, and so the same on all machines.
         """
-        lambda_2, lambda_n = self.ends
+        lambda_2, lambda_n = self.extreme_values
         lower_bound = _MARGIN ** (floor(log(lambda_2, _MARGIN) - 0.9)) if lambda_2 > 0 else 0.0
         return lower_bound, _MARGIN ** ceil(log(lambda_n, _MARGIN) + 1.1) if lambda_n > 0 else 0.0
 
     @cached_property
-    def slowest(self) -> Mode:
+    def slowest_mode(self) -> Mode:
         """The eigenvalue lambda_2 and its eigenvector, for two ranks or more.
 
         If lambda_2 is a repeated eigenvalue, the choice of the vector does not depend on rounding errors.
         """
-        if self.size <= DENSE:
-            return _of_matrix(self.dense())
+        if self.size <= MAX_DENSE_RANKS:
+            return _compute_slowest_mode(self.dense())
         from scipy.sparse.csgraph import connected_components
 
-        component_count, component_labels = connected_components(self._sparse, directed=False)
+        component_count, component_labels = connected_components(self._sparse_matrix, directed=False)
         if component_count > 1:
-            return Mode(0.0, _direction(component_labels == 0))
-        if self._search.converged:
-            return self._search.lowest()
-        value, vector = _search(_negated_inverse(self._sparse), self.size).lowest()
+            return Mode(0.0, _centre_and_normalise(component_labels == 0))
+        if self._lanczos_result.converged:
+            return self._lanczos_result.compute_lowest_mode()
+        value, vector = _run_lanczos(_make_negated_inverse(self._sparse_matrix), self.size).compute_lowest_mode()
         return Mode(-1 / value, vector)
 
     @cached_property
-    def _sparse(self) -> Any:
+    def _sparse_matrix(self) -> Any:
         from scipy.sparse import csr_array, diags_array  # It is imported late, because most runs do not need it.
 
         links = csr_array((self.weights, tuple(self.edges.T)), (self.size, self.size), np.float64)
@@ -130,11 +131,11 @@ class Laplacian:
         return diags_array(links.sum(axis=1)) - links
 
     @cached_property
-    def _search(self) -> _Search:
-        return _search(self._sparse.dot, self.size)
+    def _lanczos_result(self) -> _Search:
+        return _run_lanczos(self._sparse_matrix.dot, self.size)
 
 
-def _of_matrix(matrix: Mat) -> Mode:
+def _compute_slowest_mode(matrix: Mat) -> Mode:
     """Return lambda_2 and its eigenvector for a dense Laplacian (n, n)."""
     shift = 1.0 + 2.0 * np.trace(matrix)  # It exceeds all eigenvalues, so the constant vector comes last.
     values, vectors = np.linalg.eigh(matrix + shift / len(matrix))
@@ -144,7 +145,7 @@ def _of_matrix(matrix: Mat) -> Mode:
     return Mode(max(float(values[0]), 0.0), column / np.linalg.norm(column))
 
 
-def _negated_inverse(matrix: Any) -> Product:
+def _make_negated_inverse(matrix: Any) -> Product:
     """Return a function that multiplies a vector by -L^-1, up to a constant vector.
 
     The Laplacian L of a connected graph is invertible once the row and the column of one rank are removed.
@@ -169,19 +170,19 @@ class _Search(NamedTuple):
     exhausted: bool
     """Whether all estimates are eigenvalues, and the matrix has no others."""
 
-    def lowest(self) -> Mode:
+    def compute_lowest_mode(self) -> Mode:
         """Return the lowest eigenvalue with its vector. The directions were not stored, so they are computed again."""
         vector = np.zeros(self.size)
-        for coefficient, (direction, _, _) in zip(self.shares, _steps(self.product, self.size), strict=False):
+        for coefficient, (direction, _, _) in zip(self.shares, _iterate_lanczos(self.product, self.size), strict=False):
             vector += coefficient * direction
-        return Mode(float(self.values[0]), _direction(vector))
+        return Mode(float(self.values[0]), _centre_and_normalise(vector))
 
 
-def _search(product: Product, size: int) -> _Search:
+def _run_lanczos(product: Product, size: int) -> _Search:
     """Run Lanczos' iteration until the lowest eigenvalue converges, or for ``_MOST`` steps."""
     from scipy.linalg import eigh_tridiagonal, eigvalsh_tridiagonal
 
-    steps, diagonal, off_diagonal = _steps(product, size), list[float](), list[float]()
+    steps, diagonal, off_diagonal = _iterate_lanczos(product, size), list[float](), list[float]()
     while True:
         previous_steps = len(diagonal)
         for _, alpha, beta in islice(steps, _LEAST):
@@ -195,9 +196,9 @@ def _search(product: Product, size: int) -> _Search:
             return _Search(product, size, values, coefficients[:, 0], has_converged, is_exhausted)
 
 
-def _steps(product: Product, size: int) -> Iterator[tuple[Vec, float, float]]:
+def _iterate_lanczos(product: Product, size: int) -> Iterator[tuple[Vec, float, float]]:
     """Yield each Lanczos direction (n,) with its diagonal and off-diagonal entry, until no new direction is left."""
-    direction = _direction(np.random.default_rng(0).standard_normal(size))
+    direction = _centre_and_normalise(np.random.default_rng(0).standard_normal(size))
     previous_direction, beta, max_alpha = direction, 0.0, 0.0
     while True:
         residual = product(direction) - beta * previous_direction
@@ -211,7 +212,7 @@ def _steps(product: Product, size: int) -> Iterator[tuple[Vec, float, float]]:
         previous_direction, direction = direction, residual / beta
 
 
-def _direction(vector: NDArray[Any]) -> Vec:
+def _centre_and_normalise(vector: NDArray[Any]) -> Vec:
     """Return the vector (n,) shifted to the sum 0 and scaled to the norm 1."""
     centred_vector: Vec = vector - vector.mean()
     return centred_vector / sqrt((centred_vector * centred_vector).sum())

@@ -11,9 +11,9 @@ from numpy.typing import NDArray
 from dmtl.core.types import View
 from dmtl.network.generators.common import from_edges
 from dmtl.network.topology import Topology
-from dmtl.network.weights import Graph, Links, Mixing, linked
+from dmtl.network.weights import Graph, Links, Mixing, build_links
 
-__all__ = ["Survivors", "parts"]
+__all__ = ["Survivors", "label_surviving_parts"]
 
 
 class Survivors(Topology):
@@ -33,14 +33,14 @@ class Survivors(Topology):
         links, values, self_weights = full_topology.mixing
         is_kept = is_working & np.isin(links.source, members)
         pairs = np.searchsorted(members, np.stack((links.source[is_kept], links.target[is_kept]), axis=1))
-        remaining_links = linked(pairs, len(members), directed=False)
+        remaining_links = build_links(pairs, len(members), directed=False)
         lost_weights = np.bincount(links.target, values * ~is_working, links.size)
         super().__init__(
-            self._graph(remaining_links),
+            self._copy_link_attributes(remaining_links),
             Mixing(remaining_links, values[is_kept], (self_weights + lost_weights)[members]),
         )
 
-    def _graph(self, remaining_links: Links) -> Graph:
+    def _copy_link_attributes(self, remaining_links: Links) -> Graph:
         """Return a graph of the remaining links, with the attributes that they have in the full topology."""
         full_graph: Any = self._whole.given
         if isinstance(full_graph, Links):
@@ -52,7 +52,7 @@ class Survivors(Topology):
             graph.edges[pair].update(full_graph.edges[ends])
         return graph
 
-    def rows(self, rank: int) -> NDArray[np.intp]:
+    def find_live_sources(self, rank: int) -> NDArray[np.intp]:
         """Return the indices of the sources that still work, among all sources of ``rank`` in the full topology."""
         start, end = self._whole.mixing.links.start[rank : rank + 2]
         return np.flatnonzero(self._working[start:end])
@@ -62,7 +62,9 @@ class Survivors(Topology):
         return super().view(int(np.searchsorted(self.members, rank)), seed, stochastic, colluders)
 
 
-def parts(topology: Topology, silent_links: Sequence[int]) -> tuple[NDArray[np.int64], NDArray[np.bool_]]:
+def label_surviving_parts(
+    topology: Topology, silent_links: Sequence[int]
+) -> tuple[NDArray[np.int64], NDArray[np.bool_]]:
     """Return the label (n,) of each rank's connected component, and a mask (m,) of the links that work both ways.
 
     ``silent_links`` are the indices, into ``Links.source``, of the links that have failed.

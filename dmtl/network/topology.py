@@ -16,20 +16,20 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec, View
-from dmtl.legacy import former_keywords
+from dmtl.legacy import accept_former_keywords
 from dmtl.network.generators.common import from_edges
-from dmtl.network.spectrum import DENSE, Laplacian
-from dmtl.network.weights import Graph, Links, Mixing, as_text, couplings_of, linked, links_of
+from dmtl.network.spectrum import MAX_DENSE_RANKS, Laplacian
+from dmtl.network.weights import Graph, Links, Mixing, as_text, build_links, get_couplings, to_links
 
 if TYPE_CHECKING:
     import networkx as nx
 
-__all__ = ["Facts", "Topology", "as_networkx", "facts"]
+__all__ = ["Facts", "Topology", "as_networkx", "compute_topology_facts"]
 
 Matrix = NDArray[np.float64]
 
 
-@former_keywords(matrix="weights")
+@accept_former_keywords(matrix="weights")
 class Topology:
     """A communication graph with its mixing weights.
 
@@ -120,7 +120,7 @@ class Topology:
         tuple of int
             Its in-neighbours, in ascending order.
         """
-        return _neighbours(self.mixing.links, rank)
+        return _get_neighbours(self.mixing.links, rank)
 
     def targets(self, rank: int) -> tuple[int, ...]:
         """Return the ranks to which a rank sends.
@@ -135,7 +135,7 @@ class Topology:
         tuple of int
             Its out-neighbours, in ascending order.
         """
-        return _neighbours(self._outgoing, rank)
+        return _get_neighbours(self._outgoing, rank)
 
     def view(self, rank: int, seed: int = 0, stochastic: bool = False, colluders: tuple[int, ...] = ()) -> View:
         """Create a rank's view of round 0.
@@ -168,28 +168,28 @@ class Topology:
             rank=rank,
             sources=sources,
             targets=targets,
-            weights=_freeze(self.mixing.row(rank)),
-            out_weights=_freeze(self._shares(rank, targets)),
-            couplings=_freeze(couplings_of(self.given, [(source, rank) for source in sources])),
+            weights=_to_read_only_array(self.mixing.row(rank)),
+            out_weights=_to_read_only_array(self._compute_out_weights(rank, targets)),
+            couplings=_to_read_only_array(get_couplings(self.given, [(source, rank) for source in sources])),
             seed=seed,
             stochastic=stochastic,
             colluders=colluders,
-            trust=_freeze(np.ones(len(sources))),
+            trust=_to_read_only_array(np.ones(len(sources))),
             round=0,
         )
 
-    def _shares(self, rank: int, targets: tuple[int, ...]) -> list[float]:
+    def _compute_out_weights(self, rank: int, targets: tuple[int, ...]) -> list[float]:
         """Return the weights (1 + k_out,) by which ``rank`` divides its mass between itself and its targets.
 
         They are its column of the mixing matrix if that sums to one, and otherwise equal, so that push-sum conserves
         mass.
         """
         start = int(self._outgoing.start[rank])
-        column = [float(self.mixing.own[rank]), *self._received[start : start + len(targets)].tolist()]
+        column = [float(self.mixing.own[rank]), *self._weights_by_source[start : start + len(targets)].tolist()]
         return column if abs(fsum(column) - 1.0) < 1e-12 else [1.0 / len(column)] * len(column)
 
     @cached_property
-    def _received(self) -> Vec:
+    def _weights_by_source(self) -> Vec:
         """The weight of each link (m,), ordered by source and then by target."""
         return self.mixing.values[np.argsort(self.mixing.links.source, kind="stable")]
 
@@ -201,7 +201,7 @@ def as_networkx(graph: Graph) -> nx.Graph | nx.DiGraph:
 
 def _make_mixing(graph: Graph, matrix: Matrix) -> Mixing:
     """Return the sparse form of a mixing matrix (n, n). Raise ConfigError if the matrix does not fit the graph."""
-    links = links_of(graph)
+    links = to_links(graph)
     if matrix.shape != (links.size, links.size):
         raise ConfigError(f"the weights have shape {matrix.shape} for {links.size} ranks. Make them square.")
     max_row_error = float(np.abs(matrix.sum(axis=1) - 1.0).max())
@@ -214,13 +214,13 @@ def _make_mixing(graph: Graph, matrix: Matrix) -> Mixing:
     return mixing
 
 
-def _neighbours(links: Links, rank: int) -> tuple[int, ...]:
+def _get_neighbours(links: Links, rank: int) -> tuple[int, ...]:
     """Return the ranks at the other ends of a rank's links."""
     start, end = links.start[rank : rank + 2].tolist()
     return tuple(links.source[start:end].tolist())
 
 
-def _freeze(values: Any) -> Matrix:
+def _to_read_only_array(values: Any) -> Matrix:
     array = np.array(values, dtype=np.float64)
     array.setflags(write=False)
     return array
@@ -230,8 +230,9 @@ def _freeze(values: Any) -> Matrix:
 class Facts:
     """The numerical properties of a topology. Degrees are in-degrees, and self-loops are left out.
 
-    Above ``spectrum.DENSE`` ranks the diameter is a lower bound, which is at least half the true value if links go both
-    ways. The three numbers that come from the second eigenvalue are then None unless the weights are symmetric.
+    Above ``spectrum.MAX_DENSE_RANKS`` ranks the diameter is a lower bound, which is at least half the true value if
+    links go both ways. The three numbers that come from the second eigenvalue are then None unless the weights are
+    symmetric.
     """
 
     ranks: int
@@ -259,34 +260,34 @@ class Facts:
     """The fewest ranks whose removal disconnects the rest. It is n - 1 for a complete graph, and None if n > 200."""
 
 
-def facts(topology: Topology) -> Facts:
+def compute_topology_facts(topology: Topology) -> Facts:
     """Return the degrees, diameter, spectral gap and other numerical properties of a topology."""
     import networkx as nx  # It is imported late, because a run does not need it.
 
     (links, values, self_weights), n = topology.mixing, topology.size
     unweighted_graph = as_networkx(links)
     column_sums = self_weights + np.bincount(links.source, values, n)
-    undirected_pairs = linked(links.pairs, n, directed=False).pairs
-    second_eigenvalue = _second_eigenvalue(topology)
+    undirected_pairs = build_links(links.pairs, n, directed=False).pairs
+    second_eigenvalue = _compute_second_eigenvalue(topology)
     return Facts(
         ranks=n,
         edges=len(links.pairs),
         least_degree=int(links.degree.min()),
         greatest_degree=int(links.degree.max()),
         mean_degree=float(links.degree.mean()),
-        diameter=_diameter(links),
+        diameter=_compute_diameter(links),
         directed=links.directed,
         bipartite_without_self_weight=not self_weights.any() and bool(nx.is_bipartite(unweighted_graph)),
         doubly_stochastic=bool(np.allclose(column_sums, 1.0, rtol=0.0, atol=1e-12)),
         second_eigenvalue=second_eigenvalue,
         spectral_gap=None if second_eigenvalue is None else 1.0 - second_eigenvalue,
-        rounds_to_1e6=None if second_eigenvalue is None else _rounds(second_eigenvalue),
-        algebraic_connectivity=Laplacian(n, undirected_pairs, np.ones(len(undirected_pairs))).ends[0],
+        rounds_to_1e6=None if second_eigenvalue is None else _count_rounds_to_1e6(second_eigenvalue),
+        algebraic_connectivity=Laplacian(n, undirected_pairs, np.ones(len(undirected_pairs))).extreme_values[0],
         vertex_connectivity=int(nx.node_connectivity(unweighted_graph)) if n <= 200 else None,
     )
 
 
-def _diameter(links: Links) -> int | None:
+def _compute_diameter(links: Links) -> int | None:
     """Return the length of the longest shortest path, or None if some rank cannot reach another.
 
     For a large graph, the result is a lower bound, from the paths of rank 0 and of the rank farthest from it.
@@ -295,7 +296,7 @@ def _diameter(links: Links) -> int | None:
     from scipy.sparse.csgraph import shortest_path
 
     graph = csr_array((np.ones(len(links.source)), links.source, links.start), (links.size, links.size))
-    if links.size <= DENSE:
+    if links.size <= MAX_DENSE_RANKS:
         max_distance = shortest_path(graph, "D", unweighted=True).max()
     else:
         distances_from_zero = shortest_path(graph.T, "D", unweighted=True, indices=0)
@@ -304,10 +305,10 @@ def _diameter(links: Links) -> int | None:
     return int(max_distance) if np.isfinite(max_distance) else None
 
 
-def _second_eigenvalue(topology: Topology) -> float | None:
+def _compute_second_eigenvalue(topology: Topology) -> float | None:
     """Return the second largest absolute eigenvalue of the weights, or None for a large asymmetric matrix."""
     mixing = topology.mixing
-    if topology.size <= DENSE:
+    if topology.size <= MAX_DENSE_RANKS:
         values = np.linalg.eigvalsh(topology.matrix) if mixing.symmetric else np.linalg.eigvals(topology.matrix)
         return float(np.sort(np.abs(values))[-2]) if topology.size > 1 else 0.0
     if not mixing.symmetric:
@@ -315,7 +316,7 @@ def _second_eigenvalue(topology: Topology) -> float | None:
     return max(map(abs, mixing.extremes()))
 
 
-def _rounds(second_eigenvalue: float) -> int | None:
+def _count_rounds_to_1e6(second_eigenvalue: float) -> int | None:
     """Return the number of rounds until disagreement has shrunk by a factor of 1e6, or None if it never does."""
     if second_eigenvalue < 1e-12:
         return 1

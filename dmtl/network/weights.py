@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias, Union
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.arrays import distinct
+from dmtl.core.arrays import find_unique
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, Vec
 from dmtl.network.spectrum import Laplacian
@@ -33,16 +33,16 @@ __all__ = [
     "Links",
     "Mixing",
     "Rule",
-    "adjacency",
     "as_text",
-    "couplings_of",
-    "eccentricity",
+    "build_adjacency_matrix",
+    "build_links",
+    "compute_eccentricity",
+    "get_couplings",
     "laplacian",
-    "linked",
-    "links_of",
     "max_degree",
     "metropolis",
-    "suited",
+    "resolve_weights",
+    "to_links",
     "uniform",
 ]
 
@@ -119,7 +119,7 @@ class Mixing(NamedTuple):
 
     def extremes(self) -> tuple[float, float]:
         """Return the lowest and the highest eigenvalue other than 1, for the symmetric part of the link weights."""
-        lambda_2, lambda_n = self.laplacian(np.ones(self.links.size, np.bool_)).ends
+        lambda_2, lambda_n = self.laplacian(np.ones(self.links.size, np.bool_)).extreme_values
         return 1.0 - lambda_n, 1.0 - lambda_2
 
     def row(self, rank: int) -> Vec:
@@ -163,7 +163,7 @@ class Rule:
 
     def on(self, graph: Graph) -> Mixing:
         """Return the sparse mixing weights of a graph, with self weights that make each row sum to one."""
-        links = links_of(graph)
+        links = to_links(graph)
         values = self._weigh(links)
         # fsum rounds once, which leaves the exact sum of a row nearest to 1.
         row_bounds = zip(links.start[:-1].tolist(), links.start[1:].tolist(), strict=True)
@@ -172,7 +172,7 @@ class Rule:
         return Mixing(links, values, np.array(self_weights))
 
 
-def links_of(graph: Graph) -> Links:
+def to_links(graph: Graph) -> Links:
     """Return the links of a graph. Raise ConfigError unless its nodes are 0 .. n-1."""
     if isinstance(graph, Links):
         return graph
@@ -182,10 +182,12 @@ def links_of(graph: Graph) -> Links:
             f"the graph's {n} nodes are not named 0 .. {max(n - 1, 0)}. A rank is a number from 0 on: "
             f"use networkx.convert_node_labels_to_integers."
         )
-    return linked(np.array([edge[:2] for edge in graph.edges], np.int64).reshape(-1, 2), n, bool(graph.is_directed()))
+    return build_links(
+        np.array([edge[:2] for edge in graph.edges], np.int64).reshape(-1, 2), n, bool(graph.is_directed())
+    )
 
 
-def linked(pairs: Ranks, n: int, directed: bool) -> Links:
+def build_links(pairs: Ranks, n: int, directed: bool) -> Links:
     """Return the links among n ranks from ``pairs`` (m, 2) of source and target. Self-loops are left out."""
     source, target = pairs[pairs[:, 0] != pairs[:, 1]].T
     if not directed:
@@ -195,12 +197,12 @@ def linked(pairs: Ranks, n: int, directed: bool) -> Links:
 
 def _order_links(target: Ranks, source: Ranks, n: int, directed: bool) -> Links:
     """Return the links sorted by target and then by source, without repeats."""
-    link_keys = distinct(target * n + source)
+    link_keys = find_unique(target * n + source)
     start = np.concatenate(([0], np.cumsum(np.bincount(link_keys // n, minlength=n))))
     return Links(start.astype(np.int64), link_keys % n, directed)
 
 
-def eccentricity(links: Links, ranks: Iterable[int]) -> int:
+def compute_eccentricity(links: Links, ranks: Iterable[int]) -> int:
     """Return the number of rounds until a message from every rank has reached each of ``ranks``.
 
     The graph must be connected. If ``ranks`` are all its ranks, the result is the diameter. This search takes less time
@@ -217,7 +219,7 @@ def eccentricity(links: Links, ranks: Iterable[int]) -> int:
     return max_rounds
 
 
-def couplings_of(graph: Graph, pairs: Sequence[Sequence[int]]) -> list[float]:
+def get_couplings(graph: Graph, pairs: Sequence[Sequence[int]]) -> list[float]:
     """Return the attribute "weight" of each link in ``pairs``, or 1 for a link without it."""
     if isinstance(graph, Links):
         return [1.0] * len(pairs)
@@ -231,9 +233,9 @@ def as_text(graph: Graph) -> str:
     return repr(sorted(map(repr, graph.edges(data=True))))
 
 
-def adjacency(graph: Graph) -> NDArray[np.bool_]:
+def build_adjacency_matrix(graph: Graph) -> NDArray[np.bool_]:
     """Return a matrix (n, n) whose entry (i, j) says whether rank i receives from rank j, without self-loops."""
-    links = links_of(graph)
+    links = to_links(graph)
     matrix = np.zeros((links.size, links.size), dtype=np.bool_)
     matrix[links.target, links.source] = True
     return matrix
@@ -288,11 +290,11 @@ def laplacian(links: Links) -> Vec:
         return np.zeros(0)
     spectrum = Laplacian(n, links.pairs, np.ones(len(links.source) // 2))
     # The weight is rounded, because eigenvalues differ in their last bits from machine to machine and ranks must agree.
-    best_weight = round(2.0 / sum(spectrum.bounds if spectrum.values is None else spectrum.ends), 12)
+    best_weight = round(2.0 / sum(spectrum.bounds if spectrum.values is None else spectrum.extreme_values), 12)
     return np.full(len(links.source), min(best_weight, (1.0 - 1.0 / n) / float(degree.max())))
 
 
-def suited(name: str, graph: Graph) -> str:
+def resolve_weights(name: str, graph: Graph) -> str:
     """Return the name of the rule for weights. 'auto' becomes 'metropolis', or 'uniform' for a directed graph."""
     if name != "auto":
         return name

@@ -10,22 +10,22 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal
 
-from dmtl.algorithms.coupled.in_a_loop import Coupling, has_form
+from dmtl.algorithms.coupled.in_a_loop import Coupling, has_loop_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Method
-from dmtl.experiment.settings import combine, gathered, spelled, to_spec
+from dmtl.experiment.settings import combine_settings, merge_options, normalise_specs, to_spec
 from dmtl.peer._exchange.backend import PeerBackend, SingleRankBackend
 from dmtl.peer._tensors.names import BY_DEFAULT
-from dmtl.peer.options import MARK, read_options
+from dmtl.peer.options import OPTIONS_FLAG, read_options
 from dmtl.peer.peer import Peer, close_at_exit
-from dmtl.peer.pieces import Loop, coupling_of
+from dmtl.peer.pieces import Loop, make_coupling
 from dmtl.peer.process_groups import hide_ranks_from_accelerate
-from dmtl.runtime.observers import warn
+from dmtl.runtime.observers import issue_warnings
 
-__all__ = ["MARK", "build_settings", "join", "override_settings", "resolve_method", "thread_context"]
+__all__ = ["OPTIONS_FLAG", "build_settings", "join", "override_settings", "resolve_method", "thread_context"]
 
-PATIENCE = 3600.0
+DEFAULT_LOOP_PATIENCE = 3600.0
 """The seconds that a neighbour may train between two exchanges, unless ``patience`` is given."""
 COMPONENTS_MODULE = "dmtl.peer.pieces"
 AVERAGE = "average"
@@ -157,16 +157,16 @@ def join(
 
 def _warn_of_substitute(coupling: Coupling) -> None:
     """Warn if a training loop runs another method than the one named; 'auto' promises no particular one."""
-    from dmtl.experiment.registry import find, named
+    from dmtl.experiment.registry import find_component, get_component_name
 
     method_class = coupling.form.kind
-    if coupling.name != "auto" and find("algorithm", coupling.name) is not method_class:
-        actual_name = named("algorithm", f"{method_class.__module__}:{method_class.__name__}")
+    if coupling.name != "auto" and find_component("algorithm", coupling.name) is not method_class:
+        actual_name = get_component_name("algorithm", f"{method_class.__module__}:{method_class.__name__}")
         text = (
             f"in a training loop, method={coupling.name!r} runs {actual_name!r}, "
             f"which 'dmtl show {actual_name}' describes."
         )
-        warn([f"{text} Write method={actual_name!r} for new runs."])
+        issue_warnings([f"{text} Write method={actual_name!r} for new runs."])
 
 
 def resolve_method(method: str | Method) -> InnerOuter | Coupling | None:
@@ -174,54 +174,54 @@ def resolve_method(method: str | Method) -> InnerOuter | Coupling | None:
 
     Raises ConfigError for a method that cannot run in a training loop, or has settings that the optimiser decides.
     """
-    from dmtl.experiment.registry import find, names
-    from dmtl.experiment.specs import make
+    from dmtl.experiment.registry import find_component, list_component_names
+    from dmtl.experiment.specs import make_from_spec
 
     if method == AVERAGE or isinstance(method, InnerOuter):
         return None if isinstance(method, str) else method
     spec = to_spec("algorithm", method, "method")
-    method_class = find("algorithm", spec["name"]) if isinstance(method, str) else type(method)
-    if has_form(method_class):
-        return coupling_of(method)
+    method_class = find_component("algorithm", spec["name"]) if isinstance(method, str) else type(method)
+    if has_loop_form(method_class):
+        return make_coupling(method)
     if not issubclass(method_class, InnerOuter):
-        method_classes = {name: find("algorithm", name) for name in names("algorithm")}
+        method_classes = {name: find_component("algorithm", name) for name in list_component_names("algorithm")}
         allowed_names = [
             name
             for name, method_class in method_classes.items()
-            if issubclass(method_class, InnerOuter) or has_form(method_class)
+            if issubclass(method_class, InnerOuter) or has_loop_form(method_class)
         ]
         raise ConfigError(f"method is {method!r}. Allowed: {', '.join([AVERAGE, *allowed_names])}.")
     if optimiser_settings := _OPTIMISER_SETTINGS & spec.keys():
         raise ConfigError(f"method is {method!r}, and {min(optimiser_settings)} is up to your optimiser. Leave it out.")
-    local_step_method: InnerOuter = make("algorithm", spec)
+    local_step_method: InnerOuter = make_from_spec("algorithm", spec)
     return local_step_method
 
 
 def build_settings(flags: Mapping[str, Any], method: InnerOuter | Coupling | None = None) -> dict[str, Any]:
     """Return the settings of a run, from the arguments of ``join`` and the options of environment and command line."""
-    from dmtl.experiment._defence.budget import with_budget
-    from dmtl.experiment.config import OPEN_END, load
-    from dmtl.experiment.specs import make, make_screen
+    from dmtl.experiment._defence.budget import fill_budgets
+    from dmtl.experiment.config import OPEN_END, parse_config
+    from dmtl.experiment.specs import make_from_spec, make_screen
 
     option_layers = read_options()
     config_files = [options["config"] for options in option_layers if "config" in options]
-    raw_settings = gathered({**flags, "config": config_files[-1]} if config_files else flags)
+    raw_settings = merge_options({**flags, "config": config_files[-1]} if config_files else flags)
     for options in option_layers:
         run_options = {key: value for key, value in options.items() if key not in ("config", "assignments", "method")}
-        raw_settings = combine(raw_settings, run_options, options.get("assignments", ()))
-    raw_settings = _normalise(raw_settings)
+        raw_settings = combine_settings(raw_settings, run_options, options.get("assignments", ()))
+    raw_settings = _normalise_settings(raw_settings)
     algorithm: dict[str, Any] = {"name": f"{COMPONENTS_MODULE}:OwnLoop"}
     if isinstance(method, Coupling):
         algorithm |= {"coupling": method.name}
     elif method is not None:
         algorithm |= {"vectors": method.outer().vectors, "renormalises": method.renormalises}
         algorithm |= {"needs_plain_links": method.needs_plain_links, "stable_between": method.stable_between}
-    config = load(raw_settings)
+    config = parse_config(raw_settings)
     if config.screen[-1] != {"name": "auto"}:  # The screen 'auto' is chosen later, for the network.
-        make_screen(with_budget(config.screen))  # Check it now, although a single rank never uses it.
-    make("topology", config.topology)
+        make_screen(fill_budgets(config.screen))  # Check it now, although a single rank never uses it.
+    make_from_spec("topology", config.topology)
     return {
-        "patience": PATIENCE,
+        "patience": DEFAULT_LOOP_PATIENCE,
         "name": Path(sys.argv[0]).stem or "loop",
         "eval_every": 1,
         **raw_settings,
@@ -238,35 +238,44 @@ def build_settings(flags: Mapping[str, Any], method: InnerOuter | Coupling | Non
 def override_settings(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
     """Return a result of ``build_settings`` with ``changes`` applied, which are keyword arguments as for ``join``."""
     faults = {key: changes.get(key) for key in ("byzantine", "attack", "poison")}
-    raw_settings = gathered({key: value for key, value in changes.items() if key not in faults})
-    return {**settings, **_normalise(combine({"byzantine": settings.get("byzantine")} | raw_settings, faults))}
+    raw_settings = merge_options({key: value for key, value in changes.items() if key not in faults})
+    return {
+        **settings,
+        **_normalise_settings(combine_settings({"byzantine": settings.get("byzantine")} | raw_settings, faults)),
+    }
 
 
-def _normalise(raw_settings: Mapping[str, Any]) -> dict[str, Any]:
+def _normalise_settings(raw_settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return settings in a canonical form that ranks can compare; raise ConfigError for any that the loop decides."""
     settings = {
-        key: spelled(key, value) for key, value in raw_settings.items() if key not in (*_LOOP_SETTINGS, *_ROW_SETTINGS)
+        key: normalise_specs(key, value)
+        for key, value in raw_settings.items()
+        if key not in (*_LOOP_SETTINGS, *_ROW_SETTINGS)
     }
     forbidden_keys = [key for key in _LOOP_SETTINGS if key in raw_settings]
     if any(group.get("poison") for group in settings.get("byzantine", ())):
         forbidden_keys.append("poison")
     if forbidden_keys:
         raise ConfigError(f"{forbidden_keys[0]} is up to your own loop. Leave it out of the settings.")
-    warn(f"{key} has no effect: your own loop reads the rows." for key in _ROW_SETTINGS if key in raw_settings)
+    issue_warnings(
+        f"{key} has no effect: your own loop reads the rows." for key in _ROW_SETTINGS if key in raw_settings
+    )
     return settings
 
 
 def _make_process_backend(settings: dict[str, Any], loop: Loop) -> PeerBackend:
     """Return the MPI backend if this process is an MPI rank, or else the backend of a single rank."""
     from dmtl.runtime.links.arrivals import RANK_ASSIGNMENT
-    from dmtl.runtime.mpi.launchers import is_child
+    from dmtl.runtime.mpi.launchers import is_child_of_rank
     from dmtl.runtime.mpi.world import is_rank
 
     if RANK_ASSIGNMENT in os.environ:
         raise CompatibilityError("a loop of your own needs MPI. Start it with mpirun in place of 'dmtl launch'.")
     if not is_rank(settings.get("transport")):
-        if is_child():
-            warn(["an MPI rank has started this process, so it learns alone. Call dmtl.join in the rank itself."])
+        if is_child_of_rank():
+            issue_warnings(
+                ["an MPI rank has started this process, so it learns alone. Call dmtl.join in the rank itself."]
+            )
         return SingleRankBackend(str(settings.get("out", "")))
     from dmtl.peer.mpi import MpiPeerBackend
 

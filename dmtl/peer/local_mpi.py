@@ -11,15 +11,15 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from dmtl.core.errors import ConfigError, TransportError
-from dmtl.data.optional import optional_module
-from dmtl.runtime.mpi.local_job import command, environment, share_cores
-from dmtl.runtime.mpi.world import launcher as launched
+from dmtl.data.optional import import_optional_module
+from dmtl.runtime.mpi.local_job import build_job_environment, build_mpirun_command, share_cores
+from dmtl.runtime.mpi.world import detect_launcher
 
 __all__ = ["launch"]
 
 R = TypeVar("R")
 
-TASK = "task"
+FUNCTION_FILE = "task"
 """The name of the file that holds the pickled training function."""
 
 
@@ -69,12 +69,12 @@ def launch(train: Callable[[], R], ranks: int = 8, timeout: float | None = None)
     >>> dmtl.spawn(train, ranks=2)
     [0.5, 0.5]
     """
-    cloudpickle = optional_module("launch", "cloudpickle", "cloudpickle")
-    if launched().parallel:
+    cloudpickle = import_optional_module("launch", "cloudpickle", "cloudpickle")
+    if detect_launcher().is_parallel:
         raise ConfigError("this process is an MPI rank already. Call the function itself.")
     with tempfile.TemporaryDirectory(prefix="dmtl-") as folder:
-        Path(folder, TASK).write_bytes(cloudpickle.dumps(train))
-        exit_code = _run_and_print(command(ranks, ["-m", "dmtl.peer.worker", folder]), ranks, timeout)
+        Path(folder, FUNCTION_FILE).write_bytes(cloudpickle.dumps(train))
+        exit_code = _run_and_print(build_mpirun_command(ranks, ["-m", "dmtl.peer.worker", folder]), ranks, timeout)
         outcomes = [_read_result(Path(folder, str(rank))) for rank in range(ranks)]
     for rank, (error, _) in enumerate(outcomes):
         if error is not None:
@@ -93,7 +93,7 @@ def _run_and_print(argv: list[str], ranks: int, timeout: float | None) -> int:
                 argv,
                 stdout=output,
                 stderr=subprocess.STDOUT,
-                env=environment() | share_cores(ranks),
+                env=build_job_environment() | share_cores(ranks),
                 timeout=timeout,
                 check=False,
             )

@@ -9,24 +9,30 @@ from typing import Any
 
 from dmtl.core.node import NodeState
 from dmtl.experiment._planner.inferences import log_inferences
-from dmtl.experiment.config import Config, load
+from dmtl.experiment.config import Config, parse_config
 from dmtl.peer._exchange.backend import Connection
 from dmtl.peer._exchange.records import LoggingNode
-from dmtl.peer.network import bound_diameter, check_judge, find_neighbours, make_absence_error, make_folder_name
+from dmtl.peer.network import (
+    bound_diameter,
+    check_screen_requirements,
+    find_neighbours,
+    make_absence_error,
+    make_folder_name,
+)
 from dmtl.peer.pieces import Loop, loops
 from dmtl.results._resumed_loops import mark_finished
 from dmtl.runtime.abilities import OWN_LOOP
 from dmtl.runtime.backend import AgreedError
-from dmtl.runtime.links.failures import fault_tolerant
-from dmtl.runtime.memory import keep_pages
+from dmtl.runtime.links.failures import is_fault_tolerant
+from dmtl.runtime.memory import keep_freed_memory
 from dmtl.runtime.mpi.loop_backend import LoopBackend
-from dmtl.runtime.observers import Warner, warn
+from dmtl.runtime.observers import Warner, issue_warnings
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
 __all__ = ["MpiPeerBackend"]
 
-_ALONE = (
+_NO_EXCHANGE_WARNING = (
     "no rank has averaged its model: each has learnt alone. "
     "Call peer.average, or give peer.optimizer an every below the number of steps."
 )
@@ -41,7 +47,7 @@ class MpiPeerBackend:
 
     def __init__(self, settings: dict[str, Any], loop: Loop) -> None:
         """Join the MPI job. All ranks call this together."""
-        keep_pages()  # This comes first, because it affects later allocations only.
+        keep_freed_memory()  # This comes first, because it affects later allocations only.
         self._backend = LoopBackend(settings=settings)
         self.rank = self._backend.comm.rank
         self.size = self._backend.comm.size
@@ -63,16 +69,16 @@ class MpiPeerBackend:
     def connect(self, dtype: str, check: Callable[[], None]) -> Connection:
         """Plan the run and connect to the neighbours. All ranks call this."""
         if not self._has_announced:
-            self._announce(_EXCHANGES)
+            self._announce_role(_EXCHANGES)
 
         def load_config() -> Config:
             check()  # This comes first, because it is collective.
-            check_judge(self.settings, self._loop)
-            return load({**self.settings, "dtype": dtype})
+            check_screen_requirements(self.settings, self._loop)
+            return parse_config({**self.settings, "dtype": dtype})
 
         backend = self._backend
         try:
-            plan = backend.plan_together(load_config, ways=[OWN_LOOP])
+            plan = backend.plan_together(load_config, restrictions=[OWN_LOOP])
             (node,) = backend.nodes
             backend.nodes = [LoggingNode(node, self._loop)]
             runner = Runner(plan, backend, [Warner()], files=RunFiles(plan), progress=False)
@@ -81,13 +87,13 @@ class MpiPeerBackend:
         except AgreedError as error:
             error.exit()
         self._runner = runner
-        path_factor = 2 if fault_tolerant() else 1  # Paths become longer if ranks die.
+        path_factor = 2 if is_fault_tolerant() else 1  # Paths become longer if ranks die.
         diameter = min(self.size - 1, bound_diameter(plan) * path_factor)
         return Connection(plan, node, backend.exchange if plan.config.asynchronous else backend.wire, diameter)
 
-    def others_exchange(self, can_serve: bool) -> bool:
+    def is_needed_by_others(self, can_serve: bool) -> bool:
         """Return whether this rank can and must serve other ranks. If no rank exchanges, mark the run as finished."""
-        is_needed = not self._has_announced and self._announce(_CAN_SERVE if can_serve else _CANNOT_SERVE)
+        is_needed = not self._has_announced and self._announce_role(_CAN_SERVE if can_serve else _CANNOT_SERVE)
         if not is_needed:
             self._warn_if_alone()
             mark_finished(self.folder, self.settings["out"], self.rank)
@@ -102,7 +108,7 @@ class MpiPeerBackend:
 
     def submit(self, work: Callable[[], object]) -> Future[Any] | None:
         """Run ``work`` in a background thread and return its future; if MPI allows one thread only, run it at once."""
-        if not self._backend.threads:
+        if not self._backend.allows_threads:
             work()
             return None
         self._executor = self._executor or ThreadPoolExecutor(1, "dmtl")
@@ -116,7 +122,7 @@ class MpiPeerBackend:
             self._runner.__exit__(type(error), error, error.__traceback__)
         elif error:
             if not self._has_announced:  # Otherwise the other ranks already know this rank's role.
-                self._backend.fail(error)
+                self._backend.exit_after_error(error)
         elif self._runner:
             with self._runner as runner:
                 runner.evaluate(runner.states)  # Write the metrics logged since the last exchange.
@@ -127,9 +133,9 @@ class MpiPeerBackend:
     def _warn_if_alone(self) -> None:
         """Warn that no rank has exchanged, unless the run was resumed and did so earlier."""
         if self.rank == 0 and self.settings["out"] == self.folder:
-            warn([_ALONE])
+            issue_warnings([_NO_EXCHANGE_WARNING])
 
-    def _announce(self, role: int) -> bool:
+    def _announce_role(self, role: int) -> bool:
         """Send this rank's role to all ranks, and return whether any rank exchanges.
 
         Raises ConfigError if this rank takes part in the exchanges and another rank cannot.

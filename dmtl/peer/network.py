@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import Any
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment._defence.budget import with_budget
-from dmtl.experiment.config import load
+from dmtl.experiment._defence.budget import fill_budgets
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import make_screen
-from dmtl.experiment.stages.network import network_of
+from dmtl.experiment.stages.network import build_network
 from dmtl.peer.pieces import Loop
 
-__all__ = ["bound_diameter", "check_judge", "find_neighbours", "make_absence_error", "make_folder_name"]
+__all__ = ["bound_diameter", "check_screen_requirements", "find_neighbours", "make_absence_error", "make_folder_name"]
 
 
 def find_neighbours(settings: Mapping[str, Any], size: int, rank: int) -> tuple[tuple[int, ...], bool]:
@@ -25,7 +25,7 @@ def find_neighbours(settings: Mapping[str, Any], size: int, rank: int) -> tuple[
     Plain links go both ways, are active in every round, and have no coarse compressor. Raises ConfigError for invalid
     settings.
     """
-    network = network_of(load(settings), size)
+    network = build_network(parse_config(settings), size)
     return network.topology.sources(rank), network.plain_links
 
 
@@ -34,12 +34,12 @@ def bound_diameter(plan: Plan) -> int:
     return plan.topology.size - 1 if plan.topology.directed else plan.info.diameter
 
 
-def check_judge(settings: Mapping[str, Any], loop: Loop) -> None:
+def check_screen_requirements(settings: Mapping[str, Any], loop: Loop) -> None:
     """Raise ConfigError if the screen needs a judge or a multi-task method that the loop has not provided."""
-    config = load(settings)
+    config = parse_config(settings)
     if config.screen[-1] == {"name": "auto"} or config.force:
         return
-    screen = make_screen(with_budget(config.screen))
+    screen = make_screen(fill_budgets(config.screen))
     name = config.screen[-1]["name"]
     if screen.needs_held_out and not loop.tensors.rows:
         raise ConfigError(

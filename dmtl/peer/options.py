@@ -12,14 +12,14 @@ from typing import Any
 
 from dmtl.core.errors import ConfigError
 
-__all__ = ["MARK", "VARIABLE", "read_options", "take_from_command_line"]
+__all__ = ["OPTIONS_FLAG", "OPTIONS_VARIABLE", "read_options", "take_from_command_line"]
 
-MARK = "--dmtl"
+OPTIONS_FLAG = "--dmtl"
 """The command-line flag after which options of ``dmtl run``, and ``--method``, may follow."""
-VARIABLE = "DMTL_OPTIONS"
+OPTIONS_VARIABLE = "DMTL_OPTIONS"
 """The environment variable that may hold options of ``dmtl run``, and ``--method``."""
 
-_taken: list[str] = []
+_removed_arguments: list[str] = []
 
 
 def take_from_command_line() -> None:
@@ -27,24 +27,30 @@ def take_from_command_line() -> None:
     # While "python -m NAME" looks for its module, the name is in the original arguments only.
     program = sys.orig_argv[-len(sys.argv)].removeprefix("-m") if sys.argv[0] == "-m" else sys.argv[0]
     if os.path.basename(program) != "dmtl":  # The dmtl command passes the options on to a script.
-        index = sys.argv.index(MARK)
-        _taken[:] = sys.argv[index + 1 :]
+        index = sys.argv.index(OPTIONS_FLAG)
+        _removed_arguments[:] = sys.argv[index + 1 :]
         del sys.argv[index:]
 
 
 def read_options() -> list[dict[str, Any]]:
     """Return one dictionary of options each for the environment and the command line, if set; the later overrides."""
     try:
-        environment = shlex.split(os.environ.get(VARIABLE, ""))
+        environment = shlex.split(os.environ.get(OPTIONS_VARIABLE, ""))
     except ValueError as error:
-        raise ConfigError(f"{VARIABLE}: {error}. Write options as on a command line: '--screen median'.") from None
-    command_line = sys.argv[sys.argv.index(MARK) + 1 :] if MARK in sys.argv else _taken
-    return [_parse(words, origin) for words, origin in ((environment, f"{VARIABLE}="), (command_line, MARK)) if words]
+        raise ConfigError(
+            f"{OPTIONS_VARIABLE}: {error}. Write options as on a command line: '--screen median'."
+        ) from None
+    command_line = sys.argv[sys.argv.index(OPTIONS_FLAG) + 1 :] if OPTIONS_FLAG in sys.argv else _removed_arguments
+    return [
+        _parse_options(words, origin)
+        for words, origin in ((environment, f"{OPTIONS_VARIABLE}="), (command_line, OPTIONS_FLAG))
+        if words
+    ]
 
 
-def _parse(words: list[str], origin: str) -> dict[str, Any]:
+def _parse_options(words: list[str], origin: str) -> dict[str, Any]:
     """Return the options in command-line words by name; ``origin`` names their source in error messages."""
-    from dmtl.experiment.options import parsed
+    from dmtl.experiment.options import parse_options
 
     run_options = []
     method_option = {}
@@ -57,4 +63,4 @@ def _parse(words: list[str], origin: str) -> dict[str, Any]:
             method_option = {"method": text}
         else:
             raise ConfigError(f"after {origin}: --method needs a name, as in --method auto.")
-    return parsed(run_options, origin) | method_option
+    return parse_options(run_options, origin) | method_option

@@ -16,7 +16,7 @@ from dmtl.peer._checkpoints.saved import Checkpoints
 from dmtl.peer._exchange.backend import PeerBackend
 from dmtl.peer._exchange.records import EVENT_FIELDS
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
-from dmtl.peer._exchange.states import copy_to_numpy, is_of_earlier_auto
+from dmtl.peer._exchange.states import copy_to_numpy, has_legacy_auto
 from dmtl.peer._exchange.weights import check_weight
 from dmtl.peer._tensors.judging import Judge
 from dmtl.peer._tensors.names import SharingRules
@@ -26,7 +26,7 @@ from dmtl.peer._training.sharing import SharedVectors
 from dmtl.peer.pieces import Loop
 from dmtl.peer.process_groups import refuse_ddp
 from dmtl.results._following import describe_following
-from dmtl.runtime.observers import warn
+from dmtl.runtime.observers import issue_warnings
 
 __all__ = ["Peer", "close_at_exit", "end_training", "flush_steps"]
 
@@ -89,9 +89,9 @@ class Peer:
         self._scheduler.on_connect = lambda: refuse_ddp(self.size)
         self._models = ModelAverager(self._scheduler, rules, method if isinstance(method, Coupling) else None)
         self._optimizers = OptimizerRegistry(self._scheduler, rules, method, common_start=start == "common")
-        self._sent: SharedVectors | None = None
+        self._pending_vectors: SharedVectors | None = None
         self._leaving_actions: list[Callable[[], None]] = []
-        self._training_has_ended = False
+        self._has_training_ended = False
         self._has_earlier_auto = False
         """Whether the run has begun under a release in which 'auto' chose 'bounded-pull'."""
 
@@ -138,7 +138,7 @@ class Peer:
     @property
     def waits(self) -> bool:
         """Whether an exchange that `begin` or `send` has started is still to be completed."""
-        return self._sent is not None or self._models.is_in_flight
+        return self._pending_vectors is not None or self._models.is_in_flight
 
     def average(self, model: M, weight: float | None = None, judge: Callable[[], Any] | None = None) -> M:
         """Exchange a model with the neighbours, and replace it by the screened average or take the method's step.
@@ -316,7 +316,7 @@ class Peer:
 
     def settle(self) -> None:
         """Wait until all ranks have called this or have finished, and take part in their exchanges meanwhile."""
-        if not self._training_has_ended:
+        if not self._has_training_ended:
             self._scheduler.serve_until_idle()
 
     def shard(self, data: D) -> D:
@@ -344,9 +344,9 @@ class Peer:
         >>> dmtl.spawn(lambda: dmtl.join().shard(list("abcde")), ranks=2)
         [['a', 'c'], ['b', 'd']]
         """
-        from dmtl.peer.shards import shard
+        from dmtl.peer.shards import take_shard
 
-        part: D = shard(data, self.rank, self.size)
+        part: D = take_shard(data, self.rank, self.size)
         return part
 
     def state_dict(self) -> dict[str, Any]:
@@ -388,13 +388,13 @@ class Peer:
             raise ConfigError("a state is loaded after an exchange. Load it before the first one.")
         saved_state = copy_to_numpy(state)
         self.averages = int(saved_state["averages"])
-        self._has_earlier_auto = is_of_earlier_auto(saved_state)
+        self._has_earlier_auto = has_legacy_auto(saved_state)
         if self._has_earlier_auto and isinstance(self._method, Coupling) and self._method.name == "auto":
-            self._method = self._method.revert_choice()
+            self._method = self._method.revert_to_bounded_pull()
             self._models.coupling = self._method
             self._optimizers.set_coupling(self._method)
         if self.rank == 0:
-            warn(_describe_changed_screen(saved_state, self._backend.settings))
+            issue_warnings(_describe_changed_screen(saved_state, self._backend.settings))
         self._scheduler.saved_channels = {int(key): channel for key, channel in saved_state.get("lanes", {}).items()}
         self._models.load_state_dict(saved_state.get("models", {}))
         self._optimizers.load_state_dict(saved_state.get("optimizers", []))
@@ -533,7 +533,7 @@ class Peer:
         self._check_can_exchange("send")
         group = SharedVectors(self._scheduler, vectors)
         self._scheduler.exchange(group, non_blocking=True)
-        self._sent = group
+        self._pending_vectors = group
 
     def receive(self) -> tuple[Vec, ...]:
         """Complete the exchange that `send` has started.
@@ -548,10 +548,10 @@ class Peer:
         ConfigError
             If `send` was not called.
         """
-        group = self._sent
+        group = self._pending_vectors
         if not group:
             raise ConfigError("receive is called without send.")
-        self._sent = None
+        self._pending_vectors = None
         self._scheduler.wait()
         return group.averages
 
@@ -593,7 +593,7 @@ class Peer:
             error = exception
             raise
         finally:
-            self._training_has_ended = True
+            self._has_training_ended = True
             self._scheduler.has_left = True
             self._backend.leave(error)
         return has_changed
@@ -613,23 +613,23 @@ class Peer:
 
 def flush_steps(peer: Peer) -> None:
     """Exchange the optimiser steps that were taken since the last exchange, because no more will follow."""
-    if not peer._training_has_ended:
+    if not peer._has_training_ended:
         peer._optimizers.flush()
 
 
 def end_training(peer: Peer) -> bool:
     """Make the model final, and wait until all ranks have finished; return whether the model has changed meanwhile."""
-    if peer._training_has_ended:
+    if peer._has_training_ended:
         return False
     exchanges_before = peer.averages
     peer._optimizers.connect_if_needed()
     peer._optimizers.flush()
     peer._loop.has_new_metrics |= bool(peer._loop.following)  # The report needs these even without a log call.
-    peer._scheduler.serve_until_idle(final=True)
-    peer._training_has_ended = True
+    peer._scheduler.serve_until_idle(is_final=True)
+    peer._has_training_ended = True
     _report_following(peer)
     was_averaged = peer.averages > exchanges_before and not isinstance(peer._method, Coupling)
-    return peer._optimizers.finalise() or was_averaged
+    return peer._optimizers.finalise_models() or was_averaged
 
 
 def _report_following(peer: Peer) -> None:
@@ -637,7 +637,7 @@ def _report_following(peer: Peer) -> None:
     summary, warning = describe_following([peer._loop.following.get], peer.rank)
     if summary:
         sys.stderr.write(f"dmtl: {summary}\n")  # A single write keeps the lines of several ranks apart.
-    warn([warning] if warning else [])
+    issue_warnings([warning] if warning else [])
 
 
 def _describe_changed_screen(saved_state: Mapping[str, Any], settings: Mapping[str, Any]) -> list[str]:
@@ -661,4 +661,4 @@ def close_at_exit(peer: Peer) -> None:
             f"the model of rank {peer.rank} has changed in exchanges after the end of the script. Call "
             f"peer.close() before you evaluate or save the final model, or use 'with dmtl.join(...) as peer'."
         )
-        warn([text])
+        issue_warnings([text])

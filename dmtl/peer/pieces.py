@@ -13,16 +13,27 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms.coupled.in_a_loop import Coupling, form_of
+from dmtl.algorithms.coupled.in_a_loop import Coupling, get_loop_form
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Inbox, Mat, Method, Mix, Needs, Vec, View
 from dmtl.data.pool import Data, Dataset, Partition, Pool
-from dmtl.experiment.registry import find
+from dmtl.experiment.registry import find_component
 from dmtl.experiment.settings import to_spec
-from dmtl.experiment.specs import make, settings
+from dmtl.experiment.specs import get_setting_types, make_from_spec
 
-__all__ = ["Loop", "NoData", "OwnLoop", "OwnModel", "OwnRows", "OwnTask", "State", "TensorView", "coupling_of", "loops"]
+__all__ = [
+    "Loop",
+    "NoData",
+    "OwnLoop",
+    "OwnModel",
+    "OwnRows",
+    "OwnTask",
+    "State",
+    "TensorView",
+    "loops",
+    "make_coupling",
+]
 
 
 @dataclass(slots=True)
@@ -174,11 +185,11 @@ class OwnLoop(Algorithm[State]):
     @property
     def needs(self) -> Needs:
         """The requirements of the multi-task method, if there is one."""
-        return coupling_of(self.coupling).algorithm.needs if self.coupling else Needs.NOTHING
+        return make_coupling(self.coupling).algorithm.needs if self.coupling else Needs.NOTHING
 
     def exposure(self) -> str:
         """Return the multi-task method's warning of harm by Byzantine ranks, or an empty string."""
-        return coupling_of(self.coupling).algorithm.exposure() if self.coupling else ""
+        return make_coupling(self.coupling).algorithm.exposure() if self.coupling else ""
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the number f of vectors in a message, and their length d."""
@@ -198,26 +209,26 @@ class OwnLoop(Algorithm[State]):
         return State(averages[0], averages)
 
 
-def coupling_of(method: Any) -> Coupling:
+def make_coupling(method: Any) -> Coupling:
     """Return a multi-task method for a training loop, from a name, spec or object; raise ConfigError if invalid."""
     spec = to_spec("algorithm", method, "method")
     name = spec["name"]
     stated_settings = {key: value for key, value in spec.items() if key != "name"}
-    method_class = type(method) if isinstance(method, Method) else find("algorithm", name)
+    method_class = type(method) if isinstance(method, Method) else find_component("algorithm", name)
     if isinstance(method, Method):  # For an object, only settings that differ from the default count as stated.
         stated_settings = {
             key: getattr(method, key) for key in stated_settings if getattr(method, key) != getattr(method_class(), key)
         }
-    form = form_of(method_class)
+    form = get_loop_form(method_class)
     assert form is not None
     if "" in stated_settings:  # This is a value without a name, as in "laplacian:0.3".
-        first_setting = "strength" if "strength" in form.settings else next(iter(settings("algorithm", name)))
+        first_setting = "strength" if "strength" in form.settings else next(iter(get_setting_types("algorithm", name)))
         stated_settings[first_setting] = stated_settings.pop("")
     if unknown_keys := sorted(stated_settings.keys() - form.settings):
         raise ConfigError(
             f"in your own loop {name!r} has no setting {unknown_keys[0]}. It has: {', '.join(form.settings)}."
         )
-    algorithm = make(
+    algorithm = make_from_spec(
         "algorithm", {"name": f"{form.kind.__module__}:{form.kind.__name__}", **form.defaults, **stated_settings}
     )
     return Coupling(name, algorithm, tuple(sorted(stated_settings)), form)

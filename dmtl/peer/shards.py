@@ -9,7 +9,7 @@ from typing import Any
 
 from dmtl.core.errors import ConfigError
 
-__all__ = ["shard"]
+__all__ = ["take_shard"]
 
 _LOADER_SETTINGS = (
     *("batch_size", "num_workers", "collate_fn", "pin_memory", "drop_last", "timeout", "worker_init_fn"),
@@ -17,15 +17,15 @@ _LOADER_SETTINGS = (
 )
 
 
-def shard(data: Any, rank: int, size: int) -> Any:
+def take_shard(data: Any, rank: int, size: int) -> Any:
     """Return the rows rank, rank + size, ... of ``data``. All ranks get equally many rows, and hence steps."""
     if _is_instance(data, "torch.utils.data", "DataLoader"):
-        return _copy_loader(data, shard(data.dataset, rank, size))
+        return _copy_loader(data, take_shard(data.dataset, rank, size))
     is_torch_dataset = _is_instance(data, "torch.utils.data", "Dataset")
     if isinstance(data, Mapping) and not is_torch_dataset:
         shards = copy.copy(data) if isinstance(data, MutableMapping) else {}
         for name, value in data.items():
-            shards[name] = shard(value, rank, size)
+            shards[name] = take_shard(value, rank, size)
         return shards
     row_count = _count_rows(data)
     if row_count < size:

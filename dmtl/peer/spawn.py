@@ -30,11 +30,17 @@ from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.peer._exchange.backend import Connection
 from dmtl.peer._exchange.records import LoggingNode
 from dmtl.peer.join import override_settings, thread_context
-from dmtl.peer.network import bound_diameter, check_judge, find_neighbours, make_absence_error, make_folder_name
+from dmtl.peer.network import (
+    bound_diameter,
+    check_screen_requirements,
+    find_neighbours,
+    make_absence_error,
+    make_folder_name,
+)
 from dmtl.peer.peer import close_at_exit
 from dmtl.peer.pieces import Loop, loops
 from dmtl.results._resumed_loops import mark_finished
-from dmtl.runtime.observers import Warner, warn
+from dmtl.runtime.observers import Warner, issue_warnings
 
 if TYPE_CHECKING:
     from dmtl.runtime.runner import Runner
@@ -94,7 +100,7 @@ def spawn(train: Callable[[], R], ranks: int = 8, **settings: Any) -> list[R]:
     threads = [_ThreadRank(network, rank, ranks, settings, generator_states) for rank in range(ranks)]
     network.threads = threads
     try:
-        with network.stack:
+        with network.exit_stack:
             network.run(train)
     finally:
         for thread in threads:
@@ -108,38 +114,38 @@ class _Network:
 
     def __init__(self) -> None:
         self.threads: Sequence[_ThreadRank] = ()
-        self.stack = ExitStack()
+        self.exit_stack = ExitStack()
         self.runner: Runner | None = None
         self.nodes: Sequence[Node] = ()
         self.states: list[NodeState] = []
         self._loops: Sequence[Loop] = ()
-        self.gathered: dict[int, dict[int, Any]] = defaultdict(dict)
+        self.allgather_buffers: dict[int, dict[int, Any]] = defaultdict(dict)
         """The value that each rank has contributed, by the index of the collective call and then by rank."""
 
     def run(self, train: Callable[[], Any]) -> None:
         """Let the ranks compute in turn until all have ended."""
         for thread in self.threads:
             thread.start(train)
-        while running_threads := [thread for thread in self.threads if thread.running]:
+        while running_threads := [thread for thread in self.threads if thread.is_running]:
             if not sum(thread.resume() for thread in running_threads):
-                absent_thread = next((thread for thread in self.threads if not thread.running), running_threads[-1])
+                absent_thread = next((thread for thread in self.threads if not thread.is_running), running_threads[-1])
                 raise make_absence_error(absent_thread.rank)
-        self._finish()
+        self._finish_run()
 
-    def _finish(self) -> None:
+    def _finish_run(self) -> None:
         if self.runner:
             self.runner.states = self.states
             for state in self.states:  # Write the metrics logged since the last exchange.
                 self.record(state)
             self.runner.finish()
-            self.stack.close()
+            self.exit_stack.close()
 
     def open(self) -> None:
         """Plan the run and open its runner, unless another rank has done so since the ranks joined.
 
         All ranks have reached their first exchange when this is called.
         """
-        from dmtl.experiment.config import load
+        from dmtl.experiment.config import parse_config
         from dmtl.experiment.plan import plan
         from dmtl.runtime.abilities import OWN_LOOP
         from dmtl.runtime.local.backend import Local
@@ -148,7 +154,7 @@ class _Network:
 
         if self._loops and self._loops[0] is loops[0]:
             return
-        self._finish()
+        self._finish_run()
         self._loops = [loops[thread.rank] for thread in self.threads]
         settings = self.threads[0].settings
         now = datetime.now()
@@ -157,7 +163,8 @@ class _Network:
                 raise ConfigError(f"ranks 0 and {thread.rank} join with different settings. Give all the same.")
         # The folder name includes microseconds, because a process may call ``spawn`` several times in a second.
         run_plan = plan(
-            load({**settings, "out": settings.get("out") or f"{make_folder_name(now)}-{now:%f}"}), len(self.threads)
+            parse_config({**settings, "out": settings.get("out") or f"{make_folder_name(now)}-{now:%f}"}),
+            len(self.threads),
         )
         self.nodes = [run_plan.node(thread.rank) for thread in self.threads]
         backend = Local([LoggingNode(node, loops[rank]) for rank, node in enumerate(self.nodes)])
@@ -165,7 +172,7 @@ class _Network:
         files = RunFiles(run_plan) if writes_files else None
         log_inferences(run_plan.inferences)
         runner = Runner(run_plan, backend, [Warner()], files=files, progress=False, ways=[OWN_LOOP])
-        self.stack.enter_context(runner).open()
+        self.exit_stack.enter_context(runner).open()
         self.runner = runner
         self.states = list(runner.states)
 
@@ -178,7 +185,7 @@ class _Network:
         rank_loops = self._loops
         loop = self._loops[state.view.rank]
         self.states[state.view.rank] = state
-        if loop.metrics and not runner.writes:
+        if loop.metrics and not runner.has_folder:
             metrics_by_rank = [rank_loop.metrics for rank_loop in rank_loops]
             for rank_loop in rank_loops:  # No metrics were known at the start of the run.
                 rank_loop.metrics = {}
@@ -205,20 +212,20 @@ class _ThreadRank:
         self.settings: dict[str, Any] = {}
         self.lost: dict[int, LostEdge] = {}
         self.result: Any = None
-        self.running = False
-        self.left = False
+        self.is_running = False
+        self.has_left = False
         self._error: BaseException | None = None
         self._overrides = dict(overrides)
         self._generator_states = generators
         self._queues: dict[int, deque[NDArray[np.uint8]]] = defaultdict(deque)
         """The queue of messages to this rank from each source."""
-        self._ready: Callable[[], bool] = lambda: True
-        self._calls = 0
-        self._turns = 0
+        self._is_ready: Callable[[], bool] = lambda: True
+        self._allgather_count = 0
+        self._round_count = 0
         self._must_stop = False
         self._has_announced = False
         self._own_turn = threading.Semaphore(0)
-        self._others_turn = threading.Semaphore(0)
+        self._scheduler_turn = threading.Semaphore(0)
 
     # -- called by the rank
 
@@ -227,7 +234,7 @@ class _ThreadRank:
         self.lost.clear()
         self._queues.clear()
         self.settings = override_settings(settings, self._overrides)
-        self.left = False
+        self.has_left = False
         self._has_announced = False
         if self.size > 1:
             self.neighbours, self.plain_links = find_neighbours(self.settings, self.size, self.rank)
@@ -237,10 +244,10 @@ class _ThreadRank:
 
     def allgather(self, value: Any) -> list[Any]:
         """Return the ``value`` of each rank. All ranks call this."""
-        values = self._network.gathered[self._calls]
+        values = self._network.allgather_buffers[self._allgather_count]
         values[self.rank] = value
-        self._calls += 1
-        self._wait(lambda: len(values) == self.size)
+        self._allgather_count += 1
+        self._wait_until(lambda: len(values) == self.size)
         return [values[rank] for rank in range(self.size)]
 
     def connect(self, dtype: str, check: Callable[[], None]) -> Connection:
@@ -248,14 +255,14 @@ class _ThreadRank:
         if not self._has_announced and None in (roles := self.allgather(True)):
             raise make_absence_error(roles.index(None))
         self.settings["dtype"] = dtype
-        check_judge(self.settings, loops[self.rank])
+        check_screen_requirements(self.settings, loops[self.rank])
         check()
         network = self._network
         network.open()
         assert network.runner is not None
         return Connection(network.runner.plan, network.nodes[self.rank], self, bound_diameter(network.runner.plan))
 
-    def others_exchange(self, can_serve: bool) -> bool:
+    def is_needed_by_others(self, can_serve: bool) -> bool:
         """Return whether this rank can and must serve other ranks. If no rank exchanges, mark the run as finished."""
         self._has_announced = True
         # Each rank contributes True if it exchanges, False if it can serve, and None if it cannot.
@@ -274,7 +281,7 @@ class _ThreadRank:
 
     def leave(self, error: BaseException | None) -> None:
         """Mark this rank as gone, so that its neighbours stop waiting for its messages."""
-        self.left = True
+        self.has_left = True
 
     def post(self, targets: Sequence[int], message: NDArray[Any]) -> None:
         """Put a copy of a message into the queue of each target."""
@@ -293,15 +300,15 @@ class _ThreadRank:
             return (
                 source in self.lost
                 or self.rank in source_thread.lost
-                or source_thread.left
-                or not source_thread.running
+                or source_thread.has_left
+                or not source_thread.is_running
             )
 
         if buffers:
-            self._wait(lambda: all(self._queues[source] or is_gone(source) for source in buffers))
+            self._wait_until(lambda: all(self._queues[source] or is_gone(source) for source in buffers))
         for source, buffer in buffers.items():
             if source in self.lost or not self._queues[source]:
-                self.lost.setdefault(source, LostEdge(self._turns, "has left"))
+                self.lost.setdefault(source, LostEdge(self._round_count, "has left"))
             elif len(message := self._queues[source].popleft()) > buffer.nbytes:
                 self.give_up(source, "sends too long a message")
             else:
@@ -309,25 +316,25 @@ class _ThreadRank:
                 lengths[source] = len(message)
         return lengths
 
-    def violate(self, target: int, message: NDArray[Any], attack: ProtocolAttack) -> None:
+    def send_malformed(self, target: int, message: NDArray[Any], attack: ProtocolAttack) -> None:
         """Send an empty message, because in one process there is no transport to attack."""
         self.post([target], message[:0])
 
     def give_up(self, rank: int, reason: str) -> None:
         """Disconnect from a neighbour, and warn with the reason."""
-        self.lost[rank] = LostEdge(self._turns, reason)
-        warn([f"rank {self.rank} goes on without rank {rank}: it {reason}."])
+        self.lost[rank] = LostEdge(self._round_count, reason)
+        issue_warnings([f"rank {self.rank} goes on without rank {rank}: it {reason}."])
 
-    def play(self, work: Callable[[], None]) -> None:
+    def run_round(self, work: Callable[[], None]) -> None:
         """Run ``work`` as one round of the transport."""
         work()
-        self._turns += 1
+        self._round_count += 1
 
-    def _wait(self, is_ready: Callable[[], bool]) -> None:
+    def _wait_until(self, is_ready: Callable[[], bool]) -> None:
         """Let the other ranks compute, and continue at this rank's next turn at which ``is_ready()`` is true."""
         if not self._must_stop:
-            self._ready = is_ready
-            self._others_turn.release()
+            self._is_ready = is_ready
+            self._scheduler_turn.release()
             self._own_turn.acquire()
         if self._must_stop:  # Another rank has failed.
             raise SystemExit(1)
@@ -336,26 +343,28 @@ class _ThreadRank:
 
     def start(self, train: Callable[[], Any]) -> None:
         """Run the rank until it waits or ends."""
-        self.running = True
-        self._compute(
-            threading.Thread(target=partial(self._work, train), name=f"dmtl rank {self.rank}", daemon=True).start
+        self.is_running = True
+        self._hand_over_control(
+            threading.Thread(
+                target=partial(self._run_training, train), name=f"dmtl rank {self.rank}", daemon=True
+            ).start
         )
 
     def resume(self) -> bool:
         """Run the rank until it waits again or ends, and return whether it was ready to run. Its errors propagate."""
-        if not self._ready():
+        if not self._is_ready():
             return False
-        self._compute(self._own_turn.release)
+        self._hand_over_control(self._own_turn.release)
         return True
 
     def stop(self) -> None:
         """End the rank's thread if it is still waiting."""
-        if self.running:
+        if self.is_running:
             self._must_stop = True
             self._own_turn.release()
-            self._others_turn.acquire()
+            self._scheduler_turn.acquire()
 
-    def _work(self, train: Callable[[], Any]) -> None:
+    def _run_training(self, train: Callable[[], Any]) -> None:
         thread_context.make_backend = self.join_network
         thread_context.peers = []
         try:
@@ -364,16 +373,16 @@ class _ThreadRank:
                 close_at_exit(peer)
         except BaseException as error:
             self._error = error
-        self.running = False
-        self._others_turn.release()
+        self.is_running = False
+        self._scheduler_turn.release()
 
-    def _compute(self, action: Callable[[], None]) -> None:
+    def _hand_over_control(self, action: Callable[[], None]) -> None:
         """Wake the rank by ``action``, with its own generator states, and block until it waits or ends; raise its
         error.
         """
         _set_generator_states(self._generator_states)
         action()
-        self._others_turn.acquire()
+        self._scheduler_turn.acquire()
         self._generator_states = _get_generator_states()
         if self._error is not None:
             self._error.add_note(f"(rank {self.rank} of dmtl.spawn)")

@@ -6,16 +6,16 @@ import os
 import sys
 from pathlib import Path
 
-from dmtl.data.optional import optional_module
-from dmtl.peer.local_mpi import TASK
-from dmtl.runtime.mpi.world import launcher
+from dmtl.data.optional import import_optional_module
+from dmtl.peer.local_mpi import FUNCTION_FILE
+from dmtl.runtime.mpi.world import detect_launcher
 
 if __name__ == "__main__":
-    cloudpickle = optional_module("launch", "cloudpickle", "cloudpickle")
+    cloudpickle = import_optional_module("launch", "cloudpickle", "cloudpickle")
     folder = Path(sys.argv.pop())
     sys.argv[0] = "loop"  # The default run folder is named after it.
-    result_file = folder / str(launcher().rank)
-    train = cloudpickle.loads((folder / TASK).read_bytes())
+    result_file = folder / str(detect_launcher().rank)
+    train = cloudpickle.loads((folder / FUNCTION_FILE).read_bytes())
     try:
         result = train()
     except Exception as error:

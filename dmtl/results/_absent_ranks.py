@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from dmtl._inputs.text import list_some
+from dmtl._inputs.text import join_first_items
 from dmtl.formats._run_files import COPY_ADVICE
-from dmtl.results.files import Log, list_ranks, read_config, run_size
+from dmtl.results.files import Log, count_run_ranks, read_config, read_rank_logs
 
 __all__ = ["COPY_ADVICE", "describe_absent_ranks", "find_absent_ranks"]
 
@@ -23,11 +23,11 @@ def find_absent_ranks(folder: Path, logs: Mapping[int, Log] | None = None) -> li
     config = read_config(folder)
     if not config:
         return []
-    logs = list_ranks(folder) if logs is None else logs
-    initial_ranks = run_size(config, logs) - str(config.get("join", "")).count(ANY_TIME)
+    logs = read_rank_logs(folder) if logs is None else logs
+    initial_ranks = count_run_ranks(config, logs) - str(config.get("join", "")).count(ANY_TIME)
     return [rank for rank in range(initial_ranks) if rank not in logs]
 
 
 def describe_absent_ranks(ranks: Sequence[int]) -> str:
     """Return a clause which says that the folder has no current files of these ranks."""
-    return f"this folder has no current files of {'rank' if len(ranks) == 1 else 'ranks'} {list_some(ranks, 4)}"
+    return f"this folder has no current files of {'rank' if len(ranks) == 1 else 'ranks'} {join_first_items(ranks, 4)}"

@@ -7,25 +7,27 @@ from typing import Any
 
 import msgspec
 
-from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES
+from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._planner.strength import ADAPTIVE_LOSSES
 from dmtl.experiment.config import Planning
-from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_variant
-from dmtl.experiment.termination import certifies
-from dmtl.formats.settings import format_of
+from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_screened_variant
+from dmtl.experiment.termination import is_gap_criterion
+from dmtl.formats.settings import detect_format
 from dmtl.formats.table import FIRST_FORMAT_WITH_PLANNING
-from dmtl.legacy._unrecorded_plans import could_personalise
-from dmtl.results.baseline import LINEAR_LOSSES, learns_alone
+from dmtl.legacy._unrecorded_plans import can_stored_run_personalise
+from dmtl.results.baseline import LINEAR_LOSSES, is_learning_alone
 
-__all__ = ["advise_on_loss", "advise_on_network", "advise_on_one_model", "advise_on_strength"]
+__all__ = ["advise_if_worse_than_alone", "advise_on_neural_network", "advise_on_one_model", "advise_on_strength"]
 
 _REMEDIES = dict.fromkeys(("dmtrl", "pmtl"), "a lower strength, which --tune chooses") | {
     "dsml": "dsml:threshold=0, which keeps all features"
 }
-_ONE_MODEL = next(family.members for family in FAMILIES["algorithm"] if family.name == "one model")
+_ONE_MODEL_METHODS = next(family.members for family in FAMILIES["algorithm"] if family.name == "one model")
 
 
-def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bool, is_directed: bool = False) -> str:
+def advise_if_worse_than_alone(
+    config: Mapping[str, Any], is_attacked: bool, is_screened: bool, is_directed: bool = False
+) -> str:
     """Return the likely reason why a run is worse than learning alone, and the options that may help.
 
     ``config`` holds the stored settings of the run. The result is empty if no remedy is known.
@@ -34,7 +36,7 @@ def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bo
         return ""
     is_undefended = is_attacked and not is_screened
     advice = advise_on_strength(config, is_undefended) or _advise_on_method(config, is_attacked, is_screened)
-    if is_directed or not _suits_empirical_bayes(config):
+    if is_directed or not _can_use_empirical_bayes(config):
         return advice
     if "--algorithm auto" not in advice:
         advice = f"{advice} For the best models, try --algorithm auto.".lstrip()
@@ -50,13 +52,13 @@ def advise_on_strength(config: Mapping[str, Any], lacks_screen: bool = False) ->
     return f"Try --algorithm laplacian:strength=auto{options}, which learns how much to take from the neighbours."
 
 
-def advise_on_network(config: Mapping[str, Any]) -> str:
+def advise_on_neural_network(config: Mapping[str, Any]) -> str:
     """Return the advice to try ``auto`` after a bad result of a neural network, or an empty string for other runs.
 
     ``auto`` learns a model for each task, so it is not advised where all ranks are scored on a common test set.
     """
-    is_neural_network = (config.get("task") or {}).get("name") in NETWORK_LOSSES
-    is_already_tried = config.get("algorithm", {}).get("name") == "median-pull" or learns_alone(config)
+    is_neural_network = (config.get("task") or {}).get("name") in NEURAL_LOSSES
+    is_already_tried = config.get("algorithm", {}).get("name") == "median-pull" or is_learning_alone(config)
     if not is_neural_network or is_already_tried or config.get("test_set") == "common" or config.get("stream"):
         return ""
     return "For a neural network, try --algorithm auto, which keeps a model for each task and withstands steady pulls."
@@ -65,10 +67,10 @@ def advise_on_network(config: Mapping[str, Any]) -> str:
 def advise_on_one_model(config: Mapping[str, Any], is_directed: bool) -> str:
     """Return a note for the start of a run on several tasks, if they will all get the same model."""
     method = config["algorithm"]["name"]
-    if method not in _ONE_MODEL or config.get("personalise") or config.get("private"):
+    if method not in _ONE_MODEL_METHODS or config.get("personalise") or config.get("private"):
         return ""
     note = f"{method!r} trains one model for all tasks"
-    if is_directed or not _suits_empirical_bayes(config):
+    if is_directed or not _can_use_empirical_bayes(config):
         return f"{note}, even if they differ."
     return f"{note}; if they differ, try --algorithm auto."
 
@@ -78,7 +80,7 @@ def _can_learn_strength(config: Mapping[str, Any]) -> bool:
     return has_rows and (config.get("task") or {}).get("name") in ADAPTIVE_LOSSES
 
 
-def _suits_empirical_bayes(config: Mapping[str, Any]) -> bool:
+def _can_use_empirical_bayes(config: Mapping[str, Any]) -> bool:
     is_linear = (config.get("task") or {}).get("name") in LINEAR_LOSSES
     is_sampled = (config.get("topology") or {}).get("name") in ("pull", "epidemic")
     algorithm = config.get("algorithm", {})
@@ -94,16 +96,16 @@ def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened:
     method = algorithm.get("name")
     planning = _read_planning(config)
     can_add_personalising = planning.can_personalise and not config.get("personalise")
-    should_personalise = can_add_personalising and not certifies(config.get("stop", ""))
+    should_personalise = can_add_personalising and not is_gap_criterion(config.get("stop", ""))
     if is_attacked and not is_screened and method != "local":
         if method in DEFENDED_RELATIVES:
             return f"Try --algorithm {DEFENDED_RELATIVES[method]} --screen auto."
         # A screened variant has the same requirements as personalising. A run that could not use the variant has
         # already been personalised instead.
-        lacks_variant = is_variant({"name": method, "screened": True}) and not can_add_personalising
+        lacks_variant = is_screened_variant({"name": method, "screened": True}) and not can_add_personalising
         is_screen_futile = lacks_variant or planning.auto_defence
         return "Try --algorithm laplacian --screen auto." if is_screen_futile else "Try --screen auto."
-    reason = f"{_describe_common_model(method, config.get('data', {}))}. " if method in _ONE_MODEL else ""
+    reason = f"{_describe_common_model(method, config.get('data', {}))}. " if method in _ONE_MODEL_METHODS else ""
     if is_attacked and should_personalise:
         return f"{reason}Try --personalise."
     if is_attacked:  # Most attacks cannot affect 'auto', so a run of it would not test the user's attack.
@@ -117,8 +119,8 @@ def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened:
 
 def _read_planning(config: Mapping[str, Any]) -> Planning:
     """Return the planner's record in stored settings, or an empty one if it is malformed."""
-    if format_of(config) < FIRST_FORMAT_WITH_PLANNING:
-        return Planning(can_personalise=could_personalise(config))
+    if detect_format(config) < FIRST_FORMAT_WITH_PLANNING:
+        return Planning(can_personalise=can_stored_run_personalise(config))
     try:
         return msgspec.convert(config.get("planning", {}), Planning)
     except msgspec.ValidationError:

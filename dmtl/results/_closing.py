@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import fmean
 
-from dmtl.results._advice import advise_on_network
-from dmtl.results._defence import find_isolated
+from dmtl.results._advice import advise_on_neural_network
+from dmtl.results._defence import describe_isolated_ranks
 from dmtl.results._defence_table import Defence, name_tasks
 from dmtl.results._harm import average_influences
 from dmtl.results.ending import Ending
 from dmtl.results.files import read_settings
-from dmtl.results.report.formatting import number
+from dmtl.results.report.formatting import format_number
 
 __all__ = ["list_closing_lines"]
 
@@ -25,11 +25,11 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None) ->
     """Return the closing lines of the run in a folder, not yet wrapped to the width of the terminal."""
     isolation = defence.isolation if defence else ""
     if not defence and ending.may_be_isolated:
-        isolation = find_isolated(folder)
+        isolation = describe_isolated_ranks(folder)
     warning = ending.risen or ending.unconverged
-    neural_network_advice = advise_on_network(read_settings(folder)) if _may_be_ruined(defence) else ""
+    neural_network_advice = advise_on_neural_network(read_settings(folder)) if _is_harm_suspected(defence) else ""
     texts = [
-        *ending.list_figures(),
+        *ending.list_error_lines(),
         *(_describe_defence(defence) if defence else ()),
         ending.following or isolation,
         f"warning: {warning}" if warning else "",
@@ -39,7 +39,7 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None) ->
     return [text for text in texts if text]
 
 
-def _may_be_ruined(defence: Defence | None) -> bool:
+def _is_harm_suspected(defence: Defence | None) -> bool:
     """Return whether an attack has done harm, or has neither a bound on its influence nor a measured harm."""
     if defence is None:
         return False
@@ -55,21 +55,24 @@ def _describe_defence(defence: Defence) -> Iterator[str]:
     if worst_influence:
         mean_influence = average_influences(influences.values())
         training_loss_text = (
-            f"mean training loss: {number(mean_influence.error)}; " if mean_influence.metric == "loss" else ""
+            f"mean training loss: {format_number(mean_influence.error)}; " if mean_influence.metric == "loss" else ""
         )
-        yield f"{training_loss_text}with the attackers silent: {number(mean_influence.silent_error)}"
+        yield f"{training_loss_text}with the attackers silent: {format_number(mean_influence.silent_error)}"
     if attackers := [entry.rank for entry in defence.ranks if entry.byzantine]:
         yield f"attacked by {name_tasks(attackers, labels)}"
     yield defence.outcome
     if defence.worst_rank is not None and worst_influence and worst_influence.rise > 0 and defence.verdict != "stopped":
         site = name_tasks([defence.worst_rank], labels)
-        yield f"largest rise: {site}, from {number(worst_influence.silent_error)} to {number(worst_influence.error)}"
+        yield (
+            f"largest rise: {site}, from {format_number(worst_influence.silent_error)} to "
+            f"{format_number(worst_influence.error)}"
+        )
     if defence.guarantee:
-        yield _describe_shares(defence)
+        yield _describe_message_shares(defence)
         yield defence.guarantee
 
 
-def _describe_shares(defence: Defence) -> str:
+def _describe_message_shares(defence: Defence) -> str:
     """Return a line with the mean shares of the honest and of the Byzantine messages that were used."""
     shares = []
     for kind, is_byzantine in (("honest", False), ("Byzantine", True)):

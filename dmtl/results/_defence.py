@@ -1,8 +1,8 @@
 """Reads from a run the weight that the honest ranks gave each rank, the reason, and the outcome of the attack.
 
-The weights are the ``trust`` values that a method or its screen reports. The module ``_verdict`` judges the attack by
-these weights, by any weakness of the defence that the plan records, and by the influence on each honest rank, which
-``runtime._silent_twin`` measures.
+The weights are the ``trust`` values that a method or its screen reports. The module ``_to_former_status`` judges the
+attack by these weights, by any weakness of the defence that the plan records, and by the influence on each honest rank,
+which ``runtime._silent_twin`` measures.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from dmtl._inputs.kinds import Kind, find_kind
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.core.errors import ResultsError
-from dmtl.core.message_status import WORDS
+from dmtl.core.message_status import DESCRIPTIONS
 from dmtl.experiment._defence.safeguard import name_defence
-from dmtl.experiment.families import name_screen
+from dmtl.experiment.families import format_screen_name
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
@@ -35,13 +35,13 @@ from dmtl.results._model.summary import FitSummary
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
 from dmtl.results._verdict import Threat, judge_attack
-from dmtl.results.files import first_start, list_ranks, read_settings
+from dmtl.results.files import read_first_start, read_rank_logs, read_settings
 from dmtl.results.recorder import describe_defence
 
 __all__ = [
     "Event",
     "MessageUse",
-    "find_isolated",
+    "describe_isolated_ranks",
     "judge_events",
     "judge_run",
     "list_events",
@@ -53,9 +53,9 @@ __all__ = [
 
 _SUMMARY_METHOD = "mixed-model"
 """The method whose weights come from its last fit, and not from the messages of all rounds."""
-_MOST = 0.9
+_NEARLY_FULL_WEIGHT = 0.9
 """A weight needs no explanation if it reaches this share of the full weight, or of a typical honest rank's weight."""
-_ENOUGH_ROUNDS = 5
+_MIN_LOGGED_ROUNDS = 5
 """The number of logged rounds that is needed to conclude that a rank has learnt alone, unless every round is logged."""
 _REASONS = {
     "invalid": "its messages were not finite, or too large",
@@ -119,7 +119,7 @@ class MessageUse(NamedTuple):
 def read_screen(config: Mapping[str, Any], start: Mapping[str, Any]) -> str:
     """Return the names of the screens that have run, from the settings and the first event of a rank."""
     names = "+".join(spec["name"] for spec in config.get("screen", []))
-    return str(start.get("defence") or name_screen(config.get("algorithm") or {}, names))  # Before format 5.
+    return str(start.get("defence") or format_screen_name(config.get("algorithm") or {}, names))  # Before format 5.
 
 
 def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | None:
@@ -134,7 +134,7 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
         return None
     method = config.get("algorithm", {}).get("name", "")
     logs = _read_logs(folder, config)
-    screen = visible(read_screen(config, first_start(folder)))
+    screen = escape_controls(read_screen(config, read_first_start(folder)))
     if logs.absent:
         return _withhold_verdict(screen, logs)
     if not any(start.byzantine for start in logs.starts.values()):
@@ -144,12 +144,12 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
         return Defence(screen, "unknown", sentence, (), outcome=sentence)
     dead_ranks = {rank for rank in logs.starts.keys() - logs.ends.keys() if logs.ends and has_died(folder, rank)}
     if summary is None and method == _SUMMARY_METHOD:
-        from dmtl.results._model.summarise import summarise  # Other methods do not need this import.
+        from dmtl.results._model.summarise import summarise_models  # Other methods do not need this import.
 
         with suppress(ResultsError):  # The run is unfinished, which the reader of the run reports.
             models = read_models(folder)
-            summary = summarise(models, read_fit_record(folder, models))
-    return _assess(config["byzantine"], method, screen, logs, summary, dead_ranks)
+            summary = summarise_models(models, read_fit_record(folder, models))
+    return _assess_defence(config["byzantine"], method, screen, logs, summary, dead_ranks)
 
 
 def _withhold_verdict(screen: str, logs: _Logs) -> Defence:
@@ -159,29 +159,31 @@ def _withhold_verdict(screen: str, logs: _Logs) -> Defence:
     """
     outcome = f"the harm of the attack is unknown: {describe_absent_ranks(logs.absent)}; for a verdict, {COPY_ADVICE}"
     weakness = next((start.weakness for start in logs.starts.values() if start.weakness and not start.powerless), "")
-    guarantee = f"its influence was not bounded: {visible(weakness)}" if weakness else ""
+    guarantee = f"its influence was not bounded: {escape_controls(weakness)}" if weakness else ""
     isolation = _describe_isolation(logs)
     sentence = "; ".join(filter(None, (outcome, guarantee, isolation)))
     return Defence(screen, "unknown", sentence, (), outcome=outcome, guarantee=guarantee, isolation=isolation)
 
 
-def find_isolated(folder: Path) -> str:
+def describe_isolated_ranks(folder: Path) -> str:
     """Return a clause on the ranks of a run that have used no honest message, or an empty string if there are none."""
     return _describe_isolation(_read_logs(folder, read_settings(folder)))
 
 
 def read_message_use(folder: Path) -> MessageUse:
     """Return a summary of the honest ranks' use of messages, from the events in a run folder."""
-    return _summarise_use(_read_logs(folder, read_settings(folder)))
+    return _summarise_message_use(_read_logs(folder, read_settings(folder)))
 
 
 def tally_message_use(plan: Plan, rounds: Mapping[int, Sequence[Mapping[str, Any]]]) -> MessageUse:
     """Return a summary of the use of messages in a run without files, from the ``rounds`` of a ``TrustLog``."""
     events = list_events(plan, rounds, {}, ())
-    return _summarise_use(_tally_events(events.items(), plan.config.algorithm["name"], not plan.config.time_varying))
+    return _summarise_message_use(
+        _tally_events(events.items(), plan.config.algorithm["name"], not plan.config.time_varying)
+    )
 
 
-def _summarise_use(logs: _Logs) -> MessageUse:
+def _summarise_message_use(logs: _Logs) -> MessageUse:
     attackers = {rank for rank, start in logs.starts.items() if start.byzantine}
     targets = {rank for rank, start in logs.starts.items() if attackers.intersection(start.sources)} - attackers
     is_attack_received = any(reason != "invalid" for rank in attackers for reason in logs.tallies[rank].reasons)
@@ -190,8 +192,8 @@ def _summarise_use(logs: _Logs) -> MessageUse:
 
 
 def _read_logs(folder: Path, config: Mapping[str, Any]) -> _Logs:
-    rank_logs = append_continuations(folder, list_ranks(folder))
-    events = ((rank, list(_decode(log.lines))) for rank, log in rank_logs.items())
+    rank_logs = append_continuations(folder, read_rank_logs(folder))
+    events = ((rank, list(_decode_events(log.lines))) for rank, log in rank_logs.items())
     logs = _tally_events(events, config.get("algorithm", {}).get("name", ""), not config.get("time_varying"))
     return logs._replace(absent=find_absent_ranks(folder, rank_logs))
 
@@ -226,7 +228,7 @@ def list_events(
                 "round",
                 round=observation["round"],
                 trust=trust,
-                status=tuple(WORDS[code] for code in observation["status"]),
+                status=tuple(DESCRIPTIONS[code] for code in observation["status"]),
             )
         if is_screen_unused:
             yield Event(Kind.UNASKED.value)
@@ -240,11 +242,11 @@ def judge_events(plan: Plan, events: Mapping[int, Sequence[Event]], summary: Fit
     method = plan.config.algorithm["name"]
     logs = _tally_events(events.items(), method, not plan.config.time_varying)
     groups = [msgspec.structs.asdict(group) for group in plan.config.byzantine]
-    defence = _assess(groups, method, visible(name_defence(plan)), logs, summary, set())
+    defence = _assess_defence(groups, method, escape_controls(name_defence(plan)), logs, summary, set())
     return replace(defence, ranks=()) if plan.seat else defence  # One of several processes knows only some reasons.
 
 
-def _assess(
+def _assess_defence(
     groups: Sequence[Mapping[str, Any]],
     method: str,
     screen: str,
@@ -270,21 +272,23 @@ def _assess(
         summary_weight = task.weight if task and not start.powerless else None
         weight = mean_weights.get(rank, summary_weight)
         reason = start.powerless or (task.reason if task else "")
-        reason = reason or _explain(weight, typical_weight, tallies[rank].reasons, weighs_summaries)
+        reason = reason or _explain_weight(weight, typical_weight, tallies[rank].reasons, weighs_summaries)
         if start.cut_off:
             reason = "cut off: it reaches the largest group only through Byzantine ranks"
         if ends and rank not in ends:
             reason = "it died" if rank in dead_ranks else "it did not finish"
         influence = ends[rank].influence if rank in ends and not start.byzantine else None
-        rank_weights.append(RankWeight(rank, visible(start.label), start.byzantine, weight, visible(reason), influence))
+        rank_weights.append(
+            RankWeight(rank, escape_controls(start.label), start.byzantine, weight, escape_controls(reason), influence)
+        )
     attack_names = (group[kind]["name"] for group in groups for kind in ("attack", "poison") if group.get(kind))
     is_silence = all((group.get("attack") or {}).get("name") == "silent" for group in groups)
     attackers = [start for start in starts.values() if start.byzantine]
     threat = Threat(
         name="+".join(dict.fromkeys(name.rpartition(":")[2] for name in attack_names)),
-        weakness=attackers[0].weakness and visible(attackers[0].weakness),
-        powerless=visible(attackers[0].powerless) if all(start.powerless for start in attackers) else "",
-        guarantee=visible(attackers[0].guarantee),
+        weakness=attackers[0].weakness and escape_controls(attackers[0].weakness),
+        powerless=escape_controls(attackers[0].powerless) if all(start.powerless for start in attackers) else "",
+        guarantee=escape_controls(attackers[0].guarantee),
         is_silence=is_silence,
         sources={rank: start.sources for rank, start in starts.items()},
     )
@@ -302,7 +306,7 @@ def _describe_isolation(logs: _Logs) -> str:
     isolated_ranks = sorted(rank for rank, used_sources in logs.used.items() if used_sources <= attackers)
     if not isolated_ranks:
         return ""
-    subject = name_tasks(isolated_ranks, {rank: visible(start.label) for rank, start in logs.starts.items()}, 3)
+    subject = name_tasks(isolated_ranks, {rank: escape_controls(start.label) for rank, start in logs.starts.items()}, 3)
     if not logs.absent and len(isolated_ranks) == len(logs.starts) - len(attackers) > 1:
         subject = "all honest ranks" if attackers else "all ranks"
     if any(logs.used[rank] for rank in isolated_ranks):
@@ -310,7 +314,7 @@ def _describe_isolation(logs: _Logs) -> str:
     return f"{subject} learnt alone: no message was used in any logged round"
 
 
-def _find_used(sources: Sequence[int], evaluations: Sequence[Event], has_fixed_links: bool) -> set[int] | None:
+def _find_used_sources(sources: Sequence[int], evaluations: Sequence[Event], has_fixed_links: bool) -> set[int] | None:
     """Return the neighbours whose messages a rank has used, or None if it has logged too few rounds to know."""
     used_sources: set[int] = set()
     informative_rounds = 0
@@ -325,7 +329,7 @@ def _find_used(sources: Sequence[int], evaluations: Sequence[Event], has_fixed_l
         # On changing links, the logged rounds may be just those in which the rank has no neighbour.
         informative_rounds += has_fixed_links or any(status != "rejected: absent" for status in event.status)
     is_every_round_logged = all(event.status and event.round == count for count, event in enumerate(evaluations, 1))
-    return used_sources if informative_rounds >= _ENOUGH_ROUNDS or (evaluations and is_every_round_logged) else None
+    return used_sources if informative_rounds >= _MIN_LOGGED_ROUNDS or (evaluations and is_every_round_logged) else None
 
 
 def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_fixed_links: bool) -> _Logs:
@@ -352,7 +356,7 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
         is_evaluated |= bool(evaluations)
         if (
             not weighs_summaries
-            and (used_sources := _find_used(start.sources, evaluations, has_fixed_links)) is not None
+            and (used_sources := _find_used_sources(start.sources, evaluations, has_fixed_links)) is not None
         ):
             sources_by_rank[rank] = used_sources
         source_tallies = [tallies[source] for source in start.sources]
@@ -374,7 +378,7 @@ def _list_reasons(statuses: tuple[str, ...]) -> Iterable[str]:
     return tuple(status.partition(": ")[2] for status in statuses)
 
 
-def _decode(lines: Sequence[bytes]) -> Iterator[Event]:
+def _decode_events(lines: Sequence[bytes]) -> Iterator[Event]:
     decode = msgspec.json.Decoder(Event).decode
     for line in lines:
         try:
@@ -383,17 +387,20 @@ def _decode(lines: Sequence[bytes]) -> Iterator[Event]:
             continue
 
 
-def _explain(weight: float | None, typical_weight: float, reasons: list[str], weighs_summaries: bool) -> str:
+def _explain_weight(weight: float | None, typical_weight: float, reasons: list[str], weighs_summaries: bool) -> str:
     """Return the explanation of a rank's weight.
 
     The ``reasons`` of a screen are cited only for a weight below the ``typical_weight`` of an honest rank.
     """
     if weight is None:
         return "no message of it reached an honest rank"
-    if weight >= _MOST:
+    if weight >= _NEARLY_FULL_WEIGHT:
         return "used in full" if weight > 1 - NEGLIGIBLE_WEIGHT else "used almost in full"
-    if weight >= max(_MOST * typical_weight, NEGLIGIBLE_WEIGHT):
-        return f"used {'more than' if _MOST * weight > typical_weight else 'about as much as'} a typical honest rank"
+    if weight >= max(_NEARLY_FULL_WEIGHT * typical_weight, NEGLIGIBLE_WEIGHT):
+        return (
+            f"used {'more than' if _NEARLY_FULL_WEIGHT * weight > typical_weight else 'about as much as'} a typical "
+            f"honest rank"
+        )
     if _REASONS.keys() & reasons:
         reason = _REASONS[max(_REASONS, key=reasons.count)]
         return reason.replace("its ", "some ", 1) if weight > typical_weight / 2 >= NEGLIGIBLE_WEIGHT else reason

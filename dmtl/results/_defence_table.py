@@ -9,15 +9,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import fmean
 
-from dmtl._inputs.text import align, list_some
+from dmtl._inputs.text import align_table, join_first_items
 
-__all__ = ["NEGLIGIBLE_WEIGHT", "UNSCREENED", "Defence", "Influence", "RankWeight", "format_mean", "name_tasks"]
+__all__ = ["NEGLIGIBLE_WEIGHT", "UNSCREENED", "Defence", "Influence", "RankWeight", "format_mean_weight", "name_tasks"]
 
 NEGLIGIBLE_WEIGHT = 0.005
 """A weight below this is printed as 0.00."""
 UNSCREENED = ("average", "none")
 """The screen names that mean that a run has no defence."""
-_MOST_ROWS = 7
+_MAX_ROWS = 7
 """The number of Byzantine ranks, and also of honest ranks, to which a longer printed table is cut."""
 
 
@@ -93,17 +93,26 @@ class Defence:
         for kind, sign in (("Byzantine", -1), ("honest", 1)):
             group = [entry for entry in self.ranks if entry.byzantine == (kind == "Byzantine")]
             group.sort(key=lambda entry: sign * round(entry.weight or 0.0, 2))
-            count = len(group) if len(group) <= _MOST_ROWS + 1 else _MOST_ROWS
-            rows += [(str(entry.rank), entry.task, kind, format_mean([entry]), entry.reason) for entry in group[:count]]
+            count = len(group) if len(group) <= _MAX_ROWS + 1 else _MAX_ROWS
+            rows += [
+                (str(entry.rank), entry.task, kind, format_mean_weight([entry]), entry.reason)
+                for entry in group[:count]
+            ]
             if remaining_entries := group[count:]:
                 rows.append(
-                    ("", f"{len(remaining_entries):,} others", kind, format_mean(remaining_entries), "on average")
+                    (
+                        "",
+                        f"{len(remaining_entries):,} others",
+                        kind,
+                        format_mean_weight(remaining_entries),
+                        "on average",
+                    )
                 )
         return rows
 
     def format_table(self) -> str:
         """Return the rows as aligned text."""
-        return "\n".join(f"  {line}".rstrip() for line in align(self.list_rows()) if self.ranks)
+        return "\n".join(f"  {line}".rstrip() for line in align_table(self.list_rows()) if self.ranks)
 
 
 def name_tasks(ranks: Sequence[int], labels: Mapping[int, str], max_names: int = 6) -> str:
@@ -111,11 +120,11 @@ def name_tasks(ranks: Sequence[int], labels: Mapping[int, str], max_names: int =
     names = [labels.get(rank, "") for rank in ranks]
     plural = "s" * (len(ranks) > 1)
     if all(name in ("", str(rank), f"rank {rank}") for rank, name in zip(ranks, names, strict=True)):
-        return f"rank{plural} {list_some(ranks, max_names)}"
-    return (f"task{plural} " if all(map(str.isdecimal, names)) else "") + list_some(names, max_names)
+        return f"rank{plural} {join_first_items(ranks, max_names)}"
+    return (f"task{plural} " if all(map(str.isdecimal, names)) else "") + join_first_items(names, max_names)
 
 
-def format_mean(ranks: Sequence[RankWeight]) -> str:
+def format_mean_weight(ranks: Sequence[RankWeight]) -> str:
     """Return the mean weight of the ranks that have a weight as text, or "-" if none has one."""
     weights = [entry.weight for entry in ranks if entry.weight is not None]
     return f"{fmean(weights):.2f}" if weights else "-"

@@ -7,10 +7,10 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from statistics import fmean
 from typing import Any
 
-from dmtl.algorithms._median_pull.record import NEGLIGIBLE, Obstacle
+from dmtl.algorithms._median_pull.record import NEGLIGIBLE_SHARE, Obstacle
 from dmtl.core.node import Node, NodeState
 
-__all__ = ["FOLLOWING_METRICS", "collect_following", "describe_following"]
+__all__ = ["FOLLOWING_METRICS", "collect_following_metrics", "describe_following"]
 
 FOLLOWING_METRICS = ("followed", "obstacle", "doubted")
 
@@ -35,8 +35,8 @@ def describe_following(metric_getters: Iterable[Callable[[str], Any]], own_rank:
     ]
     if not reports:
         return "", ""
-    shares = [share for share, _, _ in reports if share >= NEGLIGIBLE]
-    obstacles = Counter(obstacle for share, obstacle, _ in reports if share < NEGLIGIBLE).most_common()
+    shares = [share for share, _, _ in reports if share >= NEGLIGIBLE_SHARE]
+    obstacles = Counter(obstacle for share, obstacle, _ in reports if share < NEGLIGIBLE_SHARE).most_common()
     suspicious_count = sum(suspects_majority > 0 for _, _, suspects_majority in reports)
     weight_text = f", with a mean weight of {fmean(shares):.2f}" if shares else ""
     if own_rank is None:
@@ -54,7 +54,7 @@ def describe_following(metric_getters: Iterable[Callable[[str], Any]], own_rank:
     return "; ".join(clauses), warning if suspicious_count else ""
 
 
-def collect_following(
+def collect_following_metrics(
     nodes: Sequence[Node], states: Sequence[NodeState], byzantine: Container[int]
 ) -> list[dict[str, float]]:
     """Return the ``FOLLOWING_METRICS`` of each honest rank, or an empty list if the method does not report them."""

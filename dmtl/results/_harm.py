@@ -17,18 +17,18 @@ from dmtl.results._defence_table import Influence
 
 __all__ = ["Harm", "assess_harm", "average_influences"]
 
-_HARMFUL_ERROR = 0.1, 1.0
+_HARMFUL_ERROR_RISES = 0.1, 1.0
 """The relative rises of the test error that count as harm if a test confirms them: of the mean, and of one rank."""
-_EVIDENT_ERROR = 1.0, 2.0
+_EVIDENT_ERROR_RISES = 1.0, 2.0
 """The relative rises of the test error that count as harm without a test: of the mean, and of one rank."""
-_HARMFUL_LOSS = 1.0, 3.0
+_HARMFUL_LOSS_RISES = 1.0, 3.0
 """The harmful relative rises of the training loss. They are larger, because useful sharing raises this loss too."""
-_SURE_RISE = 0.25
-_LEVEL = 0.025
+_MIN_CONFIRMED_RISE = 0.25
+_SIGNIFICANCE_LEVEL = 0.025
 """The significance level of the one-sided test of the mean, and of the tests of all single ranks together."""
 _FEW_ROWS = 10
 """On fewer test rows than this, an error may be several times too small by luck."""
-_LEVELS = ("none", "uncertain", "harmful")
+_HARM_LEVELS = ("none", "uncertain", "harmful")
 
 
 class Harm(NamedTuple):
@@ -50,14 +50,16 @@ def assess_harm(influences: Mapping[int, Influence]) -> Harm:
     reported_influences = {rank: influence.as_reported() for rank, influence in influences.items()}
     mean = average_influences(reported_influences.values())
     if mean.metric != "test_error":
-        return Harm(level, mean, max(rises, key=lambda rank: rises[rank] / _choose_limits(influences[rank])[1]))
+        return Harm(level, mean, max(rises, key=lambda rank: rises[rank] / _choose_rise_limits(influences[rank])[1]))
     rate_influences = {
         rank: influence for rank, influence in reported_influences.items() if influence.metric == mean.metric
     }
     rate_level = _judge_error_rates(mean, rate_influences.values())
     worst_rank = max(rate_influences, key=lambda rank: rate_influences[rank].error - rate_influences[rank].silent_error)
-    is_hidden = level == "harmful" and rate_level == "none" and rate_influences[worst_rank].rise <= _HARMFUL_ERROR[1]
-    return Harm(max(level, rate_level, key=_LEVELS.index), mean, worst_rank, is_hidden)
+    is_hidden = (
+        level == "harmful" and rate_level == "none" and rate_influences[worst_rank].rise <= _HARMFUL_ERROR_RISES[1]
+    )
+    return Harm(max(level, rate_level, key=_HARM_LEVELS.index), mean, worst_rank, is_hidden)
 
 
 def _measure_rises(influences: Mapping[int, Influence]) -> dict[int, float]:
@@ -81,33 +83,33 @@ def _measure_rises(influences: Mapping[int, Influence]) -> dict[int, float]:
 def _judge_errors(influences: Mapping[int, Influence], rises: Mapping[int, float]) -> str:
     """Return the level of harm that the errors or losses show: 'none', 'uncertain' or 'harmful'."""
     mean = average_influences(influences.values())
-    is_large = mean.rise > _choose_limits(mean)[0]
-    is_evident = mean.rise > _EVIDENT_ERROR[0] and mean.test_rows >= _FEW_ROWS
-    if is_large and (is_evident or _surely_exceeds(mean, 0.0, _LEVEL)):
+    is_large = mean.rise > _choose_rise_limits(mean)[0]
+    is_evident = mean.rise > _EVIDENT_ERROR_RISES[0] and mean.test_rows >= _FEW_ROWS
+    if is_large and (is_evident or _is_rise_significant(mean, 0.0, _SIGNIFICANCE_LEVEL)):
         return "harmful"
     large_rises = {
-        rank: influence for rank, influence in influences.items() if influence.rise > _choose_limits(influence)[1]
+        rank: influence for rank, influence in influences.items() if influence.rise > _choose_rise_limits(influence)[1]
     }
     for rank, influence in large_rises.items():
         # A handful of rows scatter more, and may understate their uncertainty, so both rules ask for a margin.
-        is_evident = rises[rank] > _EVIDENT_ERROR[1] + (influence.test_rows < _FEW_ROWS)
-        if is_evident or _surely_exceeds(influence, _SURE_RISE, _LEVEL / len(influences)):
+        is_evident = rises[rank] > _EVIDENT_ERROR_RISES[1] + (influence.test_rows < _FEW_ROWS)
+        if is_evident or _is_rise_significant(influence, _MIN_CONFIRMED_RISE, _SIGNIFICANCE_LEVEL / len(influences)):
             return "harmful"
     return "uncertain" if is_large or large_rises else "none"
 
 
 def _judge_error_rates(mean: Influence, rates: Collection[Influence]) -> str:
     """Return the level of harm that a classifier's error rates show: 'none', 'uncertain' or 'harmful'."""
-    is_large = mean.rise > _HARMFUL_ERROR[0]
-    doubled_rates = (rate for rate in rates if rate.rise > _HARMFUL_ERROR[1])
-    if (is_large and _errs_more(rates, _LEVEL)) or any(
-        _errs_more([rate], _LEVEL / len(rates)) for rate in doubled_rates
+    is_large = mean.rise > _HARMFUL_ERROR_RISES[0]
+    doubled_rates = (rate for rate in rates if rate.rise > _HARMFUL_ERROR_RISES[1])
+    if (is_large and _has_significantly_more_mistakes(rates, _SIGNIFICANCE_LEVEL)) or any(
+        _has_significantly_more_mistakes([rate], _SIGNIFICANCE_LEVEL / len(rates)) for rate in doubled_rates
     ):
         return "harmful"
     return "uncertain" if is_large else "none"
 
 
-def _errs_more(rates: Collection[Influence], level: float) -> bool:
+def _has_significantly_more_mistakes(rates: Collection[Influence], level: float) -> bool:
     """Return whether McNemar's test confirms more mistakes under attack, even if the two runs share no mistake."""
     copies = len(rates) if any(rate.shares_rows for rate in rates) else 1
     mistakes = sum(rate.error * rate.test_rows for rate in rates) / copies
@@ -132,7 +134,7 @@ def average_influences(influences: Collection[Influence]) -> Influence:
     return Influence(0.0, metric, error, silent_error, uncertainty / len(influences), rows)
 
 
-def _surely_exceeds(influence: Influence, min_rise: float, level: float) -> bool:
+def _is_rise_significant(influence: Influence, min_rise: float, level: float) -> bool:
     """Return whether a paired t-test at this ``level`` confirms a relative rise of the error above ``min_rise``."""
     from scipy.special import stdtrit  # Most verdicts need no test.
 
@@ -140,6 +142,6 @@ def _surely_exceeds(influence: Influence, min_rise: float, level: float) -> bool
     return bool(log1p(influence.rise) - margin > log1p(min_rise))
 
 
-def _choose_limits(influence: Influence) -> tuple[float, float]:
+def _choose_rise_limits(influence: Influence) -> tuple[float, float]:
     """Return the relative rises that are harmful in the metric of ``influence``: of the mean, and of one rank."""
-    return _HARMFUL_LOSS if influence.metric == "loss" else _HARMFUL_ERROR
+    return _HARMFUL_LOSS_RISES if influence.metric == "loss" else _HARMFUL_ERROR_RISES

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-__all__ = ["LIMITED_SHARE", "describe_limited_tests"]
+__all__ = ["LIMITED_SHARE", "describe_limited_predictions"]
 
 LIMITED_SHARE = "test_limited"
 """The name of the metric with the share of a rank's test rows whose predictions were limited."""
 
 
-def describe_limited_tests(shares: Iterable[object]) -> str:
+def describe_limited_predictions(shares: Iterable[object]) -> str:
     """Return a warning from each honest rank's ``LIMITED_SHARE``, or an empty string if no prediction was limited."""
     numbers = [share for share in shares if isinstance(share, float) and share >= 0]
     if not any(numbers):

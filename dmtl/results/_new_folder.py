@@ -10,25 +10,25 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from dmtl.experiment._checked_run import Plan, vary
-from dmtl.results.folder import run_folder
+from dmtl.experiment._checked_run import Plan, copy_plan
+from dmtl.results.folder import locate_run_folder
 
-__all__ = ["find_free_folder", "with_new_folder"]
+__all__ = ["assign_new_folder", "find_free_folder"]
 
 
-def with_new_folder(plan: Plan, gather: Callable[[Sequence[int]], list[list[int]]]) -> Plan:
+def assign_new_folder(plan: Plan, gather: Callable[[Sequence[int]], list[list[int]]]) -> Plan:
     """Return the plan with a numbered folder, if its default folder has results that are not to be replaced.
 
     Hosts with disks of their own have different earlier runs, so the processes agree on the number by ``gather``.
     """
-    folder = run_folder(plan.config)
+    folder = locate_run_folder(plan.config)
     is_folder_fixed = plan.config.out or plan.config.overwrite
     last_number = 0 if is_folder_fixed else _find_last_number(folder)
     is_taken = not is_folder_fixed and folder.is_dir() and any(folder.iterdir())
     answers = [answer for answer in gather([int(is_taken), last_number]) if len(answer) == 2]
     if is_folder_fixed or not any(has_results for has_results, _ in answers):
         return plan
-    return vary(plan, config=replace(plan.config, out=f"{folder}-{1 + max(number for _, number in answers)}"))
+    return copy_plan(plan, config=replace(plan.config, out=f"{folder}-{1 + max(number for _, number in answers)}"))
 
 
 def _find_last_number(folder: Path) -> int:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from dmtl.results.files import Log, list_ranks, read_events
+from dmtl.results.files import Log, read_events, read_rank_logs
 
 __all__ = ["append_continuations", "mark_finished"]
 
@@ -35,30 +35,30 @@ def append_continuations(folder: Path, logs: Mapping[int, Log]) -> dict[int, Log
     continuations = []
     for path in folder.glob("from-*"):
         if (match := re.fullmatch(r"from-(\d{1,15})(?:-\d+)?", path.name)) and path.is_dir():
-            continuations.append((path, int(match[1]), list_ranks(path)))
+            continuations.append((path, int(match[1]), read_rank_logs(path)))
     if not continuations:
         return dict(logs)
     joined_logs = {}
     for rank, log in logs.items():
         starts = []
         for path, first_round, later_logs in continuations:
-            events = read_events(later_logs[rank])[0] if rank in later_logs else _read_end(path, rank)
+            events = read_events(later_logs[rank])[0] if rank in later_logs else _read_end_marker(path, rank)
             if events:
-                starts.append((_number(events[0], "time"), first_round, events))
+                starts.append((_get_number(events[0], "time"), first_round, events))
         events = read_events(log)[0]
         for _, first_round, later_events in sorted(starts, key=lambda start: start[:2]):
-            events = _continue(events, later_events, first_round)
+            events = _join_events(events, later_events, first_round)
         joined_logs[rank] = Log(log.source, [json.dumps(event).encode() for event in events])
     return joined_logs
 
 
-def _read_end(folder: Path, rank: int) -> list[dict[str, Any]]:
+def _read_end_marker(folder: Path, rank: int) -> list[dict[str, Any]]:
     """Return a list with an 'end' event if ``mark_finished`` has marked this rank, or else an empty list."""
     path = folder / _END_FILE.format(rank)
     return [{"event": "end", "time": path.stat().st_mtime}] if path.is_file() else []
 
 
-def _continue(
+def _join_events(
     earlier_events: list[dict[str, Any]], later_events: list[dict[str, Any]], first_round: int
 ) -> list[dict[str, Any]]:
     """Return the earlier events up to the checkpoint, and then the later ones with their counters carried on."""
@@ -68,16 +68,16 @@ def _continue(
     last_evaluation = evaluations[-1] if evaluations else {}
     offsets = {
         "round": first_round,
-        "bytes": _number(last_evaluation, "bytes"),
-        "seconds": _number(last_evaluation, "seconds"),
+        "bytes": _get_number(last_evaluation, "bytes"),
+        "seconds": _get_number(last_evaluation, "seconds"),
     }
     for event in later_events:
         if event["event"] != "start" and not (event["event"] == "round" and event["round"] == 0):
-            events.append(event | {key: _number(event, key) + offset for key, offset in offsets.items()})
+            events.append(event | {key: _get_number(event, key) + offset for key, offset in offsets.items()})
     return events
 
 
-def _number(event: Mapping[str, Any], key: str) -> float:
+def _get_number(event: Mapping[str, Any], key: str) -> float:
     """Return the number that an event has under ``key``, or 0 if it has none."""
     value = event.get(key)
     return value if isinstance(value, int | float) else 0

@@ -11,10 +11,10 @@ from typing import Any
 import msgspec
 
 from dmtl._inputs.kinds import Kind, find_kind
-from dmtl._inputs.text import list_some, visible
+from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.core.errors import ResultsError
 from dmtl.formats._run_files import choose_files
-from dmtl.results.files import Log, list_ranks, read_events, read_logs
+from dmtl.results.files import Log, read_events, read_logs, read_rank_logs
 
 __all__ = [
     "Gap",
@@ -24,13 +24,13 @@ __all__ = [
     "find_gaps",
     "has_died",
     "has_ended",
+    "list_site_warnings",
     "name_sites",
-    "site_warnings",
-    "unwritten_marker",
+    "name_unwritten_marker",
 ]
 
-MOST_SENTENCES = 8
-MOST_NAMES = 6
+MAX_SENTENCES = 8
+MAX_NAMES = 6
 _EDGE_EVENTS = re.compile(rb'"event": "(start|lost|returned|stopped|end)"')
 
 
@@ -58,7 +58,7 @@ class Site(msgspec.Struct):
     """Whether the rank has failed to write its files."""
 
 
-def unwritten_marker(rank: int) -> str:
+def name_unwritten_marker(rank: int) -> str:
     """Return the name of the file which says that a rank could not write. It is empty, so it fits on a full disk."""
     return f".rank-{rank:04d}.unwritten"
 
@@ -80,7 +80,7 @@ def find_gaps(events: Iterable[Mapping[str, Any]], rounds: float = inf) -> list[
         elif event["event"] == "lost" and neighbour not in open_gaps:
             kind = str(event.get("kind") or find_kind(str(event.get("why", ""))))
             previous_gap = next((gap for gap in reversed(gaps) if gap.neighbour == neighbour), None)
-            if previous_gap and round <= _end(previous_gap):  # The new edge was never used.
+            if previous_gap and round <= _get_end_round(previous_gap):  # The new edge was never used.
                 previous_gap.end = None
                 open_gaps[neighbour] = previous_gap
             elif kind != Kind.LEFT:
@@ -89,7 +89,7 @@ def find_gaps(events: Iterable[Mapping[str, Any]], rounds: float = inf) -> list[
     return gaps
 
 
-def site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
+def list_site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
     """Return a sentence on each site that was cut off or could not write, according to the files in this folder.
 
     Ranks that have died and not returned are left out unless ``with_dead`` is true.
@@ -107,7 +107,7 @@ def site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
     byzantine_ranks = set()
     stop_rounds = dict[int, int]()
     for rank, log in logs.items():
-        if events := _since_last_start(log):
+        if events := _read_since_last_start(log):
             start = events[0]
             neighbours = sorted({*start.get("sources", ()), *start.get("targets", ())})
             is_finished = events[-1]["event"] == "end"
@@ -133,9 +133,9 @@ def has_died(folder: Path, rank: int) -> bool:
 
 def has_ended(folder: Path, ranks: Iterable[int]) -> bool:
     """Return whether all these ranks have written their final states and models since they last started."""
-    logs = list_ranks(folder)
+    logs = read_rank_logs(folder)
     return all(
-        rank in logs and any(event["event"] == "end" for event in _since_last_start(logs[rank])) for rank in ranks
+        rank in logs and any(event["event"] == "end" for event in _read_since_last_start(logs[rank])) for rank in ranks
     )
 
 
@@ -155,13 +155,13 @@ def describe_sites(sites: Mapping[int, Site], byzantine: Collection[int] = ()) -
     }
     isolated_ranks = set()
     for rank, site in honest_sites.items():
-        if periods := list(_isolation(set(site.neighbours).difference(byzantine), gaps[rank])):
+        if periods := list(_find_isolated_periods(set(site.neighbours).difference(byzantine), gaps[rank])):
             isolated_ranks.add(rank)
-            period_text = " and ".join(_rounds(*period) for period in periods[-MOST_NAMES:])
+            period_text = " and ".join(_describe_rounds(*period) for period in periods[-MAX_NAMES:])
             sentences.append(f"{name_sites([rank], sites)} was cut off from all its neighbours {period_text}.")
-    sentences += _describe_edges(gaps, isolated_ranks, sites)
-    if len(sentences) > MOST_SENTENCES:
-        sentences[MOST_SENTENCES:] = [f"there were {len(sentences) - MOST_SENTENCES} more such losses."]
+    sentences += _describe_lost_edges(gaps, isolated_ranks, sites)
+    if len(sentences) > MAX_SENTENCES:
+        sentences[MAX_SENTENCES:] = [f"there were {len(sentences) - MAX_SENTENCES} more such losses."]
     return sentences
 
 
@@ -185,12 +185,12 @@ def name_sites(ranks: Sequence[int], sites: Mapping[int, Site]) -> str:
     """Return "rank 2 ('west')" or "ranks 0, 1"; a label that is only the number of its rank is left out."""
     names = []
     for rank in ranks:
-        label = visible(sites[rank].label[:80]) if rank in sites else ""
+        label = escape_controls(sites[rank].label[:80]) if rank in sites else ""
         names.append(f"{rank} ('{label}')" if label not in ("", str(rank), f"rank {rank}") else str(rank))
-    return f"{'rank' if len(ranks) == 1 else 'ranks'} {list_some(names, MOST_NAMES)}"
+    return f"{'rank' if len(ranks) == 1 else 'ranks'} {join_first_items(names, MAX_NAMES)}"
 
 
-def _describe_edges(
+def _describe_lost_edges(
     gaps: Mapping[int, list[Gap]], isolated_ranks: set[int], sites: Mapping[int, Site]
 ) -> Iterator[str]:
     """Yield a sentence on each neighbour that ranks have lost, given the ``gaps`` of each rank.
@@ -214,29 +214,31 @@ def _describe_edges(
             has_continued = all(sites[rank].finished for rank in ranks)
             yield describe_deaths({neighbour: min(gap.first for gap in neighbour_gaps)}, has_continued, sites)
             continue
-        period_text = _rounds(min(gap.first for gap in neighbour_gaps), max(_end(gap) for gap in neighbour_gaps))
+        period_text = _describe_rounds(
+            min(gap.first for gap in neighbour_gaps), max(_get_end_round(gap) for gap in neighbour_gaps)
+        )
         yield f"{name_sites([neighbour], sites)} was cut off from {name_sites(ranks, sites)} {period_text}."
 
 
-def _isolation(neighbours: set[int], gaps: Sequence[Gap]) -> Iterator[tuple[int, float]]:
+def _find_isolated_periods(neighbours: set[int], gaps: Sequence[Gap]) -> Iterator[tuple[int, float]]:
     """Yield the first round and the end of each period in which a rank had no edge to any of its ``neighbours``."""
     for first_round in sorted({gap.first for gap in gaps}):
-        open_gaps = [gap for gap in gaps if gap.first <= first_round < _end(gap)]
+        open_gaps = [gap for gap in gaps if gap.first <= first_round < _get_end_round(gap)]
         if open_gaps and neighbours <= {gap.neighbour for gap in open_gaps}:
-            yield first_round, min(map(_end, open_gaps))
+            yield first_round, min(map(_get_end_round, open_gaps))
 
 
-def _end(gap: Gap) -> float:
+def _get_end_round(gap: Gap) -> float:
     return inf if gap.end is None else gap.end
 
 
-def _rounds(first_round: int, end_round: float) -> str:
+def _describe_rounds(first_round: int, end_round: float) -> str:
     if end_round == inf:
         return f"from round {first_round} on"
     return f"in rounds {first_round} to {end_round - 1}" if end_round - 1 > first_round else f"in round {first_round}"
 
 
-def _since_last_start(log: Log) -> list[dict[str, Any]]:
+def _read_since_last_start(log: Log) -> list[dict[str, Any]]:
     """Return a rank's last 'start' event, and its later events on lost or returned neighbours and on its end."""
     events, _ = read_events(log._replace(lines=[line for line in log.lines if _EDGE_EVENTS.search(line)]))
     starts = [index for index, event in enumerate(events) if event["event"] == "start"]

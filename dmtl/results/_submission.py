@@ -10,30 +10,33 @@ import os
 from pathlib import Path
 
 from dmtl.core.errors import ResultsError
-from dmtl.experiment.config import Config, digest, load
-from dmtl.results.files import first_start, read_config
+from dmtl.experiment.config import Config, hash_config, parse_config
+from dmtl.results.files import read_config, read_first_start
 
-__all__ = ["EXPERIMENT", "check_experiment", "get_submitted_experiment", "hash_experiment"]
+__all__ = ["EXPERIMENT_VARIABLE", "check_experiment", "get_submitted_experiment", "hash_experiment"]
 
-EXPERIMENT = "DMTL_EXPERIMENT"
+EXPERIMENT_VARIABLE = "DMTL_EXPERIMENT"
 """The environment variable in which a batch script passes the result of ``hash_experiment`` to its ranks."""
 
 
 def hash_experiment(config: Config) -> str:
     """Return a short name for the effective settings of a run and its number of ranks."""
-    return f"{digest(config)[:16]}-{config.ranks}"
+    return f"{hash_config(config)[:16]}-{config.ranks}"
 
 
 def get_submitted_experiment() -> str:
     """Return the hash of this batch job's experiment, or an empty string outside such a job."""
-    return os.environ.get(EXPERIMENT, "")
+    return os.environ.get(EXPERIMENT_VARIABLE, "")
 
 
 def check_experiment(folder: Path, experiment: str) -> None:
     """Raise ResultsError if the folder has a run of another experiment than the one with this hash."""
-    if not (folder / "config.toml").exists() or first_start(folder).get("job", {}).get(EXPERIMENT) == experiment:
+    if (
+        not (folder / "config.toml").exists()
+        or read_first_start(folder).get("job", {}).get(EXPERIMENT_VARIABLE) == experiment
+    ):
         return
-    if hash_experiment(load(read_config(folder))) != experiment:
+    if hash_experiment(parse_config(read_config(folder))) != experiment:
         raise ResultsError(
             f"{folder} has results of another experiment, which the job would resume. Give another --out."
         )

@@ -8,15 +8,15 @@ from typing import NamedTuple
 
 from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_tasks
 from dmtl.results._harm import Harm, assess_harm, average_influences
-from dmtl.results.report.formatting import name_metric, number
+from dmtl.results.report.formatting import format_number, name_metric
 
 __all__ = ["Threat", "judge_attack"]
 
-_NEARLY = 0.01
+_NEGLIGIBLE_CHANGE = 0.01
 """The largest relative change of any honest model or error with which an attack counts as stopped."""
-_WITHDRAWN = ("in benchmarks the honest ranks' mean test error", "personalising moves predictions by")
+_WITHDRAWN_GUARANTEES = ("in benchmarks the honest ranks' mean test error", "personalising moves predictions by")
 """The beginnings of the guarantees that release 0.9.0 has stored with its runs, and that do not hold."""
-_UNMEASURED = "that needs the same run with silent attackers, which must be synchronous and lose no rank"
+_UNMEASURED_REASON = "that needs the same run with silent attackers, which must be synchronous and lose no rank"
 
 
 class Threat(NamedTuple):
@@ -52,16 +52,16 @@ def judge_attack(threat: Threat, screen: str, ranks: tuple[RankWeight, ...]) -> 
     if harm is None:
         verdict = "unknown"
         outcome = f"the harm of {attack} was not measured"
-        evidence = _UNMEASURED
-    elif screen not in UNSCREENED and harm.level == "none" and _is_like_silence(influences):
+        evidence = _UNMEASURED_REASON
+    elif screen not in UNSCREENED and harm.level == "none" and _is_like_silent_run(influences):
         verdict = "stopped"
         outcome = f"{attack} was stopped: it could not get past {defender}"
-        evidence = f"each honest model stayed within {_NEARLY * 100:.0f} % of that with these ranks silent"
+        evidence = f"each honest model stayed within {_NEGLIGIBLE_CHANGE * 100:.0f} % of that with these ranks silent"
     else:
         verdict = "harmful" if harm.level == "harmful" else "bounded"
         outcome = f"{attack} {_describe_harm(harm, is_rejected=bool(attacker_weights) and not any(attacker_weights))}"
         labels = {entry.rank: entry.task for entry in ranks}
-        evidence = _list_figures(harm, influences, threat.sources[harm.worst_rank], attackers, labels)
+        evidence = _describe_errors(harm, influences, threat.sources[harm.worst_rank], attackers, labels)
     if threat.weakness and verdict != "stopped":
         is_unchecked = screen in UNSCREENED and min(attacker_weights, default=0) > 1 - NEGLIGIBLE_WEIGHT
         verdict = "undefended" if is_unchecked else "not bounded"
@@ -70,10 +70,10 @@ def judge_attack(threat: Threat, screen: str, ranks: tuple[RankWeight, ...]) -> 
     return replace(defence, harm=harm.level, worst_rank=harm.worst_rank) if harm else defence
 
 
-def _is_like_silence(influences: Mapping[int, Influence]) -> bool:
+def _is_like_silent_run(influences: Mapping[int, Influence]) -> bool:
     """Return whether every honest model and error is nearly the same as in the run with silent attackers."""
     return bool(influences) and all(
-        max(influence.shift, abs(influence.rise)) <= _NEARLY for influence in influences.values()
+        max(influence.shift, abs(influence.rise)) <= _NEGLIGIBLE_CHANGE for influence in influences.values()
     )
 
 
@@ -84,7 +84,11 @@ def _explain_inaction(
     has_moved = any(influence.shift for influence in influences.values())
     if not has_moved and (threat.powerless or threat.is_silence or (influences and not attacker_weights)):
         return threat.powerless or "no message of a Byzantine rank reached an honest one"
-    if screen in UNSCREENED and _is_like_silence(influences) and max(attacker_weights, default=0) < NEGLIGIBLE_WEIGHT:
+    if (
+        screen in UNSCREENED
+        and _is_like_silent_run(influences)
+        and max(attacker_weights, default=0) < NEGLIGIBLE_WEIGHT
+    ):
         return "its messages were invalid, which is the same as silence"
     return ""
 
@@ -94,7 +98,7 @@ def _describe_guarantee(threat: Threat, defender: str) -> str:
         return "this earlier run does not record a guarantee"
     if threat.weakness:
         return f"its influence was not bounded: {threat.weakness}"
-    if threat.guarantee.startswith(_WITHDRAWN):
+    if threat.guarantee.startswith(_WITHDRAWN_GUARANTEES):
         return "the guarantee that an earlier release stated for this run can be exceeded on new rows"
     if threat.guarantee:
         return f"guarantee: {threat.guarantee}"
@@ -112,14 +116,14 @@ def _describe_harm(harm: Harm, is_rejected: bool) -> str:
         effect = "did harm, which only the loss shows" if harm.is_hidden else "did harm"
     elif harm.level == "uncertain":
         effect = "may have done harm, but the test rows are too few to tell"
-    elif rise >= _NEARLY:
+    elif rise >= _NEGLIGIBLE_CHANGE:
         effect = f"raised the mean {measure} by {100 * rise:.0f} %"
     else:
         effect = f"{'hardly raised' if rise > 0 else 'did not raise'} the mean {measure}"
     return f"was rejected in every logged round, and {effect}" if is_rejected else effect
 
 
-def _list_figures(
+def _describe_errors(
     harm: Harm,
     influences: Mapping[int, Influence],
     sources: Sequence[int],
@@ -130,21 +134,24 @@ def _list_figures(
     mean = harm.mean
     worst_case = influences[harm.worst_rank].as_reported()
     clauses = [
-        f"the honest ranks' mean {name_metric(mean.metric)} is {number(mean.error)}, "
-        f"and {number(mean.silent_error)} with the Byzantine ranks silent"
+        f"the honest ranks' mean {name_metric(mean.metric)} is {format_number(mean.error)}, "
+        f"and {format_number(mean.silent_error)} with the Byzantine ranks silent"
     ]
     if worst_case.rise > 0:
         clauses.append(
             f"compared with that silent run, worst off is {name_tasks([harm.worst_rank], labels)}, "
             f"with {len(attackers.intersection(sources))} of {len(sources)} neighbours Byzantine: "
-            f"{_compare(worst_case)}"
+            f"{_describe_comparison(worst_case)}"
         )
     if harm.is_hidden:
         rank = max(influences, key=lambda rank: influences[rank].rise)
-        clauses.append(f"mean {_compare(average_influences(influences.values()))}")
-        clauses.append(f"{name_tasks([rank], labels)} has {_compare(influences[rank])}")
+        clauses.append(f"mean {_describe_comparison(average_influences(influences.values()))}")
+        clauses.append(f"{name_tasks([rank], labels)} has {_describe_comparison(influences[rank])}")
     return "; ".join(clauses)
 
 
-def _compare(influence: Influence) -> str:
-    return f"{name_metric(influence.metric)} {number(influence.error)} against {number(influence.silent_error)}"
+def _describe_comparison(influence: Influence) -> str:
+    return (
+        f"{name_metric(influence.metric)} {format_number(influence.error)} against "
+        f"{format_number(influence.silent_error)}"
+    )

@@ -13,28 +13,35 @@ from collections.abc import Mapping
 from typing import Any
 
 from dmtl.core._observations import LINEAR_LOSSES
-from dmtl.experiment._alone import NETWORK_LOSSES
+from dmtl.experiment._alone import NEURAL_LOSSES
 from dmtl.experiment._planner.scales import is_scale_part_of_model
-from dmtl.experiment.registry import BUILTIN, find
-from dmtl.results.report.reader import spec_text
+from dmtl.experiment.registry import BUILTIN, find_component
+from dmtl.results.report.reader import format_spec
 
-__all__ = ["BEST_ALONE", "LINEAR_LOSSES", "advise_baseline", "better_baseline", "choose_baseline", "learns_alone"]
+__all__ = [
+    "BEST_ALONE",
+    "LINEAR_LOSSES",
+    "advise_baseline",
+    "choose_baseline",
+    "is_learning_alone",
+    "suggest_fairer_baseline",
+]
 
 BEST_ALONE = {"algorithm": {"name": "local", "best": True}}
-_PULLS = ("median-pull", "bounded-pull")
+_PULL_METHODS = ("median-pull", "bounded-pull")
 """The methods that learn alone with strength=0."""
-_FALLING_STEP = "0.1/sqrt(t)"
+_DECAYING_STEP_SIZE = "0.1/sqrt(t)"
 """The step size on a stream or a non-smooth loss, if the method has none to take over."""
-_TUNED = ("auto", "l2", "step_size")
+_TUNABLE_SETTINGS = ("auto", "l2", "step_size")
 """The settings that ``--tune`` may choose for a rank that learns alone."""
 
 Settings = Mapping[str, Any]
 
 
-def learns_alone(config: Settings) -> bool:
+def is_learning_alone(config: Settings) -> bool:
     """Return whether no rank of a run uses what another has learnt."""
     method = config.get("algorithm") or {}
-    return method.get("name") == "local" or (method.get("name") in _PULLS and method.get("strength") == 0)
+    return method.get("name") == "local" or (method.get("name") in _PULL_METHODS and method.get("strength") == 0)
 
 
 def choose_baseline(config: Settings) -> dict[str, Any]:
@@ -45,7 +52,7 @@ def choose_baseline(config: Settings) -> dict[str, Any]:
     task = config.get("task") or {}
     if task.get("name") in LINEAR_LOSSES and not config.get("stream"):
         return dict(BEST_ALONE)
-    method = _choose_method(config.get("algorithm") or {}, task.get("name"), bool(config.get("stream")))
+    method = _choose_local_method(config.get("algorithm") or {}, task.get("name"), bool(config.get("stream")))
     if method == {"name": "local"}:  # Gradient descent with the step 1 / L runs until it has converged.
         return {"algorithm": method}
     recipe = {key: config[key] for key in ("rounds", "standardise") if config.get(key)}
@@ -54,7 +61,9 @@ def choose_baseline(config: Settings) -> dict[str, Any]:
         recipe["stop"] = stop
     if stop.startswith(("stalled", "held_out")):
         recipe["held_out"] = config["held_out"]
-    if tuned_settings := [part for part in (config.get("tune") or "").split(",") if part.partition("=")[0] in _TUNED]:
+    if tuned_settings := [
+        part for part in (config.get("tune") or "").split(",") if part.partition("=")[0] in _TUNABLE_SETTINGS
+    ]:
         recipe["tune"] = ",".join(tuned_settings)
     return {"algorithm": method, **recipe}
 
@@ -62,13 +71,13 @@ def choose_baseline(config: Settings) -> dict[str, Any]:
 def advise_baseline(config: Settings) -> str:
     """Return the options of ``dmtl run`` that make the baseline of a run on the same data."""
     settings = {"task": config.get("task"), "stream": config.get("stream")} | choose_baseline(config)
-    texts = {"algorithm": spec_text(settings.pop("algorithm"))}
-    texts["loss"] = spec_text(_drop_defaults("task", settings.pop("task") or {}))
+    texts = {"algorithm": format_spec(settings.pop("algorithm"))}
+    texts["loss"] = format_spec(_drop_defaults("task", settings.pop("task") or {}))
     texts |= {key.replace("_", "-"): str(value) for key, value in settings.items() if value}
     return " ".join(f"--{option} {shlex.quote(text)}" for option, text in texts.items() if text)
 
 
-def better_baseline(baseline: Settings, config: Settings | None = None) -> str:
+def suggest_fairer_baseline(baseline: Settings, config: Settings | None = None) -> str:
     """Return the options of a fairer baseline for the run ``config``, or an empty string if ``baseline`` is fair.
 
     Without ``config``, the settings ``baseline`` are compared with their own fair baseline.
@@ -86,12 +95,12 @@ def _is_best_alone(config: Settings) -> bool:
     return bool(config["algorithm"].get("best")) and has_right_scale and not config.get("held_out")
 
 
-def _choose_method(method: Settings, loss: str | None, is_stream: bool) -> dict[str, Any]:
+def _choose_local_method(method: Settings, loss: str | None, is_stream: bool) -> dict[str, Any]:
     """Return the method that takes the local steps of ``method``, and uses no message."""
     name = method.get("name")
-    is_neural_network = loss in NETWORK_LOSSES
+    is_neural_network = loss in NEURAL_LOSSES
     has_plain_adam = name == "median-pull" and is_neural_network
-    if name in _PULLS:
+    if name in _PULL_METHODS:
         custom_settings = _drop_defaults("algorithm", method)
         if method.get("trust_majority") is None:  # 'lasting' changes the training only if this is set.
             custom_settings.pop("lasting", None)
@@ -107,9 +116,9 @@ def _choose_method(method: Settings, loss: str | None, is_stream: bool) -> dict[
     if optimizer != "sgd" and (is_neural_network or (optimizer != "auto" and "step_size" in recipe)):
         recipe = {"step_size": 0.001} | recipe | {"optimizer": "adam"}
     elif is_stream:
-        recipe.setdefault("step_size", _FALLING_STEP)
+        recipe.setdefault("step_size", _DECAYING_STEP_SIZE)
     elif loss == "hinge" and "step_size" not in recipe:  # Dual methods pass over all rows in a round.
-        recipe = {"step_size": _FALLING_STEP, "steps": 10}
+        recipe = {"step_size": _DECAYING_STEP_SIZE, "steps": 10}
     if isinstance(recipe.get("step_size"), str):
         recipe["step_size"] = recipe["step_size"].strip().removeprefix("<=")
     return {"name": "local", **recipe}
@@ -119,5 +128,5 @@ def _drop_defaults(kind: str, spec: Settings) -> dict[str, Any]:
     """Return a component's spec without the settings that have their defaults. User code is not imported."""
     if spec.get("name") not in BUILTIN[kind]:
         return dict(spec)
-    defaults = {field.name: field.default for field in dataclasses.fields(find(kind, spec["name"]))}
+    defaults = {field.name: field.default for field in dataclasses.fields(find_component(kind, spec["name"]))}
     return {key: value for key, value in spec.items() if value != defaults.get(key)}

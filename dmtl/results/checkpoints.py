@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 Each rank saves its own state and reads no other rank's. A run resumes from a round that all ranks have saved. Ranks are
 in different rounds, however, and exchange no messages about checkpoints. So each rank works out from the graph which
-round all ranks must have reached (``guaranteed_round``): a rank can end a round only with the messages of its
+round all ranks must have reached (``make_guaranteed_round``): a rank can end a round only with the messages of its
 neighbours, which therefore have reached that round, and so on. All ranks have then saved every checkpoint before that
 round, so the last of these checkpoints is kept, and every later one.
 
@@ -34,17 +34,17 @@ from dmtl.algorithms import wrappers
 from dmtl.core.errors import ResultsError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
-from dmtl.experiment.config import Config, identity, load
+from dmtl.experiment.config import Config, parse_config, select_result_settings
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.specs import describe, make
-from dmtl.formats._run_files import choose_files, loss_marker
+from dmtl.experiment.specs import describe_as_spec, make_from_spec
+from dmtl.formats._run_files import choose_files, format_loss_marker_name
 from dmtl.formats.host_files import HostFiles, Place
-from dmtl.formats.settings import map_specs, numbered
+from dmtl.formats.settings import add_format_version, map_specs
 from dmtl.formats.table import FIRST_FORMAT_WITH_SHARED_ROWS, FORMAT
-from dmtl.network.weights import eccentricity
-from dmtl.results.files import first_start, read_arrays, read_config, read_events, read_logs
-from dmtl.results.folder import run_folder, writing
-from dmtl.results.npz import npz_bytes
+from dmtl.network.weights import compute_eccentricity
+from dmtl.results.files import read_arrays, read_config, read_events, read_first_start, read_logs
+from dmtl.results.folder import locate_run_folder, translate_write_errors
+from dmtl.results.npz import pack_npz
 
 __all__ = [
     "Checkpoint",
@@ -52,28 +52,28 @@ __all__ = [
     "GuaranteedRound",
     "Origin",
     "Saved",
-    "check_identity",
-    "check_same",
-    "checkpoint",
-    "flatten",
-    "guaranteed_round",
-    "loss_marker",
+    "check_same_inputs",
+    "check_same_settings",
+    "choose_resume_round",
+    "find_ranks_out_of_step",
+    "flatten_to_arrays",
+    "format_loss_marker_name",
+    "make_checkpoint",
+    "make_guaranteed_round",
     "pack_state",
-    "ranks_behind",
-    "resume_round",
-    "saved_settings",
-    "unflatten",
+    "read_saved_settings",
+    "unflatten_from_arrays",
 ]
 
 GuaranteedRound = Callable[[int], int]
 """Maps the round that a rank has reached to the latest round that all ranks must have reached by then."""
 
-_STATE = re.compile(r"rank-(\d{4,9})(\.[a-z]+|)(?:\.ckpt-\d{6,12})?\.npz")
+_STATE_FILE_NAME = re.compile(r"rank-(\d{4,9})(\.[a-z]+|)(?:\.ckpt-\d{6,12})?\.npz")
 
-_NEVER = 2**40
+_UNREACHABLE_ROUND = 2**40
 """A round beyond the end of any run."""
 
-GROWTH = 1000
+MAX_STATE_GROWTH = 1000
 """The factor by which a saved state may exceed its initial size, in addition to a fixed allowance of bytes."""
 
 
@@ -99,14 +99,14 @@ class Origin(NamedTuple):
     rank: int
 
 
-def checkpoint(state: NodeState) -> Checkpoint:
+def make_checkpoint(state: NodeState) -> Checkpoint:
     """Return the part of a node's state that has to be saved."""
     view = state.view
     received = (state.inbox.flat, state.inbox.age) if view.colluders else ()
     return Checkpoint(view.round, view.trust, state.model, state.memory, state.attack, received, state.channel)
 
 
-def flatten(state: Any, path: str = "") -> dict[str, Any]:
+def flatten_to_arrays(state: Any, path: str = "") -> dict[str, Any]:
     """Return a nested tuple of arrays and numbers as arrays by dotted path; None and () add nothing."""
     if not isinstance(state, tuple):
         return {} if state is None else {path: np.asarray(state)}
@@ -114,14 +114,14 @@ def flatten(state: Any, path: str = "") -> dict[str, Any]:
     prefix = f"{path}." if path else ""
     for key, part in zip(getattr(state, "_fields", range(len(state))), state, strict=True):
         if isinstance(part, tuple):
-            arrays |= flatten(part, f"{prefix}{key}")
+            arrays |= flatten_to_arrays(part, f"{prefix}{key}")
         elif part is not None:
             arrays[f"{prefix}{key}"] = np.asarray(part)
     return arrays
 
 
-def unflatten(template: Any, arrays: Mapping[str, Any], path: str = "", resizable: bool = False) -> Any:
-    """Return the state that ``flatten`` made into ``arrays``, with the structure of ``template``.
+def unflatten_from_arrays(template: Any, arrays: Mapping[str, Any], path: str = "", resizable: bool = False) -> Any:
+    """Return the state that ``flatten_to_arrays`` made into ``arrays``, with the structure of ``template``.
 
     Raises ResultsError if names, types or shapes differ. An axis of length 0 in ``template`` takes any length, because
     some states are empty at the start and grow. So does every axis within the fields that a state lists as
@@ -135,19 +135,21 @@ def unflatten(template: Any, arrays: Mapping[str, Any], path: str = "", resizabl
         keys = list(getattr(template, "_fields", range(len(template))))
         resizable_fields = getattr(template, "_resizable", ())
         parts = [
-            unflatten(part, arrays, f"{path}.{key}" if path else str(key), resizable or key in resizable_fields)
+            unflatten_from_arrays(
+                part, arrays, f"{path}.{key}" if path else str(key), resizable or key in resizable_fields
+            )
             for key, part in zip(keys, template, strict=True)
         ]
         return type(template)(*parts) if hasattr(template, "_fields") else tuple(parts)
     if path not in arrays:
         raise ResultsError(f"the checkpoint has no {path!r}. It is of another method or version.")
-    if hasattr(template, "from_checkpoint"):  # ``flatten`` has converted this object to an array.
+    if hasattr(template, "from_checkpoint"):  # ``flatten_to_arrays`` has converted this object to an array.
         return template.from_checkpoint(arrays[path])
     value = arrays[path]
     prototype = np.asarray(template)
-    from dmtl.results.earlier.states import fits
+    from dmtl.results.earlier.states import has_matching_layout
 
-    if not fits(value, np.empty((0,) * prototype.ndim, prototype.dtype) if resizable else prototype):
+    if not has_matching_layout(value, np.empty((0,) * prototype.ndim, prototype.dtype) if resizable else prototype):
         raise ResultsError(
             f"the checkpoint has {path!r} as {value.dtype} of shape {value.shape}, not as {prototype.dtype} of shape "
             f"{prototype.shape}. It is of another method or version."
@@ -157,7 +159,14 @@ def unflatten(template: Any, arrays: Mapping[str, Any], path: str = "", resizabl
 
 def pack_state(state: Any, origin: Origin | None = None, **extra_arrays: Any) -> bytes:
     """Return the content of an npz file with the arrays of a state, its origin, and any further arrays by keyword."""
-    return npz_bytes({**flatten(state), **flatten(origin, "origin"), **extra_arrays, "format": np.asarray(FORMAT)})
+    return pack_npz(
+        {
+            **flatten_to_arrays(state),
+            **flatten_to_arrays(origin, "origin"),
+            **extra_arrays,
+            "format": np.asarray(FORMAT),
+        }
+    )
 
 
 class Checkpointer:
@@ -177,12 +186,12 @@ class Checkpointer:
         names and contents of further files. These are written first, so that no complete checkpoint lacks them.
         """
         round = states[0].view.round
-        with writing(self._files.folder):
+        with translate_write_errors(self._files.folder):
             if round != self._saved:
                 self._files.add_all(beside, round)
                 for state in states:
                     rank = state.view.rank
-                    content = pack_state(checkpoint(state), Origin(self._run, rank) if self._run else None)
+                    content = pack_state(make_checkpoint(state), Origin(self._run, rank) if self._run else None)
                     self._files.add(f"rank-{rank:04d}.ckpt-{round:06d}.npz", content, round)
                 self._files.sync()
                 self._saved = round
@@ -191,7 +200,7 @@ class Checkpointer:
             self._files.drop(lambda rounds: [saved_round for saved_round in rounds if saved_round < common_round][:-1])
 
 
-def guaranteed_round(plan: Plan, node: Node) -> GuaranteedRound:
+def make_guaranteed_round(plan: Plan, node: Node) -> GuaranteedRound:
     """Return a function from this rank's round to the round that all ranks must have reached; it sends no message."""
     if plan.config.asynchronous:
         return lambda round: round  # Each rank resumes from its own last round.
@@ -201,9 +210,9 @@ def guaranteed_round(plan: Plan, node: Node) -> GuaranteedRound:
         return lambda round: _find_common_round(plan, node.view.rank, round)
     # On a static graph the lag is the same in every round.
     if any(kind.attack and kind.attack.rushing for kind in plan.byzantine.values()):
-        lag = _NEVER - _find_common_round(plan, node.view.rank, _NEVER)
+        lag = _UNREACHABLE_ROUND - _find_common_round(plan, node.view.rank, _UNREACHABLE_ROUND)
     else:  # Each link is visited once, and not once for each round of the lag.
-        lag = eccentricity(plan.topology.mixing.links, [node.view.rank])
+        lag = compute_eccentricity(plan.topology.mixing.links, [node.view.rank])
     return lambda round: max(0, round - lag)
 
 
@@ -242,10 +251,10 @@ class Saved:
         self._folder = folder
         self._members: dict[int, list[Place]] = {}
         for name, member in choose_files(folder).members.items() if folder.is_dir() else ():
-            if (match := _STATE.fullmatch(name)) and match[2] == infix:
+            if (match := _STATE_FILE_NAME.fullmatch(name)) and match[2] == infix:
                 self._members.setdefault(int(match[1]), []).append(member)
 
-    def places(self, rank: int) -> dict[int, Place]:
+    def locate_states(self, rank: int) -> dict[int, Place]:
         """Return the location of each complete state of a rank, by round."""
         rounds = ((read_arrays(member, ("round",)).get("round"), member) for member in self._members.get(rank, ()))
         valid_rounds = (
@@ -253,11 +262,11 @@ class Saved:
             for round, member in rounds
             if round is not None and round.dtype == int and not round.ndim
         )
-        return {round: member for round, member in valid_rounds if 0 <= round < _NEVER}
+        return {round: member for round, member in valid_rounds if 0 <= round < _UNREACHABLE_ROUND}
 
-    def rounds(self, rank: int) -> list[int]:
+    def list_rounds(self, rank: int) -> list[int]:
         """Return the rounds from which a rank can resume, the latest first."""
-        return sorted(self.places(rank), reverse=True)
+        return sorted(self.locate_states(rank), reverse=True)
 
     def load(self, node: Node, round: int, plan: Plan | None = None, newest: bool = False) -> NodeState:
         """Return a node's state before ``round``, or else its last earlier state, or else its initial state.
@@ -271,7 +280,7 @@ class Saved:
         folder = self._folder
         files = {
             saved_round: member
-            for saved_round, member in self.places(node.view.rank).items()
+            for saved_round, member in self.locate_states(node.view.rank).items()
             if newest or saved_round <= round
         }
         if node.channel and node.channel.feedback and round != max(files, default=None):
@@ -282,42 +291,45 @@ class Saved:
         if not files:
             return initial_state._replace(view=node.at_round(initial_state.view._replace(round=round)))
         member = files[max(files)]
-        size = sum(array.nbytes for array in flatten(checkpoint(initial_state)).values())
-        arrays = read_arrays(member, most=GROWTH * size + 2**28)
+        size = sum(array.nbytes for array in flatten_to_arrays(make_checkpoint(initial_state)).values())
+        arrays = read_arrays(member, max_bytes=MAX_STATE_GROWTH * size + 2**28)
         from dmtl.results.earlier.states import upgrade_state
 
         try:
             upgraded_arrays = upgrade_state(
-                arrays, lambda x: flatten(checkpoint(initial_state if x is None else node.start(x))), plan, node
+                arrays,
+                lambda x: flatten_to_arrays(make_checkpoint(initial_state if x is None else node.start(x))),
+                plan,
+                node,
             )
             _check_origin(folder, node, arrays, plan)
-            saved_checkpoint = _unpack(initial_state, upgraded_arrays)
+            saved_checkpoint = _unpack_checkpoint(initial_state, upgraded_arrays)
         except ResultsError as error:
             raise ResultsError(f"{member}, rank {node.view.rank}, round {max(files)}: {error}") from None
-        return _restore(node, initial_state, saved_checkpoint, round)
+        return _restore_state(node, initial_state, saved_checkpoint, round)
 
 
-def _unpack(initial_state: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
+def _unpack_checkpoint(initial_state: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
     """Return the checkpoint in ``arrays``, for a rank whose state before round 0 is ``initial_state``.
 
     A resumed run has all ranks again. So if a rank had regrouped without some ranks, only its model is of use.
     """
-    template = checkpoint(initial_state)
+    template = make_checkpoint(initial_state)
     view = initial_state.view
     if "model.census.changed" not in arrays:
-        return cast(Checkpoint, unflatten(template, arrays))
-    census_state = wrappers.call_census(None, view, initial_state.x)
+        return cast(Checkpoint, unflatten_from_arrays(template, arrays))
+    census_state = wrappers.start_census(None, view, initial_state.x)
     if np.shape(arrays.get("model.running.silent", 0)) == (0,):
-        running_attempt = wrappers.call_census(initial_state.model, view).kept
-        model = unflatten(census_state._replace(kept=None, running=running_attempt), arrays, "model")
+        running_attempt = wrappers.start_census(initial_state.model, view).kept
+        model = unflatten_from_arrays(census_state._replace(kept=None, running=running_attempt), arrays, "model")
         model = model._replace(kept=census_state.kept if "model.kept.rank" in arrays else None)
     else:
-        saved_view = view._replace(round=unflatten(0, arrays, "round"))
-        model = wrappers.call_census(None, saved_view, unflatten(initial_state.x, arrays, "model.x"))
-    return cast(Checkpoint, unflatten(template._replace(model=None), arrays))._replace(model=model)
+        saved_view = view._replace(round=unflatten_from_arrays(0, arrays, "round"))
+        model = wrappers.start_census(None, saved_view, unflatten_from_arrays(initial_state.x, arrays, "model.x"))
+    return cast(Checkpoint, unflatten_from_arrays(template._replace(model=None), arrays))._replace(model=model)
 
 
-def _restore(node: Node, initial_state: NodeState, saved_checkpoint: Checkpoint, round: int) -> NodeState:
+def _restore_state(node: Node, initial_state: NodeState, saved_checkpoint: Checkpoint, round: int) -> NodeState:
     """Return the node state of a checkpoint; the fields that were not saved come from ``initial_state``."""
     view = node.at_round(initial_state.view._replace(round=round, trust=saved_checkpoint.trust))
     state = initial_state._replace(
@@ -336,7 +348,7 @@ def _restore(node: Node, initial_state: NodeState, saved_checkpoint: Checkpoint,
     return state
 
 
-def resume_round(rounds: Sequence[Sequence[int]], min_round: int = 0) -> int:
+def choose_resume_round(rounds: Sequence[Sequence[int]], min_round: int = 0) -> int:
     """Return the latest round that all ranks have saved, or else the round that most have saved, or else 0.
 
     ``rounds[r]`` are the saved rounds of rank r. Rounds before ``min_round`` do not count.
@@ -345,12 +357,13 @@ def resume_round(rounds: Sequence[Sequence[int]], min_round: int = 0) -> int:
     return max(counts, key=lambda round: (counts[round], round), default=0)
 
 
-def ranks_behind(rounds: Sequence[Sequence[int]], min_round: int = 0) -> Mapping[int, int]:
-    """Return the ranks that resume from another state than that of ``resume_round``, with the round of that state.
+def find_ranks_out_of_step(rounds: Sequence[Sequence[int]], min_round: int = 0) -> Mapping[int, int]:
+    """Return the ranks that resume from another state than that of ``choose_resume_round``, with the round of that
+    state.
 
     Unless all ranks have that round, each takes its newest state, which may also be a later one.
     """
-    common_round = resume_round(rounds, min_round)
+    common_round = choose_resume_round(rounds, min_round)
     if all(common_round in saved_rounds for saved_rounds in rounds):
         return {}
     newest_rounds = {rank: max(saved_rounds, default=0) for rank, saved_rounds in enumerate(rounds)}
@@ -363,7 +376,7 @@ def _check_origin(folder: Path, node: Node, arrays: Mapping[str, Any], plan: Pla
     if "origin.rank" in arrays:
         if str(arrays["origin.rank"]) != str(rank):
             raise ResultsError(f"it is the state of rank {arrays['origin.rank']}. Bring back the file of rank {rank}.")
-        if plan and str(arrays.get("origin.run")) not in _identities(folder, plan):
+        if plan and str(arrays.get("origin.run")) not in _list_run_identities(folder, plan):
             raise ResultsError("it is the state of another run. Bring back the file of this one, or start a new run.")
         return
     log = read_logs(choose_files(folder), with_outdated=True).get(rank)
@@ -375,47 +388,49 @@ def _check_origin(folder: Path, node: Node, arrays: Mapping[str, Any], plan: Pla
             raise ResultsError("its model has another loss than this rank had in that round. Bring back its own file.")
 
 
-def _identities(folder: Path, plan: Plan) -> Iterator[str]:
+def _list_run_identities(folder: Path, plan: Plan) -> Iterator[str]:
     """Yield the digests under which a run may have saved its states; they change if a component gains a setting."""
     yield plan.run_identity
-    settings = saved_settings(folder)
-    from dmtl.results.earlier.digests import has_data, run_identity_as_stored
+    settings = read_saved_settings(folder)
+    from dmtl.results.earlier.digests import compute_stored_run_identity, has_same_data
 
-    yield run_identity_as_stored(plan, settings, plan.exact_identity)
+    yield compute_stored_run_identity(plan, settings, plan.exact_identity)
     for log in read_logs(choose_files(folder), with_outdated=True).values():
         for start in (event for event in read_events(log)[0] if event["event"] == "start"):
             if "run" in start:
                 yield start["run"]
-            elif has_data(plan, inputs := str(start.get("identity")), folder):  # Another processor hashed the data.
-                yield run_identity_as_stored(plan, settings, inputs)
+            elif has_same_data(
+                plan, inputs := str(start.get("identity")), folder
+            ):  # Another processor hashed the data.
+                yield compute_stored_run_identity(plan, settings, inputs)
 
 
-def saved_settings(folder: Path) -> dict[str, Any]:
+def read_saved_settings(folder: Path) -> dict[str, Any]:
     """Return the settings of the run in a folder; raise ResultsError if there is none."""
     if not (folder / "config.toml").is_file():
         raise ResultsError(f"{folder}: there is no run in it. Give the folder of a run, with its config.toml.")
     settings = read_config(folder)
     if "rounds" not in settings:
         raise ResultsError(f"{folder}: its config.toml is incomplete. Start a new run.")
-    settings = numbered(settings, folder / "config.toml")
+    settings = add_format_version(settings, folder / "config.toml")
     # A run whose tasks split their shared rows jointly has stored that setting, which overrides this default.
     return {"shared_rows": "apart", **settings} if settings["format"] >= FIRST_FORMAT_WITH_SHARED_ROWS else settings
 
 
-def check_same(folder: Path, plan: Plan) -> None:
+def check_same_settings(folder: Path, plan: Plan) -> None:
     """Raise ResultsError if ``plan`` is not the run in that folder; it may have more rounds and not fewer."""
     config = plan.config
-    old_config = _add_later_defaults(load(saved_settings(folder)))
-    if run_folder(config) != folder:
+    old_config = _add_later_defaults(parse_config(read_saved_settings(folder)))
+    if locate_run_folder(config) != folder:
         raise ResultsError(
-            f"--resume {folder}: a run resumes in its own folder, not in {run_folder(config)}. Leave out --out."
+            f"--resume {folder}: a run resumes in its own folder, not in {locate_run_folder(config)}. Leave out --out."
         )
     if config.rounds < old_config.rounds:
         raise ResultsError(
             f"--resume {folder}: that run has {old_config.rounds} rounds, and {config.rounds} were given."
         )
     new_settings, old_settings = (
-        {**identity(version), "ranks": version.ranks, "rounds": 0} for version in (config, old_config)
+        {**select_result_settings(version), "ranks": version.ranks, "rounds": 0} for version in (config, old_config)
     )
     for key in {**old_settings, **new_settings}:
         if new_settings.get(key) != old_settings.get(key):
@@ -428,16 +443,18 @@ def check_same(folder: Path, plan: Plan) -> None:
 def _add_later_defaults(config: Config) -> Config:
     """Return a stored configuration with the defaults of the settings that its components have gained since."""
     settings = {key: value for key, value in msgspec.to_builtins(config).items() if value is not None}
-    return load(map_specs(settings, lambda kind, spec: describe(kind, make(kind, spec))) | {"format": FORMAT})
+    return parse_config(
+        map_specs(settings, lambda kind, spec: describe_as_spec(kind, make_from_spec(kind, spec))) | {"format": FORMAT}
+    )
 
 
-def check_identity(folder: Path, plan: Plan) -> None:
+def check_same_inputs(folder: Path, plan: Plan) -> None:
     """Raise ResultsError if data or graph have changed since the run began.
 
     All ranks began with the same data and graph, so only the first event is read. That matters because every rank of a
     resumed run calls this function.
     """
-    from dmtl.results.earlier.digests import has_data
+    from dmtl.results.earlier.digests import has_same_data
 
-    if (stored_digest := first_start(folder).get("identity")) and not has_data(plan, stored_digest, folder):
+    if (stored_digest := read_first_start(folder).get("identity")) and not has_same_data(plan, stored_digest, folder):
         raise ResultsError(f"--resume {folder}: data or graph are not those of that run. Bring back the files it read.")

@@ -5,8 +5,9 @@ Theory of operation
 Locks do not work on every shared file system, and a crashed run must not keep one. So each start of a run leaves a file
 ``.start-0001``, ``.start-0002`` ... in its folder, which is created exclusively and holds a random number.
 
-1. Every rank reads the number of the last start, while no rank of its job has written anything (``last_start``).
-2. All ranks of the job try to create the file of the next start (``claim``). One process succeeds.
+1. Every rank reads the number of the last start, while no rank of its job has written anything
+   (``find_last_start_number``).
+2. All ranks of the job try to create the file of the next start (``claim_start``). One process succeeds.
 3. They exchange their random numbers. The file then holds one of them, or that of another job, and all ranks draw the
    same conclusion from it (``check_claim``).
 
@@ -26,24 +27,24 @@ from pathlib import Path
 
 from dmtl.core.errors import ResultsError
 from dmtl.formats.durable import make_folder
-from dmtl.results.folder import writing
+from dmtl.results.folder import translate_write_errors
 
-__all__ = ["check_claim", "check_successor", "claim", "last_start"]
+__all__ = ["check_claim", "check_successor", "claim_start", "find_last_start_number"]
 
 
-def last_start(folder: Path) -> int:
+def find_last_start_number(folder: Path) -> int:
     """Return the number of the last start in a run folder, 0 if there was none."""
     matches = (re.fullmatch(r"\.start-(\d{4,9})", path.name) for path in folder.glob(".start-*"))
     return max((int(match[1]) for match in matches if match), default=0)
 
 
-def claim(folder: Path, number: int) -> int:
+def claim_start(folder: Path, number: int) -> int:
     """Create the file of the start with this ``number``, unless it exists; return this process's random number."""
     token = secrets.randbits(62)
-    with writing(folder):
+    with translate_write_errors(folder):
         if not folder.is_dir():
             make_folder(folder)
-        with contextlib.suppress(FileExistsError), _path_of_start(folder, number).open("x") as file:
+        with contextlib.suppress(FileExistsError), _locate_start_file(folder, number).open("x") as file:
             file.write(f"{token}\n")
     return token
 
@@ -53,8 +54,8 @@ def check_claim(folder: Path, number: int, job_tokens: Collection[int]) -> int:
 
     Raises ResultsError unless that process belongs to this job; ``job_tokens`` are the random numbers of all its ranks.
     """
-    with writing(folder):
-        stored_token = _path_of_start(folder, number).read_text("utf-8").strip()
+    with translate_write_errors(folder):
+        stored_token = _locate_start_file(folder, number).read_text("utf-8").strip()
         if stored_token not in map(str, job_tokens):
             raise ResultsError(f"{folder}: another run has begun here at the same time. Give another --name or --out.")
         check_successor(folder, number)
@@ -63,13 +64,13 @@ def check_claim(folder: Path, number: int, job_tokens: Collection[int]) -> int:
 
 def check_successor(folder: Path, number: int) -> None:
     """Raise ResultsError if another run has overwritten or resumed the run whose start has this ``number``."""
-    if os.path.exists(f"{folder}/{_name(number + 1)}"):  # A Path would be too slow for every evaluation.
+    if os.path.exists(f"{folder}/{_name_start_file(number + 1)}"):  # A Path would be too slow for every evaluation.
         raise ResultsError(f"{folder}: another run has overwritten or resumed this one, which ends here.")
 
 
-def _path_of_start(folder: Path, number: int) -> Path:
-    return folder / _name(number)
+def _locate_start_file(folder: Path, number: int) -> Path:
+    return folder / _name_start_file(number)
 
 
-def _name(number: int) -> str:
+def _name_start_file(number: int) -> str:
     return f".start-{number:04d}"

@@ -11,28 +11,28 @@ from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
 from dmtl.experiment._planner.rank_order import has_former_order
 from dmtl.experiment.termination import NOT_CONVERGED, describe_change, describe_unconverged, find_trend, measure_change
-from dmtl.formats._run_files import LARGEST_EVENTS, choose_files
+from dmtl.formats._run_files import MAX_EVENT_FILE_BYTES, choose_files
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
-from dmtl.results._advice import advise_on_loss, advise_on_network, advise_on_strength
+from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_network, advise_on_strength
 from dmtl.results._defence_table import UNSCREENED
 from dmtl.results._following import describe_following
-from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
+from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
-from dmtl.results._sites import has_ended, site_warnings
-from dmtl.results.baseline import better_baseline, learns_alone
-from dmtl.results.files import first_start, owner, parse_event, read_settings
-from dmtl.results.report.formatting import name_metric, number
-from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_rise, get_test_setting
-from dmtl.results.report.reader import read_alone
+from dmtl.results._sites import has_ended, list_site_warnings
+from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
+from dmtl.results.files import parse_event, parse_line_rank, read_first_start, read_settings
+from dmtl.results.report.formatting import format_number, name_metric
+from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_loss_rise, get_test_setting
+from dmtl.results.report.reader import read_baseline_metrics
 
 __all__ = ["Ending", "describe_errors", "describe_folder", "judge_losses", "read_ending"]
 
-MOST = 2**24
+MAX_SEARCHED_BYTES = 2**24
 """The number of bytes at either end of an event file that are searched for evaluations. It covers some 20,000 ranks."""
-MOST_FOLDERS = 100
+MAX_FOLDERS = 100
 """The largest number of sibling folders that are searched for a run in which each rank learns alone."""
-_LOST = 1.02
+_WORSE_THAN_ALONE_RATIO = 1.02
 """A run counts as worse than learning alone if the ratio of their errors exceeds this."""
 
 Losses = Mapping[int, Any]
@@ -46,7 +46,7 @@ class _Errors(NamedTuple):
     values: list[float]
 
     def __str__(self) -> str:
-        return number(sum(self.values) / len(self.values))
+        return format_number(sum(self.values) / len(self.values))
 
 
 class Ending(NamedTuple):
@@ -77,14 +77,14 @@ class Ending(NamedTuple):
     log_loss: str = ""
     """The line that compares a classifier's log losses, since error rates hardly differ if a class is rare."""
 
-    def list_figures(self) -> list[str]:
+    def list_error_lines(self) -> list[str]:
         """Return the lines with the errors of the run and of its baselines."""
         return [text for text in (self.error, self.unpersonalised, self.alone, self.log_loss, self.absent) if text]
 
-    def lines(self) -> list[tuple[str, bool]]:
+    def list_lines(self) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each paired with a flag that is true for a warning."""
         warnings = [(text, True) for text in (self.risen or self.unconverged, *self.sites)]
-        results = [(text, False) for text in (*self.list_figures(), self.following, self.advice)]
+        results = [(text, False) for text in (*self.list_error_lines(), self.following, self.advice)]
         return [(text, is_warning) for text, is_warning in results + warnings if text]
 
 
@@ -103,14 +103,14 @@ def read_ending(
     """
     config = read_settings(folder)
     absent_ranks = find_absent_ranks(folder)
-    unfinished_ranks = _find_unfinished(folder, ranks).union(absent_ranks)
+    unfinished_ranks = _find_unfinished_ranks(folder, ranks).union(absent_ranks)
     first_evaluations, last_evaluations = (
-        _read_honest(folder, ranks, {*byzantine, *unfinished_ranks}, is_final) for is_final in (False, True)
+        _read_honest_evaluations(folder, ranks, {*byzantine, *unfinished_ranks}, is_final) for is_final in (False, True)
     )
     # A method that has stopped early by itself reports how close it came to convergence.
     has_run_all_rounds = any(event.get("round") == config.get("rounds") for event in last_evaluations.values())
     earlier_evaluations = (
-        _read_honest(folder, ranks, byzantine, True, last_third or 2 * config["rounds"] // 3)
+        _read_honest_evaluations(folder, ranks, byzantine, True, last_third or 2 * config["rounds"] // 3)
         if has_run_all_rounds
         else {}
     )
@@ -129,25 +129,25 @@ def read_ending(
         )
     advice = ending.falling
     if is_worse_than_alone:
-        start = first_start(folder)
+        start = read_first_start(folder)
         is_screened = start.get("defence") not in UNSCREENED
         is_directed = set(start.get("sources", ())) != set(start.get("targets", ()))
         # A method that has not converged cannot be blamed yet, but no number of rounds replaces a defence.
         if (byzantine and not is_screened) or not (ending.falling or ending.unconverged):
-            advice = advise_on_loss(config, bool(byzantine), is_screened, is_directed) or advice
+            advice = advise_if_worse_than_alone(config, bool(byzantine), is_screened, is_directed) or advice
         elif not is_directed:  # A learnt strength also converges in far fewer rounds.
             advice = f"{advice} {advise_on_strength(config)}".strip()
     baseline_folders = [] if alone_line else _find_baselines(folder, config)
-    error_line, is_worse_than_baseline = _describe_error(
+    error_line, is_worse_than_baseline = _describe_mean_error(
         _collect_errors(last_evaluations), baseline_folders, config, ranks, byzantine, unfinished_ranks
     )
     if is_worse_than_baseline:
-        advice = f"{advice} {advise_on_network(config)}".strip()
+        advice = f"{advice} {advise_on_neural_network(config)}".strip()
     if successes := [event["backdoor_success"] for event in last_evaluations.values() if "backdoor_success" in event]:
         error_line += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
-    site_sentences = site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
+    site_sentences = list_site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
     following_clause, majority_warning = describe_following(event.get for event in last_evaluations.values())
-    limit_warning = describe_limited_tests(event.get(LIMITED_SHARE) for event in last_evaluations.values())
+    limit_warning = describe_limited_predictions(event.get(LIMITED_SHARE) for event in last_evaluations.values())
     return ending._replace(
         error=error_line,
         absent=_describe_absent(absent_ranks) if error_line or should_judge_losses else "",
@@ -165,8 +165,8 @@ def describe_errors(
     config: Mapping[str, Any], ranks: int, byzantine: Collection[int], last_evaluations: Mapping[int, Mapping[str, Any]]
 ) -> list[str]:
     """Return the lines with the test errors in the last evaluations of the honest ranks, for a run without files."""
-    error_line, _ = _describe_error(_collect_errors(last_evaluations), (), config, ranks, byzantine, set())
-    return Ending(error_line, unpersonalised=_describe_unpersonalised(last_evaluations)).list_figures()
+    error_line, _ = _describe_mean_error(_collect_errors(last_evaluations), (), config, ranks, byzantine, set())
+    return Ending(error_line, unpersonalised=_describe_unpersonalised(last_evaluations)).list_error_lines()
 
 
 def _describe_absent(ranks: list[int]) -> str:
@@ -197,7 +197,9 @@ def _describe_log_loss(
     losses: dict[str, list[Any]] = {
         "test log loss: {}": [event.get("test_loss") for event in test_evaluations.values()],
         "; {} without personalising": [event.get("method_test_loss") for event in test_evaluations.values()],
-        "; {} alone": [read_alone(first_evaluations.get(rank, {})).get("test_loss") for rank in test_evaluations],
+        "; {} alone": [
+            read_baseline_metrics(first_evaluations.get(rank, {})).get("test_loss") for rank in test_evaluations
+        ],
     }
     parts = [
         phrase.format(_Errors("test_loss", values))
@@ -222,7 +224,7 @@ def judge_losses(
     length of the run. ``earlier_round`` is the round of the ``earlier_losses``, or 0 if the run has not reached its
     last round.
     """
-    if rise_warning := describe_rise(config, _align_losses(first_losses, last_losses)):
+    if rise_warning := describe_loss_rise(config, _align_losses(first_losses, last_losses)):
         return Ending(risen=rise_warning)
     losses = _align_losses(first_losses, earlier_losses, last_losses)
     should_warn = should_converge and not config.get("personalise")
@@ -238,7 +240,7 @@ def judge_losses(
     return Ending(falling=falling_note)
 
 
-def _find_unfinished(folder: Path, ranks: int) -> set[int]:
+def _find_unfinished_ranks(folder: Path, ranks: int) -> set[int]:
     """Return the ranks without a final state, if the run has lost a rank. Their last evaluations are not results."""
     try:
         files = choose_files(folder)
@@ -259,7 +261,9 @@ def _align_losses(*evaluations: Losses) -> list[Any]:
 def _compare_with_alone(first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]) -> tuple[str, bool]:
     """Return a line with the error of learning alone that the ranks have recorded, and whether the run is worse."""
     baselines = {
-        rank: baseline for rank in last_evaluations if (baseline := read_alone(first_evaluations.get(rank, {})))
+        rank: baseline
+        for rank in last_evaluations
+        if (baseline := read_baseline_metrics(first_evaluations.get(rank, {})))
     }
     baseline_errors = _collect_errors(baselines)
     run_errors = _collect_errors({rank: last_evaluations[rank] for rank in baselines})
@@ -271,12 +275,12 @@ def _compare_with_alone(first_evaluations: Mapping[int, Any], last_evaluations: 
     text = f"learning alone: {baseline_errors}"
     if len(baselines) < len(_collect_errors(last_evaluations).values):
         text += f", on {len(baselines)} of these ranks, where this run has {run_errors}"
-    if sum(run_errors.values) <= _LOST * sum(baseline_errors.values):
+    if sum(run_errors.values) <= _WORSE_THAN_ALONE_RATIO * sum(baseline_errors.values):
         return text, False
     return f"{text}; this run is worse than that.", True
 
 
-def _describe_error(
+def _describe_mean_error(
     run_errors: _Errors,
     baseline_folders: Iterable[Path],
     config: Mapping[str, Any],
@@ -299,26 +303,26 @@ def _describe_error(
     text = f"mean {name_metric(run_errors.metric)} of {subject}"
     if config.get("test_set") == "common":
         text += " on the common test set"
-    if learns_alone(config):
+    if is_learning_alone(config):
         return f"{text}, each alone: {run_errors}", False
     text += f": {run_errors}"
-    for folder in sorted(baseline_folders, key=lambda path: better_baseline(read_settings(path), config)):
-        last_evaluations = _read_honest(folder, ranks, {*byzantine, *unfinished_ranks}, final=True)
+    for folder in sorted(baseline_folders, key=lambda path: suggest_fairer_baseline(read_settings(path), config)):
+        last_evaluations = _read_honest_evaluations(folder, ranks, {*byzantine, *unfinished_ranks}, final=True)
         baseline_errors = _collect_errors(last_evaluations)
         if (baseline_errors.metric, len(baseline_errors.values)) == (
             run_errors.metric,
             len(run_errors.values),
         ) and has_ended(folder, last_evaluations):
-            fairer_options = better_baseline(read_settings(folder), config)
+            fairer_options = suggest_fairer_baseline(read_settings(folder), config)
             text += f"; each alone: {baseline_errors} ({folder})"
-            is_worse = sum(run_errors.values) > _LOST * sum(baseline_errors.values)
+            is_worse = sum(run_errors.values) > _WORSE_THAN_ALONE_RATIO * sum(baseline_errors.values)
             return f"{text}; a fairer baseline is {fairer_options}" if fairer_options else text, is_worse
     return text, False
 
 
 def _find_baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
     """Yield the sibling folders of ``folder`` with runs in which each rank learns alone, on the same test rows."""
-    for path in sorted(folder.parent.glob("*/config.toml"))[:MOST_FOLDERS]:
+    for path in sorted(folder.parent.glob("*/config.toml"))[:MAX_FOLDERS]:
         try:
             settings = read_settings(path.parent)
         except NewerFormatError:  # A folder beside this one is no reason to fail.
@@ -326,11 +330,15 @@ def _find_baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
         has_same_test_rows = all(
             get_test_setting(settings, key) == get_test_setting(config, key) for key in TEST_SETTINGS
         )
-        if has_same_test_rows and learns_alone(settings) and _identify_order(settings) == _identify_order(config):
+        if (
+            has_same_test_rows
+            and is_learning_alone(settings)
+            and _identify_rank_order(settings) == _identify_rank_order(config)
+        ):
             yield path.parent
 
 
-def _identify_order(config: Mapping[str, Any]) -> object:
+def _identify_rank_order(config: Mapping[str, Any]) -> object:
     """Return a value that is equal for runs on the same data in which each task has the same rank and test rows."""
     if has_former_order(config) or config.get("rank_order") == "nodes":
         return has_former_order(config), config.get("topology")
@@ -345,7 +353,7 @@ def _collect_errors(evaluations: Mapping[int, Mapping[str, Any]]) -> _Errors:
     return _Errors(metric, [float("nan") if value is None else float(value) for value in values])
 
 
-def _read_honest(
+def _read_honest_evaluations(
     folder: Path, ranks: int, byzantine: Collection[int], final: bool, max_round: float = inf
 ) -> dict[int, dict[str, Any]]:
     """Return one evaluation of each honest rank, or an empty dictionary if the files cannot be read.
@@ -371,15 +379,15 @@ def _read_evaluations(path: Path, rank: int, ranks: int, final: bool, max_round:
     ``rank`` is the rank that wrote the file, or -1 for the file of a host. A first evaluation includes, under the key
     'alone', the baseline from the rank's 'start' event.
     """
-    with open_regular(path, LARGEST_EVENTS) as file:
-        file.seek(max(0, file.seek(0, 2) - MOST) if final else 0)
-        lines = file.read(MOST).split(b"\n")
+    with open_regular(path, MAX_EVENT_FILE_BYTES) as file:
+        file.seek(max(0, file.seek(0, 2) - MAX_SEARCHED_BYTES) if final else 0)
+        lines = file.read(MAX_SEARCHED_BYTES).split(b"\n")
     evaluations: dict[int, dict[str, Any]] = {}
     baselines = {}
     for line in reversed(lines) if final else lines:
         if len(evaluations) == (ranks if rank < 0 else 1):
             break
-        event_rank = owner(line) if rank < 0 else rank
+        event_rank = parse_line_rank(line) if rank < 0 else rank
         if not final and b'"alone": ' in line and (start := parse_event(line)):
             baselines[event_rank] = start.get("alone")
         if (

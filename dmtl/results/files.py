@@ -26,38 +26,38 @@ from numpy.lib import format as npy
 
 from dmtl._inputs.files import open_regular, read_text
 from dmtl.core.errors import ResultsError
-from dmtl.formats._run_files import LARGEST_EVENTS, LONGEST_LINE, ChosenFiles, choose_files
-from dmtl.formats.events import upgraded_event
-from dmtl.formats.host_files import LARGEST, Place
-from dmtl.formats.numbers import refuse_newer
-from dmtl.formats.settings import completed, format_of, numbered
+from dmtl.formats._run_files import MAX_EVENT_BYTES, MAX_EVENT_FILE_BYTES, ChosenFiles, choose_files
+from dmtl.formats.events import upgrade_event
+from dmtl.formats.host_files import MAX_ARCHIVE_BYTES, Place
+from dmtl.formats.numbers import refuse_newer_format
+from dmtl.formats.settings import add_format_version, detect_format, fill_format_defaults
 
 __all__ = [
     "Log",
-    "first_start",
-    "list_ranks",
+    "count_run_ranks",
     "open_run",
-    "owner",
     "parse_event",
+    "parse_line_rank",
     "read_arrays",
     "read_config",
     "read_events",
+    "read_first_start",
     "read_logs",
+    "read_rank_logs",
     "read_settings",
-    "run_size",
 ]
 
-MISSING = 10_000
+MAX_MISSING_RANKS = 10_000
 """A stored number of ranks is ignored if it implies more ranks without a file than this."""
-LARGEST_CONFIG = 2**20
-DEEPEST = 8
+MAX_CONFIG_BYTES = 2**20
+MAX_CONFIG_DEPTH = 8
 """The largest depth to which tables and lists may be nested in a configuration."""
-_ZIP_END = 22
+_ZIP_END_BYTES = 22
 """The size of the last record of a zip archive, which has the number of its members."""
 
-_OWNER = re.compile(rb'{"rank": (\d{1,9}), "event": ')
+_RANK_PREFIX = re.compile(rb'{"rank": (\d{1,9}), "event": ')
 """The beginning of each line in a host's event file."""
-_KINDS_OF_BYTES = re.sub(rb"\d", b"0", re.sub(rb"[^\d.]", b" ", bytes(range(256))))
+_DIGIT_MASK_TABLE = re.sub(rb"\d", b"0", re.sub(rb"[^\d.]", b" ", bytes(range(256))))
 """A table for ``bytes.translate`` that turns digits into 0, keeps the point, and turns all other bytes into spaces."""
 _HUGE_INTEGER = b" " + b"0" * 19
 
@@ -128,29 +128,29 @@ def read_config(folder: Path) -> dict[str, Any]:
     Raises NewerFormatError for a run of a later release.
     """
     try:
-        config = tomllib.loads(read_text(folder / "config.toml", LARGEST_CONFIG))
+        config = tomllib.loads(read_text(folder / "config.toml", MAX_CONFIG_BYTES))
     except (OSError, ValueError, RecursionError):
         return {}
-    refuse_newer(config.get("format"), folder)
+    refuse_newer_format(config.get("format"), folder)
     try:
         msgspec.convert(config, Settings)
     except (ValueError, RecursionError, msgspec.ValidationError):
         return {}
-    return config if _is_flat(config, DEEPEST) else {}
+    return config if _is_within_depth(config, MAX_CONFIG_DEPTH) else {}
 
 
 def read_settings(folder: Path) -> dict[str, Any]:
     """Return ``read_config(folder)`` with defaults for the settings that its format lacked, so runs can be compared."""
     config = read_config(folder)
-    return config and completed(numbered(config), format_of(config))
+    return config and fill_format_defaults(add_format_version(config), detect_format(config))
 
 
-def _is_flat(value: Any, depth: int) -> bool:
+def _is_within_depth(value: Any, depth: int) -> bool:
     """Return whether tables and lists are nested at most ``depth`` levels deep in ``value``."""
     if not isinstance(value, dict | list):
         return True
     parts = value.values() if isinstance(value, dict) else value
-    return not parts or (depth > 0 and all(_is_flat(part, depth - 1) for part in parts))
+    return not parts or (depth > 0 and all(_is_within_depth(part, depth - 1) for part in parts))
 
 
 class Log(NamedTuple):
@@ -170,7 +170,7 @@ def open_run(folder: Path) -> ChosenFiles:
     return choose_files(folder)
 
 
-def list_ranks(folder: Path) -> dict[int, Log]:
+def read_rank_logs(folder: Path) -> dict[int, Log]:
     """Return the log of each rank of the run's latest start, in ascending order of rank.
 
     Raises ResultsError if there is no such folder.
@@ -184,8 +184,8 @@ def read_logs(files: ChosenFiles, with_outdated: bool = False) -> dict[int, Log]
     for path, file_rank in files.events.items():
         if file_rank >= 0:
             logs[file_rank] = Log(path, [])
-        for line in _lines(path):
-            rank = owner(line) if file_rank < 0 else file_rank
+        for line in _read_lines(path):
+            rank = parse_line_rank(line) if file_rank < 0 else file_rank
             if rank not in logs:
                 logs[rank] = Log(path, [])
             logs[rank].lines.append(line)
@@ -193,27 +193,28 @@ def read_logs(files: ChosenFiles, with_outdated: bool = False) -> dict[int, Log]
     return {
         rank: log
         for rank, log in sorted(logs.items())
-        if 0 <= rank < len(logs) + MISSING and rank not in outdated_ranks
+        if 0 <= rank < len(logs) + MAX_MISSING_RANKS and rank not in outdated_ranks
     }
 
 
-def first_start(folder: Path) -> dict[str, Any]:
+def read_first_start(folder: Path) -> dict[str, Any]:
     """Return the first 'start' event in a folder without reading further, or an empty dictionary if there is none."""
-    events = (parse_event(line) for path in open_run(folder).events for line in _lines(path))
+    events = (parse_event(line) for path in open_run(folder).events for line in _read_lines(path))
     return next((event for event in events if event and event["event"] == "start"), {})
 
 
-def owner(line: bytes) -> int:
+def parse_line_rank(line: bytes) -> int:
     """Return the rank that wrote a line of a host's file, or -1 if the line is truncated."""
-    match = _OWNER.match(line)
+    match = _RANK_PREFIX.match(line)
     return int(match[1]) if match else -1
 
 
-def run_size(config: Mapping[str, Any], ranks_with_files: Collection[int]) -> int:
+def count_run_ranks(config: Mapping[str, Any], ranks_with_files: Collection[int]) -> int:
     """Return the number of ranks, from the configuration and the ranks that have files."""
     stored_count = int(config.get("ranks", 0))
     return max(
-        stored_count if stored_count <= len(ranks_with_files) + MISSING else 0, 1 + max(ranks_with_files, default=-1)
+        stored_count if stored_count <= len(ranks_with_files) + MAX_MISSING_RANKS else 0,
+        1 + max(ranks_with_files, default=-1),
     )
 
 
@@ -231,7 +232,7 @@ def read_events(log: Log) -> tuple[list[dict[str, Any]], int]:
     sorted_segments = sorted(segments, key=lambda segment: float(segment[0].get("time") or 0) if segment else 0)
     all_events = list[dict[str, Any]]()
     for segment in sorted_segments:
-        earlier_seconds = _seconds_before(segment[0], all_events) if segment else 0.0
+        earlier_seconds = _find_seconds_before(segment[0], all_events) if segment else 0.0
         all_events += [
             {**event, "seconds": event["seconds"] + earlier_seconds} if event.get("seconds") else event
             for event in segment
@@ -239,7 +240,7 @@ def read_events(log: Log) -> tuple[list[dict[str, Any]], int]:
     return all_events, len(parsed_lines) - len(events)
 
 
-def _seconds_before(start: Mapping[str, Any], events: Sequence[Mapping[str, Any]]) -> float:
+def _find_seconds_before(start: Mapping[str, Any], events: Sequence[Mapping[str, Any]]) -> float:
     """Return the seconds that a rank had run for before a start, at the last evaluation up to the resumed round."""
     if start.get("resumed") is None or start.get("seconds") is None:  # Otherwise each event has the total already.
         return 0.0
@@ -247,11 +248,11 @@ def _seconds_before(start: Mapping[str, Any], events: Sequence[Mapping[str, Any]
     return float(evaluations[-1].get("seconds") or 0.0) if evaluations else 0.0
 
 
-def _lines(path: Path) -> Iterator[bytes]:
+def _read_lines(path: Path) -> Iterator[bytes]:
     """Yield the non-empty lines of a file. A line that is too long is yielded in parts, which are not valid events."""
     try:
-        with open_regular(path, LARGEST_EVENTS) as file:
-            while line := file.readline(LONGEST_LINE):
+        with open_regular(path, MAX_EVENT_FILE_BYTES) as file:
+            while line := file.readline(MAX_EVENT_BYTES):
                 if line != b"\n":
                     yield line
     except OSError:
@@ -264,7 +265,7 @@ def parse_event(line: bytes) -> dict[str, Any] | None:
         json_object = _parse_json(line)
         if not isinstance(json_object, dict):
             return None
-        event = upgraded_event(json_object)
+        event = upgrade_event(json_object)
         typed_event = msgspec.convert(event, Event)
     except (ValueError, RecursionError, msgspec.ValidationError):
         return None
@@ -273,7 +274,7 @@ def parse_event(line: bytes) -> dict[str, Any] | None:
 
 def _parse_json(line: bytes) -> Any:
     """Parse a line of JSON. The slower standard parser handles lines with huge integers, NaN or invalid characters."""
-    if _HUGE_INTEGER not in line.translate(_KINDS_OF_BYTES):
+    if _HUGE_INTEGER not in line.translate(_DIGIT_MASK_TABLE):
         with suppress(ValueError, msgspec.DecodeError):
             return msgspec.json.decode(line)
     return json.loads(line.decode("utf-8", "replace"), parse_int=_parse_integer)
@@ -284,21 +285,23 @@ def _parse_integer(digits: str) -> int | float:
     return int(digits) if len(digits) < 19 else float(digits)
 
 
-def read_arrays(location: Place | None, names: Collection[str] | None = None, most: int = LARGEST) -> dict[str, Any]:
+def read_arrays(
+    location: Place | None, names: Collection[str] | None = None, max_bytes: int = MAX_ARCHIVE_BYTES
+) -> dict[str, Any]:
     """Return the arrays of an npz file, or only those with the given ``names``.
 
-    The result is empty if the file is missing, incomplete or damaged. A file of more than ``most`` bytes counts as
+    The result is empty if the file is missing, incomplete or damaged. A file of more than ``max_bytes`` bytes counts as
     damaged. So does a file with compressed arrays, because dmtl writes none, and they may take a thousand times the
     memory.
     """
     try:
         if location is None:
             return {}
-        content = location.read(most)
+        content = location.read(max_bytes)
         with zipfile.ZipFile(BytesIO(content)) as archive:
             members = archive.infolist()
             # A damaged directory may list too few members, and checksums cover only those that are listed.
-            if len(members) != int.from_bytes(content[-_ZIP_END:][10:12], "little"):
+            if len(members) != int.from_bytes(content[-_ZIP_END_BYTES:][10:12], "little"):
                 return {}
             if any(member.compress_type != zipfile.ZIP_STORED for member in members):
                 return {}

@@ -10,12 +10,12 @@ from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
 from dmtl.formats._run_files import choose_files
 from dmtl.results._model.model_file import pack_model
-from dmtl.results.checkpoints import Origin, checkpoint, pack_state
+from dmtl.results.checkpoints import Origin, make_checkpoint, pack_state
 
-__all__ = ["final_members", "keep_unchanged_members"]
+__all__ = ["keep_unchanged_members", "pack_final_files"]
 
 
-def final_members(
+def pack_final_files(
     plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], models: Mapping[str, Model] | None = None
 ) -> Iterator[tuple[str, bytes]]:
     """Yield the name and the content of each node's state file and, if it has one, of its model file.
@@ -27,7 +27,7 @@ def final_members(
         final_state = node.algorithm._shorten_final(state.model)
         if final_state is None:
             continue
-        final_checkpoint = checkpoint(state)._replace(model=final_state)
+        final_checkpoint = make_checkpoint(state)._replace(model=final_state)
         yield f"rank-{rank:04d}.npz", pack_state(final_checkpoint, Origin(plan.run_identity, state.view.rank))
         if model_bytes := pack_model(plan, node, state, models.get(plan.label(rank)) if models else None):
             yield f"rank-{rank:04d}.safetensors", model_bytes
@@ -36,7 +36,7 @@ def final_members(
 def keep_unchanged_members(
     folder: Path, nodes: Sequence[Node], states: Sequence[NodeState]
 ) -> Iterator[tuple[str, bytes]]:
-    """Yield the stored files of the nodes that ``final_members`` leaves out because their states have not changed.
+    """Yield the stored files of the nodes that ``pack_final_files`` leaves out because their states have not changed.
 
     Readers take only the files of a run's latest start, so a start that changes nothing stores these again.
     """

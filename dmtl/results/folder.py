@@ -23,47 +23,47 @@ from dmtl import __version__
 from dmtl._inputs.advice import advise
 from dmtl._inputs.files import open_regular, open_to_write
 from dmtl.core.errors import ResultsError
-from dmtl.experiment._stored_code import sign
-from dmtl.experiment.config import Config, digest, load, to_toml, true_format
+from dmtl.experiment._stored_code import sign_config
+from dmtl.experiment.config import Config, get_true_format, hash_config, parse_config, to_toml
 from dmtl.experiment.plan import Plan
-from dmtl.formats.durable import make_folder, sync, sync_path
-from dmtl.formats.host_files import remove_old
-from dmtl.formats.settings import resumed
+from dmtl.formats.durable import make_folder, sync_descriptor, sync_path
+from dmtl.formats.host_files import remove_old_runs
+from dmtl.formats.settings import update_resumed_settings
 from dmtl.formats.table import FORMAT
-from dmtl.results._submission import EXPERIMENT
+from dmtl.results._submission import EXPERIMENT_VARIABLE
 from dmtl.results.files import read_config
 
 __all__ = [
-    "CONTACTS",
-    "PRIVATE",
+    "CONTACTS_SUFFIX",
+    "PRIVATE_MODE",
     "EventLog",
-    "check_free",
-    "environment",
-    "installed_version",
-    "is_first",
-    "json_value",
-    "prepare",
+    "check_folder_free",
+    "describe_environment",
+    "get_installed_version",
+    "is_first_to_claim",
+    "locate_run_folder",
+    "open_atomically",
+    "prepare_run_folder",
     "read_answers",
-    "replacing",
-    "run_folder",
-    "writing",
+    "to_json_value",
+    "translate_write_errors",
 ]
 
-ANSWERS = ".answers"
-CONTACTS = ".contacts"
+ANSWERS_FILE = ".answers"
+CONTACTS_SUFFIX = ".contacts"
 """The end of the name of a host's file with the keys and addresses of its ranks."""
-PRIVATE = 0o600
+PRIVATE_MODE = 0o600
 """The permissions of files with keys, or with statistics of other sites."""
 
 
-def run_folder(config: Config) -> Path:
+def locate_run_folder(config: Config) -> Path:
     """Return the folder of a run. It depends only on the configuration, so the ranks need not communicate about it."""
-    return Path(config.out).expanduser() if config.out else Path("runs") / f"{config.name}-{digest(config)[:8]}"
+    return Path(config.out).expanduser() if config.out else Path("runs") / f"{config.name}-{hash_config(config)[:8]}"
 
 
-def check_free(config: Config) -> Path:
+def check_folder_free(config: Config) -> Path:
     """Return the folder of a new run; raise ResultsError if it has results that may not be overwritten."""
-    folder = run_folder(config)
+    folder = locate_run_folder(config)
     if folder.exists() and not folder.is_dir():
         raise ResultsError(f"{folder} is a file, and results need a folder. " + advise("out", None, "Give another {}."))
     # A loop of the user's own may have saved before its first exchange.
@@ -77,58 +77,61 @@ def check_free(config: Config) -> Path:
     return folder
 
 
-def prepare(plan: Plan, run_number: int, answers: bytes = b"") -> Path:
+def prepare_run_folder(plan: Plan, run_number: int, answers: bytes = b"") -> Path:
     """Make the run folder, write the files that all ranks share, and delete the files of earlier runs.
 
     ``run_number`` is the number of this run in the names of the folder's files, or 0 if the run resumes. One rank calls
     this for all ranks that share the folder, and several may call it at once. ``answers`` is ``Plan.answers``, which is
     stored for ranks that rejoin.
     """
-    folder = run_folder(plan.config)
-    with writing(folder):
+    folder = locate_run_folder(plan.config)
+    with translate_write_errors(folder):
         make_folder(folder)
-        remove_old(folder, run_number)
-        for stale_file in (folder / ".stopped", *folder.glob(f".*{CONTACTS}")):  # Each start has keys of its own.
+        remove_old_runs(folder, run_number)
+        for stale_file in (
+            folder / ".stopped",
+            *folder.glob(f".*{CONTACTS_SUFFIX}"),
+        ):  # Each start has keys of its own.
             stale_file.unlink(missing_ok=True)
-        earlier_settings = {} if run_number or true_format(plan.config) == FORMAT else read_config(folder)
-        for name, text in _common_files(plan, earlier_settings):
-            with replacing(folder / name) as file:
+        earlier_settings = {} if run_number or get_true_format(plan.config) == FORMAT else read_config(folder)
+        for name, text in _format_common_files(plan, earlier_settings):
+            with open_atomically(folder / name) as file:
                 file.write(text.encode())
         if answers:
-            with replacing(folder / ANSWERS, PRIVATE) as file:
+            with open_atomically(folder / ANSWERS_FILE, PRIVATE_MODE) as file:
                 file.write(answers)
         else:
-            (folder / ANSWERS).unlink(missing_ok=True)
+            (folder / ANSWERS_FILE).unlink(missing_ok=True)
     return folder
 
 
 def read_answers(folder: Path) -> bytes:
     """Return the data that the ranks exchanged before round 0, or empty bytes if no rank can rejoin the run."""
     try:
-        with open_regular(folder / ANSWERS, 2**30) as file:
+        with open_regular(folder / ANSWERS_FILE, 2**30) as file:
             return file.read()
     except OSError:
         return b""
 
 
-def _common_files(plan: Plan, earlier_settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def _format_common_files(plan: Plan, earlier_settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the name and the text of each file that all ranks share.
 
     ``earlier_settings`` has the stored settings of a resumed run of an earlier format, and is empty for any other run.
     """
     if not earlier_settings:
-        yield "config.toml", sign(to_toml(plan.config))
+        yield "config.toml", sign_config(to_toml(plan.config))
         yield "graph.json", json.dumps({**plan.topology.node_links, "format": FORMAT}, default=str)
-    elif updated_settings := resumed(
-        earlier_settings, msgspec.to_builtins(load(earlier_settings)), msgspec.to_builtins(plan.config)
+    elif updated_settings := update_resumed_settings(
+        earlier_settings, msgspec.to_builtins(parse_config(earlier_settings)), msgspec.to_builtins(plan.config)
     ):
         import tomli_w
 
-        yield "config.toml", sign(tomli_w.dumps(updated_settings))
+        yield "config.toml", sign_config(tomli_w.dumps(updated_settings))
 
 
 @contextlib.contextmanager
-def writing(folder: Path) -> Iterator[None]:
+def translate_write_errors(folder: Path) -> Iterator[None]:
     """Turn an OSError into a ResultsError that names the folder."""
     try:
         yield
@@ -139,7 +142,7 @@ def writing(folder: Path) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def replacing(path: Path, mode: int = 0o666) -> Iterator[IO[bytes]]:
+def open_atomically(path: Path, mode: int = 0o666) -> Iterator[IO[bytes]]:
     """Open a temporary file that replaces ``path`` at the end, with the permissions of ``mode`` at most.
 
     So ``path`` is never incomplete, neither after a crash nor where several ranks write it at once. Content and name
@@ -152,14 +155,14 @@ def replacing(path: Path, mode: int = 0o666) -> Iterator[IO[bytes]]:
         with open(temporary_path, "xb", buffering=0, opener=lambda name, flags: os.open(name, flags, mode)) as raw_file:
             with open(raw_file.fileno(), "wb", closefd=False) as file:
                 yield file
-            sync(raw_file.fileno())
+            sync_descriptor(raw_file.fileno())
         temporary_path.replace(path)
         sync_path(path.parent)
     finally:
         temporary_path.unlink(missing_ok=True)
 
 
-def is_first(folder: Path, name: str) -> bool:
+def is_first_to_claim(folder: Path, name: str) -> bool:
     """Create the marker file ``name``, and return whether this process was the first to do so.
 
     This lets one rank print for all without any message. If the ranks share no folder, one rank of each host is first.
@@ -171,21 +174,25 @@ def is_first(folder: Path, name: str) -> bool:
     return True
 
 
-def environment() -> dict[str, Any]:
+def describe_environment() -> dict[str, Any]:
     """Return the facts beside the configuration that results may depend on: versions, host, MPI library, threads."""
-    job = {key: os.environ[key] for key in ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", EXPERIMENT) if key in os.environ}
+    job = {
+        key: os.environ[key]
+        for key in ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", EXPERIMENT_VARIABLE)
+        if key in os.environ
+    }
     threads = {key: os.environ.get(key, "") for key in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS")}
     process = {"host": socket.gethostname(), "pid": os.getpid()}
-    return {**process, **_software(), "mpi": _mpi_library(), "job": job, "threads": threads}
+    return {**process, **_describe_software(), "mpi": _get_mpi_library_name(), "job": job, "threads": threads}
 
 
 @cache
-def _software() -> dict[str, Any]:
+def _describe_software() -> dict[str, Any]:
     """Return the versions of Python, the system and the packages."""
     # platform.platform() would start another process, from every rank.
     system = (platform.system(), platform.release(), platform.machine(), *platform.libc_ver())
     names = ("numpy", "scipy", "networkx", "mpi4py", "scikit-learn")
-    versions = {"dmtl": __version__} | {name: installed_version(name) for name in names}
+    versions = {"dmtl": __version__} | {name: get_installed_version(name) for name in names}
     return {"python": platform.python_version(), "platform": "-".join(filter(None, system)), "versions": versions}
 
 
@@ -197,7 +204,7 @@ class EventLog:
 
     def __init__(self, folder: Path, rank: int, suffix: str = "jsonl", mode: Literal["w", "a"] = "w") -> None:
         self._folder = folder
-        with writing(folder):
+        with translate_write_errors(folder):
             file = open_to_write(folder / f"rank-{rank:04d}.{suffix}", append=mode == "a")
             if size := file.seek(0, SEEK_END):
                 file.seek(size - 1)
@@ -209,23 +216,23 @@ class EventLog:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with writing(self._folder):
+        with translate_write_errors(self._folder):
             self._file.close()
 
     def write(self, event: str, **values: Any) -> None:
         """Append one event; NaN and infinity become null."""
-        with writing(self._folder):
-            self._file.write(json.dumps({"event": event, **json_value(values)}) + "\n")
+        with translate_write_errors(self._folder):
+            self._file.write(json.dumps({"event": event, **to_json_value(values)}) + "\n")
             self._file.flush()
 
 
-def installed_version(name: str) -> str:
+def get_installed_version(name: str) -> str:
     """Return the version of a package, or an empty string if it is not installed."""
-    return _versions().get(name.lower().replace("-", "_"), "")
+    return _find_installed_versions().get(name.lower().replace("-", "_"), "")
 
 
 @cache
-def _versions() -> dict[str, str]:
+def _find_installed_versions() -> dict[str, str]:
     """Return the version of each installed package by name, from the folder names ``name-version.dist-info``.
 
     ``importlib.metadata`` would read a file of each package on every rank.
@@ -240,13 +247,13 @@ def _versions() -> dict[str, str]:
     return versions
 
 
-def _mpi_library() -> str:
+def _get_mpi_library_name() -> str:
     """Return the name of the MPI library if this process has loaded one; never load one."""
     module = sys.modules.get("mpi4py.MPI")
     return str(module.Get_library_version()).split(",")[0].strip("\0 ") if module else ""
 
 
-def json_value(value: Any) -> Any:
+def to_json_value(value: Any) -> Any:
     """Return a value in JSON's types: arrays as lists, numpy numbers as numbers, and NaN and infinity as None."""
     if isinstance(value, float):  # This is the most frequent case.
         return value if isfinite(value) else None
@@ -254,9 +261,9 @@ def json_value(value: Any) -> Any:
         return value
     if isinstance(value, np.ndarray | np.generic):
         value = value.tolist()
-        return json_value(value) if isinstance(value, float | list) else value
+        return to_json_value(value) if isinstance(value, float | list) else value
     if isinstance(value, dict):
-        return {str(key): json_value(item) for key, item in value.items()}
+        return {str(key): to_json_value(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [json_value(item) for item in value]
+        return [to_json_value(item) for item in value]
     return value

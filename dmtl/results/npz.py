@@ -17,11 +17,11 @@ import numpy as np
 from numpy.lib import format as npy
 from numpy.typing import NDArray
 
-__all__ = ["npz_bytes"]
+__all__ = ["pack_npz"]
 
-_SMALL = 2**20
+_MAX_DIRECT_BYTES = 2**20
 """The largest total size that is written directly. Up to it Python's overhead dominates, and ZIP64 is not needed."""
-_MOST = 2**12
+_MAX_DIRECT_ARRAYS = 2**12
 """The largest number of arrays that are written directly, for the same reasons."""
 
 # The records of PKWARE's APPNOTE.TXT, sections 4.3.7, 4.3.12 and 4.3.16.
@@ -38,10 +38,10 @@ _LOCAL = b"PK\x03\x04"
 _CENTRAL = b"PK\x01\x02\x14\x03"
 
 
-def npz_bytes(arrays: Mapping[str, NDArray[Any]]) -> bytes:
+def pack_npz(arrays: Mapping[str, NDArray[Any]]) -> bytes:
     """Return the content of an uncompressed npz file with these arrays, which ``np.load`` can read."""
     values = arrays.values()
-    is_large = len(values) > _MOST or sum([array.nbytes for array in values]) > _SMALL
+    is_large = len(values) > _MAX_DIRECT_ARRAYS or sum([array.nbytes for array in values]) > _MAX_DIRECT_BYTES
     if is_large or any(array.dtype.hasobject for array in values):
         file = BytesIO()
         np.savez(file, **arrays)  # type: ignore[arg-type]
@@ -67,7 +67,7 @@ def npz_bytes(arrays: Mapping[str, NDArray[Any]]) -> bytes:
     )
 
 
-@lru_cache(maxsize=_MOST)
+@lru_cache(maxsize=_MAX_DIRECT_ARRAYS)
 def _describe_array(
     key: str, dtype: np.dtype[Any], shape: tuple[int, ...], is_fortran_order: bool
 ) -> tuple[bytes, bytes, int]:

@@ -12,27 +12,35 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.kinds import BEYOND_GUARANTEE, find_kind
-from dmtl.core.message_status import WORDS, worded
+from dmtl.core.message_status import DESCRIPTIONS, find_description_indices
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Algorithm, Inbox, Needs, Task, Vec
-from dmtl.experiment._alone import score_alone
-from dmtl.experiment._defence.cut_warnings import find_cut_off
-from dmtl.experiment._defence.powerless import find_powerless
+from dmtl.experiment._alone import score_baseline
+from dmtl.experiment._defence.cut_warnings import find_cut_off_ranks
+from dmtl.experiment._defence.powerless import find_powerless_attackers
 from dmtl.experiment._defence.safeguard import name_defence
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
-from dmtl.experiment.specs import describe as describe_component
+from dmtl.experiment.specs import describe_as_spec
 from dmtl.formats.host_files import HostFiles
 from dmtl.formats.table import FORMAT
-from dmtl.legacy.keys import of_round
+from dmtl.legacy.keys import make_former_round_keys
 from dmtl.results._defence_table import Influence
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, ClassScores, score_classes
 from dmtl.results.claim import check_successor
-from dmtl.results.final import final_members, keep_unchanged_members
-from dmtl.results.folder import environment, writing
-from dmtl.tasks.rows import RowTask, weighted_sum
+from dmtl.results.final import keep_unchanged_members, pack_final_files
+from dmtl.results.folder import describe_environment, translate_write_errors
+from dmtl.tasks.rows import RowTask, compute_weighted_sum
 
-__all__ = ["Recorder", "begin_all", "describe_defence", "finish_all", "observe", "record_all", "score_test_rows"]
+__all__ = [
+    "Recorder",
+    "collect_diagnostics",
+    "describe_defence",
+    "record_evaluations",
+    "score_test_rows",
+    "start_recorders",
+    "write_final_results",
+]
 
 
 class Recorder:
@@ -59,11 +67,11 @@ class Recorder:
         self._view = node.view
         self._began = perf_counter()
         if begin:
-            _begin([self], resumed_round)
+            _write_start_events([self], resumed_round)
 
     def _write(self, event: str, **values: Any) -> None:
         """Append one event; NaN and infinity become null."""
-        with writing(self.files.folder):
+        with translate_write_errors(self.files.folder):
             self.files.log(self._view.rank, {"event": event, **values})
 
     def __enter__(self) -> Recorder:
@@ -83,7 +91,7 @@ class Recorder:
         """Write an event, with the seconds since this rank started."""
         self._write(event, **values, seconds=perf_counter() - self._began)
 
-    def _introduction(self, plan: Plan) -> dict[str, Any]:
+    def _describe_rank(self, plan: Plan) -> dict[str, Any]:
         """Return the fields of the 'start' event that describe this rank."""
         rank = self._view.rank
         return {
@@ -96,7 +104,7 @@ class Recorder:
         }
 
 
-def observe(node: Node, state: NodeState) -> dict[str, Any]:
+def collect_diagnostics(node: Node, state: NodeState) -> dict[str, Any]:
     """Return the fields of an evaluation that describe the messages and the method, for a node or a batch of nodes."""
     view = state.view
     inbox = state.inbox
@@ -104,28 +112,28 @@ def observe(node: Node, state: NodeState) -> dict[str, Any]:
     is_screened = Needs.UNSCREENED not in node.algorithm.needs
     values: dict[str, Any] = {
         "trust": view.trust,
-        "status": worded(inbox.age, is_valid, view.trust, state.status) if view.round else (),
+        "status": find_description_indices(inbox.age, is_valid, view.trust, state.status) if view.round else (),
         "age": inbox.age,
         "rejected": is_valid.size - np.count_nonzero(is_valid) if view.round else 0,
-        "distance": _distances(inbox) if view.round and is_screened and inbox.rows else (),
+        "distance": _compute_distances(inbox) if view.round and is_screened and inbox.rows else (),
         **node.algorithm.metrics(state.model, view),
-        **_bound(node, state),
+        **_describe_gap_bound(node, state),
     }
     if len(values["trust"]) and np.isnan(values["trust"]).all():
         values["status"] = ()  # The method judged no message in this round.
     return values
 
 
-def begin_all(
+def start_recorders(
     files: HostFiles, plan: Plan, nodes: Sequence[Node], start_number: int, resumed_round: int | None
 ) -> list[Recorder]:
     """Return a recorder for each node of a process, after writing their 'start' events."""
     recorders = [Recorder(files, plan, node, start_number, begin=False) for node in nodes]
-    _begin(recorders, resumed_round)
+    _write_start_events(recorders, resumed_round)
     return recorders
 
 
-def _begin(recorders: Sequence[Recorder], resumed_round: int | None) -> None:
+def _write_start_events(recorders: Sequence[Recorder], resumed_round: int | None) -> None:
     files = recorders[0].files
     plan = recorders[0]._plan
     # ``files.read_events`` adds up the seconds, and ``find_absent_ranks`` compares the numbers of the starts.
@@ -136,41 +144,41 @@ def _begin(recorders: Sequence[Recorder], resumed_round: int | None) -> None:
     )
     common_fields = resume_fields | _describe_run(plan) | {"defence": name_defence(plan)}
     notes = describe_defence(plan)
-    baselines = {} if resumed_round else score_alone(plan, [recorder._node for recorder in recorders])
+    baselines = {} if resumed_round else score_baseline(plan, [recorder._node for recorder in recorders])
 
     def build_start_event(recorder: Recorder) -> tuple[int, dict[str, Any]]:
         rank = recorder._view.rank
         recorder._began = perf_counter()  # The baseline is not part of the method's time.
         rank_fields = (
-            recorder._introduction(plan)
+            recorder._describe_rank(plan)
             | notes.get(rank, {})
             | ({"alone": baselines[rank]} if rank in baselines else {})
         )
         return rank, {"event": "start", "format": FORMAT, **rank_fields, **common_fields}
 
-    with writing(files.folder):
+    with translate_write_errors(files.folder):
         files.log_all(map(build_start_event, recorders))
 
 
 def describe_defence(plan: Plan) -> dict[int, dict[str, Any]]:
     """Return the fields for the table of the defence that the 'start' events of Byzantine and cut-off ranks record."""
     clauses = {"weakness": plan.weakness, "guarantee": plan.guarantee}
-    powerless_reasons = find_powerless(plan.method, plan.byzantine)
+    powerless_reasons = find_powerless_attackers(plan.method, plan.byzantine)
     notes = {rank: clauses | {"powerless": powerless_reasons.get(rank, "")} for rank in plan.byzantine}
-    return {**notes, **{rank: {"cut_off": True} for rank in find_cut_off(plan)}}
+    return {**notes, **{rank: {"cut_off": True} for rank in find_cut_off_ranks(plan)}}
 
 
 def _describe_run(plan: Plan) -> dict[str, Any]:
     """Return the fields that the 'start' events of all ranks of a process have in common."""
     method = plan.absolute_method
     # Where strengths are relative, the configuration does not show their absolute values.
-    fields: dict[str, Any] = {} if method is plan.method else {"algorithm": describe_component("algorithm", method)}
+    fields: dict[str, Any] = {} if method is plan.method else {"algorithm": describe_as_spec("algorithm", method)}
     if BEYOND_GUARANTEE.intersection(map(find_kind, plan.warnings)):
         fields["beyond_guarantee"] = True
-    return {**fields, "identity": plan.data_identity, "run": plan.run_identity, **environment()}
+    return {**fields, "identity": plan.data_identity, "run": plan.run_identity, **describe_environment()}
 
 
-def record_all(
+def record_evaluations(
     recorders: Sequence[Recorder],
     round: int,
     metrics: Sequence[Mapping[str, float]],
@@ -204,18 +212,18 @@ def record_all(
             event.update(status)
             yield recorder._view.rank, event
 
-    with writing(files.folder):
+    with translate_write_errors(files.folder):
         files.log_all(generate_events())
 
 
 @lru_cache(maxsize=256)
 def _describe_status(codes: tuple[int, ...], rejected_count: int) -> dict[str, Any]:
     """Return the status of each message in words, also under the former keys. Most nodes share one cached result."""
-    status = [WORDS[code] for code in codes]
-    return {"status": status, **of_round({"status": status, "rejected": rejected_count})}
+    status = [DESCRIPTIONS[code] for code in codes]
+    return {"status": status, **make_former_round_keys({"status": status, "rejected": rejected_count})}
 
 
-def finish_all(
+def write_final_results(
     recorders: Sequence[Recorder],
     states: Sequence[NodeState],
     influences: Mapping[int, Influence],
@@ -229,7 +237,7 @@ def finish_all(
     def build_end_event(recorder: Recorder, state: NodeState) -> dict[str, Any]:
         seconds = perf_counter() - recorder._began
         node = recorder._node
-        results: dict[str, Any] = _bound(node, state)
+        results: dict[str, Any] = _describe_gap_bound(node, state)
         if scores := score_test_rows(recorder._plan, node.task, node.algorithm, state.model):
             results["test_classes"] = msgspec.to_builtins(scores)
         if recorder._plan.config.tune:
@@ -240,10 +248,10 @@ def finish_all(
             results["influence"] = asdict(influence)
         return {"event": "end", "round": state.view.round, **results, "seconds": seconds}
 
-    with writing(files.folder):
+    with translate_write_errors(files.folder):
         nodes = [recorder._node for recorder in recorders]
         files.add_all(keep_unchanged_members(files.folder, nodes, states))
-        files.add_all(final_members(recorders[0]._plan, nodes, states, models))
+        files.add_all(pack_final_files(recorders[0]._plan, nodes, states, models))
         files.sync()
         files.log_all((state.view.rank, build_end_event(recorder, state)) for recorder, state in pairs)
 
@@ -255,7 +263,7 @@ def score_test_rows(plan: Plan, task: Task, algorithm: Algorithm[Any], state: An
         return None
     models, shares = algorithm.predictors(state)
     with np.errstate(all="ignore"):  # A model under attack may overflow.
-        probabilities = weighted_sum(shares, [task.predictions(model) for model in models])
+        probabilities = compute_weighted_sum(shares, [task.predictions(model) for model in models])
     if not np.isfinite(probabilities).all():
         return None
     test = task.parts.test
@@ -263,13 +271,13 @@ def score_test_rows(plan: Plan, task: Task, algorithm: Algorithm[Any], state: An
     return score_classes(probabilities, labels, test.weights)
 
 
-def _bound(node: Node, state: NodeState) -> dict[str, float]:
+def _describe_gap_bound(node: Node, state: NodeState) -> dict[str, float]:
     """Return the proven bound on the optimality gap under the key 'bound', or nothing if the method has none."""
     gap = node.algorithm.optimality_gap(state.model)
     return {} if gap is None else {"bound": gap}
 
 
-def _distances(inbox: Inbox) -> Vec:
+def _compute_distances(inbox: Inbox) -> Vec:
     """Return the distance of each neighbour's first vector from this rank's own, with shape (k,)."""
     own_row, *neighbour_rows = inbox.rows[0]
     with np.errstate(all="ignore"):  # A malicious message may overflow.

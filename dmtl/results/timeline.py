@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Any
 
 from dmtl.core.errors import ResultsError
-from dmtl.results.files import list_ranks, read_events
-from dmtl.results.folder import writing
+from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.folder import translate_write_errors
 
-__all__ = ["waiting", "write_timeline"]
+__all__ = ["describe_time_shares", "write_timeline"]
 
-EVENT = "timeline"
+TIMELINE_EVENT = "timeline"
 
 
 def write_timeline(folder: Path, out: Path) -> int:
@@ -22,15 +22,19 @@ def write_timeline(folder: Path, out: Path) -> int:
     https://docs.google.com/document/d/1CvAClvFfyA5R-PhYUmn5OOQtYMH4h6I0nSsKchNAySU describes the format.
     """
     hosts: list[str] = []
-    events = [event for rank, start, timing in _read_timings(folder) for event in _spans(rank, start, timing, hosts)]
+    events = [
+        event
+        for rank, start, timing in _read_timings(folder)
+        for event in _generate_trace_events(rank, start, timing, hosts)
+    ]
     if not events:
         raise ResultsError(f"{folder} has no times. Run with --timeline, under mpirun.")
-    with writing(out.parent):
+    with translate_write_errors(out.parent):
         out.write_text(json.dumps({"traceEvents": events, "displayTimeUnit": "ms"}), encoding="utf-8")
     return len(events)
 
 
-def waiting(folder: Path) -> str:
+def describe_time_shares(folder: Path) -> str:
     """Return a sentence on each phase's share of the time and on any straggler; it is empty for an untimed run."""
     seconds_by_rank = {rank: timing["sums"] for rank, _, timing in _read_timings(folder)}
     total = sum(sum(phase_seconds.values()) for phase_seconds in seconds_by_rank.values())
@@ -58,15 +62,15 @@ def waiting(folder: Path) -> str:
 
 def _read_timings(folder: Path) -> Iterator[tuple[int, Mapping[str, Any], Mapping[str, Any]]]:
     """Yield each rank with its first event and its times."""
-    for rank, log in list_ranks(folder).items():
+    for rank, log in read_rank_logs(folder).items():
         if any(b'"event": "timeline"' in line[:60] for line in log.lines[-3:]):
             events, _ = read_events(log)
-            timing: dict[str, Any] = next((event for event in reversed(events) if event["event"] == EVENT), {})
+            timing: dict[str, Any] = next((event for event in reversed(events) if event["event"] == TIMELINE_EVENT), {})
             if isinstance(timing.get("sums"), dict) and isinstance(timing.get("spans"), list):
                 yield rank, events[0], timing
 
 
-def _spans(
+def _generate_trace_events(
     rank: int, start: Mapping[str, Any], timing: Mapping[str, Any], hosts: list[str]
 ) -> Iterator[dict[str, Any]]:
     """Yield the trace events of a rank: a process for each host, and a thread for each rank."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from dmtl.core.errors import ResultsError
 from dmtl.results.files import open_run, read_logs
-from dmtl.results.folder import writing
+from dmtl.results.folder import translate_write_errors
 
 __all__ = ["unpack"]
 
@@ -25,7 +25,7 @@ def unpack(folder: Path, out: Path, ranks: Collection[int] = ()) -> list[Path]:
     if missing_ranks := sorted(set(ranks) - set(logs)):
         raise ResultsError(f"{folder} has nothing of rank {missing_ranks[0]}. It has the ranks 0 .. {max(logs)}.")
     ranks_by_stem = {f"rank-{rank:04d}": rank for rank in ranks or logs}
-    with writing(out):
+    with translate_write_errors(out):
         out.mkdir(parents=True, exist_ok=True)
         for name, rank in ranks_by_stem.items():
             paths.append(out / f"{name}.jsonl")

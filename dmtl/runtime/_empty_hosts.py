@@ -10,16 +10,16 @@ from pathlib import Path
 import numpy as np
 
 from dmtl._inputs.files import read_regular
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.core.errors import ResultsError
 from dmtl.formats.durable import make_folder
-from dmtl.results.files import LARGEST_CONFIG
-from dmtl.results.folder import replacing, writing
+from dmtl.results.files import MAX_CONFIG_BYTES
+from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.runtime.backend import Backend
 
 __all__ = ["SharedSettings"]
 
-_WORDS_AT_ONCE = 256
+_WORDS_PER_GATHER = 256
 """The largest count of numbers that a process can pass to one gather. Each number carries four bytes."""
 
 
@@ -35,7 +35,7 @@ class SharedSettings:
         self._received = b""
         compressed_config = b""
         with suppress(OSError):
-            compressed_config = zlib.compress(read_regular(self._path, LARGEST_CONFIG))
+            compressed_config = zlib.compress(read_regular(self._path, MAX_CONFIG_BYTES))
         is_missing = not self._path.exists()
         answers = backend.gather([int(is_forced), int(is_missing), len(compressed_config)])
         force_flags, missing_flags, sizes = np.array(
@@ -47,7 +47,7 @@ class SharedSettings:
         """Whether this process lacks the configuration, and another process has it."""
         if self.is_forced and missing_flags.any() and sizes.any():
             sender = int(np.flatnonzero(sizes)[0])
-            self._received = _broadcast(backend, compressed_config, sender, min(int(sizes[sender]), LARGEST_CONFIG))
+            self._received = _broadcast(backend, compressed_config, sender, min(int(sizes[sender]), MAX_CONFIG_BYTES))
 
     def write(self) -> None:
         """Write the received configuration into the folder of this process.
@@ -57,22 +57,22 @@ class SharedSettings:
         folder = self._path.parent
         if not self.is_forced:
             raise ResultsError(
-                f"--resume {folder}: the host {visible(socket.gethostname())} has no files of this run. Resume on the "
-                f"same hosts as before. If one is lost, --force starts its ranks here with untrained models."
+                f"--resume {folder}: the host {escape_controls(socket.gethostname())} has no files of this run. Resume "
+                f"on the same hosts as before. If one is lost, --force starts its ranks here with untrained models."
             )
         try:
-            text = zlib.decompressobj().decompress(self._received, LARGEST_CONFIG)
+            text = zlib.decompressobj().decompress(self._received, MAX_CONFIG_BYTES)
         except zlib.error:
             raise ResultsError(f"--resume {folder}: its config.toml has not arrived. Copy it to each host.") from None
-        with writing(folder):
+        with translate_write_errors(folder):
             make_folder(folder)
-            with replacing(self._path) as file:
+            with open_atomically(self._path) as file:
                 file.write(text)
 
 
 def _broadcast(backend: Backend, content: bytes, sender: int, size: int) -> bytes:
     """Return the first ``size`` bytes of the ``content`` of the process ``sender``. The call is collective."""
     words = np.frombuffer(content[:size].ljust(size + -size % 4, b"\0"), "<u4").tolist()
-    blocks = [words[start : start + _WORDS_AT_ONCE] for start in range(0, len(words), _WORDS_AT_ONCE)]
+    blocks = [words[start : start + _WORDS_PER_GATHER] for start in range(0, len(words), _WORDS_PER_GATHER)]
     sender_words = [word % 2**32 for block in blocks for word in backend.gather(block)[sender]]
     return np.array(sender_words, "<u4").tobytes()[:size]

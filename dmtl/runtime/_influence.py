@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.functions import rows_of
+from dmtl.core._batched.functions import get_node_rows
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
 from dmtl.results._defence_table import Influence
@@ -29,33 +29,33 @@ _METRICS = ("test_deviance", "test_rmse", "test_loss", "loss")
 
 The classification error is only recorded beside them, because a single test row can double it.
 """
-_LARGEST = 1e30
+_INFINITY_SUBSTITUTE = 1e30
 """The number that replaces infinity and NaN, which JSON cannot store."""
 
 
 class Shifts:
     """Tracks how far the attack has moved each node's model from the model of its silent twin.
 
-    ``travelled`` is the largest distance of the twin's model from its start so far. ``largest`` is the maximum over the
-    rounds of the distance between the two models, divided by ``travelled``.
+    ``max_twin_distances`` is the largest distance of the twin's model from its start so far. ``max_shifts`` is the
+    maximum over the rounds of the distance between the two models, divided by ``max_twin_distances``.
     """
 
     def __init__(self, initial_states: Sequence[NodeState]) -> None:
         self._shape = len(initial_states), max(len(state.x) for state in initial_states)
         self._rows = WeakKeyDictionary[NodeBatch, NDArray[np.intp]]()
-        self._starts = self._stack_models(initial_states)
-        self.travelled: Vec = np.zeros(len(initial_states))
-        self.largest: Vec = np.zeros(len(initial_states))
+        self._initial_models = self._stack_models(initial_states)
+        self.max_twin_distances: Vec = np.zeros(len(initial_states))
+        self.max_shifts: Vec = np.zeros(len(initial_states))
 
     def update(self, attacked_states: Sequence[NodeState], twin_states: Sequence[NodeState]) -> None:
         """Compare the attacked models of one round with those of the twin, and update the maxima."""
         moves = self._stack_models(twin_states)
         gaps = self._stack_models(attacked_states)
         gaps -= moves
-        moves -= self._starts
+        moves -= self._initial_models
         distances = np.sqrt(np.vecdot(gaps, gaps))
-        self.travelled = np.maximum(self.travelled, np.sqrt(np.vecdot(moves, moves)))
-        self.largest = np.maximum(self.largest, np.where(distances == 0, 0, distances / self.travelled))
+        self.max_twin_distances = np.maximum(self.max_twin_distances, np.sqrt(np.vecdot(moves, moves)))
+        self.max_shifts = np.maximum(self.max_shifts, np.where(distances == 0, 0, distances / self.max_twin_distances))
 
     def _stack_models(self, states: Sequence[NodeState]) -> Mat:
         """Return the models as rows. Private layers may differ in size, so short ones are filled with zeros."""
@@ -71,8 +71,8 @@ class Shifts:
                 )
             rows = self._rows[batch_states.batch]
             block = (
-                rows_of(batch_states.together.x, len(rows))
-                if batch_states.together
+                get_node_rows(batch_states.joined.x, len(rows))
+                if batch_states.joined
                 else np.array([member_state.x for member_state in batch_states.separate])
             )
             models[rows, : block.shape[1]] = block
@@ -82,7 +82,7 @@ class Shifts:
 def measure_influences(attacked_evaluation: Evaluation, twin_evaluation: Evaluation, shifts: Vec) -> list[Influence]:
     """Return the influence of the attack on each node's test error, or on its training loss if it has no test rows."""
     influences = []
-    row_losses = attacked_evaluation.of_all(_list_test_losses), twin_evaluation.of_all(_list_test_losses)
+    row_losses = attacked_evaluation.map_nodes(_list_test_losses), twin_evaluation.map_nodes(_list_test_losses)
     for shift, metrics, twin_metrics, losses, twin_losses in zip(
         shifts.tolist(), attacked_evaluation.numbers, twin_evaluation.numbers, *row_losses, strict=True
     ):
@@ -119,4 +119,4 @@ def _estimate_uncertainty(losses: Sequence[float], twin_losses: Sequence[float])
 
 
 def _make_finite(number: float) -> float:
-    return float(number) if abs(number) < _LARGEST else _LARGEST
+    return float(number) if abs(number) < _INFINITY_SUBSTITUTE else _INFINITY_SUBSTITUTE

@@ -1,4 +1,4 @@
-"""Drives the nodes of a process whose method steps all of them together; see ``core._joint``."""
+"""Drives the nodes of a process whose method steps all of them together; see ``core._joint_nodes``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._joint import Member
-from dmtl.core.mailbox import inbox_of
+from dmtl.core.mailbox import make_inbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Exchange, Inbox, Outbox
 from dmtl.runtime._frames import measure_frame, reserve_content, view_content
@@ -26,34 +26,34 @@ class JointNodes:
         assert rounds_class is not None
         self._rounds = rounds_class([Member(node.algorithm, node.task, node.view) for node in nodes], process)
         self._dtype = np.dtype(nodes[0].dtype)
-        self._room: Block | None = None
+        self._send_buffer: Block | None = None
         self.message_shape = measure_frame(self._rounds.message_bytes, self._dtype)
         """The shape of the messages between two processes."""
 
         @cache
         def make_empty_inbox(source_count: int) -> Inbox:
             block = np.zeros((1 + source_count, *nodes[0].message_shape), nodes[0].dtype)
-            return inbox_of(block, np.zeros(source_count, np.int64))
+            return make_inbox(block, np.zeros(source_count, np.int64))
 
         self._inboxes = [make_empty_inbox(len(node.view.sources)) for node in nodes]
         """A placeholder inbox for each node, which holds zeros and marks no message as missing."""
 
-    def play(self, states: Sequence[NodeState], exchange: Exchange | None = None) -> list[NodeState]:
+    def run_round(self, states: Sequence[NodeState], exchange: Exchange | None = None) -> list[NodeState]:
         """Return the states after one round. A process that has all ranks needs no ``exchange``."""
 
         def swap(contents: Sequence[bytes]) -> list[bytes]:
             assert exchange is not None
-            if self._room is None:
-                self._room = np.zeros((len(contents), *self.message_shape), self._dtype)
-            for message, content in zip(self._room, contents, strict=True):
+            if self._send_buffer is None:
+                self._send_buffer = np.zeros((len(contents), *self.message_shape), self._dtype)
+            for message, content in zip(self._send_buffer, contents, strict=True):
                 reserve_content(message, len(content))[:] = content
-            exchange.send(Outbox((), self._room))
+            exchange.send(Outbox((), self._send_buffer))
             inbox = exchange.receive()
             arrivals = zip(inbox.messages, inbox.age.tolist(), strict=True)
             return [bytes(view_content(message)) if age >= 0 else b"" for message, age in arrivals]
 
         round = states[0].view.round
-        models = self._rounds.play([state.model for state in states], round, swap)
+        models = self._rounds.run_round([state.model for state in states], round, swap)
         return [
             state._replace(view=state.view._replace(round=round + 1), model=model, inbox=inbox)
             for state, model, inbox in zip(states, models, self._inboxes, strict=True)

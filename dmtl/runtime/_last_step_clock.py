@@ -10,12 +10,12 @@ from dmtl.algorithms.wrappers._personalised.method import watch_last_steps
 from dmtl.core.node import Node
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import LastSteps, Observer
-from dmtl.runtime.progress import LONG
+from dmtl.runtime.progress import PROGRESS_DELAY
 
 __all__ = ["LastStepClock"]
 
 _RANKS_PER_TRIAL = 50
-_MOST_TRIALS = 20
+_MAX_TRIALS = 20
 """To predict the time, one in ``_RANKS_PER_TRIAL`` ranks tries the last step early, but at most this many ranks."""
 
 
@@ -23,14 +23,16 @@ class LastStepClock(Observer):
     """Reports to the ``observers`` the predicted time of the last steps of a process, and then their progress."""
 
     def __init__(self, nodes: Sequence[Node], has_twin: bool, observers: Sequence[Observer]) -> None:
-        self._total = (1 + has_twin) * sum(not getattr(node.algorithm, "skips_last_step", False) for node in nodes)
+        self._total_steps = (1 + has_twin) * sum(
+            not getattr(node.algorithm, "skips_last_step", False) for node in nodes
+        )
         self._observers = observers
-        self._began = monotonic()
-        self._trials = 0
-        self._done = 0
+        self._start_time = monotonic()
+        self._trial_count = 0
+        self._finished_steps = 0
         self._seconds = 0.0
 
-    def watch(self) -> AbstractContextManager[None]:
+    def time_last_steps(self) -> AbstractContextManager[None]:
         """Return a context manager within which the last steps are timed."""
         return watch_last_steps(self._time_step)
 
@@ -39,10 +41,15 @@ class LastStepClock(Observer):
 
         This happens only after the first round, and only if the run has lasted long enough to show its progress.
         """
-        trial_count = min(len(evaluation.nodes) // _RANKS_PER_TRIAL, _MOST_TRIALS)
-        if self._trials or self._done or not (trial_count and evaluation.round) or monotonic() - self._began < LONG:
+        trial_count = min(len(evaluation.nodes) // _RANKS_PER_TRIAL, _MAX_TRIALS)
+        if (
+            self._trial_count
+            or self._finished_steps
+            or not (trial_count and evaluation.round)
+            or monotonic() - self._start_time < PROGRESS_DELAY
+        ):
             return
-        self._trials = trial_count
+        self._trial_count = trial_count
         indices = [trial * len(evaluation.nodes) // trial_count for trial in range(trial_count)]
         sample = [(evaluation.nodes[index], evaluation.states[index]) for index in indices]
         start_time = monotonic()
@@ -51,19 +58,21 @@ class LastStepClock(Observer):
             for node, state in sample:
                 node.algorithm._finish(state.model, node.task)
             self._seconds = monotonic() - start_time
-            self._report()
+            self._report_progress()
 
     @contextmanager
     def _time_step(self) -> Iterator[None]:
         start_time = monotonic()
         yield
-        if self._done < self._total:  # A batch may repeat the step of a member to check its result.
-            self._done += 1
+        if self._finished_steps < self._total_steps:  # A batch may repeat the step of a member to check its result.
+            self._finished_steps += 1
             self._seconds += monotonic() - start_time
-            self._report()
+            self._report_progress()
 
-    def _report(self) -> None:
-        seconds_per_step = self._seconds / (self._trials + self._done)
-        progress = LastSteps(self._done, self._total, seconds_per_step * (self._total - self._done))
+    def _report_progress(self) -> None:
+        seconds_per_step = self._seconds / (self._trial_count + self._finished_steps)
+        progress = LastSteps(
+            self._finished_steps, self._total_steps, seconds_per_step * (self._total_steps - self._finished_steps)
+        )
         for observer in self._observers:
             observer.on_last_steps(progress)

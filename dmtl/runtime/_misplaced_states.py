@@ -25,7 +25,7 @@ from textwrap import shorten
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.core.errors import ResultsError
 from dmtl.results._sites import name_sites
 from dmtl.results.checkpoints import Saved
@@ -38,10 +38,10 @@ _NO_FILES = 0
 _ONLY_EVENTS = 1
 """The progress of a rank in a folder is ``_NO_FILES``, ``_ONLY_EVENTS``, or ``_ONLY_EVENTS`` plus its last saved round.
 """
-_NUMBERS_AT_ONCE = 256
-_LONGEST_ORDER = 600
+_NUMBERS_PER_GATHER = 256
+_MAX_ORDER_LENGTH = 600
 """The most characters of the advice on the order of hosts. The processes exchange errors of a bounded length."""
-_COPY = "copy the files of all hosts into one folder that all share"
+_COPY_ADVICE = "copy the files of all hosts into one folder that all share"
 
 
 def check_hosts(
@@ -66,14 +66,14 @@ def check_hosts(
         if absent_ranks and not is_forced:
             raise ResultsError(
                 f"--resume {folder}: this job finds no files of {name_sites(absent_ranks, {})}. Resume on the same "
-                f"hosts as before, or {_COPY}. If the files are lost, --force starts these ranks with "
+                f"hosts as before, or {_COPY_ADVICE}. If the files are lost, --force starts these ranks with "
                 f"untrained models."
             )
         if misplaced_ranks:
             order = _describe_order(_find_order(is_complete, owners), hosts)
             raise ResultsError(
                 f"--resume {folder}: the saved states of {name_sites(misplaced_ranks, {})} are in the folders of other "
-                f"processes. Nothing was changed. Either {_COPY}, or {order}."
+                f"processes. Nothing was changed. Either {_COPY_ADVICE}, or {order}."
             )
 
     backend.together(raise_if_states_are_missing)
@@ -85,12 +85,12 @@ def _gather_progress(folder: Path, backend: Backend, ranks: Sequence[int]) -> ND
     logs_by_rank = read_logs(open_run(folder), with_outdated=True)
 
     def read_progress(rank: int) -> int:
-        rounds = checkpoints.rounds(rank)
+        rounds = checkpoints.list_rounds(rank)
         return _ONLY_EVENTS + max(rounds, default=0) if rounds or rank in logs_by_rank else _NO_FILES
 
     blocks = []
-    for start in range(0, len(ranks), _NUMBERS_AT_ONCE):
-        local_progress = [read_progress(rank) for rank in ranks[start : start + _NUMBERS_AT_ONCE]]
+    for start in range(0, len(ranks), _NUMBERS_PER_GATHER):
+        local_progress = [read_progress(rank) for rank in ranks[start : start + _NUMBERS_PER_GATHER]]
         answers = [
             answer if len(answer) == len(local_progress) else [_NO_FILES] * len(local_progress)
             for answer in backend.gather(local_progress)
@@ -100,7 +100,7 @@ def _gather_progress(folder: Path, backend: Backend, ranks: Sequence[int]) -> ND
 
 
 def _decode_name(codes: Sequence[int]) -> str:
-    return visible(bytes(code % 256 for code in codes).decode(errors="replace"))
+    return escape_controls(bytes(code % 256 for code in codes).decode(errors="replace"))
 
 
 def _find_order(is_complete: NDArray[np.bool_], owners: NDArray[np.int64]) -> list[int]:
@@ -126,4 +126,4 @@ def _describe_order(order: Sequence[int], hosts: Sequence[str]) -> str:
     else:
         slots = [f"{host}:{len([*repeats])}" for host, repeats in groupby(hosts[holder] for holder in order)]
         text = f"give the hosts in this order, each with its number of processes: {', '.join(slots)}"
-    return shorten(text, _LONGEST_ORDER, placeholder=" and so on")
+    return shorten(text, _MAX_ORDER_LENGTH, placeholder=" and so on")

@@ -33,12 +33,12 @@ import numpy as np
 
 from dmtl.algorithms import wrappers
 from dmtl.algorithms.wrappers.wrapped import Wrapped
-from dmtl.core._batched.groups import FEWEST, Piece, Unjoined, call_in_groups, join_pieces, make_pieces
-from dmtl.core._batched.values import BatchError, from_batch, pick
+from dmtl.core._batched.groups import MIN_BATCH_NODES, Piece, Unjoined, call_in_groups, join_pieces, make_pieces
+from dmtl.core._batched.values import BatchError, from_batch, unbatch_nodes
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Algorithm, Inbox, Outbox, View
-from dmtl.experiment._batching import batching_enabled, log_fallback
-from dmtl.runtime._similar_nodes import group_similar
+from dmtl.experiment._batching import is_batching_enabled, log_fallback
+from dmtl.runtime._similar_nodes import group_similar_nodes
 
 if TYPE_CHECKING:
     from dmtl.core._batched.node import BatchedNode
@@ -48,15 +48,15 @@ __all__ = [
     "NodeBatch",
     "States",
     "form_batches",
+    "get_round",
     "list_model_arrays",
-    "of_all",
-    "round_of",
+    "map_nodes",
     "start_nodes",
 ]
 
 T = TypeVar("T")
 
-_MANY = 64
+_MIN_NODES_TO_BATCH_START = 64
 """From this many nodes on, it pays to batch even the evaluation before round 0."""
 _WARM_UP_BYTES = 30 * 2**20
 
@@ -64,25 +64,25 @@ _WARM_UP_BYTES = 30 * 2**20
 def form_batches(nodes: Iterable[Node]) -> list[NodeBatch]:
     """Group nodes into batches. A node that is in none of them steps alone."""
     nodes = list(nodes)
-    if not batching_enabled() or len(nodes) < FEWEST:
+    if not is_batching_enabled() or len(nodes) < MIN_BATCH_NODES:
         return []
-    return [NodeBatch(members) for members in group_similar(nodes)]
+    return [NodeBatch(members) for members in group_similar_nodes(nodes)]
 
 
 class BatchStates:
-    """The states of a batch's members: as one batched state (``together``), as a list (``separate``), or as both."""
+    """The states of a batch's members: as one batched state (``joined``), as a list (``separate``), or as both."""
 
     def __init__(self, batch: NodeBatch, joined: NodeState | None, separate: list[NodeState] | None = None) -> None:
         self.batch = batch
-        self.together = joined
+        self.joined = joined
         if separate is not None:
             self.separate = separate
 
     @cached_property
     def separate(self) -> list[NodeState]:
         """The state of each member."""
-        assert self.together is not None
-        view, *fields = self.together
+        assert self.joined is not None
+        view, *fields = self.joined
         members = self.batch.nodes
         states = []
         for node, (trust, *member_fields) in zip(members, from_batch((view.trust, *fields), len(members)), strict=True):
@@ -107,7 +107,7 @@ class NodeBatch:
         self._divided_rounds = 0
         self._rounds_until_retry = 0.0
         self._next_pause = 0
-        self._logged: set[tuple[str, str]] = set()
+        self._logged_fallbacks: set[tuple[str, str]] = set()
 
     def __repr__(self) -> str:
         return f"<NodeBatch of {len(self.nodes)} nodes, {self.rounds} rounds together, last failure {self.failure!r}>"
@@ -127,8 +127,8 @@ class NodeBatch:
     def log_fallback(self, work: str, error: Exception) -> None:
         """Log that the members cannot do some work together, once for each reason."""
         key = (work, repr(error))
-        if key not in self._logged:
-            self._logged.add(key)
+        if key not in self._logged_fallbacks:
+            self._logged_fallbacks.add(key)
             log_fallback(f"{work} of {len(self.nodes)} nodes", error)
 
     def batch_initial_states(self, states: list[NodeState]) -> BatchStates:
@@ -139,11 +139,11 @@ class NodeBatch:
             self.log_fallback("the initial states", error)
             return BatchStates(self, None, states)
 
-    def take_over(self, states: BatchStates) -> BatchStates:
+    def adopt_states(self, states: BatchStates) -> BatchStates:
         """Adopt the states of another batch with the same members, without copying their rows again."""
         if "node" in vars(states.batch):
             self.node = states.batch.node
-        return BatchStates(self, states.together, states.separate)
+        return BatchStates(self, states.joined, states.separate)
 
     def send(self, states: BatchStates, inbox: Inbox | None) -> tuple[Outbox | list[Outbox], BatchStates]:
         """Return one batched outbox or an outbox for each member, and the states from which the members will step.
@@ -152,8 +152,8 @@ class NodeBatch:
         """
         if self._rounds_until_retry <= 0:
             try:
-                joined_state = states.together or self.node.join_states(make_pieces(states.separate))
-                return self._send_together(joined_state, inbox)
+                joined_state = states.joined or self.node.join_states(make_pieces(states.separate))
+                return self._send_as_batch(joined_state, inbox)
             except Exception as error:
                 self._fall_back(error)
         self._rounds_until_retry -= 1
@@ -164,9 +164,9 @@ class NodeBatch:
 
     def step(self, states: BatchStates, inbox: Inbox) -> BatchStates:
         """Return the states after a step with the messages in ``inbox``."""
-        if states.together is not None:
+        if states.joined is not None:
             try:
-                return self._step_together(states.together, inbox)
+                return self._step_as_batch(states.joined, inbox)
             except Exception as error:
                 self._fall_back(error)
         inboxes = from_batch(inbox, len(self.nodes))
@@ -180,9 +180,9 @@ class NodeBatch:
         self._rounds_until_retry = max(self._rounds_until_retry, self._next_pause)
         self._next_pause = 2 * self._next_pause + 1
 
-    def _send_together(self, state: NodeState, inbox: Inbox | None) -> tuple[Outbox, BatchStates]:
+    def _send_as_batch(self, state: NodeState, inbox: Inbox | None) -> tuple[Outbox, BatchStates]:
         arguments = (self.node, state, inbox)
-        groups = call_in_groups(Node.send, arguments, len(self.nodes), _raise)
+        groups = call_in_groups(Node.send, arguments, len(self.nodes), _raise_error)
         outbox, new_state = groups[0].value
         if len(groups) > 1:
             outbox = join_pieces(groups, itemgetter(0))
@@ -193,15 +193,15 @@ class NodeBatch:
             Node.send,
             arguments,
             (outbox, new_state),
-            lambda outbox_and_state: (outbox_and_state[0], _select_carried(outbox_and_state[1])),
+            lambda outbox_and_state: (outbox_and_state[0], _select_carried_fields(outbox_and_state[1])),
         )
         return outbox, BatchStates(self, new_state)
 
-    def _step_together(self, state: NodeState, inbox: Inbox) -> BatchStates:
+    def _step_as_batch(self, state: NodeState, inbox: Inbox) -> BatchStates:
         arguments = (self.node, state, inbox)
-        groups = call_in_groups(Node.step, arguments, len(self.nodes), _raise)
+        groups = call_in_groups(Node.step, arguments, len(self.nodes), _raise_error)
         new_state = self.node.join_states(groups)
-        self._check_one_member(Node.step, arguments, new_state, _select_carried)
+        self._check_one_member(Node.step, arguments, new_state, _select_carried_fields)
         self.rounds += 1
         self._divided_rounds += len(groups) > 1
         self._next_pause = 0
@@ -218,13 +218,13 @@ class NodeBatch:
         if (self.rounds + 1).bit_count() > 1:
             return
         index = (self.rounds + 1) % (len(self.nodes) - 1)
-        ((member_arguments, batched_result),) = pick((arguments, select(result)), np.array([index]))
-        if not _equal_bits(batched_result, select(function(*member_arguments))):
+        ((member_arguments, batched_result),) = unbatch_nodes((arguments, select(result)), np.array([index]))
+        if not _is_bitwise_equal(batched_result, select(function(*member_arguments))):
             self._rounds_until_retry = inf
             raise BatchError(f"rank {self.nodes[index].view.rank} gets other bits alone")
 
 
-def _raise(error: Exception) -> NoReturn:
+def _raise_error(error: Exception) -> NoReturn:
     raise error
 
 
@@ -243,15 +243,15 @@ def _merge_methods(members: Sequence[Node]) -> Algorithm[Any]:
     return method
 
 
-def _select_carried(state: NodeState) -> tuple[Any, ...]:
+def _select_carried_fields(state: NodeState) -> tuple[Any, ...]:
     """Return the parts of a state that a round has computed and the next one reads."""
     return state.view.trust, state.model, state.memory, state.attack, state.channel, state.inbox.age
 
 
-def _equal_bits(left: Any, right: Any) -> bool:
+def _is_bitwise_equal(left: Any, right: Any) -> bool:
     """Return whether two nested tuples of arrays and numbers have the same types and are bitwise equal."""
     if isinstance(left, tuple):
-        return type(left) is type(right) and len(left) == len(right) and all(map(_equal_bits, left, right))
+        return type(left) is type(right) and len(left) == len(right) and all(map(_is_bitwise_equal, left, right))
     left = np.asarray(left)
     right = np.asarray(right)
     return bool((left.shape, left.dtype) == (right.shape, right.dtype) and left.tobytes() == right.tobytes())
@@ -273,7 +273,7 @@ class States(Sequence[NodeState]):
         self.round = round
 
     @cached_property
-    def _all(self) -> list[NodeState]:
+    def _unpacked_states(self) -> list[NodeState]:
         states_by_rank = dict(self.single)
         for states in self.batched:
             states_by_rank.update(zip([node.view.rank for node in states.batch.nodes], states.separate, strict=True))
@@ -283,19 +283,19 @@ class States(Sequence[NodeState]):
         return len(self.indices)
 
     def __iter__(self) -> Iterator[NodeState]:
-        return iter(self._all)
+        return iter(self._unpacked_states)
 
     @overload
     def __getitem__(self, index: int) -> NodeState: ...
     @overload
     def __getitem__(self, index: slice) -> list[NodeState]: ...
     def __getitem__(self, index: int | slice) -> NodeState | list[NodeState]:
-        return self._all[index]
+        return self._unpacked_states[index]
 
 
 def start_nodes(nodes: Sequence[Node]) -> Sequence[NodeState]:
     """Return the states before round 0. Many nodes form batches, so that the first evaluation is batched too."""
-    batches = form_batches(nodes) if len(nodes) >= _MANY else []
+    batches = form_batches(nodes) if len(nodes) >= _MIN_NODES_TO_BATCH_START else []
     for batch in batches:
         batch.nodes[0].algorithm._prepare([node.task for node in batch.nodes])
     states = {node.view.rank: node.start() for node in nodes}
@@ -308,7 +308,7 @@ def start_nodes(nodes: Sequence[Node]) -> Sequence[NodeState]:
     return States(indices, states, batch_states, 0)
 
 
-def round_of(states: Sequence[NodeState]) -> int:
+def get_round(states: Sequence[NodeState]) -> int:
     """Return the number of completed rounds, without unpacking batched states."""
     return states.round if isinstance(states, States) else states[0].view.round
 
@@ -319,11 +319,11 @@ def list_model_arrays(states: Sequence[NodeState]) -> list[Any]:
         return [state.x for state in states]
     arrays = [state.x for state in states.single.values()]
     for batch in states.batched:
-        arrays += [batch.together.x] if batch.together else [state.x for state in batch.separate]
+        arrays += [batch.joined.x] if batch.joined else [state.x for state in batch.separate]
     return arrays
 
 
-def of_all(function: Callable[[Node, NodeState], T], nodes: Sequence[Node], states: Sequence[NodeState]) -> list[T]:
+def map_nodes(function: Callable[[Node, NodeState], T], nodes: Sequence[Node], states: Sequence[NodeState]) -> list[T]:
     """Apply a pure function to each node and its state, with one call for all members of a batch.
 
     Arrays in the function's result may be returned as lists.
@@ -342,12 +342,12 @@ def of_all(function: Callable[[Node, NodeState], T], nodes: Sequence[Node], stat
 
 def _apply_to_members(function: Callable[[Node, NodeState], T], states: BatchStates) -> list[T]:
     batch = states.batch
-    state = states.together
+    state = states.joined
     if state is None:
         return list(map(function, batch.nodes, states.separate))
     status: Any = state.status
     if type(status) is Unjoined:
-        state = states.together = state._replace(status=status.try_to_join())
+        state = states.joined = state._replace(status=status.try_to_join())
     log_error = partial(batch.log_fallback, "an evaluation")
     return Unjoined(call_in_groups(function, (batch.node, state), len(batch.nodes), log_error)).list_values(
         as_lists=True

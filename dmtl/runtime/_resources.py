@@ -16,18 +16,18 @@ from pathlib import Path
 
 __all__ = ["count_cores", "count_threads", "limit_processes", "measure_resident_memory"]
 
-_GROUPS = Path("/sys/fs/cgroup")
-_MEMBERSHIP = Path("/proc/self/cgroup")
+_CGROUP_ROOT = Path("/sys/fs/cgroup")
+_CGROUP_MEMBERSHIP_FILE = Path("/proc/self/cgroup")
 _SPARE_FILES = 64
 """The number of open files that are reserved for data, results and libraries."""
-_LEAST_BYTES = 2**27
+_MIN_PROCESS_BYTES = 2**27
 """The memory of a process that has loaded dmtl and a small data set."""
 
 
 def count_cores() -> int:
     """Return the number of cores that this process may keep busy."""
     counts = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
-    for group in _list_groups("cpu"):
+    for group in _list_control_groups("cpu"):
         match _read_limits(group, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"):
             case [quota, period]:
                 counts.append(ceil(quota / period))
@@ -52,15 +52,15 @@ def count_threads() -> int:
     return max(1, int(threads)) if threads.isdecimal() else 1
 
 
-def limit_processes(max_processes: int, files_each: int, bytes_each: int) -> int:
+def limit_processes(max_processes: int, files_per_process: int, bytes_per_process: int) -> int:
     """Return the number of processes that fit the limits on memory and open files, from 1 to ``max_processes``.
 
     Each process needs ``bytes_per_process`` of memory, and the parent opens ``files_per_process`` files for it.
     """
-    counts = [max_processes, _find_memory_limit() // max(bytes_each, _LEAST_BYTES)]
+    counts = [max_processes, _find_memory_limit() // max(bytes_per_process, _MIN_PROCESS_BYTES)]
     max_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if max_files != resource.RLIM_INFINITY:
-        counts.append((max_files - _SPARE_FILES) // files_each)
+        counts.append((max_files - _SPARE_FILES) // files_per_process)
     return max(1, min(counts))
 
 
@@ -73,19 +73,19 @@ def measure_resident_memory() -> int:
 
 def _find_memory_limit() -> int:
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    for group in _list_groups("memory"):
+    for group in _list_control_groups("memory"):
         limits += _read_limits(group, "memory.max", "memory.limit_in_bytes")
     return min(limits)
 
 
-def _list_groups(controller: str) -> Iterator[Path]:
+def _list_control_groups(controller: str) -> Iterator[Path]:
     """Yield the folders of this process's control groups and of their ancestors, for cgroup versions 1 and 2."""
     with suppress(OSError, ValueError):
-        for line in _MEMBERSHIP.read_text("utf-8").splitlines():
+        for line in _CGROUP_MEMBERSHIP_FILE.read_text("utf-8").splitlines():
             _, controllers, name = line.split(":", 2)
             if not controllers or controller in controllers.split(","):
                 group = Path(name.lstrip("/"))
-                yield from (_GROUPS / controllers / path for path in (group, *group.parents))
+                yield from (_CGROUP_ROOT / controllers / path for path in (group, *group.parents))
 
 
 def _read_limits(group: Path, *names: str) -> list[int]:

@@ -50,9 +50,9 @@ class SampledEvaluation(Evaluation):
     @cached_property
     def numbers(self) -> list[dict[str, float]]:
         """The loss, the metrics and the size of the samples of each node."""
-        return [self._score(node, state) for node, state in zip(self.nodes, self.states, strict=True)]
+        return [self._score_node(node, state) for node, state in zip(self.nodes, self.states, strict=True)]
 
-    def _score(self, node: Node, state: NodeState) -> dict[str, float]:
+    def _score_node(self, node: Node, state: NodeState) -> dict[str, float]:
         method = node.algorithm
         task = node.task
         iterate = method._get_iterate(state.model)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from dmtl._inputs.kinds import Kind, mark
+from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.core.node import Node
 from dmtl.core.types import Mixed, Needs
 from dmtl.experiment.plan import Plan
@@ -23,13 +23,13 @@ class ScreenWatch:
         is_built_in = type(plan.method).__module__.startswith("dmtl.")
         self._awaits_call = not (is_built_in or plan.screen.linear or Needs.UNSCREENED in plan.algorithm.needs)
         for node in nodes if self._awaits_call else ():
-            node.rule.screen = partial(self._call, node.rule.screen)  # type: ignore[assignment]
+            node.rule.screen = partial(self._call_screen, node.rule.screen)  # type: ignore[assignment]
 
-    def _call(self, screen: Callable[..., Mixed], *arguments: Any) -> Mixed:
+    def _call_screen(self, screen: Callable[..., Mixed], *arguments: Any) -> Mixed:
         self._awaits_call = False
         return screen(*arguments)
 
-    def describe_neglect(self, round: int) -> str:
+    def describe_unused_screen(self, round: int) -> str:
         """Return a warning if rounds have run up to ``round`` without a call of the screen, or else an empty string."""
         if not (self._awaits_call and round > self._first_round):
             return ""
@@ -39,4 +39,4 @@ class ScreenWatch:
             f"the screen had no effect: {method!r} never asked {screen!r}. In its step, average by mix(), or multiply "
             f"the term of each neighbour by its entry of mix.trust()."
         )
-        return mark(Kind.UNASKED, warning)
+        return tag_sentence(Kind.UNASKED, warning)

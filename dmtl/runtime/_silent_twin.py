@@ -28,14 +28,14 @@ from dmtl.core.node import NodeState
 from dmtl.data.collective import Collective
 from dmtl.experiment._defence.twin_plan import plan_twin
 from dmtl.results._defence_table import Influence
-from dmtl.results.checkpoints import Origin, Saved, checkpoint, pack_state
+from dmtl.results.checkpoints import Origin, Saved, make_checkpoint, pack_state
 from dmtl.results.files import read_arrays
-from dmtl.results.folder import run_folder
+from dmtl.results.folder import locate_run_folder
 from dmtl.runtime._influence import Shifts, measure_influences
-from dmtl.runtime._node_batches import round_of, start_nodes
+from dmtl.runtime._node_batches import get_round, start_nodes
 from dmtl.runtime.backend import Backend, Run
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.simulated import have_terminated
+from dmtl.runtime.simulated import has_method_terminated
 
 __all__ = ["SilentTwin"]
 
@@ -51,14 +51,14 @@ class SilentTwin:
         self._run = run
         self._backend = backend
         self._plan = backend.plan
-        self._follows = self._plan.method._sharing is not Sharing.SEALED_SUMMARIES
-        self._is_playing = True
-        is_resuming = self._follows and round > 0
+        self._runs_in_step = self._plan.method._sharing is not Sharing.SEALED_SUMMARIES
+        self._is_running = True
+        is_resuming = self._runs_in_step and round > 0
         with self._leave_on_failure(is_common=True):
-            with backend.ask_anew() as collective:
+            with backend.open_collective() as collective:
                 self._make_nodes(collective)
                 if is_resuming:
-                    self._load(round)
+                    self._load_states(round)
             if is_resuming:
                 saved_models = {state.view.rank: state.model for state in self._states}
                 self._nodes[0].algorithm._resume(saved_models, backend.gather_hashes)
@@ -66,61 +66,63 @@ class SilentTwin:
     def _make_nodes(self, collective: Collective | None) -> None:
         plan = plan_twin(self._plan, collective)
         self._nodes = [plan.node(node.view.rank) for node in self._backend.nodes]
-        self._group = self._backend.group_twin(plan, self._nodes)
+        self._group = self._backend.make_twin_group(plan, self._nodes)
         self._states = start_nodes(self._nodes)
         self._shifts = Shifts(self._states)
 
-    def _load(self, round: int) -> None:
-        checkpoints = Saved(run_folder(self._plan.config), _INFIX)
+    def _load_states(self, round: int) -> None:
+        checkpoints = Saved(locate_run_folder(self._plan.config), _INFIX)
         for index, node in enumerate(self._nodes):
-            if not (location := checkpoints.places(node.view.rank).get(round)):
+            if not (location := checkpoints.locate_states(node.view.rank).get(round)):
                 raise ResultsError(f"its state of round {round} was not saved.")
-            self._shifts.largest[index], self._shifts.travelled[index] = read_arrays(location, ("shift",))["shift"]
+            self._shifts.max_shifts[index], self._shifts.max_twin_distances[index] = read_arrays(location, ("shift",))[
+                "shift"
+            ]
         self._states = [checkpoints.load(node, round, self._plan) for node in self._nodes]
 
     def pack(self, round: int, is_final: bool = False) -> Iterator[tuple[str, bytes]]:
         """Yield the names and contents of the files from which the twin can resume, if it is at ``round``."""
-        if not (self._is_playing and self._follows and round_of(self._states) == round):
+        if not (self._is_running and self._runs_in_step and get_round(self._states) == round):
             return
         suffix = f"{_INFIX}.npz" if is_final else f"{_INFIX}.ckpt-{round:06d}.npz"
-        shifts = np.column_stack((self._shifts.largest, self._shifts.travelled))
+        shifts = np.column_stack((self._shifts.max_shifts, self._shifts.max_twin_distances))
         for node, state, shift in zip(self._nodes, self._states, shifts, strict=True):
             model = node.algorithm._shorten_final(state.model) if is_final else state.model
             if model is not None:
                 origin = Origin(self._plan.run_identity, node.view.rank)
-                content = pack_state(checkpoint(state)._replace(model=model), origin, shift=shift)
+                content = pack_state(make_checkpoint(state)._replace(model=model), origin, shift=shift)
                 yield f"rank-{origin.rank:04d}{suffix}", content
 
     def connect(self) -> None:
         """Open the twin's exchange, after the exchange of the run has been opened. The call is collective."""
-        if self._is_playing:
+        if self._is_running:
             self._backend.connect_twin(self._group)
-            self._backend.watch = self._follow if self._follows else None
+            self._backend.watch = self._follow_run if self._runs_in_step else None
 
-    def _follow(self, attacked_states: Sequence[NodeState]) -> None:
+    def _follow_run(self, attacked_states: Sequence[NodeState]) -> None:
         """Advance the twin to the round of the attacked run, and compare their models."""
-        if self._is_playing:
+        if self._is_running:
             with self._leave_on_failure():
                 if exchange := self._backend.twin_exchange:
-                    exchange.has_run_ended = have_terminated(self._backend.nodes, attacked_states)
-                self._play_until(round_of(attacked_states))
+                    exchange.has_run_ended = has_method_terminated(self._backend.nodes, attacked_states)
+                self._run_until(get_round(attacked_states))
                 self._shifts.update(attacked_states, self._states)
 
     def finish(self, attacked_states: Sequence[NodeState]) -> dict[int, Influence]:
         """Finish the twin, and return the influence of the attack on each honest rank for which it is known."""
-        if not self._is_playing:
+        if not self._is_running:
             return {}
         rounds = self._plan.config.rounds
         influences_by_rank: dict[int, Influence] = {}
         with self._leave_on_failure():
             # A stopping criterion may end the twin later than the run, or never.
-            self._play_until(min(rounds, 2 * round_of(attacked_states)))
+            self._run_until(min(rounds, 2 * get_round(attacked_states)))
             self._shifts.update(attacked_states, self._states)
             twin_evaluation = Evaluation(self._nodes, self._states)
             influences = measure_influences(
-                Evaluation(self._backend.nodes, attacked_states), twin_evaluation, self._shifts.largest
+                Evaluation(self._backend.nodes, attacked_states), twin_evaluation, self._shifts.max_shifts
             )
-            end_flags = twin_evaluation.of_all(
+            end_flags = twin_evaluation.map_nodes(
                 lambda node, state: twin_evaluation.round == rounds or node.algorithm.done(state.model)
             )
             influences_by_rank = {
@@ -132,18 +134,18 @@ class SilentTwin:
 
     def leave(self) -> None:
         """Stop the twin and leave its exchange, so that no neighbour waits for its messages."""
-        if self._is_playing and self._backend.twin_exchange:
+        if self._is_running and self._backend.twin_exchange:
             self._backend.twin_exchange.leave()
-        self._is_playing = False
+        self._is_running = False
 
-    def _play_until(self, round: int) -> None:
+    def _run_until(self, round: int) -> None:
         """Run the twin until ``round``, or in a single process until all its nodes have terminated.
 
         Among several processes none knows when all have terminated, so the finished nodes take idle rounds.
         """
         exchange = self._backend.twin_exchange
-        while round_of(self._states) < round and (exchange or not have_terminated(self._nodes, self._states)):
-            self._states = self._group.advance(self._states, exchange)
+        while get_round(self._states) < round and (exchange or not has_method_terminated(self._nodes, self._states)):
+            self._states = self._group.run_round(self._states, exchange)
 
     @contextmanager
     def _leave_on_failure(self, is_common: bool = False) -> Iterator[None]:
@@ -160,4 +162,4 @@ class SilentTwin:
             self.leave()
             if not isinstance(error, TransportError):  # Lost ranks and failed neighbours are reported elsewhere.
                 text = f"the attack is not measured, because the run with silent Byzantine ranks failed: {error}"
-                self._run.tell(text, warning=True, urgent=not is_common)
+                self._run.notify(text, warning=True, urgent=not is_common)

@@ -9,14 +9,14 @@ from itertools import groupby
 from math import prod
 from typing import Any
 
-from dmtl.core._batched.groups import FEWEST
+from dmtl.core._batched.groups import MIN_BATCH_NODES
 from dmtl.core._batched.values import RankSet
 from dmtl.core._component import Component
 from dmtl.core.channel import Channel
 from dmtl.core.node import Node
 from dmtl.experiment._batching import log_fallback
 
-__all__ = ["group_by_degree", "group_similar"]
+__all__ = ["group_by_degree", "group_similar_nodes"]
 
 _MAX_MESSAGE_BYTES = 2**17
 """With more bytes of messages, a node spends its time in arithmetic and not in Python, so a batch gains nothing."""
@@ -29,11 +29,11 @@ _MAX_KINDS = 32
 """The largest number of distinct pairs of a method and a screen that are compared when nodes are grouped."""
 _NODES_PER_DEGREE = 3
 """Each degree adds to the fixed cost of a batch, so a batch needs at least this many nodes per degree."""
-_UNDECLARED = "does not declare stackable = True"
+_UNDECLARED_REASON = "does not declare stackable = True"
 _PURE_PACKAGES = ("dmtl.algorithms.", "dmtl.attacks.", "dmtl.network.compressors.", "dmtl.screens.", "dmtl.tasks.")
 
 
-def group_similar(nodes: Sequence[Node]) -> list[list[Node]]:
+def group_similar_nodes(nodes: Sequence[Node]) -> list[list[Node]]:
     """Return the members of each batch. A node that is in none of them steps alone."""
     known_kinds: list[tuple[Any, bool]] = []
     nodes_by_key: dict[Any, list[Node]] = {}
@@ -42,22 +42,22 @@ def group_similar(nodes: Sequence[Node]) -> list[list[Node]]:
         view = node.view
         if obstacle := _find_obstacle(node):
             obstacles[obstacle] += 1
-        elif kind := _number_kind((node.algorithm, node.screen), known_kinds):
+        elif kind := _assign_kind_number((node.algorithm, node.screen), known_kinds):
             learning_key = (kind, type(node.task), node.task.dim, node.dtype, view.seed, view.stochastic)
             link_key = (node.message_shape, _describe_channel(node.channel), not (view.sources and view.targets))
             nodes_by_key.setdefault(
                 (learning_key, link_key, type(node.attack), node.rushing, view.colluders), []
             ).append(node)
         else:
-            obstacles[f"the method or the screen {_UNDECLARED}, or differs between ranks"] += 1
+            obstacles[f"the method or the screen {_UNDECLARED_REASON}, or differs between ranks"] += 1
     groups = []
     for members in nodes_by_key.values():
-        if len(members) < FEWEST:
-            obstacles[f"fewer than {FEWEST} nodes have the same method, task and attack"] += len(members)
+        if len(members) < MIN_BATCH_NODES:
+            obstacles[f"fewer than {MIN_BATCH_NODES} nodes have the same method, task and attack"] += len(members)
         elif len(members) < _NODES_PER_DEGREE * len(set(map(_count_neighbours, members))):
             groups += group_by_degree(members, "too few nodes have the same degree")
         else:
-            groups += _cut_to_cache(members)
+            groups += _split_to_fit_cache(members)
     for obstacle, count in obstacles.items():
         log_fallback(f"the rounds of {count} of {len(nodes)} nodes", obstacle)
     return groups
@@ -66,7 +66,7 @@ def group_similar(nodes: Sequence[Node]) -> list[list[Node]]:
 def group_by_degree(nodes: Sequence[Node], reason: str) -> list[list[Node]]:
     """Return the members of batches of equal degree. Nodes of a rare degree are left out, and ``reason`` is logged."""
     degree_groups = (list(members) for _, members in groupby(sorted(nodes, key=_count_neighbours), _count_neighbours))
-    groups = [members for members in degree_groups if len(members) >= FEWEST]
+    groups = [members for members in degree_groups if len(members) >= MIN_BATCH_NODES]
     if unbatched_count := len(nodes) - sum(map(len, groups)):
         log_fallback(f"the rounds of {unbatched_count} of {len(nodes)} nodes", reason)
     return groups
@@ -89,14 +89,14 @@ def _find_obstacle(node: Node) -> str:
     if type(node) is not Node:
         return f"the node is a {type(node).__name__}"
     if node.attack and not _is_pure(node.attack):
-        return f"the attack {type(node.attack).__name__} {_UNDECLARED}"
+        return f"the attack {type(node.attack).__name__} {_UNDECLARED_REASON}"
     if channel and (type(channel) is not Channel or (channel.age and not channel.find_ages)):
         return "the channel is not a built-in one"
     if channel and channel.compressor and not type(channel.compressor).__module__.startswith(_PURE_PACKAGES):
         return f"the compressor {type(channel.compressor).__name__} is not a built-in one"
     if (1 + len(node.view.sources)) * prod(node.message_shape) * node.dtype.itemsize > _MAX_MESSAGE_BYTES:
         return "the messages are too long to gain from it"
-    return "" if _is_stackable(node.task) else f"the task {type(node.task).__name__} {_UNDECLARED}"
+    return "" if _is_stackable(node.task) else f"the task {type(node.task).__name__} {_UNDECLARED_REASON}"
 
 
 def _is_stackable(task: Any) -> bool:
@@ -118,7 +118,7 @@ def _is_pure(component: Any) -> bool:
     return not is_dataclass(component) or all(_is_pure(getattr(component, field.name)) for field in fields(component))
 
 
-def _number_kind(pair: tuple[Any, Any], known_kinds: list[tuple[Any, bool]]) -> int:
+def _assign_kind_number(pair: tuple[Any, Any], known_kinds: list[tuple[Any, bool]]) -> int:
     """Return a positive number that equal pairs of a method and a screen share, or 0 if the pair cannot be batched.
 
     ``known_kinds`` holds the pairs seen so far, each with whether it is pure. A new pair is appended to it.
@@ -136,7 +136,7 @@ def _number_kind(pair: tuple[Any, Any], known_kinds: list[tuple[Any, bool]]) -> 
     return len(known_kinds) if is_pure else 0
 
 
-def _cut_to_cache(nodes: list[Node]) -> list[list[Node]]:
+def _split_to_fit_cache(nodes: list[Node]) -> list[list[Node]]:
     """Split similar nodes into batches that fit the cache, keeping equal degrees and numbers of rows together."""
     nodes = sorted(nodes, key=lambda node: (_count_neighbours(node), node.task.training_rows))
     first_node = nodes[0]

@@ -10,25 +10,25 @@ import socket
 from collections.abc import Iterable
 from pathlib import Path
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.core.errors import DmtlError
-from dmtl.results.folder import PRIVATE, replacing
+from dmtl.results.folder import PRIVATE_MODE, open_atomically
 
-__all__ = ["keep_at_site", "text_for_others"]
+__all__ = ["redact_error", "write_site_log"]
 
 
-def keep_at_site(folder: Path, rank: int, texts: Iterable[str]) -> str:
+def write_site_log(folder: Path, rank: int, texts: Iterable[str]) -> str:
     """Write texts into the private log of a rank, and return a public sentence that says where to read them."""
     path = folder / f"dmtl-rank-{rank:04d}.log"
     try:
-        with replacing(path, PRIVATE) as file:
-            file.write("".join(f"{visible(text)}\n" for text in texts).encode(errors="replace"))
+        with open_atomically(path, PRIVATE_MODE) as file:
+            file.write("".join(f"{escape_controls(text)}\n" for text in texts).encode(errors="replace"))
     except OSError:
         return f"For details run 'dmtl check' on {socket.gethostname()}."
     return f"Details are in {os.path.abspath(path)} on {socket.gethostname()}."
 
 
-def text_for_others(error: DmtlError, process: int) -> str:
+def redact_error(error: DmtlError, process: int) -> str:
     """Return the text of an error that other processes and the launcher may see.
 
     An error that quotes a site's data has the attribute ``public_text``, with the site and the kind of fault. Its whole
@@ -37,4 +37,4 @@ def text_for_others(error: DmtlError, process: int) -> str:
     public_text = getattr(error, "public", None)
     if not public_text:
         return str(error)
-    return f"{public_text} {keep_at_site(Path(), process, [str(error)])}"
+    return f"{public_text} {write_site_log(Path(), process, [str(error)])}"

@@ -9,7 +9,7 @@ from dmtl.experiment.plan import Plan
 
 __all__ = ["choose_noise_key"]
 
-_SHORTEST = 32
+_MIN_SECRET_BYTES = 32
 """The minimum length of a secret. A neighbour can test guesses against the messages, so a password is not enough."""
 
 
@@ -20,9 +20,9 @@ def choose_noise_key(plan: Plan, is_simulated: bool, is_resuming: bool) -> tuple
     from dmtl.experiment._auto.mixed_setup import SITE_SECRET  # Other runs need not load the mixed model.
 
     secret = os.environb.get(SITE_SECRET.encode(), b"")
-    if len(secret) >= _SHORTEST:
+    if len(secret) >= _MIN_SECRET_BYTES:
         return secret, ""
-    remedy = f"Set {SITE_SECRET} to at least {_SHORTEST} random characters; it has {len(secret)}."
+    remedy = f"Set {SITE_SECRET} to at least {_MIN_SECRET_BYTES} random characters; it has {len(secret)}."
     if is_simulated:
         return b"", f"this simulation is not private: its noise follows from the seed, so that it repeats. {remedy}"
     if is_resuming:

@@ -10,7 +10,7 @@ from typing import Any, Self
 
 __all__ = ["Stages"]
 
-SILENCE = 8.0
+LOG_INTERVAL = 8.0
 """The seconds between two lines in a log. A thread writes them, since a stage may be one long call."""
 
 
@@ -24,17 +24,17 @@ class Stages:
         None.
         """
         self._is_wanted = is_wanted
-        self._say = write_line
+        self._write_line = write_line
         self._text = ""
-        self._began = monotonic()
-        self._ended = Event()
+        self._start_time = monotonic()
+        self._end_event = Event()
         self._bar: Any = None
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._ended.set()
+        self._end_event.set()
         if self._bar:
             self._bar.stop()
 
@@ -49,9 +49,9 @@ class Stages:
             self._bar = Progress(*columns, console=Console(stderr=True), transient=True, redirect_stdout=False)
             self._task = self._bar.add_task(self._text, total=None)
             self._bar.start()
-        elif self._is_wanted and self._say:
-            self._say(self._text)
-            Thread(target=self._repeat, args=(self._say,), daemon=True).start()
+        elif self._is_wanted and self._write_line:
+            self._write_line(self._text)
+            Thread(target=self._repeat_line, args=(self._write_line,), daemon=True).start()
 
     def begin(self, text: str, done: int = 0, total: int | None = None) -> None:
         """Begin the stage that ``text`` describes. ``done`` of ``total`` similar stages are complete."""
@@ -59,6 +59,6 @@ class Stages:
         if self._bar:
             self._bar.update(self._task, description=text, completed=done, total=total)
 
-    def _repeat(self, write_line: Callable[[str], None]) -> None:
-        while not self._ended.wait(SILENCE):
-            write_line(f"{self._text} ({monotonic() - self._began:.0f} s)")
+    def _repeat_line(self, write_line: Callable[[str], None]) -> None:
+        while not self._end_event.wait(LOG_INTERVAL):
+            write_line(f"{self._text} ({monotonic() - self._start_time:.0f} s)")

@@ -9,12 +9,19 @@ from collections.abc import Mapping, Sequence
 from enum import Enum
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod
-from dmtl.attacks.omniscient import parts
+from dmtl.attacks.omniscient import walk_attacks
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import ProtocolAttack
 from dmtl.experiment.plan import Plan
 
-__all__ = ["COLUMNS", "Feature", "Way", "check", "has", "table"]
+__all__ = [
+    "RESTRICTIONS_BY_ENTRY_POINT",
+    "Feature",
+    "UnsupportedFeatures",
+    "check_features",
+    "format_feature_table",
+    "is_feature_supported",
+]
 
 
 class Feature(Enum):
@@ -35,63 +42,63 @@ class Feature(Enum):
     PROTOCOL = "attacks on the transport"
 
 
-Way = Mapping[Feature, str]
+UnsupportedFeatures = Mapping[Feature, str]
 """Maps each feature that a backend or an entry point lacks to its error message, which may have format fields for the
 ``method`` and the number of ``ranks``.
 """
 
-_CENTRAL = (
+_CENTRAL_ERROR = (
     "{method!r} uses the data of all tasks, for comparison, so it runs in one process only. Use 'dmtl run' alone."
 )
-_EACH = " needs a process for each rank. Start: mpirun -n {ranks} dmtl run ..."
-_IN_FLIGHT = "simulated-async cannot be resumed: messages in flight are not saved. Run it again."
-_OWN_CHECKPOINTS = "a loop of your own has states that dmtl does not know. Use peer.save and peer.restore."
+_NEEDS_PROCESS_PER_RANK = " needs a process for each rank. Start: mpirun -n {ranks} dmtl run ..."
+_IN_FLIGHT_ERROR = "simulated-async cannot be resumed: messages in flight are not saved. Run it again."
+_OWN_CHECKPOINTS_ERROR = "a loop of your own has states that dmtl does not know. Use peer.save and peer.restore."
 
-ONE_PROCESS: Way = {
+ONE_PROCESS: UnsupportedFeatures = {
     Feature.TIMELINE: "--timeline shows how ranks wait for each other, and here none does. Use mpirun.",
     Feature.TRACE: "--trace logs the messages between processes and the simulator sends none. Use mpirun.",
     Feature.CONTINUE: "--on-failure continue needs a process for each rank. Use mpirun.",
     Feature.ANY_TIME: "ranks join at any time only under mpirun or 'dmtl launch'. Here give the round: --join 5@100.",
     Feature.ASYNC: "--transport async needs a process for each rank. Use mpirun, or --transport simulated-async.",
 }
-VIRTUAL_CLOCK: Way = {Feature.CHECKPOINTS: _IN_FLIGHT, Feature.RESUME: _IN_FLIGHT}
-MPI: Way = {
+VIRTUAL_CLOCK: UnsupportedFeatures = {Feature.CHECKPOINTS: _IN_FLIGHT_ERROR, Feature.RESUME: _IN_FLIGHT_ERROR}
+MPI: UnsupportedFeatures = {
     Feature.SIMULATED: "the simulator is one process and MPI started several. Start it without mpirun.",
-    Feature.CENTRAL: _CENTRAL,
+    Feature.CENTRAL: _CENTRAL_ERROR,
 }
-WITHOUT_ULFM: Way = {
+WITHOUT_ULFM: UnsupportedFeatures = {
     Feature.CONTINUE: (
         "--on-failure continue needs an MPI that outlives its ranks. Start with Open MPI's mpirun --with-ft ulfm."
     ),
     Feature.ANY_TIME: "ranks join at any time only with Open MPI's mpirun --with-ft ulfm. Start with that.",
 }
-SEVERAL_TASKS: Way = {
-    Feature.ASYNC: f"--transport async{_EACH}",
-    Feature.TIMED: f"a condition in seconds{_EACH}",
-    Feature.ANY_TIME: f"--join RANK@any{_EACH}",
-    Feature.PROTOCOL: f"an attack on the transport{_EACH}",
+SEVERAL_TASKS: UnsupportedFeatures = {
+    Feature.ASYNC: f"--transport async{_NEEDS_PROCESS_PER_RANK}",
+    Feature.TIMED: f"a condition in seconds{_NEEDS_PROCESS_PER_RANK}",
+    Feature.ANY_TIME: f"--join RANK@any{_NEEDS_PROCESS_PER_RANK}",
+    Feature.PROTOCOL: f"an attack on the transport{_NEEDS_PROCESS_PER_RANK}",
 }
-TCP: Way = {
+TCP: UnsupportedFeatures = {
     Feature.SIMULATED: "the simulator is one process and 'dmtl launch' starts several. Use 'dmtl run'.",
     Feature.ASYNC: "asynchronous ranks need MPI. Start them with mpirun.",
     Feature.PLACE: "--place needs MPI: 'dmtl launch' fills the hosts in the order of --hosts. Give --set place=false.",
-    Feature.CENTRAL: _CENTRAL,
+    Feature.CENTRAL: _CENTRAL_ERROR,
 }
-NO_FOLDER: Way = {
+NO_FOLDER: UnsupportedFeatures = {
     Feature.CHECKPOINTS: "--checkpoint-every needs a run folder, and this run has none. Use 'dmtl run'.",
     Feature.TIMELINE: "--timeline needs a run folder, and this run has none. Use 'dmtl run' under mpirun.",
     Feature.TRACE: "--trace needs a run folder, and this run has none. Use 'dmtl run' under mpirun.",
 }
-OWN_LOOP: Way = {
-    Feature.CHECKPOINTS: _OWN_CHECKPOINTS,
-    Feature.RESUME: _OWN_CHECKPOINTS,
+OWN_LOOP: UnsupportedFeatures = {
+    Feature.CHECKPOINTS: _OWN_CHECKPOINTS_ERROR,
+    Feature.RESUME: _OWN_CHECKPOINTS_ERROR,
     Feature.VIRTUAL_TIME: "a loop of your own has no virtual clock. Use mpirun and transport='async'.",
     Feature.ANY_TIME: "a loop of your own cannot join a running job. Give the round: join='5@100'.",
     Feature.PLACE: "a loop of your own has the rank of its process. Leave out place.",
     Feature.CENTRAL: "the method is up to your own loop. Leave it out.",
 }
 
-COLUMNS: Mapping[str, Sequence[Way]] = {
+RESTRICTIONS_BY_ENTRY_POINT: Mapping[str, Sequence[UnsupportedFeatures]] = {
     "`run`": (ONE_PROCESS,),
     "`mpirun`": (MPI, WITHOUT_ULFM),
     "with ULFM": (MPI,),
@@ -104,7 +111,7 @@ COLUMNS: Mapping[str, Sequence[Way]] = {
 """Maps each entry point in the manual's table to the unsupported features that its runs are checked against."""
 
 
-def check(plan: Plan, ways: Sequence[Way], resumes: bool = False) -> None:
+def check_features(plan: Plan, ways: Sequence[UnsupportedFeatures], resumes: bool = False) -> None:
     """Raise CompatibilityError if a run requests a feature that one of the tables in ``ways`` lists as unsupported."""
     config = plan.config
     is_requested = {
@@ -121,7 +128,9 @@ def check(plan: Plan, ways: Sequence[Way], resumes: bool = False) -> None:
         Feature.TRACE: config.trace,
         Feature.CENTRAL: isinstance(plan.algorithm, CentralMethod),
         Feature.PROTOCOL: any(
-            isinstance(part, ProtocolAttack) for faults in plan.byzantine.values() for part in parts(faults.attack)
+            isinstance(part, ProtocolAttack)
+            for faults in plan.byzantine.values()
+            for part in walk_attacks(faults.attack)
         ),
     }
     for restriction in ways:
@@ -130,16 +139,25 @@ def check(plan: Plan, ways: Sequence[Way], resumes: bool = False) -> None:
                 raise CompatibilityError(error.format(method=config.algorithm["name"], ranks=plan.topology.size))
 
 
-def has(restrictions: Sequence[Way], feature: Feature) -> bool:
+def is_feature_supported(restrictions: Sequence[UnsupportedFeatures], feature: Feature) -> bool:
     """Return whether none of the ``restrictions`` excludes a feature."""
     required_features = {feature, Feature.SIMULATED} if feature is Feature.VIRTUAL_TIME else {feature}
     return not any(required_features & restriction.keys() for restriction in restrictions)
 
 
-def table() -> str:
+def format_feature_table() -> str:
     """Return a Markdown table of the features that each entry point supports."""
     rows = [
-        [feature.value, *("yes" if has(restrictions, feature) else "no" for restrictions in COLUMNS.values())]
+        [
+            feature.value,
+            *(
+                "yes" if is_feature_supported(restrictions, feature) else "no"
+                for restrictions in RESTRICTIONS_BY_ENTRY_POINT.values()
+            ),
+        ]
         for feature in Feature
     ]
-    return "\n".join(f"| {' | '.join(row)} |" for row in (["setting", *COLUMNS], ["---"] * (len(COLUMNS) + 1), *rows))
+    return "\n".join(
+        f"| {' | '.join(row)} |"
+        for row in (["setting", *RESTRICTIONS_BY_ENTRY_POINT], ["---"] * (len(RESTRICTIONS_BY_ENTRY_POINT) + 1), *rows)
+    )

@@ -8,8 +8,8 @@ A backend has the nodes of one process, and knows the other processes of the run
 error would let the others wait for ever, so ``together`` passes the error to all processes, and all raise
 ``AgreedError``.
 
-*In the rounds* ``play`` runs to ``stop.round``. A signal handler lowers that round to ``earliest_stop``, and
-``stop_together`` then continues to the round at which the other processes stop.
+*In the rounds* ``run_rounds`` runs to ``stop.round``. A signal handler lowers that round to ``find_earliest_stop``, and
+``run_to_common_stop`` then continues to the round at which the other processes stop.
 
 *At the end* ``leave`` waits for the processes that still need this one, and ``exit`` shuts down the transport.
 
@@ -33,19 +33,27 @@ from dmtl.core.node import Node, NodeState
 from dmtl.data.collective import Collective
 from dmtl.experiment.plan import Plan
 from dmtl.results._sites import Site
-from dmtl.results.folder import run_folder
-from dmtl.runtime.abilities import Way
+from dmtl.results.folder import locate_run_folder
+from dmtl.runtime.abilities import UnsupportedFeatures
 from dmtl.runtime.groups import Group, Places, TwinExchange
 from dmtl.runtime.signals import StopSignals
 
-__all__ = ["AgreedError", "Backend", "Run", "States", "disagreement", "minimises", "shape_mismatch"]
+__all__ = [
+    "AgreedError",
+    "Backend",
+    "Run",
+    "States",
+    "describe_run_mismatch",
+    "describe_shape_mismatch",
+    "is_minimising_loss",
+]
 
 T = TypeVar("T")
 States = Sequence[NodeState]
 """The states of the nodes of a process, one for each node."""
-_HASHES_AT_ONCE = 28
+_HASHES_PER_GATHER = 28
 """A hash with its rank takes nine numbers, and one call of ``Backend.gather`` carries at most 256."""
-_DOCUMENTED = list[type[DmtlError]]([CompatibilityError, ConfigError, DivergedError, TransportError, ResultsError])
+_PUBLIC_ERRORS = list[type[DmtlError]]([CompatibilityError, ConfigError, DivergedError, TransportError, ResultsError])
 
 
 class AgreedError(DmtlError):
@@ -60,14 +68,14 @@ class AgreedError(DmtlError):
         self.exit_code = exit_code
         self.reason = reason or text
 
-    def raise_documented(self) -> NoReturn:
+    def raise_public_error(self) -> NoReturn:
         """Raise the public error class that has this exit code.
 
         If nobody catches the error, the module ``mpi.world`` reports it once for all processes.
         """
         local_error = self.__cause__
         self.__cause__ = None  # The text of the cause may be private to this site.
-        error_classes = [error_class for error_class in _DOCUMENTED if error_class.exit_code == self.exit_code] or [
+        error_classes = [error_class for error_class in _PUBLIC_ERRORS if error_class.exit_code == self.exit_code] or [
             DmtlError
         ]
         error_class = next(
@@ -89,14 +97,14 @@ class Run(Protocol):
     """The part of the runner that a backend uses."""
 
     @property
-    def writes(self) -> bool:
+    def has_folder(self) -> bool:
         """Whether the run has a folder."""
 
     @property
-    def halted(self) -> bool:
+    def is_halted(self) -> bool:
         """Whether the run cannot go on without a rank that it has lost."""
 
-    def claim(self) -> None:
+    def claim_folder(self) -> None:
         """Claim the run folder for this job, if the run has one."""
 
     def evaluate(self, states: States) -> None:
@@ -111,7 +119,7 @@ class Run(Protocol):
         If ``about`` names some ranks, each local rank instead logs one event for each of its neighbours among them.
         """
 
-    def tell(self, text: str, warning: bool = False, urgent: bool = False) -> None:
+    def notify(self, text: str, warning: bool = False, urgent: bool = False) -> None:
         """Pass a ``Message`` for the user to the observers."""
 
 
@@ -146,18 +154,18 @@ class Backend(ABC):
     def open(self, plan: Plan) -> None:
         """Adopt a plan whose features this backend supports, and make the nodes."""
         self.plan = plan
-        self.stop = self._stop(plan.config.rounds)
-        self.signals = StopSignals(self.stop, self.earliest_stop, self.on_signal)
+        self.stop = self._make_stop(plan.config.rounds)
+        self.signals = StopSignals(self.stop, self.find_earliest_stop, self.on_signal)
 
-    def _stop(self, rounds: int) -> Stop:
+    def _make_stop(self, rounds: int) -> Stop:
         return Stop(rounds)
 
     @abstractmethod
-    def ways(self, plan: Plan) -> Sequence[Way]:
+    def list_unsupported_features(self, plan: Plan) -> Sequence[UnsupportedFeatures]:
         """Return the tables of the features that this backend does not support for a plan."""
 
     @property
-    def ranks(self) -> Sequence[Sequence[int]]:
+    def checkpoint_ranks(self) -> Sequence[Sequence[int]]:
         """The ranks whose checkpoints this process looks for, as one list for each process."""
         return [[rank] for rank in range(self.plan.topology.size)]
 
@@ -183,8 +191,8 @@ class Backend(ABC):
         process_by_rank = self.plan.process.tolist()
         max_entries = min(max(sum(count) for count in self.gather([len(entries)])), len(process_by_rank))
         hashes = {}
-        for start in range(0, max_entries, _HASHES_AT_ONCE):
-            numbers = [number for entry in entries[start : start + _HASHES_AT_ONCE] for number in entry]
+        for start in range(0, max_entries, _HASHES_PER_GATHER):
+            numbers = [number for entry in entries[start : start + _HASHES_PER_GATHER] for number in entry]
             for process, answer in enumerate(self.gather(numbers)):
                 for rank, *words in np.reshape(answer[: len(answer) // 9 * 9], (-1, 9)).tolist():
                     if rank < len(process_by_rank) and process_by_rank[rank] == process:
@@ -198,16 +206,16 @@ class Backend(ABC):
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Open the connections for a run that begins at ``states``. The runner closes ``stack`` when the run ends."""
         self.run = run
-        self.begin = states[0].view.round
+        self.start_round = states[0].view.round
 
-    def ask_anew(self) -> AbstractContextManager[Collective | None]:
+    def open_collective(self) -> AbstractContextManager[Collective | None]:
         """Return a context manager that yields a new collective for making another plan, or None in a single process.
 
         An error in one process is raised in all.
         """
         return nullcontext()
 
-    def group_twin(self, twin: Plan, nodes: Sequence[Node]) -> Group:
+    def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
         """Return the group of the silent twin's nodes in this process."""
         return Group(nodes, Places(twin.process, twin.topology.mixing.links, (), ()), 0)
 
@@ -215,17 +223,17 @@ class Backend(ABC):
         """Open the ``twin_exchange``, if there are other processes."""
 
     @abstractmethod
-    def play(self, states: States) -> States:
+    def run_rounds(self, states: States) -> States:
         """Run rounds until ``stop`` or until the method terminates, and return the states after them.
 
         The runner is called back for each round that is due for evaluation.
         """
 
-    def clocks(self, states: States) -> Sequence[float]:
+    def get_virtual_times(self, states: States) -> Sequence[float]:
         """Return the virtual times of the states that are being evaluated, or nothing without a virtual clock."""
         return ()
 
-    def reached_by_all(self, round: int) -> int:
+    def find_common_round(self, round: int) -> int:
         """Return the latest round that all ranks must have reached when this process has reached ``round``."""
         return round
 
@@ -234,34 +242,34 @@ class Backend(ABC):
         """The number of the signal that stops the run, or 0 if none has arrived."""
         return self.signals.number
 
-    def earliest_stop(self) -> int:
+    def find_earliest_stop(self) -> int:
         """Return the first round before which the loop is certain to be able to stop."""
         return 0
 
     def on_signal(self, round: int, number: int) -> None:  # noqa: B027  # an optional hook
-        """React to a signal, inside its handler. ``round`` is the result of ``earliest_stop``."""
+        """React to a signal, inside its handler. ``round`` is the result of ``find_earliest_stop``."""
 
-    def stop_together(self, states: States) -> States:
+    def run_to_common_stop(self, states: States) -> States:
         """After a signal, continue to the round at which all processes stop, and return the states there."""
         return states
 
-    def speaks(self) -> bool:
+    def is_reporter(self) -> bool:
         """Return whether this process prints the result. The first process does, or one survivor if it has died."""
         return self.first
 
     def describe_stop(self, round: int) -> str:
         """Return a message that says how to resume a run that a signal has stopped."""
-        command = f"{self.launcher}dmtl run --resume {run_folder(self.plan.config)}"
+        command = f"{self.launcher}dmtl run --resume {locate_run_folder(self.plan.config)}"
         return f"stopped by {Signals(self.signal).name} after {round} rounds; go on with: {command}"
 
-    def timeline(self) -> dict[str, Any]:
+    def build_timeline(self) -> dict[str, Any]:
         """Return an event that says how this process has spent its time, or an empty dict if that was not measured."""
         return {}
 
     def report(self, site: Site) -> None:  # noqa: B027
         """Pass on the final status of the first rank of this process, once it has ended or failed."""
 
-    def fail(self, error: BaseException) -> None:  # noqa: B027
+    def exit_after_error(self, error: BaseException) -> None:  # noqa: B027
         """End only this process after an error, if the other processes are to continue."""
 
     def leave(self, states: States) -> None:  # noqa: B027
@@ -275,7 +283,7 @@ class Backend(ABC):
         """Shut down the transport, and end the process if that requires it. Only the command line calls this."""
 
 
-def shape_mismatch(shapes: Sequence[tuple[int, int]]) -> str:
+def describe_shape_mismatch(shapes: Sequence[tuple[int, int]]) -> str:
     """Return an error message if the ranks' messages have different ``shapes`` (f, d), or else an empty string."""
     # Only the first rank that differs is named, because one example is enough to find the cause.
     rank = next((rank for rank, shape in enumerate(shapes) if shape != shapes[0]), 0)
@@ -290,21 +298,21 @@ def shape_mismatch(shapes: Sequence[tuple[int, int]]) -> str:
     )
 
 
-def disagreement(digests: Sequence[str], shapes: Sequence[tuple[int, int]]) -> str:
+def describe_run_mismatch(digests: Sequence[str], shapes: Sequence[tuple[int, int]]) -> str:
     """Return an error message if the processes have different ``digests`` of their run, or else an empty string."""
     differing_ranks = [rank for rank, digest in enumerate(digests) if digest != digests[0]]
     if not differing_ranks:
         return ""
     rank_list = ", ".join(map(str, differing_ranks[:8])) + (" ..." if len(differing_ranks) > 8 else "")
     subject = f"rank {rank_list} is" if len(differing_ranks) == 1 else f"ranks {rank_list} are"
-    return shape_mismatch(shapes) or (
+    return describe_shape_mismatch(shapes) or (
         f"{subject} about to run something else than rank 0: other settings, graph, data or version of dmtl, or "
         f"numba on some ranks only (then give --sums numpy). Start all ranks with the same command, files and "
         f"environment."
     )
 
 
-def minimises(plan: Plan) -> bool:
+def is_minimising_loss(plan: Plan) -> bool:
     """Return whether the training loss shows how well a run went.
 
     It does not for a method that plans its own rounds, because such a method does not lower it.

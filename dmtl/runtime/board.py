@@ -10,7 +10,7 @@ import numpy as np
 
 from dmtl.core._batched.ragged import make_layout
 from dmtl.core._batched.values import Batched, Indices
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.node import Node
 from dmtl.core.types import Block, Outbox
 
@@ -26,20 +26,22 @@ Link = tuple[int, int]
 class Board:
     """The latest messages of nodes that share a message format, and those on ``remote`` links from other processes.
 
-    The rows are, in this order: the mark of a missing message (``silence``), the remote messages, the common message of
-    each node, and one message for each link from a node. The rows of the links are not touched, and so take no memory,
-    until their node sends different messages to different targets.
+    The rows are, in this order: the mark of a missing message (``make_silence_marker``), the remote messages, the
+    common message of each node, and one message for each link from a node. The rows of the links are not touched, and
+    so take no memory, until their node sends different messages to different targets.
     """
 
     def __init__(self, nodes: Sequence[Node], remote_links: Sequence[Link] = ()) -> None:
         common_links = ((node.view.rank, ALL) for node in nodes)
         edge_links = ((node.view.rank, target) for node in nodes for target in node.view.targets)
-        self._row_of = {link: row for row, link in enumerate(chain(remote_links, common_links, edge_links), start=1)}
+        self._row_by_link = {
+            link: row for row, link in enumerate(chain(remote_links, common_links, edge_links), start=1)
+        }
         shape, dtype = nodes[0].message_format
-        self.rows: Block = np.zeros((1 + len(self._row_of), *shape), dtype)
+        self.rows: Block = np.zeros((1 + len(self._row_by_link), *shape), dtype)
         self.silence: Block = self.rows[:1]
         """A missing message, bitwise equal to that in a new mailbox, because checkpoints store such rows."""
-        self.silence.reshape(-1)[-1:] = silence(dtype)
+        self.silence.reshape(-1)[-1:] = make_silence_marker(dtype)
         self.remote: Block = self.rows[1 : 1 + len(remote_links)]
         self.is_written = np.zeros(len(self.rows), bool)
         """Whether the row of each link is in use. Any other link carries the common message of its source."""
@@ -49,7 +51,7 @@ class Board:
 
     def find_rows(self, links: Iterable[Link]) -> Indices:
         """Return the row of each link. A link without a row gets row 0, which holds a missing message."""
-        return np.array([self._row_of.get(link, 0) for link in links], np.intp)
+        return np.array([self._row_by_link.get(link, 0) for link in links], np.intp)
 
 
 class Writer:
@@ -58,8 +60,10 @@ class Writer:
     def __init__(self, board: Board, nodes: Sequence[Node]) -> None:
         views = [node.view for node in nodes]
         self._board = board
-        self._common = _shorten(board.find_rows((view.rank, ALL) for view in views))
-        self._edges = _shorten(board.find_rows((view.rank, target) for view in views for target in view.targets))
+        self._common_rows = _slice_if_consecutive(board.find_rows((view.rank, ALL) for view in views))
+        self._edge_rows = _slice_if_consecutive(
+            board.find_rows((view.rank, target) for view in views for target in view.targets)
+        )
         self._layout = make_layout([len(view.targets) for view in views]) if len(views) > 1 else None
         self._version = -1
         self._has_edges = False
@@ -70,33 +74,33 @@ class Writer:
         layout = self._layout
         if self._version != board.version:  # The members of a batch may have had other writers.
             self._version = board.version
-            self._has_edges = bool(board.is_written[self._edges].any())
+            self._has_edges = bool(board.is_written[self._edge_rows].any())
             if self._has_edges:
                 self._mark_edges()
         vector: Any
         for row, vector in enumerate(outbox.common):
-            board.rows[self._common, row] = vector.rows if type(vector) is Batched else vector
+            board.rows[self._common_rows, row] = vector.rows if type(vector) is Batched else vector
         if outbox.edges is not None:
             if not self._has_edges:
                 self._mark_edges()
-            board.rows[self._edges] = layout.flatten(outbox.edges) if layout else outbox.edges
+            board.rows[self._edge_rows] = layout.flatten(outbox.edges) if layout else outbox.edges
         elif self._has_edges:
-            common_messages = self.get_common()
-            board.rows[self._edges] = common_messages[layout.owners] if layout else common_messages
+            common_messages = self.get_common_messages()
+            board.rows[self._edge_rows] = common_messages[layout.owners] if layout else common_messages
 
-    def get_common(self) -> Block:
+    def get_common_messages(self) -> Block:
         """Return the last common message of each node."""
-        return self._board.rows[self._common]
+        return self._board.rows[self._common_rows]
 
     def _mark_edges(self) -> None:
         """Mark the rows of the nodes' links as in use."""
         self._has_edges = True
-        if not self._board.is_written[self._edges].all():
-            self._board.is_written[self._edges] = True
+        if not self._board.is_written[self._edge_rows].all():
+            self._board.is_written[self._edge_rows] = True
             self._board.version += 1
 
 
-def _shorten(rows: Indices) -> Indices | slice:
+def _slice_if_consecutive(rows: Indices) -> Indices | slice:
     """Return the row indices as a slice if they are consecutive, because a slice is faster to write."""
     return slice(rows[0], rows[-1] + 1) if len(rows) and (np.diff(rows) == 1).all() else rows
 
@@ -106,9 +110,9 @@ class Reader:
 
     def __init__(self, board: Board, links: Sequence[Link]) -> None:
         self._board = board
-        self._edges = board.find_rows(links)
-        self._common = board.find_rows((source, ALL) for source, _ in links)
-        self._rows = self._common
+        self._edge_rows = board.find_rows(links)
+        self._common_rows = board.find_rows((source, ALL) for source, _ in links)
+        self._rows = self._common_rows
         self._version = -1
 
     @classmethod
@@ -125,5 +129,5 @@ class Reader:
         board = self._board
         if self._version != board.version:
             self._version = board.version
-            self._rows = np.where(board.is_written[self._edges], self._edges, self._common)
+            self._rows = np.where(board.is_written[self._edge_rows], self._edge_rows, self._common_rows)
         board.rows.take(self._rows, 0, out, "clip")  # With "raise" numpy would copy twice.

@@ -13,21 +13,21 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from dmtl import __version__
 from dmtl.core.errors import CompatibilityError, DmtlError
-from dmtl.core.loop import Stop, play_round, play_rushing, run
+from dmtl.core.loop import Stop, run, run_round, run_rushing_round
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.conditions import ANY_TIME
-from dmtl.results.checkpoints import guaranteed_round
-from dmtl.results.folder import EventLog, run_folder
-from dmtl.runtime.abilities import Feature, Way, check, has
+from dmtl.results.checkpoints import make_guaranteed_round
+from dmtl.results.folder import EventLog, locate_run_folder
+from dmtl.runtime.abilities import Feature, UnsupportedFeatures, check_features, is_feature_supported
 from dmtl.runtime.backend import Backend, Run, States
-from dmtl.runtime.groups import Group, GroupState, places_of
-from dmtl.runtime.links.addresses import address_of, machine
-from dmtl.runtime.memory import keep_pages
-from dmtl.screens.compiled import order_of_sums
+from dmtl.runtime.groups import Group, GroupState, place_ranks
+from dmtl.runtime.links.addresses import choose_listen_address, compute_machine_id
+from dmtl.runtime.memory import keep_freed_memory
+from dmtl.screens.compiled import choose_sum_backend
 
 if TYPE_CHECKING:
     from dmtl.runtime.links.arrivals import Arrivals
@@ -66,7 +66,10 @@ class Connected(Backend):
         self._local_rank = local_rank
 
     def plan_together(
-        self, settings: Callable[[], Config], planner: Planner = plan_for_runner, ways: Sequence[Way] = ()
+        self,
+        settings: Callable[[], Config],
+        planner: Planner = plan_for_runner,
+        restrictions: Sequence[UnsupportedFeatures] = (),
     ) -> Plan:
         """Plan the run together with the other processes, and make the nodes of this one.
 
@@ -74,34 +77,40 @@ class Connected(Backend):
         AgreedError if any process fails, or plans a different run.
         """
         try:
-            plan = self._plan_and_make_nodes(settings(), planner, ways)
+            plan = self._plan_and_make_nodes(settings(), planner, restrictions)
             shape = self.unit.message_shape
-            summation_order = order_of_sums(self.nodes[0], plan.config.sums)
+            summation_order = choose_sum_backend(self.nodes[0], plan.config.sums)
             identity_parts = (plan.job_identity, repr((shape, plan.config.twin)), __version__, summation_order)
             identity = hashlib.sha256("".join(identity_parts).encode()).hexdigest()
-            is_agreed = self.end_questions(identity)
+            is_agreed = self.finish_planning(identity)
         except DmtlError as error:
             self.compare(error)
             raise
         if not is_agreed:
             self.compare(None, identity, shape)
-        if self.listens(plan, [*ways, *self.ways(plan)]):
-            is_one_machine = len({host for (host,) in self.gather([int(machine(), 16)])}) == 1
-            self.address = self.together(lambda: address_of(plan.config.interface, is_one_machine))
+        if self.can_listen(plan, [*restrictions, *self.list_unsupported_features(plan)]):
+            is_one_machine = len({host for (host,) in self.gather([int(compute_machine_id(), 16)])}) == 1
+            self.address = self.together(lambda: choose_listen_address(plan.config.interface, is_one_machine))
         return plan
 
-    def listens(self, plan: Plan, restrictions: Sequence[Way]) -> bool:
+    def can_listen(self, plan: Plan, restrictions: Sequence[UnsupportedFeatures]) -> bool:
         """Return whether the processes of this job may open a port. The result is the same in all of them."""
-        return has(restrictions, Feature.ANY_TIME) and plan.config.returns and not plan.config.asynchronous
+        return (
+            is_feature_supported(restrictions, Feature.ANY_TIME)
+            and plan.config.returns
+            and not plan.config.asynchronous
+        )
 
-    def publish(self, arrivals: Arrivals, stack: ExitStack) -> None:
+    def publish_address(self, arrivals: Arrivals, stack: ExitStack) -> None:
         """Keep the port open, and keep this rank's address book in the run folder, until ``stack`` is closed."""
         view = self.unit.view
         stack.callback(arrivals.close)
-        arrivals.book.keep_in(self.folder, {*view.sources, *view.targets})
-        stack.callback(arrivals.book.note_leave)
+        arrivals.book.store_in(self.folder, {*view.sources, *view.targets})
+        stack.callback(arrivals.book.record_departure)
 
-    def _plan_and_make_nodes(self, config: Config, planner: Planner, restrictions: Sequence[Way]) -> Plan:
+    def _plan_and_make_nodes(
+        self, config: Config, planner: Planner, restrictions: Sequence[UnsupportedFeatures]
+    ) -> Plan:
         collective = self.collective
         late_rank_count = config.join.count(ANY_TIME)
         if late_rank_count and not config.returns:
@@ -113,20 +122,20 @@ class Connected(Backend):
             )
         plan = self.take(planner(config, 0, collective), restrictions)
         plan.agree()
-        placement = places_of(plan, collective.size, collective) if self.has_groups(plan) else None
+        placement = place_ranks(plan, collective.size, collective) if self.has_groups(plan) else None
         self.nodes = [plan.node(rank) for rank in plan.held]
         self.unit = Group(self.nodes, placement, collective.rank) if placement else self.nodes[0]
         return plan
 
-    def take(self, plan: Plan, restrictions: Sequence[Way] = ()) -> Plan:
+    def take(self, plan: Plan, restrictions: Sequence[UnsupportedFeatures] = ()) -> Plan:
         """Return the plan with its task on the device of this process.
 
         Raises CompatibilityError if the plan needs a feature that is not supported here.
         """
-        check(plan, [*restrictions, *self.ways(plan)])
+        check_features(plan, [*restrictions, *self.list_unsupported_features(plan)])
         if not plan.task.uses_device:
             return plan
-        keep_pages(sparing=True)  # For a neural network, memory is scarcer than time.
+        keep_freed_memory(saves_memory=True)  # For a neural network, memory is scarcer than time.
         return replace(plan, task=plan.task.on(self._local_rank))
 
     def has_groups(self, plan: Plan) -> bool:
@@ -134,7 +143,7 @@ class Connected(Backend):
         has_more_ranks = plan.topology.size > self.collective.size + len(plan.conditions.later)
         return has_more_ranks or plan.config.place or plan.steps_jointly
 
-    def end_questions(self, identity: str) -> bool:
+    def finish_planning(self, identity: str) -> bool:
         """End the collective calls of planning; return whether all processes are known to have this ``identity``."""
         return False
 
@@ -172,31 +181,31 @@ class Connected(Backend):
         return result, [answer[0] for answer in answers if answer]
 
     @property
-    def ranks(self) -> Sequence[Sequence[int]]:
+    def checkpoint_ranks(self) -> Sequence[Sequence[int]]:
         """A list whose only entry is the list of this process's ranks."""
         return [[node.view.rank for node in self.nodes]]
 
     def open(self, plan: Plan) -> None:
         """Adopt the plan that ``plan_together`` has returned."""
         super().open(plan)
-        self.folder = run_folder(plan.config)
-        self._reached = guaranteed_round(plan, self.nodes[0])
+        self.folder = locate_run_folder(plan.config)
+        self._find_guaranteed_round = make_guaranteed_round(plan, self.nodes[0])
         waits_for_neighbours = self.unit.message_shape[0] and not (plan.changing or plan.topology.directed)
-        self.reach = plan.topology.size + 2 if waits_for_neighbours else inf
+        self.max_lead = plan.topology.size + 2 if waits_for_neighbours else inf
         """The largest number of rounds by which another process may be ahead."""
 
-    def reached_by_all(self, round: int) -> int:
+    def find_common_round(self, round: int) -> int:
         """Return the round that, given the graph, all ranks have reached when this process has reached ``round``."""
-        return self._reached(round)
+        return self._find_guaranteed_round(round)
 
-    def earliest_stop(self) -> int:
+    def find_earliest_stop(self) -> int:
         """Return the first round before which the loop can stop. It may have begun the round after ``stop.state``."""
         if self.plan.config.asynchronous:
             return 0
-        return self.stop.state.view.round + 2 if self.stop.state else self.begin + 1
+        return self.stop.state.view.round + 2 if self.stop.state else self.start_round + 1
 
     @abstractmethod
-    def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
+    def open_transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
         """Open and return the unwrapped exchange of a process that begins at ``states``."""
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
@@ -207,9 +216,9 @@ class Connected(Backend):
         trace = None
         if config.trace:
             trace = stack.enter_context(
-                EventLog(self.folder, unit.view.rank, "trace.jsonl", "a" if self.begin else "w")
+                EventLog(self.folder, unit.view.rank, "trace.jsonl", "a" if self.start_round else "w")
             )
-        self.exchange = self.transport(states, stack, trace.write if trace else None)
+        self.exchange = self.open_transport(states, stack, trace.write if trace else None)
         if trace:
             from dmtl.runtime.links.trace import TracedExchange
 
@@ -228,19 +237,21 @@ class Connected(Backend):
             self._timing = Timing([*self.nodes])
             self.exchange = TimedExchange(self.exchange, self._timing)
 
-    def play(self, states: States) -> States:
+    def run_rounds(self, states: States) -> States:
         """Run rounds, and return the states after them. A single node uses the loop for one state."""
         unit = self.unit
         config = self.plan.config
         if isinstance(unit, Group):
-            return unit.run(self.exchange, config.rounds, self._evaluate, config.every, states, self.stop, self._watch)
+            return unit.run(
+                self.exchange, config.rounds, self._evaluate, config.every, states, self.stop, self._call_watch
+            )
 
         def evaluate_state(state: Any) -> None:
             self._evaluate([state])
 
         def run_and_watch_round(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
-            state = (play_rushing if node.rushing else play_round)(node, exchange, state)
-            self._watch([state])
+            state = (run_rushing_round if node.rushing else run_round)(node, exchange, state)
+            self._call_watch([state])
             return state
 
         round_function = run_and_watch_round if self.watch else None
@@ -248,28 +259,28 @@ class Connected(Backend):
             run(unit, self.exchange, config.rounds, evaluate_state, config.every, states[0], self.stop, round_function)
         ]
 
-    def _watch(self, states: States) -> None:
+    def _call_watch(self, states: States) -> None:
         """Pass the states to the ``watch`` callback, and exclude its time from the pacing."""
         if self.watch:
             start_time = monotonic()
-            with self._timing.span("twin") if self._timing else nullcontext():
+            with self._timing.measure_span("twin") if self._timing else nullcontext():
                 self.watch(states)
             if self._pacing:  # A slowed rank would otherwise multiply the waiting time of its twin.
-                self._pacing.exclude(monotonic() - start_time)
+                self._pacing.exclude_time(monotonic() - start_time)
 
     def _evaluate(self, states: States) -> None:
-        with self._timing.span("write") if self._timing else nullcontext():
+        with self._timing.measure_span("write") if self._timing else nullcontext():
             self.run.evaluate(states)
 
-    def before(self, stop: Stop) -> States:
+    def get_round_start_states(self, stop: Stop) -> States:
         """Return the states from which the current round began, or an empty tuple before the first round."""
         if stop.state is None:
             return ()
         return cast(GroupState, stop.state).nodes if isinstance(self.unit, Group) else [stop.state]
 
-    def timeline(self) -> dict[str, Any]:
+    def build_timeline(self) -> dict[str, Any]:
         """Return an event with the timed spans of this process, or an empty dict if they were not measured."""
-        return self._timing.note() if self._timing else {}
+        return self._timing.to_event() if self._timing else {}
 
     def on_return(self, neighbour: int, round: int) -> None:
         """Log that a neighbour takes part in the run from ``round`` on."""

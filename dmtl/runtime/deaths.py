@@ -14,11 +14,16 @@ from dmtl.algorithms import wrappers
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.recovery import handling, regroup, rounds_needed, steps_left
-from dmtl.runtime._node_batches import round_of
+from dmtl.experiment.recovery import (
+    choose_failure_handling,
+    compute_remaining_step_share,
+    count_rounds_for_rejoin,
+    enable_regrouping,
+)
+from dmtl.runtime._node_batches import get_round
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.connected import Connected
-from dmtl.runtime.links.failures import name_ranks
+from dmtl.runtime.links.failures import format_ranks
 from dmtl.runtime.run_files import RunFiles
 
 if TYPE_CHECKING:
@@ -34,82 +39,87 @@ class Deaths:
         self._plan = plan
         self._backend = backend
         self._files = files
-        self._handling = handling(plan, backend.nodes[0])
+        self._handling = choose_failure_handling(plan, backend.nodes[0])
         # No rank of a simulation dies, but it may resume a run in which a rank has died.
         can_lose_ranks = isinstance(backend, Connected) or bool(files and files.resume)
-        self._regroups = can_lose_ranks and self._handling.regroups
-        self.stops = ""
+        self._can_regroup = can_lose_ranks and self._handling.regroups
+        self.halt_reason = ""
         """The reason why this process halts, or an empty string."""
 
-    def prepare(self, states: States) -> States:
+    def prepare_states(self, states: States) -> States:
         """Enable regrouping in the nodes if it may be needed, and return the states from which they begin."""
-        if not self._regroups:
+        if not self._can_regroup:
             return states
-        regroup(self._plan, self._backend.nodes)
-        if not (self._files and self._files.uneven):
+        enable_regrouping(self._plan, self._backend.nodes)
+        if not (self._files and self._files.has_uneven_rounds):
             return states
-        return [state._replace(model=wrappers.call_census(state.model, state.view)) for state in states]
+        return [state._replace(model=wrappers.start_census(state.model, state.view)) for state in states]
 
-    def lose(self, ranks: Collection[int], round: int) -> None:
+    def record_lost_ranks(self, ranks: Collection[int], round: int) -> None:
         """Record that ``ranks`` are missing from ``round`` on, and halt the process if its method cannot continue."""
         if self._files:
-            self._files.lose()
+            self._files.mark_lost_rank()
         # A lost Byzantine rank must not halt the run. The user has been warned of its effect on such a method.
-        if self._handling.stops and not self.stops and not self._plan.byzantine.keys() >= set(ranks):
-            self.stops = f"{name_ranks(ranks)} went missing in round {round}"
+        if self._handling.stops and not self.halt_reason and not self._plan.byzantine.keys() >= set(ranks):
+            self.halt_reason = f"{format_ranks(ranks)} went missing in round {round}"
             self._backend.stop.round = 0
 
-    def sound(self, states: States) -> States:
+    def roll_back_if_halted(self, states: States) -> States:
         """Return the last complete states if a lost neighbour has halted this process, or else ``states``."""
-        return (self.stops and cast("Connected", self._backend).before(self._backend.stop)) or states
+        return (
+            self.halt_reason and cast("Connected", self._backend).get_round_start_states(self._backend.stop)
+        ) or states
 
     def has_halted(self, states: States) -> bool:
         """Return whether a lost rank makes the run end with the models of an earlier round than was requested."""
-        census_states = [state for _, state in self._find_regrouping(states) if not state.running]
-        return bool(self.stops) or any(
-            state.over or round_of(states) >= self._plan.config.rounds for state in census_states
+        census_states = [state for _, state in self._find_regrouping_nodes(states) if not state.running]
+        return bool(self.halt_reason) or any(
+            state.over or get_round(states) >= self._plan.config.rounds for state in census_states
         )
 
     def report(self, run: Run, states: States) -> None:
         """At the end of a run, warn of the ranks that have restarted the method, and of the reason for a halt."""
         plan = self._plan
         method_name = repr(self._plan.config.algorithm["name"])
-        for node, state in self._find_regrouping(states):
+        for node, state in self._find_regrouping_nodes(states):
             network = cast(wrappers.Regrouped, node.algorithm).network
             rank = node.view.rank
             attempt = state.running
             if attempt and network.node(rank, attempt.silent)[0].view.rank == 0:
-                info = network.info(rank, attempt.silent)
+                info = network.describe_component(rank, attempt.silent)
                 text = _describe_restart(method_name, rank, info.ranks, plan.topology.size, attempt.began)
-                if not (network.warm or state.over) and (share := steps_left(plan, info, attempt.began)) < 1:
+                if (
+                    not (network.warm or state.over)
+                    and (share := compute_remaining_step_share(plan, info, attempt.began)) < 1
+                ):
                     text += f" That left {share:.0%} of the steps of this run, which may be too few."
-                run.tell(text, warning=True, urgent=True)
+                run.notify(text, warning=True, urgent=True)
         if not self.has_halted(states):
             return
-        round = round_of(states)
+        round = get_round(states)
         run.note("halted", round=round)
-        if self._files and not self._files.is_first("halted"):
+        if self._files and not self._files.is_first_to_report("halted"):
             return
         resume_command = f"dmtl run --resume {self._files.folder}" if self._files else ""
-        if self.stops:
-            reason = f"{self.stops}, and {self._handling.obstacle}"
+        if self.halt_reason:
+            reason = f"{self.halt_reason}, and {self._handling.obstacle}"
             resume_command = resume_command if plan.config.checkpoint_every else ""
         else:
-            loss_round = max(state.census.changed for _, state in self._find_regrouping(states))
+            loss_round = max(state.census.changed for _, state in self._find_regrouping_nodes(states))
             reason = (
                 f"a rank went missing in round {loss_round} of {plan.config.rounds}, and {method_name} cannot "
                 f"start again with the rounds and ranks that are left"
             )
             resume_command = (
                 resume_command
-                and f"{resume_command} --rounds {max(rounds_needed(plan, round), round + plan.config.rounds)}"
+                and f"{resume_command} --rounds {max(count_rounds_for_rejoin(plan, round), round + plan.config.rounds)}"
             )
         advice = f" Go on with: {self._backend.launcher}{resume_command}" if resume_command else ""
-        run.tell(f"the run has stopped with its last sound models: {reason}.{advice}", warning=True, urgent=True)
+        run.notify(f"the run has stopped with its last sound models: {reason}.{advice}", warning=True, urgent=True)
 
-    def _find_regrouping(self, states: States) -> Iterator[tuple[Node, State]]:
+    def _find_regrouping_nodes(self, states: States) -> Iterator[tuple[Node, State]]:
         """Yield the nodes that have missed a message, with their states."""
-        for node, state in zip(self._backend.nodes, states, strict=True) if self._regroups else ():
+        for node, state in zip(self._backend.nodes, states, strict=True) if self._can_regroup else ():
             if is_instance_of(state.model, "dmtl.algorithms.wrappers.regrouped:State"):
                 yield node, state.model
 

@@ -8,7 +8,7 @@ from operator import is_
 from typing import TypeVar
 
 from dmtl.core.node import Node, NodeState
-from dmtl.runtime._node_batches import list_model_arrays, of_all, round_of
+from dmtl.runtime._node_batches import get_round, list_model_arrays, map_nodes
 
 __all__ = ["Evaluation"]
 
@@ -27,9 +27,9 @@ class Evaluation:
         self.nodes = nodes
         self.states = states
         self.clocks = clocks
-        self.round = round_of(states)
+        self.round = get_round(states)
 
-    def reuse(self, earlier_evaluation: Evaluation | None) -> None:
+    def reuse_metrics(self, earlier_evaluation: Evaluation | None) -> None:
         """Copy the losses and metrics that an earlier evaluation has computed, if it had the same nodes and models."""
         self._models = list_model_arrays(self.states)  # A driver may change its list of states later.
         if (
@@ -45,20 +45,20 @@ class Evaluation:
                 }
             )
 
-    def of_all(self, function: Callable[[Node, NodeState], T]) -> list[T]:
+    def map_nodes(self, function: Callable[[Node, NodeState], T]) -> list[T]:
         """Apply a pure function to each node and its state, with one call for all members of a batch.
 
         Arrays in the function's result may be returned as lists.
         """
-        return of_all(function, self.nodes, self.states)
+        return map_nodes(function, self.nodes, self.states)
 
     @cached_property
     def losses(self) -> list[float]:
         """The training loss of each node."""
-        return self.of_all(lambda node, state: node.task.loss(node.algorithm._get_iterate(state.model)))
+        return self.map_nodes(lambda node, state: node.task.loss(node.algorithm._get_iterate(state.model)))
 
     @cached_property
     def numbers(self) -> list[dict[str, float]]:
         """The loss and the metrics of each node."""
-        metrics = self.of_all(lambda node, state: node.algorithm.evaluate(state.model, node.task))
+        metrics = self.map_nodes(lambda node, state: node.algorithm.evaluate(state.model, node.task))
         return [{"loss": loss, **node_metrics} for loss, node_metrics in zip(self.losses, metrics, strict=True)]

@@ -24,7 +24,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.loop import Stop, play_round, run
+from dmtl.core.loop import Stop, run, run_round
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Exchange, Outbox, View
@@ -33,11 +33,11 @@ from dmtl.experiment.plan import Plan
 from dmtl.network.weights import Links
 from dmtl.runtime._frames import LENGTH_BYTES, measure_frame, reserve_content
 from dmtl.runtime._joint import JointNodes
-from dmtl.runtime._node_batches import round_of
+from dmtl.runtime._node_batches import get_round
 from dmtl.runtime.board import ALL, Board, Reader
-from dmtl.runtime.simulated import LocalRound, have_terminated
+from dmtl.runtime.simulated import LocalRound, has_method_terminated
 
-__all__ = ["Group", "GroupState", "Places", "SingleRank", "TwinExchange", "places_of"]
+__all__ = ["Group", "GroupState", "Places", "SingleRank", "TwinExchange", "place_ranks"]
 
 States = Sequence[NodeState]
 Record = Callable[[States], None]
@@ -54,12 +54,12 @@ class Places(NamedTuple):
     rushing: Collection[int]
     """The ranks that receive before they send."""
 
-    def ranks(self, process: int) -> list[int]:
+    def list_ranks(self, process: int) -> list[int]:
         """Return the ranks of a process in ascending order."""
         ranks: list[int] = np.flatnonzero(self.process == process).tolist()
         return ranks
 
-    def slots(self) -> NDArray[np.int64]:
+    def list_slots(self) -> NDArray[np.int64]:
         """Return the slots of all messages between processes, with the shape (m, 4).
 
         The columns are the sending process, the receiving process, the source rank, and the target rank or ``ALL``. The
@@ -71,7 +71,7 @@ class Places(NamedTuple):
         return np.unique(rows[end_processes[0] != end_processes[1]], axis=0)
 
 
-def places_of(plan: Plan, processes: int, collective: Collective | None = None) -> Places:
+def place_ranks(plan: Plan, processes: int, collective: Collective | None = None) -> Places:
     """Return the assignment of ranks to processes.
 
     With a ``collective``, or for a method that steps its nodes jointly, it is the plan's own assignment. Otherwise the
@@ -130,30 +130,40 @@ class Group:
         """The rushing ranks of all processes."""
         self.slot, self.dtype = nodes[0].message_format
         """The shape and the dtype of one rank's message."""
-        slots = places.slots()
+        slots = places.list_slots()
         self.slot_bytes = prod(self.slot) * self.dtype.itemsize
         self.slot_count = int(np.unique(slots[:, :2], axis=0, return_counts=True)[1].max(initial=0))
         """The largest number of slots in a message between two processes. All buffers have room for that many."""
         self.message_shape = measure_frame(self.slot_count * self.slot_bytes, self.dtype) if self.slot_bytes else (1, 0)
         sent_slots, received_slots = (slots[slots[:, column] == process] for column in (0, 1))
-        self.out = {
+        self.outgoing_slots = {
             int(peer): sent_slots[sent_slots[:, 1] == peer, 2:].tolist() for peer in np.unique(sent_slots[:, 1])
         }
         """Maps each neighbouring process to the (source, target) pairs of the slots that are sent to it."""
-        self.into = {
+        self.incoming_slots = {
             int(peer): received_slots[received_slots[:, 0] == peer, 2:].tolist()
             for peer in np.unique(received_slots[:, 0])
         }
         empty = np.zeros(0)
         self.view = View(
-            process, tuple(self.into), tuple(self.out), empty, empty, empty, 0, False, (), np.ones(len(self.into)), 0
+            process,
+            tuple(self.incoming_slots),
+            tuple(self.outgoing_slots),
+            empty,
+            empty,
+            empty,
+            0,
+            False,
+            (),
+            np.ones(len(self.incoming_slots)),
+            0,
         )
         """The view that the transport needs. Its neighbours are processes, and it has no weights."""
         self.algorithm = self
-        self._network: LocalRound | None = None
-        self._joint = JointNodes(nodes, places.process) if nodes[0].algorithm._joint_rounds() else None
-        if self._joint:
-            self.message_shape = self._joint.message_shape
+        self._local_round: LocalRound | None = None
+        self._joint_nodes = JointNodes(nodes, places.process) if nodes[0].algorithm._joint_rounds() else None
+        if self._joint_nodes:
+            self.message_shape = self._joint_nodes.message_shape
 
     @property
     def message_format(self) -> tuple[tuple[int, int], np.dtype[Any]]:
@@ -173,13 +183,13 @@ class Group:
         """Return the processes that send to this one, and those that it sends to."""
         return list(self.view.sources), list(self.view.targets)
 
-    def state(self, node_states: Sequence[NodeState]) -> GroupState:
+    def make_state(self, node_states: Sequence[NodeState]) -> GroupState:
         """Return the group's state that holds the given states of its nodes."""
-        return GroupState(self.view._replace(round=round_of(node_states)), node_states)
+        return GroupState(self.view._replace(round=get_round(node_states)), node_states)
 
     def done(self, model: Sequence[NodeState]) -> bool:
         """Return whether the methods of all nodes have terminated."""
-        return have_terminated(self.nodes.values(), model)
+        return has_method_terminated(self.nodes.values(), model)
 
     def run(
         self,
@@ -197,26 +207,26 @@ class Group:
         """
 
         def run_group_round(_: object, exchange: Exchange, state: GroupState) -> GroupState:
-            new_states = self.advance(state.nodes, exchange)
+            new_states = self.run_round(state.nodes, exchange)
             if watch:
                 watch(new_states)
-            return self.state(new_states)
+            return self.make_state(new_states)
 
         record_group: Any = (lambda state: record(state.nodes)) if record else None
-        initial_state = cast("Any", self.state(states))
+        initial_state = cast("Any", self.make_state(states))
         final_state: Any = run(
             cast("Any", self), exchange, rounds, record_group, every, initial_state, stop, run_group_round
         )
         return cast(GroupState, final_state).nodes
 
-    def advance(self, states: States, exchange: Exchange | None) -> States:
+    def run_round(self, states: States, exchange: Exchange | None) -> States:
         """Return the states after one round. A process that has all ranks needs no ``exchange``."""
-        if self._joint:
-            return self._joint.play(states, exchange)
-        if self._network is None:
-            border = _Border(self, exchange) if exchange and (self.into or self.out) else None
-            self._network = LocalRound(self.nodes, dict(zip(self.nodes, states, strict=True)), border)
-        return self._network.play(states)
+        if self._joint_nodes:
+            return self._joint_nodes.run_round(states, exchange)
+        if self._local_round is None:
+            border = _Border(self, exchange) if exchange and (self.incoming_slots or self.outgoing_slots) else None
+            self._local_round = LocalRound(self.nodes, dict(zip(self.nodes, states, strict=True)), border)
+        return self._local_round.run_round(states)
 
 
 class SingleRank(Group):
@@ -230,10 +240,10 @@ class SingleRank(Group):
         """Return the buffers of the node."""
         return self._node.mailbox()
 
-    def advance(self, states: States, exchange: Exchange | None) -> States:
+    def run_round(self, states: States, exchange: Exchange | None) -> States:
         """Return the state after one round."""
         assert exchange is not None
-        return [play_round(self._node, exchange, states[0])]
+        return [run_round(self._node, exchange, states[0])]
 
 
 class _Border:
@@ -241,11 +251,13 @@ class _Border:
 
     def __init__(self, group: Group, exchange: Exchange) -> None:
         self.rushing = group.rushing_ranks
-        self.incoming = [(source, target) for slots in group.into.values() for source, target in slots]
+        self.incoming = [(source, target) for slots in group.incoming_slots.values() for source, target in slots]
         self._group = group
         self._exchange = exchange
-        self._room: Block = np.zeros((len(group.view.targets), *group.message_shape), group.dtype)
-        for message, slots in zip(self._room, group.out.values(), strict=True) if group.slot_bytes else ():
+        self._send_buffer: Block = np.zeros((len(group.view.targets), *group.message_shape), group.dtype)
+        for message, slots in (
+            zip(self._send_buffer, group.outgoing_slots.values(), strict=True) if group.slot_bytes else ()
+        ):
             reserve_content(message, len(slots) * group.slot_bytes)
         self._readers: list[Reader] = []
 
@@ -260,16 +272,18 @@ class _Border:
 
     def swap(self, board: Board) -> None:
         """Exchange one message with each neighbouring process."""
-        outgoing_slots = self._group.out.values()
+        outgoing_slots = self._group.outgoing_slots.values()
         self._readers = self._readers or [
             Reader(board, [self._find_link(*slot) for slot in slots]) for slots in outgoing_slots
         ]
-        for reader, slots, content in zip(self._readers, outgoing_slots, self._view_slots(self._room), strict=True):
+        for reader, slots, content in zip(
+            self._readers, outgoing_slots, self._view_slots(self._send_buffer), strict=True
+        ):
             reader.read(content[: len(slots)])
-        self._exchange.send(Outbox((), self._room))
+        self._exchange.send(Outbox((), self._send_buffer))
         inbox = self._exchange.receive()
         start = 0
         contents = self._view_slots(inbox.messages)
-        for slots, content, age in zip(self._group.into.values(), contents, inbox.age.tolist(), strict=True):
+        for slots, content, age in zip(self._group.incoming_slots.values(), contents, inbox.age.tolist(), strict=True):
             board.remote[start : start + len(slots)] = content[: len(slots)] if age >= 0 else board.silence
             start += len(slots)

@@ -8,18 +8,21 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-__all__ = ["collect_rarely", "keep_pages"]
+__all__ = ["defer_garbage_collection", "keep_freed_memory"]
 
 _TRIM_THRESHOLD = -1
 _MMAP_THRESHOLD = -3
-_LARGEST = 32 * 1024 * 1024
-_SMALL = 1024 * 1024
-"""``_LARGEST`` is glibc's own limit for blocks from the heap. ``_SMALL`` replaces it if memory is scarcer than time."""
+_MAX_BLOCK_BYTES = 32 * 1024 * 1024
+_SPARING_BLOCK_BYTES = 1024 * 1024
+"""``_MAX_BLOCK_BYTES`` is glibc's own limit for blocks from the heap.
+
+``_SPARING_BLOCK_BYTES`` replaces it if memory is scarcer than time.
+"""
 _OBJECTS_BETWEEN_COLLECTIONS = 500_000
 
 
 @contextmanager
-def collect_rarely() -> Iterator[None]:
+def defer_garbage_collection() -> Iterator[None]:
     """Look for reference cycles less often in a block that makes many lasting objects, such as modules or nodes."""
     thresholds = gc.get_threshold()
     gc.set_threshold(_OBJECTS_BETWEEN_COLLECTIONS)
@@ -29,12 +32,13 @@ def collect_rarely() -> Iterator[None]:
         gc.set_threshold(*thresholds)
 
 
-def keep_pages(sparing: bool = False) -> bool:
-    """Make the C library keep freed blocks of up to 32 MiB, or 1 MiB if ``sparing``; return whether that succeeded.
+def keep_freed_memory(saves_memory: bool = False) -> bool:
+    """Make the C library keep freed blocks of up to 32 MiB, or 1 MiB if ``saves_memory``; return whether that
+    succeeded.
 
     Without this, glibc maps and unmaps every array above its threshold, and at 100,000 parameters the page faults cost
-    more than the arithmetic. Use ``sparing`` for a neural network: its gradient takes a hundred times as long as the
-    page faults, and its many freed vectors could double the memory of the process.
+    more than the arithmetic. Use ``saves_memory`` for a neural network: its gradient takes a hundred times as long as
+    the page faults, and its many freed vectors could double the memory of the process.
     """
     if not sys.platform.startswith("linux"):
         return False
@@ -42,4 +46,6 @@ def keep_pages(sparing: bool = False) -> bool:
         mallopt = ctypes.CDLL(None).mallopt
     except (OSError, AttributeError):  # Some C libraries, such as musl, have no mallopt.
         return False
-    return bool(mallopt(_MMAP_THRESHOLD, _SMALL if sparing else _LARGEST)) and bool(mallopt(_TRIM_THRESHOLD, 2**31 - 1))
+    return bool(mallopt(_MMAP_THRESHOLD, _SPARING_BLOCK_BYTES if saves_memory else _MAX_BLOCK_BYTES)) and bool(
+        mallopt(_TRIM_THRESHOLD, 2**31 - 1)
+    )

@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from dmtl.core.errors import TransportError
 from dmtl.core.node import NodeState
 from dmtl.results._defence_table import Influence
-from dmtl.results.recorder import observe
+from dmtl.results.recorder import collect_diagnostics
 from dmtl.runtime.evaluation import Evaluation
 
 __all__ = [
@@ -27,7 +27,7 @@ __all__ = [
     "RunWarning",
     "TrustLog",
     "Warner",
-    "warn",
+    "issue_warnings",
 ]
 
 Reason = Literal["rounds", "goal", "time", "signal", "left", "death"]
@@ -39,7 +39,7 @@ class RunWarning(UserWarning):
     """A warning that the result of a run may differ from what the user expects."""
 
 
-def warn(texts: Iterable[str], category: type[Warning] = RunWarning) -> None:
+def issue_warnings(texts: Iterable[str], category: type[Warning] = RunWarning) -> None:
     """Issue warnings at the nearest line outside dmtl and its decorators."""
     frame = sys._getframe()
     level = 1
@@ -92,7 +92,7 @@ class Warner(Observer):
     def on_message(self, message: Message) -> None:
         """Issue a Python warning if the message is a warning."""
         if message.warning:
-            warn([message.text])
+            issue_warnings([message.text])
 
 
 class History(Observer):
@@ -107,7 +107,7 @@ class History(Observer):
         ranks = [node.view.rank for node in evaluation.nodes]
         self._rows.setdefault(evaluation.round, {}).update(zip(ranks, evaluation.numbers, strict=True))
 
-    def arrays(self) -> dict[str, NDArray[Any]]:
+    def to_arrays(self) -> dict[str, NDArray[Any]]:
         """Return the m evaluated rounds under "round", and an array (m, ranks) for the loss and for each metric.
 
         An entry is NaN if the rank has no such value in that round.
@@ -130,7 +130,7 @@ class TrustLog(Observer):
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Keep the trust and the status of each message."""
-        for node, observation in zip(evaluation.nodes, evaluation.of_all(observe), strict=True):
+        for node, observation in zip(evaluation.nodes, evaluation.map_nodes(collect_diagnostics), strict=True):
             event = {
                 "round": evaluation.round,
                 "trust": np.array(observation["trust"]),
@@ -145,7 +145,7 @@ class Outcome(NamedTuple):
     states: Sequence[NodeState]
     """The final states of this process's nodes. There are none if a resumed run was already finished."""
     history: Mapping[str, NDArray[Any]]
-    """The result of ``History.arrays``, which is empty unless the history was requested."""
+    """The result of ``History.to_arrays``, which is empty unless the history was requested."""
     warnings: tuple[str, ...]
     reason: Reason
     round: int
@@ -176,5 +176,5 @@ class Outcome(NamedTuple):
 
     def warn(self, unconverged: type[Warning] = RunWarning) -> None:
         """Issue all warnings; ``unconverged`` is the category for models that have not converged."""
-        warn(text for text in self.warnings if text != self.unconverged)
-        warn(filter(None, [self.unconverged]), unconverged)
+        issue_warnings(text for text in self.warnings if text != self.unconverged)
+        issue_warnings(filter(None, [self.unconverged]), unconverged)

@@ -14,12 +14,12 @@ from dmtl.runtime.observers import LastSteps, Observer
 
 __all__ = ["Plateau", "ProgressBar", "TimeLeft", "describe_last_steps"]
 
-LONG = 1.0
+PROGRESS_DELAY = 1.0
 """The number of seconds after which the progress bar of a run appears."""
-_FLAT = 0.01
+_PLATEAU_TOLERANCE = 0.01
 """An error has stopped moving if it stays within this share of its last value."""
-_LEAST_EVALUATIONS = 5
-_METRICS = {
+_MIN_PLATEAU_EVALUATIONS = 5
+_METRIC_LABELS = {
     "test_deviance": "test deviance",
     "test_error": "test error",
     "test_rmse": "test RMSE",
@@ -35,23 +35,23 @@ class TimeLeft:
         """Start the estimate. With ``may_stop`` the run has a stopping criterion, and ``rounds`` is only its limit."""
         self._rounds = rounds
         self._may_stop = may_stop
-        self._first: tuple[int, float] | None = None
-        self._seconds = 0.0
+        self._first_round_and_time: tuple[int, float] | None = None
+        self._seconds_left = 0.0
         self.last_step_seconds: float | None = None if personalises else 0.0
         """The time of personalising after the rounds, or None while it is unknown."""
 
     def update(self, finished_rounds: int, now: float) -> None:
         """Record that ``finished_rounds`` rounds are complete at the time ``now``."""
-        self._first = self._first or (finished_rounds, now)
-        first_round, start_time = self._first
+        self._first_round_and_time = self._first_round_and_time or (finished_rounds, now)
+        first_round, start_time = self._first_round_and_time
         if finished_rounds > first_round:
-            self._seconds = (now - start_time) * (self._rounds - finished_rounds) / (finished_rounds - first_round)
+            self._seconds_left = (now - start_time) * (self._rounds - finished_rounds) / (finished_rounds - first_round)
 
     def describe(self) -> str:
         """Return a clause such as ", about 3 min left", or an empty string if there is no estimate."""
-        if self._seconds <= 0:
+        if self._seconds_left <= 0:
             return ""
-        duration = _describe_duration(self._seconds + (self.last_step_seconds or 0.0))
+        duration = _describe_duration(self._seconds_left + (self.last_step_seconds or 0.0))
         proviso = " before personalising" if self.last_step_seconds is None else ""
         return f", {'up to' if self._may_stop else 'about'} {duration} left{proviso}"
 
@@ -75,7 +75,7 @@ class Plateau:
     """
 
     def __init__(self, rank_count: int, byzantine: Collection[int]) -> None:
-        self._honest = rank_count - len(byzantine)
+        self._honest_count = rank_count - len(byzantine)
         self._byzantine = byzantine
         self._errors: list[tuple[int, float]] = []
         self._subject = ""
@@ -88,14 +88,14 @@ class Plateau:
             for rank, metrics in zip(ranks, evaluation.numbers, strict=True)
             if rank not in self._byzantine
         }
-        for metric, label in _METRICS.items():
+        for metric, label in _METRIC_LABELS.items():
             errors = {
                 rank: metrics[metric] for rank, metrics in honest_metrics.items() if isfinite(metrics.get(metric, nan))
             }
             if errors:
                 self._errors.append((evaluation.round, sum(errors.values()) / len(errors)))
                 rank_phrase = f" of rank {min(errors)}" if len(errors) == 1 else f" of {len(errors)} ranks"
-                self._subject = f"the {label}{'' if len(errors) == self._honest else rank_phrase}"
+                self._subject = f"the {label}{'' if len(errors) == self._honest_count else rank_phrase}"
                 return
 
     def describe(self) -> str:
@@ -104,13 +104,15 @@ class Plateau:
             return ""
         last_round, last_error = self._errors[-1]
         plateau = [
-            *takewhile(lambda pair: abs(pair[1] - last_error) <= _FLAT * abs(last_error), reversed(self._errors))
+            *takewhile(
+                lambda pair: abs(pair[1] - last_error) <= _PLATEAU_TOLERANCE * abs(last_error), reversed(self._errors)
+            )
         ]
         plateau_start = plateau[-1][0]
-        if len(plateau) < _LEAST_EVALUATIONS or 2 * plateau_start > last_round:
+        if len(plateau) < _MIN_PLATEAU_EVALUATIONS or 2 * plateau_start > last_round:
             return ""
         sentence = (
-            f"{self._subject} has stopped moving: within {100 * _FLAT:g} % of {last_error:.3g} "
+            f"{self._subject} has stopped moving: within {100 * _PLATEAU_TOLERANCE:g} % of {last_error:.3g} "
             f"since round {plateau_start}"
         )
         return f"{sentence}; --rounds {plateau_start} would end there." if plateau_start else f"{sentence}."
@@ -125,19 +127,19 @@ class ProgressBar(Observer):
         """Prepare the bar. With ``may_stop`` the run has a stopping criterion, and ``rounds`` is only its limit."""
         self._rounds = 0 if may_stop else rounds
         self._time_left = TimeLeft(rounds, may_stop, personalises)
-        self._wanted = is_wanted
-        self._began = monotonic()
-        self._done = 0
+        self._is_wanted = is_wanted
+        self._start_time = monotonic()
+        self._finished_rounds = 0
         self._bar: Any = None
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Show the round, the loss of the first node, and the time that is left."""
         self._time_left.update(evaluation.round, monotonic())
         self._show_if_due()
-        if self._bar and evaluation.round > self._done:
-            self._done = evaluation.round
+        if self._bar and evaluation.round > self._finished_rounds:
+            self._finished_rounds = evaluation.round
             description = f"loss {evaluation.losses[0]:.4g}{self._time_left.describe()}"
-            self._bar.update(self._task, completed=self._done, description=description)
+            self._bar.update(self._task, completed=self._finished_rounds, description=description)
 
     def on_last_steps(self, progress: LastSteps) -> None:
         """Show the progress of personalising."""
@@ -147,7 +149,12 @@ class ProgressBar(Observer):
             self._bar.update(self._task, description=describe_last_steps(progress))
 
     def _show_if_due(self) -> None:
-        if self._bar is None and monotonic() - self._began >= LONG and self._wanted() and sys.stderr.isatty():
+        if (
+            self._bar is None
+            and monotonic() - self._start_time >= PROGRESS_DELAY
+            and self._is_wanted()
+            and sys.stderr.isatty()
+        ):
             # The import is deferred because a batch job never needs rich, and every rank would load it.
             from rich.console import Console
             from rich.progress import BarColumn, MofNCompleteColumn, TextColumn

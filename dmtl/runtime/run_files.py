@@ -10,36 +10,49 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dmtl._inputs.text import list_some
+from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ResultsError
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.recovery import handling
-from dmtl.formats._run_files import choose_files, loss_marker
-from dmtl.formats.host_files import HostFiles, Stamp, host, last_run
+from dmtl.experiment.recovery import choose_failure_handling
+from dmtl.formats._run_files import choose_files, format_loss_marker_name
+from dmtl.formats.host_files import HostFiles, Stamp, find_last_run_number, get_host_prefix
 from dmtl.results._defence_table import Influence
-from dmtl.results._sites import Site, has_ended, name_sites, unwritten_marker
+from dmtl.results._sites import Site, has_ended, name_sites, name_unwritten_marker
 from dmtl.results.checkpoints import (
     Checkpointer,
     Saved,
-    check_identity,
-    check_same,
-    ranks_behind,
-    resume_round,
-    saved_settings,
+    check_same_inputs,
+    check_same_settings,
+    choose_resume_round,
+    find_ranks_out_of_step,
+    read_saved_settings,
 )
-from dmtl.results.claim import check_claim, claim, last_start
+from dmtl.results.claim import check_claim, claim_start, find_last_start_number
 from dmtl.results.earlier.corrections import (
-    describe_stopped_fit,
-    describe_stopped_personalising,
-    describe_stopped_screen,
-    describe_stopped_wrapper,
+    describe_fit_correction,
+    describe_personalising_correction,
+    describe_screen_correction,
+    describe_wrapper_correction,
 )
-from dmtl.results.folder import PRIVATE, check_free, is_first, prepare, run_folder, writing
-from dmtl.results.recorder import Recorder, begin_all, finish_all, observe, record_all
+from dmtl.results.folder import (
+    PRIVATE_MODE,
+    check_folder_free,
+    is_first_to_claim,
+    locate_run_folder,
+    prepare_run_folder,
+    translate_write_errors,
+)
+from dmtl.results.recorder import (
+    Recorder,
+    collect_diagnostics,
+    record_evaluations,
+    start_recorders,
+    write_final_results,
+)
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.links.failures import name_ranks
+from dmtl.runtime.links.failures import format_ranks
 from dmtl.runtime.observers import Observer
 
 if TYPE_CHECKING:
@@ -49,7 +62,7 @@ __all__ = ["RunFiles", "RunningFiles"]
 
 
 class RunFiles(Observer):
-    """Writes the files of a run. All processes call ``check``, ``claim`` and ``open`` together, in this order."""
+    """Writes the files of a run. All processes call ``check``, ``claim_start`` and ``open`` together, in this order."""
 
     def __init__(self, plan: Plan, resume: Path | None = None, is_fit: bool = False, is_forced: bool = False) -> None:
         """Prepare the files of a new run, or of the run in the folder ``resume``.
@@ -63,21 +76,21 @@ class RunFiles(Observer):
         self._is_fit = is_fit or resumes_fit or bool(plan.config.algorithm.get("validation_folds"))
         self.fit: Described | None = None
         """The models and the record of a finished fit."""
-        self.folder = run_folder(plan.config)
+        self.folder = locate_run_folder(plan.config)
         self.resume = resume
         self._plan = plan
-        self._number = 0
+        self._start_number = 0
         """The number of this start."""
         self._first_start = 0
         """The number of the first start of a resumed run, or 0 if it has no files."""
         self._stamp = Stamp()
-        self._resumed: int | None = None
+        self._resume_round: int | None = None
         """The round from which this process resumes, or None for a new run."""
-        self.uneven = False
+        self.has_uneven_rounds = False
         """Whether the ranks resume from states of different rounds."""
         self.unwritten = False
         """Whether this process has failed to write its files."""
-        self._run = 0
+        self._run_number = 0
         """The number of the run's first start, or 0 until the folder is claimed."""
         self._recorders: dict[int, Recorder] = {}
 
@@ -86,13 +99,13 @@ class RunFiles(Observer):
 
         ``last`` is the largest result of ``find_last_start`` among the processes.
         """
-        self._number = 1 + last
+        self._start_number = 1 + last
         if self.resume is None:
             return True
-        self._saved = Saved(self.resume)
+        self._saved_states = Saved(self.resume)
         local_rounds = [
-            sorted(set.intersection(*(set(self._saved.rounds(rank)) for rank in ranks)), reverse=True)
-            for ranks in backend.ranks
+            sorted(set.intersection(*(set(self._saved_states.list_rounds(rank)) for rank in ranks)), reverse=True)
+            for ranks in backend.checkpoint_ranks
         ]
         files = choose_files(self.folder)
         run_id = int(f"1{files.run_id}", 16) if files.number else 0  # The leading 1 keeps an empty ID distinct.
@@ -102,22 +115,24 @@ class RunFiles(Observer):
         run_ids = {run_id for _, _, run_id, *_ in reports} - {0}
         self._stamp = Stamp(f"{max(run_ids, default=1):x}"[1:])
         rounds = [saved_rounds for _, _, _, *saved_rounds in reports] if len(local_rounds) == 1 else local_rounds
-        min_round = self._since(rounds, backend) if any(has_lost_rank for has_lost_rank, *_ in reports) else 0
+        min_round = (
+            self._find_min_resume_round(rounds, backend) if any(has_lost_rank for has_lost_rank, *_ in reports) else 0
+        )
         self._check_hosts(rounds, min_round, backend)  # Hosts in another order may also have other data.
 
         def check_files() -> None:
-            own_events_path = self.folder / f"{host()}.{self._first_start}.jsonl"
+            own_events_path = self.folder / f"{get_host_prefix()}.{self._first_start}.jsonl"
             if len(run_ids) > 1 or own_events_path in files.other_events:
                 raise ResultsError(
                     f"--resume {self.folder}: the hosts have files of different runs in this folder. Move those of the "
                     f"other run away; 'dmtl report' shows what each folder holds."
                 )
-            check_identity(self.folder, self._plan)
+            check_same_inputs(self.folder, self._plan)
 
         backend.together(check_files)
         for warning in files.describe_other_runs():
-            run.tell(warning, warning=True)
-        return self._goes_on(rounds, local_rounds[0], min_round, backend, run)
+            run.notify(warning, warning=True)
+        return self._choose_resume_round(rounds, local_rounds[0], min_round, backend, run)
 
     def _check_hosts(self, rounds: list[list[int]], min_round: int, backend: Backend) -> None:
         """Raise ResultsError if ranks lack the round to resume from because their files are on another host.
@@ -125,10 +140,10 @@ class RunFiles(Observer):
         The call is collective.
         """
         plan = self._plan
-        common_round = resume_round(rounds, min_round)
+        common_round = choose_resume_round(rounds, min_round)
         lagging_ranks = {
             rank: int(plan.process[rank])
-            for rank, index in self._index_rounds(backend).items()
+            for rank, index in self._map_ranks_to_indices(backend).items()
             if common_round not in rounds[index] and rank not in plan.conditions.later
         }
         if lagging_ranks:
@@ -136,29 +151,30 @@ class RunFiles(Observer):
 
             check_hosts(self.folder, backend, lagging_ranks, has_saved=common_round > 0, is_forced=self._is_forced)
 
-    def _index_rounds(self, backend: Backend) -> dict[int, int]:
+    def _map_ranks_to_indices(self, backend: Backend) -> dict[int, int]:
         """Return for each rank its index in the lists of saved rounds.
 
         A job of several processes has one list for each.
         """
         plan = self._plan
-        if len(backend.ranks) > 1:
+        if len(backend.checkpoint_ranks) > 1:
             return {rank: rank for rank in range(plan.topology.size)}
         return {rank: index for rank, index in enumerate(plan.process.tolist()) if rank not in plan.conditions.later}
 
-    def _since(self, rounds: list[list[int]], backend: Backend) -> int:
+    def _find_min_resume_round(self, rounds: list[list[int]], backend: Backend) -> int:
         """Return the earliest round from which a run that has lost a rank should resume, or 0 for any round.
 
         The last checkpoint that all ranks share gives the models of an undisturbed run. It is ruled out if the
         survivors have advanced far beyond it, and the method lets the other ranks rejoin them.
         """
         plan = self._plan
-        common_round = resume_round(rounds)
+        common_round = choose_resume_round(rounds)
         min_round = common_round + plan.config.checkpoint_every + plan.topology.size
         node = backend.nodes[0] if backend.nodes else plan.node(0)
         return (
             min_round
-            if 0 < resume_round(rounds, min_round) < plan.config.rounds and not handling(plan, node).obstacle
+            if 0 < choose_resume_round(rounds, min_round) < plan.config.rounds
+            and not choose_failure_handling(plan, node).obstacle
             else 0
         )
 
@@ -167,17 +183,19 @@ class RunFiles(Observer):
 
         Raises ResultsError for a folder with other results, or with a run that has to be resumed in another way.
         """
-        last_start_number = last_start(self.folder)  # A run that begins after this line is found below or by its claim.
+        last_start_number = find_last_start_number(
+            self.folder
+        )  # A run that begins after this line is found below or by its claim.
         # A copy may lack the hidden files of starts.
-        last_run_number = last_run(self.folder) if self.folder.is_dir() else 0
+        last_run_number = find_last_run_number(self.folder) if self.folder.is_dir() else 0
         if self.resume is None:
-            check_free(self._plan.config)
+            check_folder_free(self._plan.config)
         else:
-            check_same(self.resume, self._plan)
+            check_same_settings(self.resume, self._plan)
             last_start_number = last_start_number or choose_files(self.folder).latest_stamp.number
         return max(last_start_number, last_run_number)
 
-    def _goes_on(
+    def _choose_resume_round(
         self, rounds: list[list[int]], local_rounds: list[int], min_round: int, backend: Backend, run: Run
     ) -> bool:
         """Choose and announce the round to resume from, and return whether anything is left to run.
@@ -188,33 +206,35 @@ class RunFiles(Observer):
         if config.asynchronous:  # Each rank resumes from its own round.
             first_round = min(max(saved_rounds, default=0) for saved_rounds in rounds)
             own_start_rounds = {}
-            self._resumed = max(local_rounds, default=0)
+            self._resume_round = max(local_rounds, default=0)
         else:
-            first_round = self._resumed = resume_round(rounds, min_round)
-            rounds_by_index = ranks_behind(rounds, min_round)
+            first_round = self._resume_round = choose_resume_round(rounds, min_round)
+            rounds_by_index = find_ranks_out_of_step(rounds, min_round)
             own_start_rounds = {
                 rank: rounds_by_index[index]
-                for rank, index in self._index_rounds(backend).items()
+                for rank, index in self._map_ranks_to_indices(backend).items()
                 if index in rounds_by_index
             }
-        self.uneven = bool(own_start_rounds)
+        self.has_uneven_rounds = bool(own_start_rounds)
         lagging_ranks = [rank for rank, round in own_start_rounds.items() if round < first_round]
         if first_round >= config.rounds and self._is_finished(lagging_ranks, backend):
             death_note = (
-                f"; {name_ranks(lagging_ranks)} died on the way, start a new run to have all" if lagging_ranks else ""
+                f"; {format_ranks(lagging_ranks)} died on the way, start a new run to have all" if lagging_ranks else ""
             )
-            run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{death_note}")
+            run.notify(f"{self.folder} is finished already: all {config.rounds} rounds are done{death_note}")
             return False
-        run.tell(f"{self.folder} goes on from round {first_round}")
-        if note := describe_stopped_fit(saved_settings(self.folder)) or describe_stopped_personalising(self._plan):
-            run.tell(note, warning=True, urgent=backend.first)
-        for note in filter(None, (describe_stopped_screen(self._plan), describe_stopped_wrapper(self._plan))):
-            run.tell(note)
+        run.notify(f"{self.folder} goes on from round {first_round}")
+        if note := describe_fit_correction(read_saved_settings(self.folder)) or describe_personalising_correction(
+            self._plan
+        ):
+            run.notify(note, warning=True, urgent=backend.first)
+        for note in filter(None, (describe_screen_correction(self._plan), describe_wrapper_correction(self._plan))):
+            run.notify(note)
         if own_start_rounds:
-            start_list = list_some(
+            start_list = join_first_items(
                 [f"rank {rank} from its own round {round}" for rank, round in own_start_rounds.items()], 8
             )
-            run.tell(
+            run.notify(
                 f"no {'recent round' if min_round else 'round'} was saved by all ranks: {start_list}", warning=True
             )
         return True
@@ -231,14 +251,16 @@ class RunFiles(Observer):
             if missing_ranks := [rank for rank in lagging_ranks if rank not in plan.byzantine]:
                 raise ResultsError(
                     f"--resume {self.folder}: the other ranks have done all {plan.config.rounds} rounds, and "
-                    f"{self._name(missing_ranks)} ended on the way without a model. Give more --rounds, or start a "
-                    f"new run."
+                    f"{self._describe_sites(missing_ranks)} ended on the way without a model. Give more --rounds, or "
+                    f"start a new run."
                 )
-            return bool(lagging_ranks) or has_ended(self.folder, [rank for ranks in backend.ranks for rank in ranks])
+            return bool(lagging_ranks) or has_ended(
+                self.folder, [rank for ranks in backend.checkpoint_ranks for rank in ranks]
+            )
 
         return all(backend.gather_results(lambda: int(has_models()))[1])
 
-    def _name(self, ranks: Sequence[int]) -> str:
+    def _describe_sites(self, ranks: Sequence[int]) -> str:
         return name_sites(ranks, {rank: Site(rank, self._plan.label(rank)) for rank in ranks})
 
     def load(self, nodes: Sequence[Node]) -> list[NodeState]:
@@ -247,37 +269,43 @@ class RunFiles(Observer):
         Raises ResultsError if they are of different rounds, and the method would end at wrong models.
         """
         plan = self._plan
-        if not self._resumed:
+        if not self._resume_round:
             return []
         # With Byzantine ranks, the user has already been warned that the sum which the method conserves is broken.
         is_risk_accepted = self._is_forced or (plan.byzantine and plan.algorithm.broken_sum())
-        if self.uneven and not is_risk_accepted and (obstacle := handling(plan, nodes[0]).obstacle):
+        if (
+            self.has_uneven_rounds
+            and not is_risk_accepted
+            and (obstacle := choose_failure_handling(plan, nodes[0]).obstacle)
+        ):
             raise ResultsError(
                 f"--resume {self.folder}: no round was saved by all ranks, and {obstacle}. "
                 f"Start a new run with --checkpoint-every, or go on at the risk of wrong models: --force."
             )
-        return [self._saved.load(node, self._resumed, plan, newest=self.uneven) for node in nodes]
+        return [
+            self._saved_states.load(node, self._resume_round, plan, newest=self.has_uneven_rounds) for node in nodes
+        ]
 
-    def claim(self, backend: Backend) -> None:
+    def claim_folder(self, backend: Backend) -> None:
         """Claim the folder for this job. A full disk or missing write access shows only now, perhaps on one machine."""
-        if self._run:
+        if self._run_number:
             return
-        token, job_tokens = backend.gather_results(lambda: claim(self.folder, self._number))
+        token, job_tokens = backend.gather_results(lambda: claim_start(self.folder, self._start_number))
         start_id = f"{min(job_tokens) % 16**10:010x}"
-        self._stamp = Stamp(self._stamp.run if self.resume else start_id, self._number, start_id)
+        self._stamp = Stamp(self._stamp.run if self.resume else start_id, self._start_number, start_id)
 
         def prepare_folder() -> int:
-            run_number = self._first_start or self._number
+            run_number = self._first_start or self._start_number
             # One process prepares the folder for all processes that share it.
-            if check_claim(self.folder, self._number, job_tokens) == token:
-                prepare(
+            if check_claim(self.folder, self._start_number, job_tokens) == token:
+                prepare_run_folder(
                     self._plan,
                     run_number if self.resume is None else 0,
                     self._plan.answers() if backend.admits else b"",
                 )
             return run_number
 
-        self._run = backend.together(prepare_folder)
+        self._run_number = backend.together(prepare_folder)
 
     def open(self, backend: Backend, stack: ExitStack) -> None:
         """Open the files and write the first event of each node.
@@ -285,15 +313,17 @@ class RunFiles(Observer):
         If an error closes the ``stack``, it is written as the last event of each node.
         """
         # States and models hold statistics of the other sites, which those sites do not disclose to anybody else.
-        mode = PRIVATE if self._plan.pool.min_count > 1 else 0o666
-        files = self._files = HostFiles(self.folder, self._run, mode, self._stamp)
+        mode = PRIVATE_MODE if self._plan.pool.min_count > 1 else 0o666
+        files = self._files = HostFiles(self.folder, self._run_number, mode, self._stamp)
         stack.callback(files.close)
-        self._checkpoints = Checkpointer(files, backend.reached_by_all, self._plan.run_identity)
-        recorders = backend.together(lambda: begin_all(files, self._plan, backend.nodes, self._number, self._resumed))
+        self._checkpoints = Checkpointer(files, backend.find_common_round, self._plan.run_identity)
+        recorders = backend.together(
+            lambda: start_recorders(files, self._plan, backend.nodes, self._start_number, self._resume_round)
+        )
         self._nodes = backend.nodes
         self._recorders = {node.view.rank: recorder for node, recorder in zip(backend.nodes, recorders, strict=True)}
-        for rank in self._recorders if self._resumed is not None else ():
-            (self.folder / unwritten_marker(rank)).unlink(missing_ok=True)
+        for rank in self._recorders if self._resume_round is not None else ():
+            (self.folder / name_unwritten_marker(rank)).unlink(missing_ok=True)
 
         def close_files(kind: object, error: BaseException | None, _: object) -> None:
             self.unwritten = isinstance(error, ResultsError) and isinstance(error.__cause__, OSError)
@@ -302,11 +332,11 @@ class RunFiles(Observer):
                     recorder.__exit__(kind, error, None)
                 return
             for rank, recorder in self._recorders.items():
-                is_first(self.folder, unwritten_marker(rank))
+                is_first_to_claim(self.folder, name_unwritten_marker(rank))
                 with suppress(ResultsError):
                     recorder.__exit__(kind, error, None)
             if len(recorders) < self._plan.topology.size:
-                raise ResultsError(f"{self._name([*self._recorders])}: {error}") from error
+                raise ResultsError(f"{self._describe_sites([*self._recorders])}: {error}") from error
 
         stack.push(close_files)
 
@@ -314,7 +344,9 @@ class RunFiles(Observer):
         """Write the evaluation into the log of each node."""
         recorders = [self._recorders[node.view.rank] for node in evaluation.nodes]
         extra_fields = [{"clock": clock} for clock in evaluation.clocks] or [{}] * len(recorders)
-        record_all(recorders, evaluation.round, evaluation.numbers, evaluation.of_all(observe), extra_fields)
+        record_evaluations(
+            recorders, evaluation.round, evaluation.numbers, evaluation.map_nodes(collect_diagnostics), extra_fields
+        )
 
     def note(self, event: str, about: Collection[int] | None, **values: Any) -> None:
         """Write an event other than an evaluation; see ``Run.note``."""
@@ -324,24 +356,24 @@ class RunFiles(Observer):
             for rank in recorder.neighbours.intersection(about or ()):
                 recorder.note(event, neighbour=rank, **values)
 
-    def lose(self) -> None:
+    def mark_lost_rank(self) -> None:
         """Create the marker file that shows a resumed run that ranks may have continued without a lost rank."""
-        is_first(self.folder, loss_marker(self._run))
+        is_first_to_claim(self.folder, format_loss_marker_name(self._run_number))
 
-    def is_first(self, topic: str) -> bool:
+    def is_first_to_report(self, topic: str) -> bool:
         """Create the marker file of a topic, and return whether this process is the first of this start to do so."""
-        return is_first(self.folder, f".{topic}.{self._number}")
+        return is_first_to_claim(self.folder, f".{topic}.{self._start_number}")
 
     def save(self, states: States, twin: Iterable[tuple[str, bytes]] = ()) -> None:
         """Write a checkpoint of all nodes, with the files of their silent ``twin`` as pairs of name and content."""
         self._checkpoints.save(*states, beside=twin)
 
-    def add_final(self, members: Iterable[tuple[str, bytes]]) -> None:
+    def add_final_files(self, members: Iterable[tuple[str, bytes]]) -> None:
         """Write further files, given as pairs of name and content, beside the final states."""
-        with writing(self.folder):
+        with translate_write_errors(self.folder):
             self._files.add_all(members)
 
-    def stop(self, states: States, signal: str) -> None:
+    def log_stop(self, states: States, signal: str) -> None:
         """Write the last event of a run that is stopped."""
         for recorder, state in zip(self._recorders.values(), states, strict=True):
             recorder.note("stopped", round=state.view.round, signal=signal)
@@ -350,11 +382,11 @@ class RunFiles(Observer):
         """Write the final states, the models and the last events, and before them the record of a fit."""
         if self._is_fit:
             from dmtl.results._model.fit_record import write_fit_record  # Other runs need not load these two.
-            from dmtl.results._model.validation import describe_fit
+            from dmtl.results._model.validation import collect_fit_results
 
-            self.fit = describe_fit(self._plan, self._nodes, states)
+            self.fit = collect_fit_results(self._plan, self._nodes, states)
             write_fit_record(self.folder, self._plan.held[0], self.fit.record)
-        finish_all(list(self._recorders.values()), states, influences, self.fit.models if self.fit else None)
+        write_final_results(list(self._recorders.values()), states, influences, self.fit.models if self.fit else None)
 
 
 class RunningFiles(RunFiles):
@@ -362,16 +394,16 @@ class RunningFiles(RunFiles):
 
     def __init__(self, plan: Plan, first_round: int) -> None:
         super().__init__(plan)
-        self._number = last_start(self.folder)
-        self._resumed = first_round
+        self._start_number = find_last_start_number(self.folder)
+        self._resume_round = first_round
         files = choose_files(self.folder)
-        self._run = files.number or self._number
+        self._run_number = files.number or self._start_number
         self._stamp = files.latest_stamp
-        self.uneven = True
+        self.has_uneven_rounds = True
 
     def find_last_start(self) -> int:
         """Return the number of the start that this rank joins."""
-        return self._number
+        return self._start_number
 
     def check(self, backend: Backend, run: Run, last: int) -> bool:
         """Return True without any check, because the neighbours have compared this run with theirs."""

@@ -27,24 +27,24 @@ from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.algorithms.coupled._privacy import draw_noise_from
 from dmtl.core.growth import Growth
 from dmtl.core.node import Node
-from dmtl.experiment._defence.twin_plan import needs_twin
+from dmtl.experiment._defence.twin_plan import is_twin_needed
 from dmtl.experiment.plan import Plan
 from dmtl.results._sites import Site, find_gaps, name_sites
-from dmtl.results.earlier.corrections import correction
-from dmtl.runtime._node_batches import round_of, start_nodes
+from dmtl.results.earlier.corrections import describe_correction
+from dmtl.runtime._node_batches import get_round, start_nodes
 from dmtl.runtime._screen_watch import ScreenWatch
 from dmtl.runtime._silent_twin import SilentTwin
-from dmtl.runtime._site_log import keep_at_site
+from dmtl.runtime._site_log import write_site_log
 from dmtl.runtime._site_secret import choose_noise_key
-from dmtl.runtime.abilities import NO_FOLDER, ONE_PROCESS, VIRTUAL_CLOCK, Way, check
-from dmtl.runtime.backend import Backend, States, minimises
+from dmtl.runtime.abilities import NO_FOLDER, ONE_PROCESS, VIRTUAL_CLOCK, UnsupportedFeatures, check_features
+from dmtl.runtime.backend import Backend, States, is_minimising_loss
 from dmtl.runtime.deaths import Deaths
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import History, Message, Observer, Outcome, Reason
 from dmtl.runtime.progress import ProgressBar
 from dmtl.runtime.run_files import RunFiles
-from dmtl.runtime.signals import next_checkpoint
-from dmtl.runtime.simulated import have_terminated
+from dmtl.runtime.signals import find_next_checkpoint
+from dmtl.runtime.simulated import has_method_terminated
 
 __all__ = ["Runner", "describe_target"]
 
@@ -69,7 +69,7 @@ class Runner:
         history: bool = False,
         signals: bool = False,
         progress: bool = True,
-        ways: Sequence[Way] = (),
+        ways: Sequence[UnsupportedFeatures] = (),
         measures_attack: bool = False,
     ) -> None:
         """Prepare a run. Without a ``backend`` all ranks are in this process, and without ``files`` nothing is written.
@@ -93,12 +93,12 @@ class Runner:
         config = plan.config
         bar = ProgressBar(config.rounds, self._shows_progress, bool(config.stop), bool(config.personalise))
         self._observers = [*observers, self._history, bar] if self._history else [*observers, bar]
-        self._signals = signals
-        self._ways = ways
+        self._handles_signals = signals
+        self._restrictions = ways
         self._measures_attack = measures_attack or files is not None
         self._twin: SilentTwin | None = None
         self._stack = ExitStack()
-        self._connected = False
+        self._is_connected = False
         self._growth: dict[int, Growth] = {}
         self._last_evaluation: Evaluation | None = None
         """The previous evaluation, which is kept only for methods whose models rarely change."""
@@ -118,10 +118,10 @@ class Runner:
     @property
     def round(self) -> int:
         """The number of rounds that are done."""
-        return round_of(self.states)
+        return get_round(self.states)
 
     @property
-    def writes(self) -> bool:
+    def has_folder(self) -> bool:
         """Whether the run has a folder."""
         return self.files is not None
 
@@ -136,17 +136,17 @@ class Runner:
         """
 
         def run_process() -> Outcome:
-            is_simulated = ONE_PROCESS in self.backend.ways(self.plan)
+            is_simulated = ONE_PROCESS in self.backend.list_unsupported_features(self.plan)
             key, warning = choose_noise_key(self.plan, is_simulated, bool(self.files and self.files.resume))
             with self, draw_noise_from(key):
-                self._begin(self._measures_attack and self.backend.plays_twin and needs_twin(self.plan))
+                self._start_run(self._measures_attack and self.backend.plays_twin and is_twin_needed(self.plan))
                 if warning:  # Each real site has its own secret, so each shows its own warning.
-                    self.tell(warning, warning=True, urgent=self.backend.first or not is_simulated)
+                    self.notify(warning, warning=True, urgent=self.backend.first or not is_simulated)
                 with self._time_last_steps():
                     self.advance(self.plan.config.rounds)
                     return self.finish()
 
-        if not self._check():
+        if not self._check_run():
             return Outcome((), {}, tuple(self.warnings), "rounds", self.plan.config.rounds)
         outcome = self.backend.launch(self, run_process)
         return self._report_ending(outcome) if judge else outcome
@@ -159,12 +159,12 @@ class Runner:
 
         clock = LastStepClock(self.nodes, self._twin is not None, tuple(self._observers))
         self._observers.insert(0, clock)
-        return clock.watch()
+        return clock.time_last_steps()
 
     def open(self) -> None:
         """Check the run and prepare its first round, for a caller that then calls ``advance``."""
-        self._check()
-        self._begin()
+        self._check_run()
+        self._start_run()
 
     def __enter__(self) -> Self:
         return self
@@ -173,82 +173,82 @@ class Runner:
         try:
             self._stack.__exit__(kind, error, trace)
         finally:  # The files are closed first, because the backend may end this process.
-            if error is not None and self._connected:
-                self._report(is_finished=False)
-                self.backend.fail(error)
+            if error is not None and self._is_connected:
+                self._report_status(is_finished=False)
+                self.backend.exit_after_error(error)
 
-    def _check(self) -> bool:
+    def _check_run(self) -> bool:
         """Check the backend's features and the run folder, and return whether there is anything to run."""
-        restrictions = [*self._ways, *self.backend.ways(self.plan)]
+        restrictions = [*self._restrictions, *self.backend.list_unsupported_features(self.plan)]
         if self.files is None:
             restrictions.append(NO_FOLDER)
         is_resuming = bool(self.states or (self.files and self.files.resume))
 
         def check_locally() -> int:
-            check(self.plan, restrictions, is_resuming)
+            check_features(self.plan, restrictions, is_resuming)
             self.backend.open(self.plan)
             return self.files.find_last_start() if self.files else 0
 
         _, last_starts = self.backend.gather_results(check_locally)
         return self.files is None or self.files.check(self.backend, self, max(last_starts))
 
-    def _begin(self, with_twin: bool = False) -> None:
+    def _start_run(self, with_twin: bool = False) -> None:
         """Load or make the states, open the files, connect to the other processes, and evaluate the initial models."""
         files = self.files
         resumed_states = self.states
         if files and files.resume and not resumed_states:
             resumed_states = self.backend.together(lambda: files.load(self.nodes))
-        self._nodes = {node.view.rank: node for node in self.nodes}
+        self._nodes_by_rank = {node.view.rank: node for node in self.nodes}
         if files and files.resume:
             saved_models = {state.view.rank: state.model for state in resumed_states}
             self.nodes[0].algorithm._resume(saved_models, self.backend.gather_hashes)
         if files:
-            self._open(files)
+            self._open_files(files)
         for observer in self._observers:
             observer.on_begin()
-        self._tell_notes()
+        self._report_plan_notes()
         for observer in self._observers:
             self._stack.callback(observer.close)
         if with_twin and (not resumed_states or (files and files.resume)):
-            self._twin = SilentTwin(self, self.backend, round_of(resumed_states) if resumed_states else 0)
+            self._twin = SilentTwin(self, self.backend, get_round(resumed_states) if resumed_states else 0)
             self._stack.callback(self._twin.leave)
-        self._connected = True
-        self._screen_watch = ScreenWatch(self.plan, self.nodes, round_of(resumed_states) if resumed_states else 0)
+        self._is_connected = True
+        self._screen_watch = ScreenWatch(self.plan, self.nodes, get_round(resumed_states) if resumed_states else 0)
         self._deaths = Deaths(self.plan, self.backend, files)
-        self.states = self._deaths.prepare(resumed_states or start_nodes(self.nodes))
+        self.states = self._deaths.prepare_states(resumed_states or start_nodes(self.nodes))
         self.backend.connect(self, self.states, self._stack)
         if self._twin:
             self._twin.connect()
-        if self._signals and self.backend.handles_signals:
+        if self._handles_signals and self.backend.handles_signals:
             self._stack.enter_context(self.backend.signals)
         if not resumed_states:
             self.evaluate(self.states)
         elif not files:
-            self._remember(Evaluation(self.nodes, self.states))
+            self._track_losses(Evaluation(self.nodes, self.states))
 
-    def _tell_notes(self) -> None:
+    def _report_plan_notes(self) -> None:
         """Pass the plan's notes and warnings about the data and the settings to the observers."""
-        if self.backend.first and (correction_warning := correction(self.plan, self.nodes[0])):
-            self.tell(correction_warning, warning=True, urgent=True)
+        if self.backend.first and (correction_warning := describe_correction(self.plan, self.nodes[0])):
+            self.notify(correction_warning, warning=True, urgent=True)
         graph_file_note = getattr(self.plan.topology.given, "graph", {}).get("as_read")
         for note in filter(None, [graph_file_note, *self.plan.pool.notes[:-1], describe_target(self.plan)]):
-            self.tell(note)
+            self.notify(note)
         for warning in (*self.plan.warnings, *self.plan.data_warnings()):
-            self.tell(warning, warning=True)
+            self.notify(warning, warning=True)
         # Private notes are for the sites of this process. If the output leaves the machine, the notes go into a private
         # log, and only its path is shown.
         ranks = [node.view.rank for node in self.nodes]
         notes = self.plan.private_notes(ranks)
         if self.backend.private_output:
             for note in notes:
-                self.tell(note, urgent=not self.backend.first)
+                self.notify(note, urgent=not self.backend.first)
         elif notes:
             folder = self.files.folder if self.files else Path()
             text = f"there are notes on the data of {name_sites(ranks, {})}, which stay at their site."
-            self.tell(f"{text} {keep_at_site(folder, ranks[0], notes)}", urgent=True)
+            self.notify(f"{text} {write_site_log(folder, ranks[0], notes)}", urgent=True)
 
-    def _open(self, files: RunFiles) -> None:
-        self.claim()
+    def _open_files(self, files: RunFiles) -> None:
+        self.claim_folder()
         files.open(self.backend, self._stack)
         self._observers.insert(0, files)
 
@@ -257,53 +257,53 @@ class Runner:
         self.files = files
         _, last_starts = self.backend.gather_results(files.find_last_start)
         files.check(self.backend, self, max(last_starts))
-        self._open(files)
+        self._open_files(files)
         files.on_evaluation(Evaluation(self.nodes, initial_states))
 
     def advance(self, end_round: int) -> None:
         """Run rounds until ``end_round`` are done in total, the method terminates, or the run is stopped."""
         checkpoint_interval = self.plan.config.checkpoint_every
-        while self.round < end_round and not (self.backend.signal or self._deaths.stops):
-            next_stop = next_checkpoint(self.round, checkpoint_interval, end_round)
+        while self.round < end_round and not (self.backend.signal or self._deaths.halt_reason):
+            next_stop = find_next_checkpoint(self.round, checkpoint_interval, end_round)
             self.backend.signals.set_stop(next_stop)
-            self.states = self._deaths.sound(self.backend.play(self.states))
+            self.states = self._deaths.roll_back_if_halted(self.backend.run_rounds(self.states))
             if checkpoint_interval and self.round % checkpoint_interval == 0:
                 self.save(self.states)
-            if self.round < next_stop or have_terminated(self.nodes, self.states):
+            if self.round < next_stop or has_method_terminated(self.nodes, self.states):
                 break
 
     def finish(self) -> Outcome:
         """Write the last files, disconnect from the other processes, and return the outcome."""
-        if self._find_reason() == "signal" and not self._deaths.stops:
-            self.states = self._deaths.sound(self.backend.stop_together(self.states))
-        reason = self._find_reason()
+        if self._find_end_reason() == "signal" and not self._deaths.halt_reason:
+            self.states = self._deaths.roll_back_if_halted(self.backend.run_to_common_stop(self.states))
+        reason = self._find_end_reason()
         is_finished = reason not in ("signal", "left")
         ending = ""
         influences = {}
         if self._twin and reason in ("rounds", "goal"):
             if self.files:
-                self.files.add_final(self._twin.pack(self.round, is_final=True))
+                self.files.add_final_files(self._twin.pack(self.round, is_final=True))
             influences = self._twin.finish(self.states)
-        if screen_warning := self._screen_watch.describe_neglect(self.round):
-            self.tell(screen_warning, warning=True)
+        if screen_warning := self._screen_watch.describe_unused_screen(self.round):
+            self.notify(screen_warning, warning=True)
             self.note(Kind.UNASKED.value)
-        if timeline := self.backend.timeline():
+        if timeline := self.backend.build_timeline():
             self.note("timeline", **timeline)
         if is_finished:
-            if self._finish_models() or self._deaths.stops:
+            if self._finish_models() or self._deaths.halt_reason:
                 self._evaluate(self.states, is_last=True)
             self._deaths.report(self, self.states)
             if self.files:
                 self.files.finish(self.states, influences)
-            ending = "" if reason == "death" else self._tell_goal()
+            ending = "" if reason == "death" else self._report_goal()
         else:
-            self._stop(Signals(self.backend.signal).name if self.backend.signal else "")
+            self._save_stopped_run(Signals(self.backend.signal).name if self.backend.signal else "")
         if self._twin:
             self._twin.leave()
-        self._report(is_finished)
+        self._report_status(is_finished)
         self.backend.leave(self.states)
         unconverged_note = ending if self.plan.config.stop and reason != "goal" else ""
-        history = self._history.arrays() if self._history else {}
+        history = self._history.to_arrays() if self._history else {}
         folder = self.files.folder if self.files else None
         outcome = Outcome(
             self.states,
@@ -331,7 +331,7 @@ class Runner:
         self.states = [state._replace(model=model) for state, model in pairs]
         return True
 
-    def _report(self, is_finished: bool) -> None:
+    def _report_status(self, is_finished: bool) -> None:
         """Pass this process's final status to the backend. ``is_finished`` means that it has written its models."""
         view = self.nodes[0].view
         neighbours = sorted({*view.sources, *view.targets})
@@ -348,14 +348,14 @@ class Runner:
         return any(gap.end is None and gap.kind == Kind.SILENCE and gap.neighbour not in byzantine for gap in gaps)
 
     @property
-    def halted(self) -> bool:
+    def is_halted(self) -> bool:
         """Whether the run cannot go on without a rank that it has lost."""
-        return self._find_reason() == "death"
+        return self._find_end_reason() == "death"
 
-    def _find_reason(self) -> Reason:
+    def _find_end_reason(self) -> Reason:
         if not self.backend.signal and self._deaths.has_halted(self.states):
             return "death"
-        if have_terminated(self.nodes, self.states):
+        if has_method_terminated(self.nodes, self.states):
             return "goal"
         if self.round >= self.plan.config.rounds:
             return "rounds"
@@ -365,17 +365,17 @@ class Runner:
             return "left"
         return "time" if self.plan.config.seconds else "rounds"
 
-    def _stop(self, signal: str) -> None:
+    def _save_stopped_run(self, signal: str) -> None:
         """Save the states of a stopped run if it can be resumed, log the stop, and say how to resume."""
-        is_resumable = VIRTUAL_CLOCK not in self.backend.ways(self.plan)
+        is_resumable = VIRTUAL_CLOCK not in self.backend.list_unsupported_features(self.plan)
         if is_resumable:
             self.save(self.states)
         if self.files:
-            self.files.stop(self.states, signal)
+            self.files.log_stop(self.states, signal)
             if is_resumable and self.backend.first and self.backend.says_stop:
-                self.tell(self.backend.describe_stop(self.round), urgent=True)
+                self.notify(self.backend.describe_stop(self.round), urgent=True)
 
-    def _tell_goal(self) -> str:
+    def _report_goal(self) -> str:
         """Report and return a sentence on how near the run came to its stopping criterion, or an empty string."""
         algorithm = self.nodes[0].algorithm
         model = self.states[0].model
@@ -393,7 +393,7 @@ class Runner:
         if not goal_status:
             return ""
         text = f"{'stopped after' if has_terminated else 'did not terminate within'} {self.round} rounds: {goal_status}"
-        self.tell(text)
+        self.notify(text)
         return text
 
     def _report_ending(self, outcome: Outcome) -> Outcome:
@@ -408,9 +408,9 @@ class Runner:
         plan = self.plan
         if self.files:
             ending = read_ending(
-                self.files.folder, plan.topology.size, plan.byzantine, plan.last_third, minimises(plan)
+                self.files.folder, plan.topology.size, plan.byzantine, plan.last_third, is_minimising_loss(plan)
             )
-        elif minimises(plan):
+        elif is_minimising_loss(plan):
             keys = ("stream", "start_from", "rounds", "personalise", "stop", "tune")
             settings = {key: getattr(plan.config, key) for key in keys}
             is_complete = outcome.round == plan.config.rounds
@@ -420,41 +420,43 @@ class Runner:
             )
         else:
             ending = Ending()
-        for text, is_warning in ending.lines():
-            self.tell(text, is_warning)
+        for text, is_warning in ending.list_lines():
+            self.notify(text, is_warning)
         unconverged = outcome.unconverged or ending.unconverged
         return outcome._replace(warnings=tuple(self.warnings), unconverged=unconverged, falling=ending.falling)
 
-    def claim(self) -> None:
+    def claim_folder(self) -> None:
         """Claim the run folder for this job, if the run has one."""
         if self.files:
-            self.files.claim(self.backend)
+            self.files.claim_folder(self.backend)
 
     def evaluate(self, states: States) -> None:
         """Pass the models of some nodes to the observers; raise DivergedError if a loss grows without bound."""
-        if not self._deaths.stops:  # Otherwise the states are of a round in which a message was missing.
+        if not self._deaths.halt_reason:  # Otherwise the states are of a round in which a message was missing.
             self._evaluate(states)
 
     def _evaluate(self, states: States, is_last: bool = False) -> None:
-        nodes = self.nodes if len(states) == len(self.nodes) else [self._nodes[state.view.rank] for state in states]
+        nodes = (
+            self.nodes if len(states) == len(self.nodes) else [self._nodes_by_rank[state.view.rank] for state in states]
+        )
         if self._growth and not all(node.task.has_news for node in nodes):  # A user's loop has logged nothing.
             states = [state for node, state in zip(nodes, states, strict=True) if node.task.has_news]
-            nodes = [self._nodes[state.view.rank] for state in states]
+            nodes = [self._nodes_by_rank[state.view.rank] for state in states]
         if not nodes:
             return
-        evaluation = Evaluation(nodes, states, self.backend.clocks(states))
+        evaluation = Evaluation(nodes, states, self.backend.get_virtual_times(states))
         if self.plan.config.curve_rows:
             from dmtl.runtime._sampled_evaluation import SampledEvaluation  # Other runs need not load it.
 
             evaluation = SampledEvaluation(nodes, states, evaluation.clocks, self.plan, is_last)
         elif all(node.algorithm._keeps_model for node in nodes):
-            evaluation.reuse(self._last_evaluation)
+            evaluation.reuse_metrics(self._last_evaluation)
             self._last_evaluation = evaluation
         for observer in self._observers:
             observer.on_evaluation(evaluation)
-        self._remember(evaluation)
+        self._track_losses(evaluation)
 
-    def _remember(self, evaluation: Evaluation) -> None:
+    def _track_losses(self, evaluation: Evaluation) -> None:
         """Check the losses for divergence, and store those that the final assessment needs."""
         # An attack may make the method's models diverge. The personalising step then falls back on the rank's own rows.
         survives_growth = self.plan.config.personalise and self.plan.byzantine
@@ -462,7 +464,7 @@ class Runner:
             rank = node.view.rank
             if rank not in self._growth:
                 self._growth[rank] = Growth(node.algorithm, self.plan.config.rounds)
-            if not (self._growth[rank].is_calm(loss) or survives_growth):
+            if not (self._growth[rank].record_if_below_limit(loss) or survives_growth):
                 self._growth[rank].check(evaluation.states[index], loss)
             if rank not in self.plan.byzantine:
                 self._first_losses.setdefault(rank, float(loss))
@@ -474,7 +476,7 @@ class Runner:
     def save(self, states: States) -> None:
         """Write a checkpoint, if there is a folder."""
         if self.files:
-            self.files.save(states, self._twin.pack(round_of(states)) if self._twin else ())
+            self.files.save(states, self._twin.pack(get_round(states)) if self._twin else ())
 
     def note(self, event: str, about: Collection[int] | None = None, **values: Any) -> None:
         """Write an event, if there is a folder; see ``Run.note``."""
@@ -484,11 +486,11 @@ class Runner:
             neighbours = about or [values["neighbour"]]
             self._edge_events += [{**values, "event": event, "neighbour": rank} for rank in neighbours]
             if event == "lost":
-                self._deaths.lose(neighbours, values["round"])
+                self._deaths.record_lost_ranks(neighbours, values["round"])
         if self.files:
             self.files.note(event, about, **values)
 
-    def tell(self, text: str, warning: bool = False, urgent: bool = False) -> None:
+    def notify(self, text: str, warning: bool = False, urgent: bool = False) -> None:
         """Pass a ``Message`` to the observers, and keep it for the outcome if it is a warning.
 
         Only the first process passes on messages that are not ``urgent``.

@@ -10,7 +10,7 @@ from typing import Any
 
 from dmtl.core.loop import Stop
 
-__all__ = ["SIGNALS", "StopSignals", "next_checkpoint"]
+__all__ = ["SIGNALS", "StopSignals", "find_next_checkpoint"]
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1)
 """The signals that batch systems, users and launchers send. mpirun forwards SIGUSR1 and waits; after one of the others
@@ -31,19 +31,19 @@ class StopSignals:
         self.number = 0
         """The number of the first signal, or 0 if none has arrived."""
         self._stop = stop
-        self._earliest = find_earliest_stop
+        self._find_earliest_stop = find_earliest_stop
         self._on_signal = on_signal
         self.round = 0
         """The first round before which the loop could stop when that signal arrived."""
-        self._before: dict[int, Any] = {}
+        self._previous_handlers: dict[int, Any] = {}
 
     def __enter__(self) -> StopSignals:
         if threading.current_thread() is threading.main_thread():  # Only this thread may set handlers.
-            self._before = {number: signal.signal(number, self._handle) for number in SIGNALS}
+            self._previous_handlers = {number: signal.signal(number, self._handle_signal) for number in SIGNALS}
         return self
 
     def __exit__(self, *_: object) -> None:
-        for number, handler in self._before.items():
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
 
     @property
@@ -57,19 +57,19 @@ class StopSignals:
         if self.number:  # It is read after the stop round is set, because a signal may come in between.
             self._stop.round = min(round, self.round)
 
-    def _handle(self, number: int, frame: FrameType | None) -> None:
+    def _handle_signal(self, number: int, frame: FrameType | None) -> None:
         if self.number:
             if number == signal.SIGINT:
                 raise KeyboardInterrupt
             return
-        self.round = self._earliest()
+        self.round = self._find_earliest_stop()
         self._stop.round = min(self._stop.round, self.round)
         self.number = number  # This comes last, because ``set_stop`` reads ``round`` only if it is set.
         if self._on_signal:
             self._on_signal(self.round, number)
 
 
-def next_checkpoint(finished_rounds: int, every: int, rounds: int) -> int:
+def find_next_checkpoint(finished_rounds: int, every: int, rounds: int) -> int:
     """Return the round of the next checkpoint after ``finished_rounds``, or ``rounds`` if that comes first.
 
     ``every`` is the number of rounds between checkpoints, or 0 for a run without checkpoints.

@@ -15,16 +15,16 @@ import numpy as np
 from dmtl.core._batched.ragged import Layout
 from dmtl.core._batched.values import from_batch
 from dmtl.core.errors import ConfigError, DivergedError
-from dmtl.core.loop import Stop, due
-from dmtl.core.mailbox import find_silent, inbox_of
+from dmtl.core.loop import Stop, is_record_due
+from dmtl.core.mailbox import find_silent, make_inbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Outbox
 from dmtl.runtime._joint import JointNodes
-from dmtl.runtime._node_batches import BatchStates, NodeBatch, States, form_batches, round_of
+from dmtl.runtime._node_batches import BatchStates, NodeBatch, States, form_batches, get_round
 from dmtl.runtime._similar_nodes import group_by_degree
 from dmtl.runtime.board import Board, Link, Reader, Writer
 
-__all__ = ["Border", "LocalRound", "RecordRank", "connect_nodes", "have_terminated", "run_nodes"]
+__all__ = ["Border", "LocalRound", "RecordRank", "connect_nodes", "has_method_terminated", "run_nodes"]
 
 RecordRank = Callable[[int, NodeState], None]
 """A callback that receives a rank and its state after a round."""
@@ -54,17 +54,17 @@ def run_nodes(
                 record(rank, state)
     stop = stop or Stop(rounds)
     round = states[0].view.round
-    has_terminated = have_terminated(nodes, states)
+    has_terminated = has_method_terminated(nodes, states)
     if round >= stop.round or has_terminated:
         return list(states)
     driver = connect_nodes(nodes, states)
     while round < stop.round and not has_terminated:
-        states = driver.play(states)
+        states = driver.run_round(states)
         round += 1
         if watch:
             watch(states)
-        has_terminated = have_terminated(nodes, states)
-        if has_terminated or due(round, every, rounds):
+        has_terminated = has_method_terminated(nodes, states)
+        if has_terminated or is_record_due(round, every, rounds):
             if evaluate:
                 evaluate(states)
             if record:
@@ -80,11 +80,11 @@ def connect_nodes(nodes: Sequence[Node], states: Sequence[NodeState]) -> JointNo
     return LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
 
 
-def have_terminated(nodes: Iterable[Node], states: Iterable[NodeState]) -> bool:
+def has_method_terminated(nodes: Iterable[Node], states: Iterable[NodeState]) -> bool:
     """Return whether the method has terminated on all of the ``nodes``."""
-    if isinstance(states, States) and states.batched and (first_batch := states.batched[0]).together is not None:
+    if isinstance(states, States) and states.batched and (first_batch := states.batched[0]).joined is not None:
         try:
-            if not first_batch.batch.node.algorithm.done(first_batch.together.model):
+            if not first_batch.batch.node.algorithm.done(first_batch.joined.model):
                 return False
         except Exception as error:  # The members may differ, so they are asked one by one below.
             first_batch.batch.log_fallback("the test for termination", error)
@@ -123,8 +123,8 @@ class _Port:
         is_late = [self.rushes and source in rushing for node in nodes for source in node.view.sources]
         self._ages = np.array(is_late, np.int64)
         self._ages.flags.writeable = False
-        self._complete = inbox_of(self._layout.unflatten(self._block), self._layout.tail.unflatten(self._ages))
-        self.inbox = self._complete
+        self._complete_inbox = make_inbox(self._layout.unflatten(self._block), self._layout.tail.unflatten(self._ages))
+        self.inbox = self._complete_inbox
 
     @cached_property
     def _member_writers(self) -> list[Writer]:
@@ -139,18 +139,18 @@ class _Port:
         else:
             self._writer.post(outgoing_messages)
         if self.rushes:  # A rushing node has already received, so its inbox lacks only its own vectors.
-            self._block[self._layout.starts] = self._writer.get_common()
+            self._block[self._layout.starts] = self._writer.get_common_messages()
         return state
 
     def receive(self) -> None:
         """Fill ``inbox`` from the board. That overwrites the last round's messages."""
         self._reader.read(self._block)
-        self.inbox = self._complete
+        self.inbox = self._complete_inbox
         is_silent = find_silent(self._block)
         if np.count_nonzero(is_silent):
             ages = np.where(is_silent[self._layout.tail_entries], -1, self._ages)
             ages.flags.writeable = False
-            self.inbox = self._complete._replace(age=self._layout.tail.unflatten(ages))
+            self.inbox = self._complete_inbox._replace(age=self._layout.tail.unflatten(ages))
 
 
 class LocalRound:
@@ -167,9 +167,9 @@ class LocalRound:
             board = self._boards[nodes[rank].message_format]
             last_messages = states[rank].channel.sent if states[rank].view.round else None
             Writer(board, [nodes[rank]]).post(Outbox((), board.silence if last_messages is None else last_messages))
-        self._connect(form_batches(nodes.values()))
+        self._make_ports(form_batches(nodes.values()))
 
-    def _connect(self, batches: list[NodeBatch]) -> None:
+    def _make_ports(self, batches: list[NodeBatch]) -> None:
         self.batches = batches
         self._indices = {rank: index for index, rank in enumerate(self.nodes)}
         batched_ranks = {node.view.rank for batch in batches for node in batch.nodes}
@@ -179,17 +179,17 @@ class LocalRound:
         self._ports += [_Port(self._boards[batch.nodes[0].message_format], batch, self._rushing) for batch in batches]
 
     def round(self, states: list[NodeState]) -> None:
-        """Run one round and update ``states``, which are in the order of the nodes. ``LocalRound.play`` is faster."""
-        states[:] = self.play(states)
+        """Run one round and update ``states``, which has the order of the nodes. ``LocalRound.run_round`` is faster."""
+        states[:] = self.run_round(states)
 
-    def play(self, states: Sequence[NodeState]) -> States:
+    def run_round(self, states: Sequence[NodeState]) -> States:
         """Return the states after one round, in the order of the nodes.
 
         The call is fastest if ``states`` is the result of the previous call.
         """
         if any(batch.needs_one_degree for batch in self.batches):
             self._divide_by_degree()
-        states_after_send = self._exchange(self._divide_states(states))
+        states_after_send = self._exchange_messages(self._divide_states(states))
         try:
             new_states = [
                 port.sender.step(state, port.inbox) for port, state in zip(self._ports, states_after_send, strict=True)
@@ -197,7 +197,7 @@ class LocalRound:
         except DivergedError:
             self._raise_first_divergence(states_after_send)
             raise
-        return self._join_states(new_states, round_of(states) + 1)
+        return self._join_states(new_states, get_round(states) + 1)
 
     def _divide_by_degree(self) -> None:
         batches_to_divide = [batch for batch in self.batches if batch.needs_one_degree]
@@ -205,7 +205,7 @@ class LocalRound:
         new_batches = [
             NodeBatch(members) for batch in batches_to_divide for members in group_by_degree(batch.nodes, reason)
         ]
-        self._connect([batch for batch in self.batches if batch not in batches_to_divide] + new_batches)
+        self._make_ports([batch for batch in self.batches if batch not in batches_to_divide] + new_batches)
 
     def _divide_states(self, states: Sequence[NodeState]) -> list[Any]:
         """Return the state of each port."""
@@ -214,7 +214,7 @@ class LocalRound:
         states_by_rank = dict(zip(self.nodes, states, strict=True))
         initial_batches = states.batched if isinstance(states, States) and not states.round else ()
         if [part.batch.nodes for part in initial_batches] == [batch.nodes for batch in self.batches]:
-            batch_states = [*map(NodeBatch.take_over, self.batches, initial_batches)]
+            batch_states = [*map(NodeBatch.adopt_states, self.batches, initial_batches)]
         else:
             batch_states = [
                 BatchStates(batch, None, [states_by_rank[node.view.rank] for node in batch.nodes])
@@ -226,18 +226,18 @@ class LocalRound:
         single_states = dict(zip(self._single_ranks, states, strict=False))
         return States(self._indices, single_states, states[len(single_states) :], round)
 
-    def _exchange(self, states: list[Any]) -> list[Any]:
+    def _exchange_messages(self, states: list[Any]) -> list[Any]:
         """Let all ports send and receive, and return the states from which they step."""
         ports = self._ports
         states = [state if port.rushes else port.send(state) for port, state in zip(ports, states, strict=True)]
         if self._rushing:
             # The board now has the new messages of the others, and the last round's messages of the rushing ranks.
-            self._deliver(to_rushing=True)
+            self._deliver_messages(to_rushing=True)
             states = [port.send(state) if port.rushes else state for port, state in zip(ports, states, strict=True)]
-        self._deliver(to_rushing=False)
+        self._deliver_messages(to_rushing=False)
         return states
 
-    def _deliver(self, to_rushing: bool) -> None:
+    def _deliver_messages(self, to_rushing: bool) -> None:
         if self._border:
             self._border.swap(next(iter(self._boards.values())))
         for port in self._ports:

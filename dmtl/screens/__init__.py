@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
+from dmtl.core.lazy import make_lazy_exports
 
 COMPONENTS = {
     "pre-screen": {
@@ -88,4 +88,4 @@ if TYPE_CHECKING:
     from dmtl.screens.ubar import UBAR as UBAR
     from dmtl.screens.w_msr import WMSR as WMSR
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS)
+    __getattr__, __dir__, __all__ = make_lazy_exports(__name__, COMPONENTS)

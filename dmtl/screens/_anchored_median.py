@@ -9,7 +9,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._ordering import middle_mean
+from dmtl.screens._ordering import average_middle_values
 
 __all__ = ["AnchoredMedian"]
 
@@ -59,5 +59,5 @@ class AnchoredMedian(Screen):
         if len(rows) == 2:
             median = Mixed(rows[0], np.zeros(1, rows.dtype, like=rows))
         else:
-            median = middle_mean(rows, (len(rows) - 1) // 2, len(rows) // 2, trimmed=False)
+            median = average_middle_values(rows, (len(rows) - 1) // 2, len(rows) // 2, trimmed=False)
         return median._replace(value=median.value + self.tie * (anchor - median.value), memory=Memory(anchor, True))

@@ -10,47 +10,54 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._donation import output_buffer, take_row
-from dmtl.core.mailbox import weighted_sum
+from dmtl.core._donation import get_output_buffer, take_row
+from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens import compiled
 from dmtl.screens._distances import TILE
-from dmtl.screens._status import codes
+from dmtl.screens._status import make_status_codes
 
-__all__ = ["SLACK", "combined", "gram", "mean_of", "smallest", "squares"]
+__all__ = [
+    "TIE_TOLERANCE",
+    "average_by_shares",
+    "compute_gram",
+    "compute_squared_distances",
+    "compute_weighted_mean",
+    "select_smallest",
+]
 
-SLACK = 1e-9
+TIE_TOLERANCE = 1e-9
 """The relative tolerance within which squared distances or their sums tie. Rounding errors are far smaller."""
-_FAINT = 1e-5
+_CANCELLATION_LIMIT = 1e-5
 """A squared distance below this fraction of the two squared norms has lost too many digits to cancellation."""
-_PROBE = 1024
+_PROBE_COLUMNS = 1024
 """The number of columns sampled to decide whether to centre the rows, which costs half as much as the product."""
-_SMALL = 10**6
+_MAX_SMALL_PRODUCT = 10**6
 """The number of multiplications up to which BLAS does not copy its operands. For a few rows a copy does not pay."""
-_BLOCK = 4
+_BLOCK_ROWS = 4
 """The number of rows in a block, which is multiplied only with the rows up to it to skip most of the upper triangle."""
 
 
-def gram(rows: Mat, indices: NDArray[np.intp] | None = None, plain: bool = False) -> NDArray[np.float64]:
+def compute_gram(rows: Mat, indices: NDArray[np.intp] | None = None, is_uncentred: bool = False) -> NDArray[np.float64]:
     """Return the Gram matrix (n, n) of the rows' differences from the first row.
 
     If ``indices`` is given, only the rows with these indices are used. With ``is_uncentred`` the first row is not
     subtracted. An entry depends only on its own two rows and on the first row, so a huge vector among the other rows
     costs it no accuracy.
     """
-    if indices is None and not plain and compiled.adds(rows, pairs=True):
-        return compiled.products(rows)
+    if indices is None and not is_uncentred and compiled.can_compile_sums(rows, pairs=True):
+        return compiled.compute_inner_products(rows)
     n = len(rows) if indices is None else len(indices)
-    chunk_width = min(max(_SMALL // (_BLOCK * n), 1), 2 * TILE)
+    chunk_width = min(max(_MAX_SMALL_PRODUCT // (_BLOCK_ROWS * n), 1), 2 * TILE)
     width = chunk_width * max(TILE // chunk_width, 1)
     total, scratch = np.zeros((n, n), like=rows), np.empty((n, min(rows.shape[1], width)), like=rows)
     for start in range(0, rows.shape[1], width):
         tile = rows[:, start : start + width]
-        float64_tile = _widen(tile if indices is None else tile[indices], scratch, plain)
+        float64_tile = _convert_tile(tile if indices is None else tile[indices], scratch, is_uncentred)
         total[0, 0] += float64_tile[0] @ float64_tile[0]
-        for low in range(1, n, _BLOCK):
-            high = min(low + _BLOCK, n)
+        for low in range(1, n, _BLOCK_ROWS):
+            high = min(low + _BLOCK_ROWS, n)
             for offset in range(0, float64_tile.shape[1], chunk_width):
                 total[low:high, :high] += (
                     float64_tile[low:high, offset : offset + chunk_width]
@@ -60,7 +67,7 @@ def gram(rows: Mat, indices: NDArray[np.intp] | None = None, plain: bool = False
     return gram_matrix
 
 
-def _widen(tile: Mat, scratch: NDArray[np.float64], is_uncentred: bool) -> NDArray[np.float64]:
+def _convert_tile(tile: Mat, scratch: NDArray[np.float64], is_uncentred: bool) -> NDArray[np.float64]:
     """Return a tile in float64, with its first row subtracted unless ``is_uncentred``, using ``scratch``."""
     if tile.dtype == np.float64 and is_uncentred:
         return tile.astype(np.float64, copy=False)
@@ -74,7 +81,7 @@ def _widen(tile: Mat, scratch: NDArray[np.float64], is_uncentred: bool) -> NDArr
     return float64_tile
 
 
-def squares(rows: Mat) -> NDArray[np.float64]:
+def compute_squared_distances(rows: Mat) -> NDArray[np.float64]:
     """Return the squared distances (m, m) between all rows, each accurate to nine digits whatever the other rows are.
 
     The identity |x_i - x_j|^2 = |z_i|^2 + |z_j|^2 - 2 z_i z_j needs one matrix product for all pairs. It is applied to
@@ -83,16 +90,16 @@ def squares(rows: Mat) -> NDArray[np.float64]:
     that agree far from the local vector. Their products are computed again, centred on one of these rows. Differences
     below 1e-150 count as 0.
     """
-    probe = rows[:, :_PROBE]
+    probe = rows[:, :_PROBE_COLUMNS]
     # A compiled loop centres the rows at no cost.
-    is_centring_costly = probe.shape != rows.shape and not compiled.adds(rows, pairs=True)
-    is_uncentred = is_centring_costly and not _squares_of(gram(probe, plain=True))[1].any()
-    squared_distances, is_inaccurate = _squares_of(gram(rows, plain=is_uncentred))
+    is_centring_costly = probe.shape != rows.shape and not compiled.can_compile_sums(rows, pairs=True)
+    is_uncentred = is_centring_costly and not _convert_gram_to_squares(compute_gram(probe, is_uncentred=True))[1].any()
+    squared_distances, is_inaccurate = _convert_gram_to_squares(compute_gram(rows, is_uncentred=is_uncentred))
     while is_inaccurate.any():
         centre = int(np.argmax(np.count_nonzero(is_inaccurate, axis=1)))
         indices = np.concatenate(([centre], np.flatnonzero(is_inaccurate[centre])))
         block = np.ix_(indices, indices)
-        block_squares, is_still_inaccurate = _squares_of(gram(rows, indices))
+        block_squares, is_still_inaccurate = _convert_gram_to_squares(compute_gram(rows, indices))
         squared_distances[block] = np.where(is_inaccurate[block], block_squares, squared_distances[block])
         # A distance from the centre itself suffers no cancellation.
         is_still_inaccurate[0] = is_still_inaccurate[:, 0] = False
@@ -100,25 +107,25 @@ def squares(rows: Mat) -> NDArray[np.float64]:
     return squared_distances
 
 
-def _squares_of(gram_matrix: NDArray[np.float64]) -> tuple[NDArray[np.float64], NDArray[np.bool_]]:
+def _convert_gram_to_squares(gram_matrix: NDArray[np.float64]) -> tuple[NDArray[np.float64], NDArray[np.bool_]]:
     """Return the squared distances (n, n) for a Gram matrix, and a mask of the entries that lost too many digits."""
     squared_norms = np.diagonal(gram_matrix)
     norm_sums = squared_norms[:, None] + squared_norms
     squared_distances = np.maximum(norm_sums - 2 * gram_matrix, 0.0)
     np.fill_diagonal(squared_distances, 0.0)
-    is_inaccurate = squared_distances < _FAINT * norm_sums
+    is_inaccurate = squared_distances < _CANCELLATION_LIMIT * norm_sums
     np.fill_diagonal(is_inaccurate, False)
     return squared_distances, is_inaccurate
 
 
-def smallest(scores: NDArray[np.float64], count: int) -> NDArray[np.float64]:
+def select_smallest(scores: NDArray[np.float64], count: int) -> NDArray[np.float64]:
     """Return shares that are 1 for the ``count`` smallest scores along the last axis, and 0 for the others.
 
     Scores that tie at the cut-off get equal fractions, so that the shares sum to ``count``.
     """
     cutoff = np.sort(scores, axis=-1)[..., count - 1 : count]
-    is_below_cutoff = scores < cutoff * (1 - SLACK)
-    is_at_cutoff = ~is_below_cutoff & (scores <= cutoff * (1 + SLACK))
+    is_below_cutoff = scores < cutoff * (1 - TIE_TOLERANCE)
+    is_at_cutoff = ~is_below_cutoff & (scores <= cutoff * (1 + TIE_TOLERANCE))
     open_slots = count - is_below_cutoff.sum(axis=-1, keepdims=True)
     shares: NDArray[np.float64] = is_below_cutoff + is_at_cutoff * (
         open_slots / is_at_cutoff.sum(axis=-1, keepdims=True)
@@ -126,15 +133,17 @@ def smallest(scores: NDArray[np.float64], count: int) -> NDArray[np.float64]:
     return shares
 
 
-def mean_of(rows: Mat, shares: NDArray[np.float64], status: Status = Status.UNCHOSEN) -> Mixed:
+def average_by_shares(rows: Mat, shares: NDArray[np.float64], status: Status = Status.UNCHOSEN) -> Mixed:
     """Return a screen's output whose value is the mean of ``rows`` (1 + k, d), weighted by ``shares`` (1 + k,).
 
     The neighbours' shares become the trust, and a neighbour with a share below 1 gets ``status``.
     """
-    return Mixed(combined(rows, shares / shares.sum()), shares[1:], (), codes(shares[1:], status))
+    return Mixed(
+        compute_weighted_mean(rows, shares / shares.sum()), shares[1:], (), make_status_codes(shares[1:], status)
+    )
 
 
-def combined(rows: Mat, factors: NDArray[np.float64]) -> Vec:
+def compute_weighted_mean(rows: Mat, factors: NDArray[np.float64]) -> Vec:
     """Return the mean (d,) of ``rows`` (m, d) under the weights ``factors`` (m,), which sum to one.
 
     If only one factor is nonzero, the result is a bitwise copy of its row.
@@ -142,4 +151,4 @@ def combined(rows: Mat, factors: NDArray[np.float64]) -> Vec:
     nonzero_indices = np.flatnonzero(factors)
     if len(nonzero_indices) == 1:
         return take_row(rows, nonzero_indices[0])
-    return weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0]
+    return compute_weighted_sum(factors.astype(rows.dtype), rows, get_output_buffer(rows))[0]

@@ -9,18 +9,18 @@ from numpy.typing import NDArray
 
 from dmtl.core._batched.values import count_nodes, number
 from dmtl.core.types import Mat, Task, Vec, View
-from dmtl.screens._distances import clip_shares, distances
+from dmtl.screens._distances import compute_clip_shares, compute_distances
 
-__all__ = ["Judge", "gains", "losses", "lower_mean", "places"]
+__all__ = ["Judge", "compute_gains", "compute_lower_confidence_bound", "compute_mean_losses", "find_sender_indices"]
 
-_BLOCK = 1 << 20
+_PARAMETERS_PER_CALL = 1 << 20
 """The total number of parameters of the models that are evaluated in one call."""
 
 Judge = Callable[[Mat], Mat]
 """A function from models (m, d) to their losses (m, h) on each of h data rows."""
 
 
-def losses(rows: Mat, task: Task, view: View, held_out: bool) -> NDArray[np.float64]:
+def compute_mean_losses(rows: Mat, task: Task, view: View, held_out: bool) -> NDArray[np.float64]:
     """Return the mean loss (m,) of each model in ``rows`` (m, d), with infinity in place of NaN.
 
     The loss is taken on the held-out data if ``held_out`` is true, and otherwise on this round's training batch.
@@ -38,7 +38,7 @@ def losses(rows: Mat, task: Task, view: View, held_out: bool) -> NDArray[np.floa
     return mean_losses
 
 
-def gains(
+def compute_gains(
     centre: Vec, rows: Mat, indices: NDArray[np.int64], radius: float, block: slice, evaluate_losses: Judge
 ) -> tuple[Mat, float]:
     """Return the decrease (m, h) of each of h losses after half a step from ``centre`` towards each selected row.
@@ -46,19 +46,19 @@ def gains(
     The m selected rows are ``rows[indices]``. The full step is clipped at ``radius`` and changes only the parameters in
     ``block``. The second result is the mean loss at the centre.
     """
-    batch_size, gain_batches = max(1, _BLOCK // len(centre)), []
+    batch_size, gain_batches = max(1, _PARAMETERS_PER_CALL // len(centre)), []
     for start in range(0, max(1, len(indices)), batch_size):
         batch_indices = indices[start : start + batch_size]
         models = np.repeat(centre[None], 1 + len(batch_indices), axis=0)
         models[1:, block] = rows[batch_indices, block]
-        step_shares = clip_shares(distances(models), radius) / 2
+        step_shares = compute_clip_shares(compute_distances(models), radius) / 2
         models[1:] = centre + step_shares[:, None].astype(centre.dtype) * (models[1:] - centre)
         loss = evaluate_losses(models)
         gain_batches.append(loss[0] - loss[1:])
     return np.concatenate(gain_batches), number(loss[0].mean()) if loss.size else 0.0
 
 
-def lower_mean(gain: Mat, standard_errors: float) -> NDArray[np.float64]:
+def compute_lower_confidence_bound(gain: Mat, standard_errors: float) -> NDArray[np.float64]:
     """Return the row means (m,) of ``gain`` (m, h) minus the given number of standard errors, or NaN for h = 1."""
     count = gain.shape[1]
     mean = gain.mean(axis=1)
@@ -68,7 +68,7 @@ def lower_mean(gain: Mat, standard_errors: float) -> NDArray[np.float64]:
     return lower_bounds
 
 
-def places(neighbour_ranks: NDArray[np.int64], view: View) -> NDArray[np.int64]:
+def find_sender_indices(neighbour_ranks: NDArray[np.int64], view: View) -> NDArray[np.int64]:
     """Return the index (k,) of each of this round's senders in ``neighbour_ranks``, which is in ascending order."""
     if count_nodes(view.weights):
         sources = np.array(view.sources, np.int64, like=view.weights)

@@ -9,9 +9,9 @@ from numpy.typing import NDArray
 
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Vec
-from dmtl.screens._ordering import Tally, ordered_tiles, tile_width
+from dmtl.screens._ordering import Tally, compute_tile_width, iterate_order_statistics
 
-__all__ = ["mean_of_nearest"]
+__all__ = ["average_nearest_values"]
 
 
 class _Tile(NamedTuple):
@@ -35,34 +35,34 @@ class _Tile(NamedTuple):
     clear: NDArray[np.bool_]
 
 
-def mean_of_nearest(rows: Mat, f: int, around_median: bool) -> Mixed:
+def average_nearest_values(rows: Mat, f: int, around_median: bool) -> Mixed:
     """Return the mean of the m - f values nearest to the centre of each column of ``rows`` (m, d), m > 2f.
 
     The centre is the median, or else the mean without the ``f`` largest and the ``f`` smallest values. If two values
     are equally far from it, up to rounding, and only one can be kept, each counts by half.
     """
-    m, width = len(rows), tile_width(rows)
+    m, width = len(rows), compute_tile_width(rows)
     kept_count, tolerance = m - f, (m + 4) * float(np.finfo(rows.dtype).eps)
     value, tally = np.empty_like(rows[0]), Tally(rows)
     scratch, is_untied = np.empty((7, width), rows.dtype), np.empty(width, np.bool_)
     median_positions = ((m - 1) // 2, m // 2) if around_median else ()
     positions = (f, kept_count - 1, *range(f), *range(kept_count, m), *median_positions)
-    for columns, (low, high, *statistics, total) in ordered_tiles(rows, positions, range(f, kept_count)):
+    for columns, (low, high, *statistics, total) in iterate_order_statistics(rows, positions, range(f, kept_count)):
         tile = _Tile._make([*scratch[:, : len(total)], is_untied[: len(total)]])
         if around_median:
             np.multiply(np.add(statistics[-2], statistics[-1], out=tile.centre), 0.5, out=tile.centre)
         else:
             np.divide(total, kept_count - f, out=tile.centre)
-        _start(tile, low, high, total, f, tolerance)
+        _select_middle_values(tile, low, high, total, f, tolerance)
         for lower, upper in zip(statistics[:f], statistics[f : 2 * f], strict=True):
-            _take_nearer(tile, lower, upper, tolerance)
+            _select_nearer_value(tile, lower, upper, tolerance)
         np.divide(tile.total, kept_count, out=value[columns])
         np.add(tile.radius, np.multiply(tile.radius, tolerance, out=tile.step), out=tile.radius)
-        tally.around(rows[1:, columns], tile.centre, np.add(tile.radius, tile.faint, out=tile.radius))
-    return tally.mixed(value, Status.FAR)
+        tally.count_within_radius(rows[1:, columns], tile.centre, np.add(tile.radius, tile.faint, out=tile.radius))
+    return tally.build_output(value, Status.FAR)
 
 
-def _start(tile: _Tile, low: Vec, high: Vec, total: Vec, f: int, tolerance: float) -> None:
+def _select_middle_values(tile: _Tile, low: Vec, high: Vec, total: Vec, f: int, tolerance: float) -> None:
     """Initialise ``tile`` with the middle values, which are always among the nearest.
 
     They range from ``low`` to ``high`` and have the sum ``total``. The centre is added as a placeholder for each of the
@@ -74,7 +74,7 @@ def _start(tile: _Tile, low: Vec, high: Vec, total: Vec, f: int, tolerance: floa
     np.add(total, np.multiply(tile.centre, f, out=tile.step), out=tile.total)
 
 
-def _take_nearer(tile: _Tile, lower: Vec, upper: Vec, tolerance: float) -> None:
+def _select_nearer_value(tile: _Tile, lower: Vec, upper: Vec, tolerance: float) -> None:
     """Add to ``tile`` whichever of ``lower`` and ``upper`` is nearer to the centre.
 
     The two are m - f positions apart in sorted order. The m - f nearest values are adjacent in that order, so exactly

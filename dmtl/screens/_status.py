@@ -8,9 +8,9 @@ from numpy.typing import NDArray
 from dmtl.core.message_status import Status
 from dmtl.core.types import Vec
 
-__all__ = ["codes"]
+__all__ = ["make_status_codes"]
 
 
-def codes(trust: Vec, status: Status) -> NDArray[np.int8]:
+def make_status_codes(trust: Vec, status: Status) -> NDArray[np.int8]:
     """Return a code (k,) for each neighbour: ``status`` if its ``trust`` is below 1, and otherwise KEPT."""
     return (trust < 1) * np.int8(status)  # KEPT is 0.

@@ -8,7 +8,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Bound, Mat, PreScreen, Task, Vec, View
-from dmtl.screens._distances import clipped_rows, distances
+from dmtl.screens._distances import clip_rows, compute_distances
 
 __all__ = ["ARC"]
 
@@ -52,7 +52,7 @@ class ARC(PreScreen):
         return Bound(1.0) if byzantine <= self.f else None
 
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:
-        m, distance = len(rows), distances(rows)
+        m, distance = len(rows), compute_distances(rows)
         clipped_count = min(max(2 * self.f * (m - self.f) // m, self.f), m - 1)
         tau = np.sort(np.append(distance, 0.0))[m - 1 - clipped_count]
-        return clipped_rows(rows, distance, float(tau))
+        return clip_rows(rows, distance, float(tau))

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dmtl.core._donation import output_buffer
-from dmtl.core.mailbox import weighted_sum
+from dmtl.core._donation import get_output_buffer
+from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import neighbour_weight
+from dmtl.screens._distances import sum_neighbour_weights
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph
@@ -20,7 +20,7 @@ __all__ = ["Average"]
 
 
 @cache
-def _ones(k: int) -> Vec:
+def _make_full_trust(k: int) -> Vec:
     """Return a read-only vector of ``k`` ones, which is cached because the average is taken in every round."""
     ones = np.ones(k)
     ones.flags.writeable = False
@@ -42,10 +42,10 @@ class Average(Screen):
     by_coordinate = True
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        return None if byzantine else Bound(neighbour_weight(weights))
+        return None if byzantine else Bound(sum_neighbour_weights(weights))
 
     def agreement(self, graph: HonestGraph) -> Finding | None:
         return graph.averaging()
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        return Mixed(weighted_sum(weights, rows, output_buffer(rows))[0], _ones(len(rows) - 1))
+        return Mixed(compute_weighted_sum(weights, rows, get_output_buffer(rows))[0], _make_full_trust(len(rows) - 1))

@@ -11,13 +11,13 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.legacy import former_keywords
-from dmtl.screens._distances import combined, distances, lengths
+from dmtl.legacy import accept_former_keywords
+from dmtl.screens._distances import combine_rows, compute_distances, compute_distances_from
 
-__all__ = ["Balance", "alpha_mean", "check_balance", "length", "limit"]
+__all__ = ["Balance", "check_balance_settings", "compute_acceptance_limit", "compute_norm", "mix_accepted_rows"]
 
 
-@former_keywords(horizon="stop")
+@accept_former_keywords(horizon="stop")
 @dataclass(frozen=True, slots=True)
 class Balance(Screen):
     """BALANCE: accept neighbours that are near, relative to the length of the local vector.
@@ -48,18 +48,18 @@ class Balance(Screen):
     example = MappingProxyType({"gamma": 2.0})
 
     def __post_init__(self) -> None:
-        check_balance("balance", self.gamma, self.kappa, self.alpha, self.stop)
+        check_balance_settings("balance", self.gamma, self.kappa, self.alpha, self.stop)
 
     def capacity(self, neighbours: int) -> int:
         """Return the number of neighbours, because all of them may be Byzantine."""
         return neighbours
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        max_distance = limit(self.gamma, self.kappa, self.stop, view) * length(rows[0])
-        return alpha_mean(rows, weights, distances(rows) <= max_distance, self.alpha)
+        max_distance = compute_acceptance_limit(self.gamma, self.kappa, self.stop, view) * compute_norm(rows[0])
+        return mix_accepted_rows(rows, weights, compute_distances(rows) <= max_distance, self.alpha)
 
 
-def check_balance(name: str, gamma: float, kappa: float, alpha: float, stop: int | None) -> None:
+def check_balance_settings(name: str, gamma: float, kappa: float, alpha: float, stop: int | None) -> None:
     """Raise ConfigError if a setting of the screen ``name`` is out of range."""
     if not 0 <= gamma < math.inf:
         raise ConfigError(f"'{name}' has gamma={gamma}. gamma is a finite number of lengths, at least 0.")
@@ -71,18 +71,18 @@ def check_balance(name: str, gamma: float, kappa: float, alpha: float, stop: int
         raise ConfigError(f"'{name}' has stop={stop}. stop is a number of rounds, at least 1.")
 
 
-def limit(gamma: float, kappa: float, stop: int | None, view: View) -> float:
+def compute_acceptance_limit(gamma: float, kappa: float, stop: int | None, view: View) -> float:
     """Return the largest distance that is accepted in this round, relative to the norm of the local vector."""
     decay = 1.0 if stop is None else math.exp(-kappa * min(view.round / stop, 1.0))
     return gamma * decay * (1 + 1e-9)  # The margin keeps rounding from deciding acceptance.
 
 
-def length(vector: Vec) -> float:
+def compute_norm(vector: Vec) -> float:
     """Return the Euclidean norm of ``vector``, accurate from subnormal numbers up to 1e150."""
-    return float(lengths(vector[None], np.broadcast_to(vector.dtype.type(0), vector.shape))[0])
+    return float(compute_distances_from(vector[None], np.broadcast_to(vector.dtype.type(0), vector.shape))[0])
 
 
-def alpha_mean(rows: Mat, weights: Vec, is_accepted: Mask, alpha: float) -> Mixed:
+def mix_accepted_rows(rows: Mat, weights: Vec, is_accepted: Mask, alpha: float) -> Mixed:
     """Return alpha x + (1 - alpha) times the weighted mean of the accepted neighbours, or x if there is none.
 
     Here x is the local vector, ``is_accepted`` is a mask (k,) of the neighbours, and the mean uses the mixing weights.
@@ -90,7 +90,7 @@ def alpha_mean(rows: Mat, weights: Vec, is_accepted: Mask, alpha: float) -> Mixe
     effective_weights = np.where(is_accepted, weights[1:], 0.0)
     total = effective_weights.sum()
     if total > 0:
-        return combined(
+        return combine_rows(
             rows, np.concatenate(([alpha], effective_weights * ((1 - alpha) / total))), is_accepted.astype(np.float64)
         )
-    return combined(rows, weights, np.zeros(len(effective_weights)))
+    return combine_rows(rows, weights, np.zeros(len(effective_weights)))

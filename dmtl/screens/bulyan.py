@@ -9,14 +9,14 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._donation import output_buffer
+from dmtl.core._donation import get_output_buffer
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import tiles
-from dmtl.screens._gram import SLACK, squares
-from dmtl.screens._ordering import ordered
-from dmtl.screens.krum import scores
+from dmtl.screens._distances import split_columns
+from dmtl.screens._gram import TIE_TOLERANCE, compute_squared_distances
+from dmtl.screens._ordering import compute_order_statistics
+from dmtl.screens.krum import compute_krum_scores
 
 __all__ = ["Bulyan"]
 
@@ -55,9 +55,9 @@ class Bulyan(Budgeted):
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         m = len(rows)
         f = self.feasible(m - 1)
-        squared_distances = squares(rows)
+        squared_distances = compute_squared_distances(rows)
         selected_indices = _choose_rows(rows, squared_distances, f)
-        value, kept_shares = _middle(rows, selected_indices, m - 4 * f)
+        value, kept_shares = _average_around_median(rows, selected_indices, m - 4 * f)
         trust, is_selected = np.zeros(m), np.zeros(m, dtype=np.bool_)
         trust[selected_indices], is_selected[selected_indices] = kept_shares, True
         is_duplicate = squared_distances[1:, 1:] == 0  # Equal vectors get equal trust, whichever was selected.
@@ -70,14 +70,14 @@ def _choose_rows(rows: Mat, squared_distances: NDArray[np.float64], f: int) -> l
     """Return the indices of the m - 2f rows that Krum selects one after the other."""
     candidates, selected_indices = list(range(len(rows))), []
     for _ in range(len(rows) - 2 * f):
-        score = scores(squared_distances[np.ix_(candidates, candidates)], f)
-        tied_indices = [candidates[i] for i in np.flatnonzero(score <= score.min() * (1 + SLACK))]
-        selected_indices.append(_first(rows, tied_indices, squared_distances))
+        score = compute_krum_scores(squared_distances[np.ix_(candidates, candidates)], f)
+        tied_indices = [candidates[i] for i in np.flatnonzero(score <= score.min() * (1 + TIE_TOLERANCE))]
+        selected_indices.append(_break_tie(rows, tied_indices, squared_distances))
         candidates.remove(selected_indices[-1])
     return selected_indices
 
 
-def _first(rows: Mat, tied_indices: list[int], squared_distances: NDArray[np.float64]) -> int:
+def _break_tie(rows: Mat, tied_indices: list[int], squared_distances: NDArray[np.float64]) -> int:
     """Return the index of the local row if it is among the tied ones, or else of the lexicographically smallest.
 
     Choosing by the values makes the result independent of the order of the neighbours.
@@ -90,17 +90,17 @@ def _first(rows: Mat, tied_indices: list[int], squared_distances: NDArray[np.flo
     return winner
 
 
-def _middle(rows: Mat, selected_indices: list[int], kept_count: int) -> tuple[Vec, NDArray[np.float64]]:
+def _average_around_median(rows: Mat, selected_indices: list[int], kept_count: int) -> tuple[Vec, NDArray[np.float64]]:
     """Return the mean (d,) of the ``kept_count`` values closest to the median in each column of the selected rows.
 
     The second result (theta,) is the share of columns in which each of the theta selected rows was kept.
     """
     theta, d = len(selected_indices), rows.shape[1]
-    buffer, kept_columns = output_buffer(rows), np.zeros(theta)
+    buffer, kept_columns = get_output_buffer(rows), np.zeros(theta)
     value = np.empty(d, rows.dtype) if buffer is None else buffer
-    for tile in tiles(d):
+    for tile in split_columns(d):
         values = rows[selected_indices, tile]
-        statistics = ordered(values, 0, theta)
+        statistics = compute_order_statistics(values, 0, theta)
         median = (statistics[(theta - 1) // 2] + statistics[theta // 2]) * 0.5
         window_radii = [
             np.maximum(median - low, high - median)

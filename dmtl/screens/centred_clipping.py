@@ -8,13 +8,13 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.core._donation import overwritable
+from dmtl.core._donation import get_donated_view
 from dmtl.core.errors import ConfigError
-from dmtl.core.mailbox import weighted_sum
+from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import clip_shares, lengths, tiles
-from dmtl.screens._status import codes
+from dmtl.screens._distances import compute_clip_shares, compute_distances_from, split_columns
+from dmtl.screens._status import make_status_codes
 
 __all__ = ["CentredClipping"]
 
@@ -76,15 +76,17 @@ class CentredClipping(Screen):
         else:
             centre = memory.value if memory.known else centre
             for _ in range(self.iterations):
-                share = clip_shares(lengths(rows, centre), self.tau)
+                share = compute_clip_shares(compute_distances_from(rows, centre), self.tau)
                 effective_weights = weights * share
                 centre_weight = np.sum(weights - effective_weights).astype(rows.dtype)
-                if overwritable(rows) is None:
-                    centre = weighted_sum(effective_weights.astype(rows.dtype), rows)[0] + centre_weight * centre
+                if get_donated_view(rows) is None:
+                    centre = (
+                        compute_weighted_sum(effective_weights.astype(rows.dtype), rows)[0] + centre_weight * centre
+                    )
                     continue
-                for tile in tiles(len(centre)):  # The previous state is donated too, so it may be overwritten.
+                for tile in split_columns(len(centre)):  # The previous state is donated too, so it may be overwritten.
                     memory.value[tile] = (
                         effective_weights.astype(rows.dtype) @ rows[:, tile] + centre_weight * centre[tile]
                     )
                 centre = memory.value
-        return Mixed(centre, share[1:], Last(centre, True), codes(share[1:], Status.FAR))
+        return Mixed(centre, share[1:], Last(centre, True), make_status_codes(share[1:], Status.FAR))

@@ -9,7 +9,7 @@ import numpy as np
 
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import budget_weight, kept_mean, lengths, without_farthest
+from dmtl.screens._distances import average_kept_rows, compute_budget_weight, compute_distances_from, drop_farthest
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph
@@ -46,5 +46,7 @@ class CGE(Budgeted):
         return None
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        length = lengths(rows[1:], np.broadcast_to(rows.dtype.type(0), rows[0].shape))
-        return kept_mean(rows, weights, without_farthest(length, weights[1:], budget_weight(weights[1:], self.b)))
+        length = compute_distances_from(rows[1:], np.broadcast_to(rows.dtype.type(0), rows[0].shape))
+        return average_kept_rows(
+            rows, weights, drop_farthest(length, weights[1:], compute_budget_weight(weights[1:], self.b))
+        )

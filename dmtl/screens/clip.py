@@ -9,7 +9,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Bound, Mat, PreScreen, Task, Vec, View
-from dmtl.screens._distances import clipped_rows, distances
+from dmtl.screens._distances import clip_rows, compute_distances
 
 __all__ = ["Clip"]
 
@@ -45,4 +45,4 @@ class Clip(PreScreen):
         return Bound(0.0, self.tau) if self.tau < np.inf else None
 
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:
-        return clipped_rows(rows, distances(rows), self.tau)
+        return clip_rows(rows, compute_distances(rows), self.tau)

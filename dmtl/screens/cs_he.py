@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
 from dmtl.screens._distances import (
-    budget_weight,
-    clip_shares,
-    clipped_average,
-    clipping_reach,
-    distances,
-    radius,
-    without_farthest,
+    average_clipped_rows,
+    compute_budget_weight,
+    compute_clip_shares,
+    compute_clipping_bound,
+    compute_clipping_radius,
+    compute_distances,
+    drop_farthest,
 )
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class CSHe(Budgeted):
     extra = 1
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
-        return clipping_reach(weights, byzantine, budget_weight(weights[1:], self.b))
+        return compute_clipping_bound(weights, byzantine, compute_budget_weight(weights[1:], self.b))
 
     def agreement(self, graph: HonestGraph) -> Finding | None:
         return graph.clipping_at_radius()
@@ -61,6 +61,8 @@ class CSHe(Budgeted):
         # B tau, and clipping removes sum_H w (z - tau)_+ <= S / (4 tau) of the honest differences, together
         # sqrt(B) (5/4 + e/4) x, which is within the bound up to e = 15. For larger e, the neighbours that were not kept
         # weigh at most B, and sqrt(B) (x/4 + sqrt(S)) is less.
-        distance, dropped_weight = distances(rows), budget_weight(weights[1:], self.b)
-        tau = radius(distance, weights[1:] * without_farthest(distance, weights[1:], dropped_weight), dropped_weight)
-        return clipped_average(rows, weights, clip_shares(distance, tau))
+        distance, dropped_weight = compute_distances(rows), compute_budget_weight(weights[1:], self.b)
+        tau = compute_clipping_radius(
+            distance, weights[1:] * drop_farthest(distance, weights[1:], dropped_weight), dropped_weight
+        )
+        return average_clipped_rows(rows, weights, compute_clip_shares(distance, tau))

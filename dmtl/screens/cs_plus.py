@@ -11,7 +11,13 @@ from numpy.typing import NDArray
 from dmtl.core._batched.values import either, number
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import budget_weight, clip_shares, clipped_average, distances, neighbour_weight
+from dmtl.screens._distances import (
+    average_clipped_rows,
+    compute_budget_weight,
+    compute_clip_shares,
+    compute_distances,
+    sum_neighbour_weights,
+)
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph
@@ -42,17 +48,19 @@ class CSPlus(Budgeted):
     extra = 1
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
-        return neighbour_weight(weights)
+        return sum_neighbour_weights(weights)
 
     def agreement(self, graph: HonestGraph) -> Finding | None:
         return graph.clipping_at_quantile()
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        distance = distances(rows)
-        return clipped_average(rows, weights, clip_shares(distance, _quantile(distance, weights[1:], self.b)))
+        distance = compute_distances(rows)
+        return average_clipped_rows(
+            rows, weights, compute_clip_shares(distance, _compute_quantile_radius(distance, weights[1:], self.b))
+        )
 
 
-def _quantile(distance: NDArray[np.float64], weights: Vec, b: int) -> float:
+def _compute_quantile_radius(distance: NDArray[np.float64], weights: Vec, b: int) -> float:
     """Return the clipping radius, the largest distance that neighbours of total weight 2B or more reach.
 
     B is b times the largest of the neighbours' ``weights`` (k,). The radius is infinite for b = 0, and 0 if all
@@ -62,7 +70,7 @@ def _quantile(distance: NDArray[np.float64], weights: Vec, b: int) -> float:
         return np.inf
     order = np.argsort(-distance, kind="stable")
     cumulative_weights = np.cumsum(weights[order], dtype=np.float64)
-    threshold = 2 * budget_weight(weights, b)
+    threshold = 2 * compute_budget_weight(weights, b)
     if not len(cumulative_weights):
         return 0.0
     # Sums that differ from 2B by rounding count as equal, or the output would depend on the last bit of a weight.

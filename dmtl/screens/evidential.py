@@ -10,9 +10,9 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import clipped_average
-from dmtl.screens._judging import losses
-from dmtl.screens._status import codes
+from dmtl.screens._distances import average_clipped_rows
+from dmtl.screens._judging import compute_mean_losses
+from dmtl.screens._status import make_status_codes
 
 __all__ = ["Evidential"]
 
@@ -53,10 +53,10 @@ class Evidential(Screen):
         return neighbours
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        loss, accuracy = losses(rows, task, view, held_out=True), np.ones(len(rows) - 1)
+        loss, accuracy = compute_mean_losses(rows, task, view, held_out=True), np.ones(len(rows) - 1)
         is_worse = loss[1:] > loss[0]
         accuracy[is_worse] = loss[0] / loss[1:][is_worse]
         # An infinite local loss leaves nothing to compare with.
         accuracy[(accuracy < self.least) | np.isinf(loss[0])] = 0.0
         trust = task.held_out_rows / (2 + task.held_out_rows) * accuracy
-        return clipped_average(rows, weights, trust)._replace(status=codes(accuracy, Status.USELESS))
+        return average_clipped_rows(rows, weights, trust)._replace(status=make_status_codes(accuracy, Status.USELESS))

@@ -10,8 +10,8 @@ import numpy as np
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._farthest import removal_reach, without_outliers
-from dmtl.screens._gram import mean_of, squares
+from dmtl.screens._farthest import compute_removal_bound, remove_outliers
+from dmtl.screens._gram import average_by_shares, compute_squared_distances
 
 __all__ = ["FABA"]
 
@@ -39,8 +39,10 @@ class FABA(Budgeted):
     """number of Byzantine neighbours to withstand"""
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
-        return removal_reach(len(weights), self.feasible(len(weights) - 1))
+        return compute_removal_bound(len(weights), self.feasible(len(weights) - 1))
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         m = len(rows)
-        return mean_of(rows, without_outliers(squares(rows), np.ones(m), self.feasible(m - 1)), Status.FAR)
+        return average_by_shares(
+            rows, remove_outliers(compute_squared_distances(rows), np.ones(m), self.feasible(m - 1)), Status.FAR
+        )

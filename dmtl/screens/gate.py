@@ -6,14 +6,14 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from dmtl.core._donation import writable
+from dmtl.core._donation import make_writable
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Bound, Mat, PreScreen, Task, Vec, View
-from dmtl.screens._distances import distances
+from dmtl.screens._distances import compute_distances
 
 __all__ = ["Gate"]
 
-_SLACK = 1 + 1e-9
+_ROUNDING_MARGIN = 1 + 1e-9
 """A factor on the limit, which keeps rounding from deciding whether a vector passes."""
 
 
@@ -45,15 +45,15 @@ class Gate(PreScreen):
         return neighbours // 2
 
     def bound(self, neighbours: int, byzantine: int) -> Bound | None:
-        return Bound(self.factor * _SLACK) if byzantine <= self.capacity(neighbours) else None
+        return Bound(self.factor * _ROUNDING_MARGIN) if byzantine <= self.capacity(neighbours) else None
 
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:
         with np.errstate(all="ignore"):  # The gate expects vectors that are not finite or that overflow.
-            distance = distances(rows)
+            distance = compute_distances(rows)
         finite_distances = np.sort(distance[np.isfinite(distance)])
-        output_rows = writable(rows)
+        output_rows = make_writable(rows)
         if len(finite_distances):
-            max_distance = self.factor * finite_distances[(len(finite_distances) - 1) // 2] * _SLACK
+            max_distance = self.factor * finite_distances[(len(finite_distances) - 1) // 2] * _ROUNDING_MARGIN
             output_rows[1:][~(distance <= max_distance)] = rows[0]
         else:
             output_rows[1:] = rows[0]

@@ -9,20 +9,20 @@ from typing import NamedTuple, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.values import choose, either, number, on_any_node
+from dmtl.core._batched.values import choose_array, either, is_true_on_any_node, number
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.task import Halving, Smooth
 from dmtl.core.types import Bound, Mask, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import clip_shares, clipped_average, distances
-from dmtl.screens._judging import Judge, gains, lower_mean, places
+from dmtl.screens._distances import average_clipped_rows, compute_clip_shares, compute_distances
+from dmtl.screens._judging import Judge, compute_gains, compute_lower_confidence_bound, find_sender_indices
 
 __all__ = ["GateCapAnchor", "Memory"]
 
-_REACH = 10.0
+_MAX_RADII = 10.0
 """The distance, in radii, beyond which a vector is rejected without evaluating its loss."""
-_WIDEST = 3.0
+_MAX_WIDENING = 3.0
 """The upper limit of the factor q that widens the radius."""
 
 Row = NDArray[np.float64]
@@ -167,66 +167,72 @@ class GateCapAnchor(Screen):
 
     def __call__(self, rows: Mat, weights: Vec, memory: Memory, task: Task, view: View) -> Mixed:
         block = task.shared
-        shared_rows, slots = rows[:, block], places(memory.sources, view)
+        shared_rows, slots = rows[:, block], find_sender_indices(memory.sources, view)
         with np.errstate(all="ignore"):  # A malicious vector may overflow.
-            memory = self._learn(rows[0], memory, task, view)
-            radius = self._radius(memory, block)
-            distance = distances(shared_rows)
-            is_near = distance <= _REACH * radius
-            memory = _record_gains(memory, slots, self._gains(rows, is_near, radius, memory, task, block), self.nu)
-            neighbour_weights = self._pulls(rows, is_near, radius, memory, slots, task, block)
-        share = clip_shares(distance, radius)
-        average = clipped_average(
+            memory = self._train_baseline(rows[0], memory, task, view)
+            radius = self._compute_radius(memory, block)
+            distance = compute_distances(shared_rows)
+            is_near = distance <= _MAX_RADII * radius
+            memory = _record_gains(
+                memory, slots, self._compute_relative_gains(rows, is_near, radius, memory, task, block), self.nu
+            )
+            neighbour_weights = self._compute_weights(rows, is_near, radius, memory, slots, task, block)
+        share = compute_clip_shares(distance, radius)
+        average = average_clipped_rows(
             shared_rows, np.concatenate(([1 - neighbour_weights.sum()], neighbour_weights)), share
         )
         value = rows[0].copy()
-        value[block] = _into_ball(average.value, memory.anchor[block], radius)
+        value[block] = _project_onto_ball(average.value, memory.anchor[block], radius)
         is_used = neighbour_weights > 0
         status_if_used = np.where(share < 1, int(Status.FAR), int(Status.KEPT))
         status = np.where(is_used, status_if_used, np.where(is_near, int(Status.USELESS), int(Status.FAR)))
         return Mixed(value, np.where(is_used, share, 0.0), memory, status.astype(np.int8))
 
-    def _learn(self, x: Vec, memory: Memory, task: Task, view: View) -> Memory:
+    def _train_baseline(self, x: Vec, memory: Memory, task: Task, view: View) -> Memory:
         """Return the memory after one round of local training. The first round starts the baseline at ``x``."""
         anchor, halves = memory.anchor, memory.halves
         if not memory.rounds:
             anchor = x.astype(anchor.dtype)
             halves = np.repeat(anchor[None], len(halves), axis=0)
         else:
-            step, rng, halves_rng = step_size(self.step_size, view.round, task), view.batch(), view.batch()
+            step, rng, halves_rng = compute_step_size(self.step_size, view.round, task), view.batch(), view.batch()
             for _ in range(self.steps):
                 anchor = anchor - step * task.grad(anchor, rng)
                 if len(halves):  # On half of the rows the curvature can be twice as large.
                     halves = halves - step / 2 * cast(Halving, task).half_grads(halves, halves_rng)
         memory = memory._replace(rounds=memory.rounds + 1, anchor=anchor, halves=halves)
-        if self.radius is None and _turn(memory) == 0:
-            return memory._replace(wide=_width(memory, task))
+        if self.radius is None and _choose_validation_split(memory) == 0:
+            return memory._replace(wide=_estimate_widening(memory, task))
         return memory
 
-    def _radius(self, memory: Memory, block: slice) -> float:
+    def _compute_radius(self, memory: Memory, block: slice) -> float:
         """Return the given radius, or else the estimate q |v_0 - v_1| over the shared parameters ``block``."""
         if self.radius is not None:
             return self.radius
-        return memory.wide * number(distances(memory.halves[:, block])[0])
+        return memory.wide * number(compute_distances(memory.halves[:, block])[0])
 
-    def _gains(self, rows: Mat, is_near: Mask, radius: float, memory: Memory, task: Task, block: slice) -> Row | None:
+    def _compute_relative_gains(
+        self, rows: Mat, is_near: Mask, radius: float, memory: Memory, task: Task, block: slice
+    ) -> Row | None:
         """Return each neighbour's decrease (k,) of the loss, relative to the local loss, or -1 if it is far.
 
         The result is None if this round's validation rows allow no comparison.
         """
-        split = _turn(memory)
+        split = _choose_validation_split(memory)
         relative_gains = np.full(len(is_near), -1.0, like=rows)
-        near_indices = np.flatnonzero(on_any_node(is_near))
+        near_indices = np.flatnonzero(is_true_on_any_node(is_near))
         centre = memory.halves[split - 1] if split else memory.anchor
-        evaluate_losses = _on_half(task, 2 - split) if split else task.held_out_losses
-        gain, centre_loss = gains(centre, rows, 1 + near_indices, radius, block, evaluate_losses)
+        evaluate_losses = _make_half_evaluator(task, 2 - split) if split else task.held_out_losses
+        gain, centre_loss = compute_gains(centre, rows, 1 + near_indices, radius, block, evaluate_losses)
         if not (0 < centre_loss < np.inf and radius > 0 and gain.shape[1] > 1):
             return None
-        relative_gains[near_indices] = np.clip(lower_mean(gain, self.margin) / centre_loss, -1.0, 1.0)
+        relative_gains[near_indices] = np.clip(
+            compute_lower_confidence_bound(gain, self.margin) / centre_loss, -1.0, 1.0
+        )
         relative_gains[np.isnan(relative_gains) | ~is_near] = -1.0
         return relative_gains
 
-    def _pulls(
+    def _compute_weights(
         self,
         rows: Mat,
         is_near: Mask,
@@ -241,17 +247,17 @@ class GateCapAnchor(Screen):
         A neighbour gets no weight if it is far, still in its warm-up, or harmful on the held-out rows.
         """
         scores = np.where(is_near & (memory.judged[slots] > self.warm_up), np.maximum(memory.record[slots], 0.0), 0.0)
-        candidates = np.flatnonzero(on_any_node(scores != 0))
+        candidates = np.flatnonzero(is_true_on_any_node(scores != 0))
         if not len(candidates):
             return scores
-        gain, _ = gains(rows[0], rows, 1 + candidates, radius, block, task.held_out_losses)
+        gain, _ = compute_gains(rows[0], rows, 1 + candidates, radius, block, task.held_out_losses)
         # A NaN fails the comparison too.
-        scores[candidates] = np.where(lower_mean(gain, -self.margin) >= 0, scores[candidates], 0.0)
+        scores[candidates] = np.where(compute_lower_confidence_bound(gain, -self.margin) >= 0, scores[candidates], 0.0)
         total = scores.sum()
-        return choose(total > 0, np.minimum(scores / total / 2, self.most), scores)
+        return choose_array(total > 0, np.minimum(scores / total / 2, self.most), scores)
 
 
-def _turn(memory: Memory) -> int:
+def _choose_validation_split(memory: Memory) -> int:
     """Return the number of the split that evaluates the neighbours in this round.
 
     Split 0 pairs the baseline v with the held-out rows. Splits 1 and 2 pair the model learnt from one half of the
@@ -260,7 +266,7 @@ def _turn(memory: Memory) -> int:
     return memory.rounds % 3 if len(memory.halves) else 0
 
 
-def _on_half(task: Task, half: int) -> Judge:
+def _make_half_evaluator(task: Task, half: int) -> Judge:
     """Return a function that computes the losses of models on one half of the training rows."""
     halving_task = cast(Halving, task)
     return lambda models: halving_task.half_losses(models, half)
@@ -277,7 +283,7 @@ def _record_gains(memory: Memory, slots: NDArray[np.int64], gain: Row | None, nu
     return memory._replace(record=record, judged=evaluation_counts)
 
 
-def _width(memory: Memory, task: Task) -> float:
+def _estimate_widening(memory: Memory, task: Task) -> float:
     """Return the factor q, the estimated error of the baseline over the distance of the two half-data models."""
     if not task.held_out_rows:
         return 1.0
@@ -286,14 +292,16 @@ def _width(memory: Memory, task: Task) -> float:
     anchor_loss, first_loss, second_loss, midpoint_loss = task.held_out_losses(models).mean(axis=1)
     curvature, generalisation_gap = first_loss + second_loss - 2 * midpoint_loss, anchor_loss - task.loss(memory.anchor)
     widening = either(
-        generalisation_gap < 2 * curvature * _WIDEST**2, number(np.sqrt(generalisation_gap / (2 * curvature))), _WIDEST
+        generalisation_gap < 2 * curvature * _MAX_WIDENING**2,
+        number(np.sqrt(generalisation_gap / (2 * curvature))),
+        _MAX_WIDENING,
     )
     return either(generalisation_gap > 2 * curvature, widening, 1.0)  # The condition is false for NaN too.
 
 
-def _into_ball(value: Vec, centre: Vec, radius: float) -> Vec:
+def _project_onto_ball(value: Vec, centre: Vec, radius: float) -> Vec:
     """Return the point nearest to ``value`` (d,) within ``radius`` of ``centre``."""
-    share = clip_shares(distances(np.stack((centre, value))), radius)[0]
-    if not on_any_node(share != 1):
+    share = compute_clip_shares(compute_distances(np.stack((centre, value))), radius)[0]
+    if not is_true_on_any_node(share != 1):
         return value
-    return choose(share == 1, value, (centre + share * (value - centre)).astype(value.dtype))
+    return choose_array(share == 1, value, (centre + share * (value - centre)).astype(value.dtype))

@@ -13,8 +13,8 @@ from dmtl.core._donation import take_row
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._gram import combined, gram
-from dmtl.screens._status import codes
+from dmtl.screens._gram import compute_gram, compute_weighted_mean
+from dmtl.screens._status import make_status_codes
 
 __all__ = ["GeometricMedian"]
 
@@ -59,18 +59,18 @@ class GeometricMedian(Screen):
         return Bound((2 * (m - 1 - b) + (m - b) * self.nu / 2) / (m - 2 * b)) if b <= self.capacity(m - 1) else None
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        gram_matrix = gram(rows)
+        gram_matrix = compute_gram(rows)
         lengths = np.sqrt(np.diagonal(gram_matrix)[1:])
         nu = self.nu * number(np.sort(lengths)[(len(lengths) - 1) // 2]) if len(lengths) else 0.0
         if nu == 0:
             trust = (lengths == 0).astype(np.float64)
-            return Mixed(take_row(rows), trust, (), codes(trust, Status.FAR))
-        factors = _weiszfeld(gram_matrix, nu, self.steps)
+            return Mixed(take_row(rows), trust, (), make_status_codes(trust, Status.FAR))
+        factors = _run_weiszfeld(gram_matrix, nu, self.steps)
         trust = np.minimum(factors[1:] * len(rows), 1.0)
-        return Mixed(combined(rows, factors), trust, (), codes(trust, Status.FAR))
+        return Mixed(compute_weighted_mean(rows, factors), trust, (), make_status_codes(trust, Status.FAR))
 
 
-def _weiszfeld(gram_matrix: NDArray[np.float64], nu: float, steps: int) -> NDArray[np.float64]:
+def _run_weiszfeld(gram_matrix: NDArray[np.float64], nu: float, steps: int) -> NDArray[np.float64]:
     """Return the weights (m,) that express the geometric median as a combination of the rows.
 
     ``gram_matrix`` (m, m) holds the inner products of the rows' differences from the first row.

@@ -7,7 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import budget_weight, clipped_average, distances, neighbour_weight, without_farthest
+from dmtl.screens._distances import (
+    average_clipped_rows,
+    compute_budget_weight,
+    compute_distances,
+    drop_farthest,
+    sum_neighbour_weights,
+)
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph
@@ -40,11 +46,11 @@ class GTS(Budgeted):
     extra = 1
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
-        return neighbour_weight(weights)
+        return sum_neighbour_weights(weights)
 
     def agreement(self, graph: HonestGraph) -> Finding | None:
         return graph.dropping_farthest()
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        share = without_farthest(distances(rows), weights[1:], budget_weight(weights[1:], self.b))
-        return clipped_average(rows, weights, share)
+        share = drop_farthest(compute_distances(rows), weights[1:], compute_budget_weight(weights[1:], self.b))
+        return average_clipped_rows(rows, weights, share)

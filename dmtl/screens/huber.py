@@ -10,7 +10,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import clip_shares, clipped_average, distances, neighbour_weight
+from dmtl.screens._distances import average_clipped_rows, compute_clip_shares, compute_distances, sum_neighbour_weights
 
 __all__ = ["Huber"]
 
@@ -46,7 +46,7 @@ class Huber(Screen):
         return neighbours if self.tau < np.inf else 0
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        return Bound(0.0, self.tau * neighbour_weight(weights)) if self.tau < np.inf else None
+        return Bound(0.0, self.tau * sum_neighbour_weights(weights)) if self.tau < np.inf else None
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        return clipped_average(rows, weights, clip_shares(distances(rows), self.tau))
+        return average_clipped_rows(rows, weights, compute_clip_shares(compute_distances(rows), self.tau))

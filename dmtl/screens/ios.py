@@ -8,14 +8,14 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._donation import output_buffer
-from dmtl.core.mailbox import weighted_sum
+from dmtl.core._donation import get_output_buffer
+from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._farthest import removal_reach, without_outliers
-from dmtl.screens._gram import combined, squares
-from dmtl.screens._status import codes
+from dmtl.screens._farthest import compute_removal_bound, remove_outliers
+from dmtl.screens._gram import compute_squared_distances, compute_weighted_mean
+from dmtl.screens._status import make_status_codes
 
 __all__ = ["IOS"]
 
@@ -44,17 +44,20 @@ class IOS(Budgeted):
     """number of Byzantine neighbours to withstand"""
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
-        return removal_reach(len(weights), self.feasible(len(weights) - 1))
+        return compute_removal_bound(len(weights), self.feasible(len(weights) - 1))
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         f = self.feasible(len(rows) - 1)
         if f == 0:
-            return Mixed(weighted_sum(weights, rows, output_buffer(rows))[0], np.ones(len(rows) - 1))
+            return Mixed(compute_weighted_sum(weights, rows, get_output_buffer(rows))[0], np.ones(len(rows) - 1))
         capped_weights = _cap_weights(weights)
-        share = without_outliers(squares(rows), capped_weights, f, first=1)
+        share = remove_outliers(compute_squared_distances(rows), capped_weights, f, first=1)
         effective_weights = capped_weights * share
         return Mixed(
-            combined(rows, effective_weights / effective_weights.sum()), share[1:], (), codes(share[1:], Status.FAR)
+            compute_weighted_mean(rows, effective_weights / effective_weights.sum()),
+            share[1:],
+            (),
+            make_status_codes(share[1:], Status.FAR),
         )
 
 

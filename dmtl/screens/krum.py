@@ -11,9 +11,9 @@ from numpy.typing import NDArray
 
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._gram import mean_of, smallest, squares
+from dmtl.screens._gram import average_by_shares, compute_squared_distances, select_smallest
 
-__all__ = ["Krum", "krum_ratio", "scores"]
+__all__ = ["Krum", "compute_krum_ratio", "compute_krum_scores"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,13 +41,15 @@ class Krum(Budgeted):
     extra = 2
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
-        return 1 + krum_ratio(len(weights), self.feasible(len(weights) - 1))
+        return 1 + compute_krum_ratio(len(weights), self.feasible(len(weights) - 1))
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        return mean_of(rows, smallest(scores(squares(rows), self.feasible(len(rows) - 1)), 1))
+        return average_by_shares(
+            rows, select_smallest(compute_krum_scores(compute_squared_distances(rows), self.feasible(len(rows) - 1)), 1)
+        )
 
 
-def scores(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
+def compute_krum_scores(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
     """Return Krum's scores (m,), each the sum of a row's squared distances to its m - f - 2 nearest other rows.
 
     ``squared_distances`` has shape (m, m). At least one distance counts.
@@ -58,6 +60,6 @@ def scores(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64
     return total
 
 
-def krum_ratio(m: int, f: int) -> float:
+def compute_krum_ratio(m: int, f: int) -> float:
     """Return the term sqrt((m - f - 2) / (m - 2f - 1)) of Krum's bound, with both counts raised to at least 1."""
     return sqrt(max(m - f - 2, 1) / max(m - 2 * f - 1, 1))

@@ -8,19 +8,19 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._donation import output_buffer
+from dmtl.core._donation import get_output_buffer
 from dmtl.core.errors import ConfigError
-from dmtl.core.mailbox import weighted_sum
+from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mask, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._judging import losses, places
-from dmtl.screens._status import codes
+from dmtl.screens._judging import compute_mean_losses, find_sender_indices
+from dmtl.screens._status import make_status_codes
 
 __all__ = ["LossWeighted", "Memory"]
 
-_WORST = 10.0
+_MAX_LOSS_RATIO = 10.0
 """The cap on a loss, in multiples of the local one, so that one bad message does not exclude a neighbour for ever."""
-_FLOOR = 0.1
+_MIN_LOSS_RATIO = 0.1
 """The floor of an accumulated loss, as a share of the local one, so that no weight exceeds ten local weights."""
 
 
@@ -92,35 +92,35 @@ class LossWeighted(Screen):
         return Memory(np.array(view.sources, np.int64), np.zeros(1 + k), np.zeros(1 + k, np.int64))
 
     def __call__(self, rows: Mat, weights: Vec, memory: Memory, task: Task, view: View) -> Mixed:
-        loss = losses(rows, task, view, self.held_out)
-        slots = np.concatenate(([0], 1 + places(memory.sources, view)))
-        memory = self._accumulate(memory, slots, loss)
+        loss = compute_mean_losses(rows, task, view, self.held_out)
+        slots = np.concatenate(([0], 1 + find_sender_indices(memory.sources, view)))
+        memory = self._accumulate_losses(memory, slots, loss)
         phi = memory.phi[slots]
         is_kept = (phi[1:] <= phi[0]) & (loss[1:] <= self.worst * loss[0]) & np.isfinite(loss[0])
-        trust, factors = is_kept.astype(np.float64), self._weights(phi, is_kept)
+        trust, factors = is_kept.astype(np.float64), self._compute_weights(phi, is_kept)
         return Mixed(
-            weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0],
+            compute_weighted_sum(factors.astype(rows.dtype), rows, get_output_buffer(rows))[0],
             trust,
             memory,
-            codes(trust, Status.USELESS),
+            make_status_codes(trust, Status.USELESS),
         )
 
-    def _accumulate(self, memory: Memory, slots: NDArray[np.int64], loss: NDArray[np.float64]) -> Memory:
+    def _accumulate_losses(self, memory: Memory, slots: NDArray[np.int64], loss: NDArray[np.float64]) -> Memory:
         """Return the memory with this round's ``loss`` added to the moving averages at the indices ``slots``."""
         if not np.isfinite(loss[0]):  # There is no loss to compare with, and no neighbour is used.
             return memory
         phi, rounds = memory.phi.copy(), memory.rounds.copy()
         nu = np.where(rounds[slots] > 0, self.nu, 1.0)
-        phi[slots] = (1 - nu) * phi[slots] + nu * np.minimum(loss, _WORST * loss[0])
+        phi[slots] = (1 - nu) * phi[slots] + nu * np.minimum(loss, _MAX_LOSS_RATIO * loss[0])
         rounds[slots] += 1
         return Memory(memory.sources, phi, rounds)
 
-    def _weights(self, phi: NDArray[np.float64], is_kept: Mask) -> NDArray[np.float64]:
+    def _compute_weights(self, phi: NDArray[np.float64], is_kept: Mask) -> NDArray[np.float64]:
         """Return weights (1 + k,) that are proportional to 1 / phi and capped for the kept neighbours.
 
         The other neighbours get no weight, and the local vector gets the remainder.
         """
         ratio = np.zeros(len(is_kept))
-        ratio[is_kept] = 1.0 if phi[0] == 0 else phi[0] / np.maximum(phi[1:][is_kept], _FLOOR * phi[0])
+        ratio[is_kept] = 1.0 if phi[0] == 0 else phi[0] / np.maximum(phi[1:][is_kept], _MIN_LOSS_RATIO * phi[0])
         a = np.minimum(ratio / (1 + ratio.sum()), self.most)
         return np.concatenate(([1 - a.sum()], a))

@@ -7,7 +7,7 @@ from math import sqrt
 from typing import TYPE_CHECKING, Any
 
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._ordering import middle_mean
+from dmtl.screens._ordering import average_middle_values
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph
@@ -43,4 +43,4 @@ class Median(Screen):
         return graph.median()
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        return middle_mean(rows, (len(rows) - 1) // 2, len(rows) // 2, trimmed=False)
+        return average_middle_values(rows, (len(rows) - 1) // 2, len(rows) // 2, trimmed=False)

@@ -8,8 +8,8 @@ from typing import Any
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._gram import mean_of, smallest, squares
-from dmtl.screens.krum import krum_ratio, scores
+from dmtl.screens._gram import average_by_shares, compute_squared_distances, select_smallest
+from dmtl.screens.krum import compute_krum_ratio, compute_krum_scores
 
 __all__ = ["MultiKrum"]
 
@@ -45,8 +45,10 @@ class MultiKrum(Budgeted):
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         m, f = len(weights), self.feasible(len(weights) - 1)
         q = min(self.q or m, m - f)
-        return 1 + 2 * min(f, q) / q * krum_ratio(m, f)
+        return 1 + 2 * min(f, q) / q * compute_krum_ratio(m, f)
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         m, f = len(rows), self.feasible(len(rows) - 1)
-        return mean_of(rows, smallest(scores(squares(rows), f), min(self.q or m, m - f)))
+        return average_by_shares(
+            rows, select_smallest(compute_krum_scores(compute_squared_distances(rows), f), min(self.q or m, m - f))
+        )

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import budget_weight, distances, kept_mean, without_farthest
+from dmtl.screens._distances import average_kept_rows, compute_budget_weight, compute_distances, drop_farthest
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph
@@ -47,5 +47,5 @@ class NNA(Budgeted):
         return graph.averaging_nearest()
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        share = without_farthest(distances(rows), weights[1:], budget_weight(weights[1:], self.b))
-        return kept_mean(rows, weights, share)
+        share = drop_farthest(compute_distances(rows), weights[1:], compute_budget_weight(weights[1:], self.b))
+        return average_kept_rows(rows, weights, share)

@@ -10,7 +10,7 @@ import numpy as np
 from dmtl.core._donation import multiply_rows
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, PreScreen, Task, Vec, View
-from dmtl.screens._gram import smallest, squares
+from dmtl.screens._gram import compute_squared_distances, select_smallest
 
 __all__ = ["NNM"]
 
@@ -53,7 +53,7 @@ class NNM(PreScreen):
 
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:
         count = max(len(rows) - self.f, 1)
-        mixing = smallest(squares(rows), count) / count
+        mixing = select_smallest(compute_squared_distances(rows), count) / count
         mixing[0] = 0.0
         mixing[0, 0] = 1.0
         # Rows with the same nearest neighbours are computed once. Computed separately, they could differ in the last

@@ -8,7 +8,7 @@ from typing import Any
 
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._nearest import mean_of_nearest
+from dmtl.screens._nearest import average_nearest_values
 
 __all__ = ["Phocas"]
 
@@ -39,4 +39,4 @@ class Phocas(Budgeted):
         return 3 * sqrt(d)
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        return mean_of_nearest(rows, self.feasible(len(rows) - 1), around_median=False)
+        return average_nearest_values(rows, self.feasible(len(rows) - 1), around_median=False)

@@ -9,10 +9,10 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core._donation import overwritable
+from dmtl.core._donation import get_donated_view
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mask, Mat, Mixed, PreScreen, Screen, Task, Vec, View
-from dmtl.screens._distances import tiles
+from dmtl.screens._distances import split_columns
 
 __all__ = ["Piped"]
 
@@ -130,7 +130,7 @@ class Piped(Screen):
         row_indices = np.arange(len(rows) - 1)  # This maps each neighbour to its current row.
         is_rejected = np.zeros(len(rows) - 1, dtype=np.bool_)
         for part in self.pre:
-            was_local = None if overwritable(rows) is None else _local(rows)
+            was_local = None if get_donated_view(rows) is None else _mark_local_copies(rows)
             input_rows, rows = rows, part(rows, weights, task, view)
             group_indices = part.groups(len(input_rows) - 1, view)
             if group_indices is not None:
@@ -140,21 +140,21 @@ class Piped(Screen):
                     group_indices[row_indices],
                 )
             else:
-                is_rejected |= (_find_replaced(input_rows, rows) if was_local is None else _local(rows) & ~was_local)[
-                    row_indices
-                ]
-        donated_rows = overwritable(rows) if self.screen.by_coordinate else None
+                is_rejected |= (
+                    _find_replaced(input_rows, rows) if was_local is None else _mark_local_copies(rows) & ~was_local
+                )[row_indices]
+        donated_rows = get_donated_view(rows) if self.screen.by_coordinate else None
         output = (
             self.screen(rows, weights, memory, task, view)
             if donated_rows is None
-            else self._in_place(donated_rows, weights, task, view)
+            else self._screen_in_place(donated_rows, weights, task, view)
         )
         status = (
             None if output.status is None else np.where(is_rejected, np.int8(Status.FAR), output.status[row_indices])
         )
         return output._replace(trust=np.where(is_rejected, 0.0, output.trust[row_indices]), status=status)
 
-    def _in_place(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mixed:
+    def _screen_in_place(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mixed:
         """Apply a coordinate-wise screen in chunks to rows that may be overwritten, with the result in row 0."""
         d, trust = rows.shape[1], np.zeros(len(rows) - 1)
         for start in range(0, d, _CHUNK_LENGTH):
@@ -165,9 +165,9 @@ class Piped(Screen):
         return Mixed(rows[0], trust / d, (), output.status)
 
 
-def _local(rows: Mat) -> Mask:
+def _mark_local_copies(rows: Mat) -> Mask:
     """Return a mask (k,) of the neighbours whose rows equal the local one."""
-    column_slices = list(tiles(rows.shape[1]))
+    column_slices = list(split_columns(rows.shape[1]))
     return np.array(
         [all(np.array_equal(row[tile], rows[0, tile]) for tile in column_slices) for row in rows[1:]], np.bool_
     )

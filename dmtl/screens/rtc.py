@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
 from dmtl.screens._distances import (
-    budget_weight,
-    clip_shares,
-    clipped_average,
-    distances,
-    neighbour_weight,
-    radius,
-    without_farthest,
+    average_clipped_rows,
+    compute_budget_weight,
+    compute_clip_shares,
+    compute_clipping_radius,
+    compute_distances,
+    drop_farthest,
+    sum_neighbour_weights,
 )
 
 if TYPE_CHECKING:
@@ -48,13 +48,13 @@ class RTC(Budgeted):
     extra = 1
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
-        return neighbour_weight(weights)
+        return sum_neighbour_weights(weights)
 
     def agreement(self, graph: HonestGraph) -> Finding | None:
         return graph.dropping_farthest()
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        distance, dropped_weight = distances(rows), budget_weight(weights[1:], self.b)
-        share = without_farthest(distance, weights[1:], dropped_weight)
-        tau = radius(distance, weights[1:] * share, dropped_weight)
-        return clipped_average(rows, weights, share * clip_shares(distance, tau))
+        distance, dropped_weight = compute_distances(rows), compute_budget_weight(weights[1:], self.b)
+        share = drop_farthest(distance, weights[1:], dropped_weight)
+        tau = compute_clipping_radius(distance, weights[1:] * share, dropped_weight)
+        return average_clipped_rows(rows, weights, share * compute_clip_shares(distance, tau))

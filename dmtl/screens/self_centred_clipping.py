@@ -14,14 +14,14 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Bound, Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
 from dmtl.screens._distances import (
-    clip_shares,
-    clipped_average,
-    clipping_reach,
-    distances,
-    least_weight,
-    neighbour_weight,
-    radius,
-    without_farthest,
+    average_clipped_rows,
+    compute_clip_shares,
+    compute_clipping_bound,
+    compute_clipping_radius,
+    compute_distances,
+    drop_farthest,
+    sum_neighbour_weights,
+    sum_smallest_weights,
 )
 
 if TYPE_CHECKING:
@@ -79,16 +79,16 @@ class SelfCentredClipping(Budgeted):
         return self.oracle
 
     @property
-    def _adaptive(self) -> bool:
+    def _is_adaptive(self) -> bool:
         return self.tau is None and not self.oracle
 
     def least_neighbours(self) -> int:
         """Return b + 1 if tau is adaptive and b is positive, or else 0."""
-        return Budgeted.least_neighbours(self) if self._adaptive else 0
+        return Budgeted.least_neighbours(self) if self._is_adaptive else 0
 
     def capacity(self, neighbours: int) -> int:
         """Return b for an adaptive tau, all neighbours for a finite tau, and all but one for the oracle."""
-        if self._adaptive:
+        if self._is_adaptive:
             return Budgeted.capacity(self, neighbours)
         if self.tau is None:
             return max(neighbours - 1, 0)
@@ -102,33 +102,39 @@ class SelfCentredClipping(Budgeted):
         """Return an absolute bound for a finite tau, or a bound relative to the honest distances without tau."""
         if self.tau is None:
             return Budgeted.bound(self, weights, byzantine, d)
-        return Bound(0.0, self.tau * neighbour_weight(weights)) if self.tau < np.inf else None
+        return Bound(0.0, self.tau * sum_neighbour_weights(weights)) if self.tau < np.inf else None
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
-        delta = least_weight(weights, byzantine) if self.oracle else float(np.sort(weights[1:])[::-1][: self.b].sum())
-        return clipping_reach(weights, byzantine, delta)
+        delta = (
+            sum_smallest_weights(weights, byzantine)
+            if self.oracle
+            else float(np.sort(weights[1:])[::-1][: self.b].sum())
+        )
+        return compute_clipping_bound(weights, byzantine, delta)
 
     def agreement(self, graph: HonestGraph) -> Finding | None:
-        return graph.clipping_at_radius() if self._adaptive else None
+        return graph.clipping_at_radius() if self._is_adaptive else None
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        distance = distances(rows)
+        distance = compute_distances(rows)
         if self.tau is not None:
             tau = self.tau
         elif self.oracle:
-            tau = _oracle_radius(distance, weights[1:], view)
+            tau = _compute_oracle_radius(distance, weights[1:], view)
         else:
-            tau = _practical_radius(distance, weights[1:], self.b)
-        return clipped_average(rows, weights, clip_shares(distance, tau))
+            tau = _compute_practical_radius(distance, weights[1:], self.b)
+        return average_clipped_rows(rows, weights, compute_clip_shares(distance, tau))
 
 
-def _practical_radius(distance: NDArray[np.float64], weights: Vec, b: int) -> float:
+def _compute_practical_radius(distance: NDArray[np.float64], weights: Vec, b: int) -> float:
     """Return the paper's practical radius for the distances (k,) and the neighbours' weights (k,)."""
     delta = number(np.sort(weights.astype(np.float64))[::-1][:b].sum())
-    return radius(distance, weights * without_farthest(distance, weights, delta), delta)
+    return compute_clipping_radius(distance, weights * drop_farthest(distance, weights, delta), delta)
 
 
-def _oracle_radius(distance: NDArray[np.float64], weights: Vec, view: View) -> float:
+def _compute_oracle_radius(distance: NDArray[np.float64], weights: Vec, view: View) -> float:
     """Return the paper's theoretical radius, which depends on the Byzantine ranks."""
     is_byzantine = np.array([source in view.colluders for source in view.sources], dtype=np.bool_)
-    return radius(distance, np.where(is_byzantine, 0.0, weights), float(weights[is_byzantine].sum(dtype=np.float64)))
+    return compute_clipping_radius(
+        distance, np.where(is_byzantine, 0.0, weights), float(weights[is_byzantine].sum(dtype=np.float64))
+    )

@@ -12,14 +12,14 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
 from dmtl.core.types import Mat, Mixed, Screen, Task, Vec, View
-from dmtl.legacy import former_keywords
-from dmtl.screens._distances import lengths, tiles
-from dmtl.screens.balance import alpha_mean, check_balance, length, limit
+from dmtl.legacy import accept_former_keywords
+from dmtl.screens._distances import compute_distances_from, split_columns
+from dmtl.screens.balance import check_balance_settings, compute_acceptance_limit, compute_norm, mix_accepted_rows
 
 __all__ = ["SketchGuard"]
 
 
-@former_keywords(horizon="stop")
+@accept_former_keywords(horizon="stop")
 @dataclass(frozen=True, slots=True)
 class SketchGuard(Screen):
     """SketchGuard: BALANCE on short sketches of the vectors, and on the whole vectors of the neighbours that pass.
@@ -58,7 +58,7 @@ class SketchGuard(Screen):
     example = MappingProxyType({"gamma": 2.0})
 
     def __post_init__(self) -> None:
-        check_balance("sketch-guard", self.gamma, self.kappa, self.alpha, self.stop)
+        check_balance_settings("sketch-guard", self.gamma, self.kappa, self.alpha, self.stop)
         if self.width < 1:
             raise ConfigError(f"'sketch-guard' has width={self.width}. width is the length of a sketch, at least 1.")
         if not 0 <= self.e < 1:
@@ -69,21 +69,23 @@ class SketchGuard(Screen):
         return neighbours
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        relative_limit = limit(self.gamma, self.kappa, self.stop, view)
+        relative_limit = compute_acceptance_limit(self.gamma, self.kappa, self.stop, view)
         is_accepted = np.ones(len(rows) - 1, dtype=np.bool_)
         if rows.shape[1] > self.width:
-            sketch_norms = np.linalg.norm(sketches(rows, self.width, view.rng(Purpose.SCREEN)), axis=1)
+            sketch_norms = np.linalg.norm(compute_sketches(rows, self.width, view.rng(Purpose.SCREEN)), axis=1)
             is_accepted = sketch_norms[1:] <= relative_limit * np.sqrt((1 + self.e) / (1 - self.e)) * sketch_norms[0]
         candidates = np.flatnonzero(is_accepted)
         if len(candidates):
-            is_accepted[candidates] = lengths(rows[1 + candidates], rows[0]) <= relative_limit * length(rows[0])
-        return alpha_mean(rows, weights, is_accepted, self.alpha)
+            is_accepted[candidates] = compute_distances_from(
+                rows[1 + candidates], rows[0]
+            ) <= relative_limit * compute_norm(rows[0])
+        return mix_accepted_rows(rows, weights, is_accepted, self.alpha)
 
 
-def sketches(rows: Mat, width: int, rng: np.random.Generator) -> NDArray[np.float64]:
+def compute_sketches(rows: Mat, width: int, rng: np.random.Generator) -> NDArray[np.float64]:
     """Return count sketches (1 + k, width) of the local vector and of the neighbours' differences from it."""
     sketch_rows = np.zeros((len(rows), width))
-    for tile in tiles(rows.shape[1]):
+    for tile in split_columns(rows.shape[1]):
         local_tile = rows[0, tile].astype(np.float64)
         bucket, sign = rng.integers(width, size=len(local_tile)), 2.0 * rng.integers(2, size=len(local_tile)) - 1.0
         sketch_rows[0] += np.bincount(bucket, sign * local_tile, width)

@@ -14,14 +14,14 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._gram import SLACK, mean_of, squares
-from dmtl.screens.mda import tightest
+from dmtl.screens._gram import TIE_TOLERANCE, average_by_shares, compute_squared_distances
+from dmtl.screens.mda import select_by_diameter
 
 __all__ = ["SMEA"]
 
-MOST = 2_500_000
+MAX_WORK = 2_500_000
 """The limit on the number of subsets times their squared size. At this limit a round takes 0.1 to 0.2 seconds."""
-_TOGETHER = 256
+_SUBSETS_PER_CALL = 256
 """The number of subsets whose eigenvalues are computed in one call."""
 
 
@@ -50,7 +50,7 @@ class SMEA(Budgeted):
 
     def __post_init__(self) -> None:
         Budgeted.__post_init__(self)
-        if _work(2 * self.f + 1, self.f) > MOST:
+        if _estimate_work(2 * self.f + 1, self.f) > MAX_WORK:
             raise ConfigError(
                 f"'smea' has f={self.f}. f is the number of Byzantine neighbours, 0 to 8, because all sets without f "
                 f"vectors are compared. 'mda' takes up to 12 and 'multi-krum' any f."
@@ -58,7 +58,7 @@ class SMEA(Budgeted):
 
     def most_neighbours(self) -> int:
         k = 2 * self.f
-        while _work(k + 2, self.f) <= MOST:
+        while _estimate_work(k + 2, self.f) <= MAX_WORK:
             k += 1
         return k
 
@@ -68,42 +68,48 @@ class SMEA(Budgeted):
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         f = self.feasible(len(rows) - 1)
-        search = _flattest if _work(len(rows), f) <= MOST else tightest
-        return mean_of(rows, search(squares(rows), f))
+        search = _select_by_eigenvalue if _estimate_work(len(rows), f) <= MAX_WORK else select_by_diameter
+        return average_by_shares(rows, search(compute_squared_distances(rows), f))
 
 
-def _work(m: int, f: int) -> int:
-    """Return the number of subsets of m - f rows times their squared size, or ``MOST`` + 1 if far larger."""
-    if min(f, m - f) > MOST.bit_length():  # Then comb(m, f) >= 2^min(f, m - f) is too large, and slow to compute.
-        return MOST + 1
+def _estimate_work(m: int, f: int) -> int:
+    """Return the number of subsets of m - f rows times their squared size, or ``MAX_WORK`` + 1 if far larger."""
+    if min(f, m - f) > MAX_WORK.bit_length():  # Then comb(m, f) >= 2^min(f, m - f) is too large, and slow to compute.
+        return MAX_WORK + 1
     return comb(m, f) * (m - f) ** 2
 
 
-def _flattest(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
+def _select_by_eigenvalue(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
     """Return, for each of m rows, the share (m,) of the best subsets of m - f rows that contain it.
 
     A subset is best if it minimises the largest eigenvalue of its scatter matrix.
     """
     m = len(squared_distances)
-    subsets = _sets(m, m - f)
+    subsets = _list_subsets(m, m - f)
     membership = np.zeros((len(subsets), m))
     np.put_along_axis(membership, subsets, 1.0, axis=1)
-    traces = _sums(membership, squared_distances)
-    eigenvalue_bound = np.linalg.eigvalsh(_scatters(squared_distances, subsets[[np.argmin(traces)]]))[0, -1]
+    traces = _sum_over_pairs(membership, squared_distances)
+    eigenvalue_bound = np.linalg.eigvalsh(_compute_centred_grams(squared_distances, subsets[[np.argmin(traces)]]))[
+        0, -1
+    ]
     # Two members at distance D give an eigenvalue of at least D^2 / 2. Excluding such subsets prevents overflow.
-    candidates = np.flatnonzero(_sums(membership, squared_distances > 2 * eigenvalue_bound * (1 + SLACK)) == 0)
+    candidates = np.flatnonzero(
+        _sum_over_pairs(membership, squared_distances > 2 * eigenvalue_bound * (1 + TIE_TOLERANCE)) == 0
+    )
     if eigenvalue_bound > 0:
         candidates = candidates[np.argsort(traces[candidates])]
         candidates = candidates[
-            _widest(np.minimum(squared_distances, 3 * eigenvalue_bound) / eigenvalue_bound, subsets[candidates])
-            <= 1 + SLACK
+            _compute_eigenvalue_ratios(
+                np.minimum(squared_distances, 3 * eigenvalue_bound) / eigenvalue_bound, subsets[candidates]
+            )
+            <= 1 + TIE_TOLERANCE
         ]
     share: NDArray[np.float64] = membership[candidates].mean(axis=0)
     return share
 
 
 @lru_cache(maxsize=4)
-def _sets(m: int, n: int) -> NDArray[np.intp]:
+def _list_subsets(m: int, n: int) -> NDArray[np.intp]:
     """Return all subsets of n of the indices below m, as the rows of a read-only array."""
     indices = chain.from_iterable(combinations(range(m), n))
     subsets = np.fromiter(indices, np.intp, comb(m, n) * n).reshape(-1, n)
@@ -111,7 +117,7 @@ def _sets(m: int, n: int) -> NDArray[np.intp]:
     return subsets
 
 
-def _sums(membership: NDArray[np.float64], pair_values: NDArray[Any]) -> NDArray[np.float64]:
+def _sum_over_pairs(membership: NDArray[np.float64], pair_values: NDArray[Any]) -> NDArray[np.float64]:
     """Return the sum of ``pair_values`` (m, m) over all pairs of members of each subset.
 
     ``membership`` (c, m) is the indicator matrix of the c subsets.
@@ -120,7 +126,7 @@ def _sums(membership: NDArray[np.float64], pair_values: NDArray[Any]) -> NDArray
     return sums
 
 
-def _scatters(squared_distances: NDArray[np.float64], subsets: NDArray[np.intp]) -> NDArray[np.float64]:
+def _compute_centred_grams(squared_distances: NDArray[np.float64], subsets: NDArray[np.intp]) -> NDArray[np.float64]:
     """Return the Gram matrices (c, n, n) of c subsets of n rows, each centred on the mean of its subset."""
     block = squared_distances[subsets[:, :, None], subsets[:, None, :]]
     block = block - block.mean(axis=1, keepdims=True)
@@ -128,17 +134,19 @@ def _scatters(squared_distances: NDArray[np.float64], subsets: NDArray[np.intp])
     return products
 
 
-def _widest(squared_distances: NDArray[np.float64], subsets: NDArray[np.intp]) -> NDArray[np.float64]:
+def _compute_eigenvalue_ratios(
+    squared_distances: NDArray[np.float64], subsets: NDArray[np.intp]
+) -> NDArray[np.float64]:
     """Return the largest eigenvalue of each subset, divided by the smallest such value among all subsets.
 
     The ratio is infinite for subsets that a lower bound excludes.
     """
     top_eigenvalues, min_eigenvalue = np.full(len(subsets), np.inf), np.inf
-    for start in range(0, len(subsets), _TOGETHER):
-        grams = _scatters(squared_distances, subsets[start : start + _TOGETHER])
+    for start in range(0, len(subsets), _SUBSETS_PER_CALL):
+        grams = _compute_centred_grams(squared_distances, subsets[start : start + _SUBSETS_PER_CALL])
         # The largest eigenvalue is at least the sum of the squared eigenvalues over the sum of the eigenvalues.
         lower_bounds = np.sum(grams**2, axis=(1, 2)) / np.trace(grams, axis1=1, axis2=2)
-        candidates = np.flatnonzero(lower_bounds <= min_eigenvalue * (1 + SLACK))
+        candidates = np.flatnonzero(lower_bounds <= min_eigenvalue * (1 + TIE_TOLERANCE))
         if len(candidates):
             top_eigenvalues[start + candidates] = np.linalg.eigvalsh(grams[candidates])[:, -1]
             min_eigenvalue = min(min_eigenvalue, top_eigenvalues[start + candidates].min())

@@ -12,7 +12,7 @@ import numpy as np
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._ordering import middle_mean
+from dmtl.screens._ordering import average_middle_values
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph
@@ -56,4 +56,4 @@ class TrimmedMean(Budgeted):
         b = min(self.b, k // 2)
         if k == 2 * b:
             return Mixed(rows[0].copy(), np.zeros(k), (), np.full(k, Status.EXTREME, np.int8))
-        return middle_mean(rows, b, k - b - 1, trimmed=True)
+        return average_middle_values(rows, b, k - b - 1, trimmed=True)

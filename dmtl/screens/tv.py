@@ -12,8 +12,8 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import neighbour_weight, tiles
-from dmtl.screens._status import codes
+from dmtl.screens._distances import split_columns, sum_neighbour_weights
+from dmtl.screens._status import make_status_codes
 
 __all__ = ["TV"]
 
@@ -55,12 +55,12 @@ class TV(Screen):
         return neighbours
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        return Bound(0.0, 2 * self.lam * sqrt(d) * neighbour_weight(weights))
+        return Bound(0.0, 2 * self.lam * sqrt(d) * sum_neighbour_weights(weights))
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         max_difference, value = rows.dtype.type(2 * self.lam), rows[0].copy()
         full_norms, clipped_norms = np.zeros(len(rows) - 1), np.zeros(len(rows) - 1)
-        for tile in tiles(rows.shape[1]):
+        for tile in split_columns(rows.shape[1]):
             differences = rows[1:, tile] - rows[0, tile]
             full_norms += np.abs(differences).sum(axis=1, dtype=np.float64)
             np.clip(differences, -max_difference, max_difference, out=differences)
@@ -68,4 +68,4 @@ class TV(Screen):
             value[tile] += weights[1:].dot(differences)
         is_clipped, share = clipped_norms < full_norms, np.ones(len(full_norms))
         share[is_clipped] = clipped_norms[is_clipped] / full_norms[is_clipped]
-        return Mixed(value, share, (), codes(share, Status.FAR))
+        return Mixed(value, share, (), make_status_codes(share, Status.FAR))

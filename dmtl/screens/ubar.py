@@ -10,11 +10,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.mailbox import weighted_sum
+from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mask, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import distances
-from dmtl.screens._judging import losses
+from dmtl.screens._distances import compute_distances
+from dmtl.screens._judging import compute_mean_losses
 
 __all__ = ["UBAR"]
 
@@ -64,7 +64,7 @@ class UBAR(Screen):
 
     def capacity(self, neighbours: int) -> int:
         """Return the share 1 - rho of the neighbours. With more attackers, all of the nearest may be Byzantine."""
-        return neighbours - self._nearest(neighbours)
+        return neighbours - self._count_nearest(neighbours)
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
         return Bound(1 - self.alpha) if byzantine <= self.capacity(len(weights) - 1) else None
@@ -74,27 +74,27 @@ class UBAR(Screen):
         status = np.full(k, Status.FAR, np.int8)
         is_kept = np.zeros(k, np.bool_)
         if k:
-            distance = distances(rows)
-            is_near = distance <= np.partition(distance, self._nearest(k) - 1)[self._nearest(k) - 1]
+            distance = compute_distances(rows)
+            is_near = distance <= np.partition(distance, self._count_nearest(k) - 1)[self._count_nearest(k) - 1]
             status[is_near] = Status.USELESS
-            is_kept[is_near] = self._helpful(rows[np.concatenate(([True], is_near))], task, view)
+            is_kept[is_near] = self._select_by_loss(rows[np.concatenate(([True], is_near))], task, view)
             status[is_kept] = Status.KEPT
         trust = is_kept.astype(np.float64)
         if not is_kept.any():
             return Mixed(rows[0].copy(), trust, (), status)
         factors = np.concatenate(([self.alpha], (1 - self.alpha) / is_kept.sum() * trust)).astype(rows.dtype)
-        return Mixed(weighted_sum(factors, rows)[0], trust, (), status)
+        return Mixed(compute_weighted_sum(factors, rows)[0], trust, (), status)
 
-    def _nearest(self, k: int) -> int:
+    def _count_nearest(self, k: int) -> int:
         """Return the number of the ``k`` neighbours that the first stage keeps, which is rho k rounded up."""
         return ceil(self.rho * k - 1e-9)  # Rounding can put the product slightly above an integer.
 
-    def _helpful(self, rows: Mat, task: Task, view: View) -> Mask:
+    def _select_by_loss(self, rows: Mat, task: Task, view: View) -> Mask:
         """Return a mask of the models ``rows[1:]`` whose loss is finite and at most that of ``rows[0]``.
 
         If there is none and ``fallback`` is set, the mask selects the models with the smallest finite loss.
         """
-        loss: NDArray[np.float64] = losses(rows, task, view, self.held_out)
+        loss: NDArray[np.float64] = compute_mean_losses(rows, task, view, self.held_out)
         is_kept: Mask = (loss[1:] <= loss[0]) & np.isfinite(loss[1:])
         if self.fallback and not is_kept.any():
             is_kept = (loss[1:] == loss[1:].min()) & np.isfinite(loss[1:])

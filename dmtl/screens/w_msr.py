@@ -11,9 +11,9 @@ import numpy as np
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import neighbour_weight
-from dmtl.screens._ordering import Tally, ordered_tiles, tile_width
-from dmtl.screens._status import codes
+from dmtl.screens._distances import sum_neighbour_weights
+from dmtl.screens._ordering import Tally, compute_tile_width, iterate_order_statistics
+from dmtl.screens._status import make_status_codes
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph
@@ -51,7 +51,7 @@ class WMSR(Budgeted):
         return min(self.f, neighbours)
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
-        return sqrt(d) * neighbour_weight(weights)
+        return sqrt(d) * sum_neighbour_weights(weights)
 
     def agreement(self, graph: HonestGraph) -> Finding | None:
         return graph.trimming()
@@ -59,10 +59,10 @@ class WMSR(Budgeted):
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         k, d = len(rows) - 1, rows.shape[1]
         if k <= self.f:
-            return _where_equal(rows)
+            return _keep_local_vector(rows)
         value, tally = np.empty(d, rows.dtype), Tally(rows)
-        scratch = np.empty((3, tile_width(rows)), rows.dtype)
-        for tile, (low, high) in ordered_tiles(rows, (self.f, k - 1 - self.f), first=1):
+        scratch = np.empty((3, compute_tile_width(rows)), rows.dtype)
+        for tile, (low, high) in iterate_order_statistics(rows, (self.f, k - 1 - self.f), first=1):
             local_tile, total = rows[0, tile], value[tile]
             lowest, highest, difference = scratch[:, : len(local_tile)]
             np.minimum(low, local_tile, out=lowest)
@@ -70,17 +70,17 @@ class WMSR(Budgeted):
             total[...] = local_tile
             neighbour_tile = rows[1:, tile]
             for values, is_kept, weight in zip(
-                neighbour_tile, tally.between(neighbour_tile, lowest, highest), weights[1:], strict=True
+                neighbour_tile, tally.count_between(neighbour_tile, lowest, highest), weights[1:], strict=True
             ):
                 np.multiply(np.subtract(values, local_tile, out=difference), is_kept, out=difference)
                 np.add(total, np.multiply(difference, weight, out=difference), out=total)
-        return tally.mixed(value, Status.EXTREME)
+        return tally.build_output(value, Status.EXTREME)
 
 
-def _where_equal(rows: Mat) -> Mixed:
+def _keep_local_vector(rows: Mat) -> Mixed:
     """Return the output for at most f neighbours, where every value that differs from the local one is dropped.
 
     The value is the local vector, and a neighbour's trust is the share of coordinates in which it equals that vector.
     """
     trust = np.count_nonzero(rows[1:] == rows[0], axis=1) / max(rows.shape[1], 1)
-    return Mixed(rows[0].copy(), trust, (), codes(trust, Status.EXTREME))
+    return Mixed(rows[0].copy(), trust, (), make_status_codes(trust, Status.EXTREME))

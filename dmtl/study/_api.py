@@ -13,29 +13,29 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
-from dmtl.api._experiment import describe_experiment
+from dmtl.api._experiment import build_experiment_settings
 from dmtl.core.errors import ConfigError
-from dmtl.data.optional import optional_module
+from dmtl.data.optional import import_optional_module
 from dmtl.data.tables.frames import to_pandas
 from dmtl.experiment._planner.inferences import log_inferences
-from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine, spelled
-from dmtl.results.report.reader import spec_text
-from dmtl.runtime.observers import warn
+from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine_settings, normalise_specs
+from dmtl.results.report.reader import format_spec
+from dmtl.runtime.observers import issue_warnings
 from dmtl.study._figures import choose_width, make_figure
 from dmtl.study._outputs import describe_failures, make_table, write_outputs
-from dmtl.study._planning import judge_earlier_runs, plan_study, read_done
+from dmtl.study._planning import backfill_weaknesses, plan_study, read_finished_runs
 from dmtl.study._results import Grid, read_format
 from dmtl.study.grid import Study, name_setting, read_study
-from dmtl.study.runs import FILE, Done, compute, run_once, shown
+from dmtl.study.runs import RUNS_FILE, Done, compute_and_store_runs, run_once, show_progress
 from dmtl.study.statistics import Layout, Table
-from dmtl.study.tables import format_html, formatted, list_cells, list_legend
+from dmtl.study.tables import format_html, format_table, list_cells, list_legend
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 __all__ = ["StudyResult", "run_study"]
 
-_KEYWORDS = {"graph": "topology", "task": "task_column", "every": "eval_every"}
+_OPTION_BY_KEYWORD = {"graph": "topology", "task": "task_column", "every": "eval_every"}
 """The name of the command's option for each keyword of ``simulate`` that has another name."""
 
 
@@ -64,7 +64,7 @@ class StudyResult:
     @property
     def runs(self) -> Any:
         """A pandas frame with a row for each run and rank, as in ``results.csv``; Byzantine ranks are included."""
-        return optional_module("runs", "pandas", "pandas").DataFrame(self._grid.list_rows(self._done))
+        return import_optional_module("runs", "pandas", "pandas").DataFrame(self._grid.list_rows(self._done))
 
     @property
     def notes(self) -> tuple[str, ...]:
@@ -96,7 +96,7 @@ class StudyResult:
             If the study has no such metric, setting or value.
         """
         table = self._tabulate(metric, **layout)
-        frame = optional_module("summary", "pandas", "pandas").DataFrame(list_cells(table))
+        frame = import_optional_module("summary", "pandas", "pandas").DataFrame(list_cells(table))
         frame.insert(frame.columns.get_loc("mean"), "metric", table.layout.metric)
         frame.attrs["notes"] = list_legend(table)
         return frame
@@ -118,7 +118,7 @@ class StudyResult:
         str
             The table.
         """
-        return formatted(self._tabulate(metric, **layout)._replace(notes_file="the attribute 'notes'"), format)
+        return format_table(self._tabulate(metric, **layout)._replace(notes_file="the attribute 'notes'"), format)
 
     def plot(self, metric: str = "", **layout: Any) -> Figure:
         """Draw the table as a figure for a paper, which needs ``dmtl[report]``.
@@ -157,13 +157,16 @@ class StudyResult:
             raise ConfigError(
                 f"a table has no option {min(unknown_options)!r}. Give rows, columns, where, against or worst."
             )
-        worst_settings = [*map(_name_option, _as_list(options.get("worst", ())))]
+        worst_settings = [*map(_get_option_name, _as_list(options.get("worst", ())))]
         layout = Layout(
-            tuple(map(_name_option, _as_list(options.get("rows", ())))),
-            _name_option(options.get("columns", "")),
+            tuple(map(_get_option_name, _as_list(options.get("rows", ())))),
+            _get_option_name(options.get("columns", "")),
             metric,
-            {_name_option(name): [*map(_spell, _as_list(values))] for name, values in options.get("where", {}).items()},
-            {_name_option(name): _spell(value) for name, value in options.get("against", {}).items()},
+            {
+                _get_option_name(name): [*map(_format_scalar, _as_list(values))]
+                for name, values in options.get("where", {}).items()
+            },
+            {_get_option_name(name): _format_scalar(value) for name, value in options.get("against", {}).items()},
             ",".join(name for name in worst_settings if name != "rank"),
             "rank" in worst_settings,
         )
@@ -225,12 +228,12 @@ def run_study(
     """
     if not (isinstance(jobs, int) and jobs >= 1):
         raise ConfigError(f"jobs is {jobs!r}. Give the number of runs side by side, which is at least 1.")
-    study = _describe_study(over, seeds, options)
+    study = _build_study(over, seeds, options)
     values = [
         *study.fixed.values(),
         *(value for values_by_label in study.labelled.values() for value in values_by_label.values()),
     ]
-    has_own_objects = any(map(_is_own_object, values))
+    has_own_objects = any(map(_has_user_object, values))
     if has_own_objects and jobs > 1:
         raise ConfigError("objects of your own classes run only with jobs=1. Or name them as in 'own.py:Screen'.")
     with TemporaryDirectory(prefix="dmtl-") as temporary_folder:
@@ -239,24 +242,24 @@ def run_study(
         study_plan = plan_study(study, format_version, _read_options, key_suffix=f"-{uuid4().hex}" * has_own_objects)
         log_inferences(dict.fromkeys(study_plan.inferences))
         grid = study_plan.grid
-        finished_runs = read_done(folder, grid.settings)
+        finished_runs = read_finished_runs(folder, grid.settings)
         grid.write(folder, format_version)
-        finished_runs |= judge_earlier_runs(folder, grid, finished_runs, grid.settings, FILE)
+        finished_runs |= backfill_weaknesses(folder, grid, finished_runs, grid.settings, RUNS_FILE)
         missing_runs = {key: raw_config for key, raw_config in grid.settings.items() if key not in finished_runs}
-        new_runs = compute(missing_runs, folder, jobs, FILE, partial(run_once, study=folder))
-        finished_runs |= {run.key: run for run in shown(new_runs, len(missing_runs))}
+        new_runs = compute_and_store_runs(missing_runs, folder, jobs, RUNS_FILE, partial(run_once, study=folder))
+        finished_runs |= {run.key: run for run in show_progress(new_runs, len(missing_runs))}
         _, run_warnings = write_outputs(folder, grid, finished_runs, has_paper=bool(out))
     warnings = (*describe_failures(run.why for run in finished_runs.values()), *run_warnings)
     log_inferences(grid.describe_following(finished_runs))
-    warn(warnings)
+    issue_warnings(warnings)
     result = StudyResult(warnings)
     vars(result).update(
-        _grid=grid._replace(settings=_keep_test_sets(grid)), _done=finished_runs, _format=format_version
+        _grid=grid._replace(settings=_reduce_settings_to_test_set(grid)), _done=finished_runs, _format=format_version
     )
     return result
 
 
-def _keep_test_sets(grid: Grid) -> dict[str, dict[str, Any]]:
+def _reduce_settings_to_test_set(grid: Grid) -> dict[str, dict[str, Any]]:
     """Return the settings of each run, reduced to ``test_set``.
 
     A table reads no other setting, and without the others a `StudyResult` holds neither data nor the user's objects.
@@ -264,21 +267,23 @@ def _keep_test_sets(grid: Grid) -> dict[str, dict[str, Any]]:
     return {key: {"test_set": raw_config.get("test_set", "own")} for key, raw_config in grid.settings.items()}
 
 
-def _describe_study(over: Any, seeds: int, options: Mapping[str, Any]) -> Study:
+def _build_study(over: Any, seeds: int, options: Mapping[str, Any]) -> Study:
     """Check the arguments of `run_study`, and return the `Study` that they define."""
     if not (isinstance(over, Mapping) and over):
         raise ConfigError(f"over is {over!r}. Give the values to compare, as in {{'algorithm': ['local', 'auto']}}.")
-    values_by_label = {_name_option(name): _label_values(_name_option(name), values) for name, values in over.items()}
-    fixed_options = {_name_option(name): value for name, value in options.items() if value is not None}
+    values_by_label = {
+        _get_option_name(name): _label_values(_get_option_name(name), values) for name, values in over.items()
+    }
+    fixed_options = {_get_option_name(name): value for name, value in options.items() if value is not None}
     if repeated_options := fixed_options.keys() & values_by_label.keys():
         raise ConfigError(f"{min(repeated_options)} is given in over and as a keyword. Leave out one of them.")
     study = read_study("", fixed_options, {name: [*values] for name, values in values_by_label.items()}, seeds)
     return study._replace(labelled=values_by_label)
 
 
-def _name_option(keyword: str) -> str:
+def _get_option_name(keyword: str) -> str:
     """Return the name of the option of ``dmtl study`` that corresponds to a Python keyword."""
-    return _KEYWORDS.get(keyword) or name_setting(keyword)
+    return _OPTION_BY_KEYWORD.get(keyword) or name_setting(keyword)
 
 
 def _label_values(option: str, values: Any) -> dict[str, Any]:
@@ -291,26 +296,26 @@ def _label_values(option: str, values: Any) -> dict[str, Any]:
         pairs = [(_make_label(option, value), value) for value in values]
     if not pairs or len(dict(pairs)) < len(pairs):
         raise ConfigError(f"over[{option!r}] has {[label for label, _ in pairs]}. Give values with different names.")
-    object_labels = {id(value): _make_label(option, value) for _, value in pairs if _is_own_object(value)}
+    object_labels = {id(value): _make_label(option, value) for _, value in pairs if _has_user_object(value)}
     if len(set(object_labels.values())) < len(object_labels):
         raise ConfigError(
             f"over[{option!r}] has objects with the same class and settings, whose runs could not be told apart. Make "
             "what differs a field of a dataclass."
         )
-    return {label: _spell(value) if _is_scalar(value) else value for label, value in pairs}
+    return {label: _format_scalar(value) if _is_scalar(value) else value for label, value in pairs}
 
 
 def _make_label(option: str, value: Any) -> str:
     """Return the text that stands for a value of an option in the table."""
     if _is_scalar(value):
-        return _spell(value)
+        return _format_scalar(value)
     if any(hasattr(value, name) for name in ("columns", "nodes", "ndim")) and option in ("data", "topology"):
         raise ConfigError(f"over[{option!r}] has a frame or a graph without a name. Give {{'NAME': value, ...}}.")
     if option in ("attack", "poison"):
-        return spec_text(spelled("byzantine", [{option: value}])[0][option])
+        return format_spec(normalise_specs("byzantine", [{option: value}])[0][option])
     if option in (*SPEC_KEYS, "screen"):
-        specs = spelled(option, value)
-        return "+".join(map(spec_text, specs if isinstance(specs, list) else [specs])).removeprefix("__main__:")
+        specs = normalise_specs(option, value)
+        return "+".join(map(format_spec, specs if isinstance(specs, list) else [specs])).removeprefix("__main__:")
     return str(value)
 
 
@@ -318,7 +323,7 @@ def _is_scalar(value: Any) -> bool:
     return value is None or isinstance(value, str | Real | os.PathLike)
 
 
-def _spell(value: Any) -> str:
+def _format_scalar(value: Any) -> str:
     """Return a number, a path, a truth value or None as it is written on the command line."""
     return str(value).lower() if value is None or isinstance(value, bool) else str(value)
 
@@ -327,13 +332,13 @@ def _as_list(values: Any) -> Sequence[Any]:
     return [values] if _is_scalar(values) else list(values)
 
 
-def _is_own_object(value: Any) -> bool:
+def _has_user_object(value: Any) -> bool:
     """Return whether a value is or contains an object of the user's, whose behaviour is not fixed by its settings."""
     if isinstance(value, Mapping | list | tuple):
-        return any(map(_is_own_object, value.values() if isinstance(value, Mapping) else value))
+        return any(map(_has_user_object, value.values() if isinstance(value, Mapping) else value))
     package = type(value).__module__.partition(".")[0]
     if package == "dmtl":
-        return any(_is_own_object(getattr(value, name)) for name in getattr(value, "__dataclass_fields__", ()))
+        return any(_has_user_object(getattr(value, name)) for name in getattr(value, "__dataclass_fields__", ()))
     is_standard_type = package in ("builtins", "numpy", "networkx", "scipy", "pandas", "polars", "pathlib")
     return not is_standard_type or (callable(value) and package == "builtins")
 
@@ -344,12 +349,12 @@ def _read_options(options: dict[str, Any]) -> dict[str, Any]:
     data = arguments.pop("data", DEFAULTS["data"])
     tasks = arguments.pop("tasks", None)
     assignments = arguments.pop("assignments", ())
-    settings = combine(describe_experiment(data, tasks, arguments, {}), {}, assignments)
+    settings = combine_settings(build_experiment_settings(data, tasks, arguments, {}), {}, assignments)
     if settings["data"]["name"] == "frame":
         frame = to_pandas(data)
-        row_hashes = optional_module("data", "pandas", "pandas").util.hash_pandas_object(frame, index=False)
+        row_hashes = import_optional_module("data", "pandas", "pandas").util.hash_pandas_object(frame, index=False)
         columns = [(name, repr(dtype)) for name, dtype in frame.dtypes.items()]
         digest = hashlib.sha256(repr(columns).encode() + row_hashes.to_numpy().tobytes()).hexdigest()
         settings["data"]["path"] += f" {digest}"
     # Graphs and other objects become specs, which can be stored and compared.
-    return {key: value if isinstance(value, str) else spelled(key, value) for key, value in settings.items()}
+    return {key: value if isinstance(value, str) else normalise_specs(key, value) for key, value in settings.items()}

@@ -10,10 +10,10 @@ import msgspec
 from dmtl.experiment.config import Config
 from dmtl.results.baseline import BEST_ALONE, choose_baseline
 
-__all__ = ["describe_data", "has_common_reference"]
+__all__ = ["has_common_reference", "make_data_key"]
 
 
-def describe_data(raw_config: Mapping[str, Any]) -> str:
+def make_data_key(raw_config: Mapping[str, Any]) -> str:
     """Return a text that is the same for runs which differ only in their method, their screen and their attack."""
     return repr({name: value for name, value in raw_config.items() if name not in ("algorithm", "screen", "byzantine")})
 

@@ -23,10 +23,10 @@ import msgspec
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.config import Config
-from dmtl.experiment.families import name_method
+from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.specs import settings
-from dmtl.results.report.reader import spec_text
+from dmtl.experiment.specs import get_setting_types
+from dmtl.results.report.reader import format_spec
 from dmtl.study._training import BY_CURVATURE, OWN_SOLVER, summarise_training
 
 __all__ = [
@@ -35,9 +35,9 @@ __all__ = [
     "Outline",
     "Planned",
     "describe_differences",
-    "keep_varied",
+    "drop_common_settings",
     "list_replacements",
-    "name_concerned",
+    "name_affected_cells",
     "outline_config",
     "outline_run",
 ]
@@ -51,18 +51,18 @@ _Cell = tuple[tuple[str, str], ...]
 """The labels of a table cell, or some of them, as pairs of a setting's name and its value."""
 
 _OR = ", or "
-_RUN = ""
+_RUN_OWNER = ""
 """The owner of the settings that belong to no component."""
 _ATTACKERS = "byzantine the Byzantine ranks"
 _TRAINING = "training"
 _REPLACED = "replaced"
 """The owner under which an outline has a sentence for each stated setting that the planner has overruled."""
 _ABSENT = "none"
-_UNCOMPARED = ("name", "out", "seed", "format", "force", "eval_every", "curve_rows", "rank_order", "personalise")
+_IGNORED_SETTINGS = ("name", "out", "seed", "format", "force", "eval_every", "curve_rows", "rank_order", "personalise")
 """The settings that are not compared, because they change no model, pair the runs, or have their own mark in a cell."""
-_MOST_VALUES = 4
+_MAX_LISTED_VALUES = 4
 """The largest number of numeric values that a note lists. If there are more, it gives the smallest and the largest."""
-_UNEQUAL_STEPS = 2
+_UNEQUAL_STEPS_RATIO = 2
 """The ratio between the gradient steps of two runs from which the note on this difference is essential."""
 
 
@@ -89,26 +89,28 @@ def outline_config(config: Config, **measurements: Any) -> dict[str, dict[str, s
     """Return the outline of a configuration. Values that were measured in the run replace settings of the same name."""
     config_values = msgspec.to_builtins(config) | measurements
     config_values.pop("planning", None)  # This entry is a record of the planner, and not a setting.
-    outline: dict[str, dict[str, str]] = {_RUN: {}}
+    outline: dict[str, dict[str, str]] = {_RUN_OWNER: {}}
 
     def add_components(owner: str, key: str, components: Sequence[tuple[str, Mapping[str, Any]]]) -> None:
         outline.setdefault(owner, {})[key] = "+".join(spec["name"] for _, spec in components) or _ABSENT
         for kind, spec in components:
-            component_settings = outline.setdefault(f"{kind} {name_method(spec)}", {})
+            component_settings = outline.setdefault(f"{kind} {format_method_name(spec)}", {})
             for name, value in spec.items():
                 if name != "name":  # A value without a name is that of the first setting.
-                    component_settings[name or next(iter(settings(kind, spec["name"])), "")] = _spell(value)
+                    component_settings[name or next(iter(get_setting_types(kind, spec["name"])), "")] = _format_value(
+                        value
+                    )
 
     *pre_screens, screen = config_values.pop("screen")
-    add_components(_RUN, "screen", [*(("pre-screen", spec) for spec in pre_screens), ("screen", screen)])
+    add_components(_RUN_OWNER, "screen", [*(("pre-screen", spec) for spec in pre_screens), ("screen", screen)])
     if groups := [group for group in config_values.pop("byzantine") if group["ranks"] or group["count"]]:
         for kind in ("attack", "poison"):
             add_components(_ATTACKERS, kind, [(kind, group[kind]) for group in groups if group[kind]])
     for key, value in config_values.items():
         if isinstance(value, Mapping):
-            add_components(_RUN, key, [(key.replace("_", "-"), value)])
-        elif key not in _UNCOMPARED:
-            outline[_RUN][key] = _spell(value)
+            add_components(_RUN_OWNER, key, [(key.replace("_", "-"), value)])
+        elif key not in _IGNORED_SETTINGS:
+            outline[_RUN_OWNER][key] = _format_value(value)
     return outline
 
 
@@ -121,7 +123,7 @@ def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], 
         outline[_REPLACED] = replacements
     if states:
         training = summarise_training(plan, nodes, states)._asdict()
-        outline[_TRAINING] = {key: _spell(value) for key, value in training.items() if value is not None}
+        outline[_TRAINING] = {key: _format_value(value) for key, value in training.items() if value is not None}
     step_sizes = []
     for node in nodes:
         method = node.algorithm
@@ -130,11 +132,11 @@ def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], 
         if method.common_step and isinstance(method.step_size, float):
             step_sizes.append(method.step_size)
     if step_sizes:  # A rank whose loss is too steep for the common step takes a shorter one.
-        outline[f"algorithm {name_method(plan.config.algorithm)}"]["step_size"] = _spell(max(step_sizes))
+        outline[f"algorithm {format_method_name(plan.config.algorithm)}"]["step_size"] = _format_value(max(step_sizes))
     return outline
 
 
-def keep_varied(outlines: Mapping[str, Outline]) -> dict[str, Outline]:
+def drop_common_settings(outlines: Mapping[str, Outline]) -> dict[str, Outline]:
     """Return the outlines without the settings that all of them have with the same value."""
     entries = [
         {(owner, *item) for owner, owner_settings in outline.items() for item in owner_settings.items()}
@@ -170,7 +172,7 @@ def describe_differences(runs: Sequence[Planned]) -> list[Note]:
         path = f"{owner.partition(' ')[0]}.{key}" if owner else key
         values = [(run, run.taken[owner].get(key, _ABSENT)) for run in runs if owner in run.taken]
         seed_value_pairs = [(run.seed, value) for run, value in values if path not in run.taken.get(_REPLACED, ())]
-        if owner in (_TRAINING, _REPLACED) or not _differ(seed_value_pairs):
+        if owner in (_TRAINING, _REPLACED) or not _has_difference_within_group(seed_value_pairs):
             continue
         unstated_values = [(run.labels, value) for run, value in values if run.asked.get(owner, {}).get(key) != value]
         if unstated_values:
@@ -187,10 +189,10 @@ def _describe_replacements(runs: Sequence[Planned]) -> Iterator[Note]:
     for sentence in dict.fromkeys(sentence for run in runs for sentence in list_replacements(run.taken)):
         affected_labels = [run.labels for run in runs if sentence in list_replacements(run.taken)]
         unaffected_labels = [run.labels for run in runs if sentence not in list_replacements(run.taken)]
-        yield Note(f"For {name_concerned(affected_labels, unaffected_labels)}, {sentence}")
+        yield Note(f"For {name_affected_cells(affected_labels, unaffected_labels)}, {sentence}")
 
 
-def name_concerned(affected_labels: Iterable[Labels], unaffected_labels: Iterable[Labels]) -> str:
+def name_affected_cells(affected_labels: Iterable[Labels], unaffected_labels: Iterable[Labels]) -> str:
     """Return a short description of the cells of the affected runs, which distinguishes them from the other cells."""
     affected_cells = [tuple(labels.items()) for labels in affected_labels]
     unaffected_cells = [tuple(labels.items()) for labels in unaffected_labels]
@@ -204,19 +206,19 @@ def _describe_training(runs: Sequence[Planned]) -> Iterator[Note]:
 
     If all runs use the same method, its settings and the rounds have been compared already, and are not reported again.
     """
-    methods = {run.taken[_RUN]["algorithm"] for run in runs}
+    methods = {run.taken[_RUN_OWNER]["algorithm"] for run in runs}
     has_several_methods = len(methods) > 1
     for key in ("gradient_steps", *(("optimiser", "step_size") if has_several_methods else ()), "warm_start"):
         values = [(run, run.taken[_TRAINING].get(key, "")) for run in runs]
         is_grouped_by_rounds = key == "gradient_steps" and not has_several_methods
         if {value for _, value in values} == {OWN_SOLVER}:
             yield Note("Each method has its own optimiser, so equal rounds need not be equal training.", False, key)
-        if not _differ(
-            [((run.seed, is_grouped_by_rounds and run.taken[_RUN]["rounds"]), value) for run, value in values]
+        if not _has_difference_within_group(
+            [((run.seed, is_grouped_by_rounds and run.taken[_RUN_OWNER]["rounds"]), value) for run, value in values]
         ):
             continue
         has_many_values = (
-            key == "step_size" or len({value for run, value in values if run.seed == runs[0].seed}) > _MOST_VALUES
+            key == "step_size" or len({value for run, value in values if run.seed == runs[0].seed}) > _MAX_LISTED_VALUES
         )
         unstated_values = []
         other_labels = []
@@ -228,10 +230,10 @@ def _describe_training(runs: Sequence[Planned]) -> Iterator[Note]:
             else:
                 other_labels.append(labels)
         if unstated_values:
-            max_values = len(unstated_values) if has_several_methods else _MOST_VALUES
+            max_values = len(unstated_values) if has_several_methods else _MAX_LISTED_VALUES
             suffix = "; otherwise not counted" if other_labels and key == "gradient_steps" else ""
             steps = [int(value) for _, value in values if value and key == "gradient_steps"]
-            is_essential = bool(steps) and max(steps) >= _UNEQUAL_STEPS * min(steps)
+            is_essential = bool(steps) and max(steps) >= _UNEQUAL_STEPS_RATIO * min(steps)
             text = (
                 f"Cells differ in {key.replace('_', ' ')}: "
                 f"{_describe_values(unstated_values, other_labels, max_values)}{suffix}."
@@ -239,27 +241,27 @@ def _describe_training(runs: Sequence[Planned]) -> Iterator[Note]:
             yield Note(text, is_essential, key)
 
 
-def _differ(values: Sequence[tuple[Hashable, str]]) -> bool:
+def _has_difference_within_group(values: Sequence[tuple[Hashable, str]]) -> bool:
     """Return whether any group has two different values, given pairs of a group and a value."""
     return len(set(values)) > len(dict(values))
 
 
-def _spell(value: Any) -> str:
+def _format_value(value: Any) -> str:
     """Return a value as text that is the same whether it was read from a command line or comes from a component."""
     if isinstance(value, Mapping) and "name" in value:
-        return spec_text(value)
+        return format_spec(value)
     if isinstance(value, list | tuple):
-        return ",".join(map(_spell, value)) or _ABSENT
+        return ",".join(map(_format_value, value)) or _ABSENT
     text = str(value) or _ABSENT
     if text.lower() in ("true", "false", "none"):
         return text.lower()
-    number = _read_number(text)
+    number = _parse_number(text)
     if number is None:
         return text
     return str(int(number)) if number.is_integer() else f"{number:.4g}"
 
 
-def _read_number(text: str) -> float | None:
+def _parse_number(text: str) -> float | None:
     try:
         return float(text)
     except ValueError:
@@ -267,7 +269,7 @@ def _read_number(text: str) -> float | None:
 
 
 def _describe_values(
-    values: Sequence[tuple[Labels, str]], stated_labels: Sequence[Labels], max_values: int = _MOST_VALUES
+    values: Sequence[tuple[Labels, str]], stated_labels: Sequence[Labels], max_values: int = _MAX_LISTED_VALUES
 ) -> str:
     """Return a text that lists each value with the cells that have it.
 
@@ -279,7 +281,7 @@ def _describe_values(
         values_by_cell[tuple(labels.items())].add(value)
     texts = {cell: _join_values(cell_values) for cell, cell_values in values_by_cell.items()}
     all_texts = {tuple(labels.items()): "" for labels in stated_labels} | texts
-    if len(set(texts.values())) > max_values and all(_read_number(value) is not None for _, value in values):
+    if len(set(texts.values())) > max_values and all(_parse_number(value) is not None for _, value in values):
         extremes = [choose(values, key=lambda pair: float(pair[1])) for choose in (min, max)]
         low, high = (f"{value} for {_name_cells([tuple(labels.items())], all_texts)}" for labels, value in extremes)
         return f"from {low}, to {high}"
@@ -301,7 +303,7 @@ def _describe_values(
 
 def _join_values(values: set[str]) -> str:
     """Return a text for the values that one cell has on its seeds, which is a range if they are numbers."""
-    if len(values) > 1 and None not in map(_read_number, values):
+    if len(values) > 1 and None not in map(_parse_number, values):
         return f"{min(values, key=float)} to {max(values, key=float)}"
     if BY_CURVATURE in values and len(values) > 1:
         return f"{_join_values(values - {BY_CURVATURE})} or {BY_CURVATURE}"

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import list_some
-from dmtl.data.optional import optional_module
+from dmtl._inputs.text import join_first_items
+from dmtl.data.optional import import_optional_module
 from dmtl.results.report._canvas import (
     ALONE_LINE,
     OFF_SCALE,
@@ -19,35 +19,42 @@ from dmtl.results.report._canvas import (
     add_legend,
     check_suffix,
     draw_rings,
+    make_empty_figure,
     make_panels,
-    new_figure,
-    render,
+    render_figure,
     set_log_scale,
     write_figure,
 )
-from dmtl.results.report.figures import COLOURS, metric_text
-from dmtl.results.report.formatting import number, shorten
-from dmtl.results.report.lettering import literal
+from dmtl.results.report.figures import COLOURS, name_metric_for_axis
+from dmtl.results.report.formatting import format_number, shorten_name
+from dmtl.results.report.lettering import escape_label
 from dmtl.study._results import Result
-from dmtl.study.statistics import ALONE, METHOD, Cell, Row, Table, places
-from dmtl.study.tables import BEYOND, PERSONALISED, UNCONVERGED, compares_data, describe_others, describe_shortfall
+from dmtl.study.statistics import ALONE, METHOD_SETTINGS, Cell, Row, Table, compute_mean_places
+from dmtl.study.tables import (
+    BEYOND_GUARANTEE_TEXT,
+    PERSONALISED_TEXT,
+    UNCONVERGED_TEXT,
+    can_rank_over_data_sets,
+    describe_shortfall,
+    list_table_notes,
+)
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["choose_width", "draw", "has_one_unit", "make_figure"]
+__all__ = ["choose_width", "has_common_unit", "make_figure", "write_table_figure"]
 
 _MARKERS = "osD^vPX"
 """Seven markers and eight colours give 56 distinct lines, and consecutive lines also differ in greyscale."""
-_PERSONALISED = " (personalised)"
+_PERSONALISED_SUFFIX = " (personalised)"
 _UNIT_SETTINGS = ("data", "target", "targets", "task", "loss")
 """The settings that can change the unit of a metric."""
-_CEILING = 100
+_CEILING_FACTOR = 100
 """An error that exceeds a typical one by more than this factor is off the scale, since it would flatten other lines."""
 
 
-def draw(table: Table, path: Path, columns: int, results: Sequence[Result] = ()) -> None:
+def write_table_figure(table: Table, path: Path, columns: int, results: Sequence[Result] = ()) -> None:
     """Draw the means with their intervals into a PDF, SVG or PNG file that is ``columns`` columns of a paper wide.
 
     If the table's columns are numbers of Byzantine ranks, the figure shows curves over the Byzantine share, which is
@@ -58,17 +65,17 @@ def draw(table: Table, path: Path, columns: int, results: Sequence[Result] = ())
     from matplotlib import rc_context
 
     with rc_context(PAPER_STYLE):
-        write_figure({path: render(figure, path.suffix)}, _compose_caption(table))
+        write_figure({path: render_figure(figure, path.suffix)}, _compose_caption(table))
 
 
 def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> Figure:
-    """Return the figure that ``draw`` writes."""
-    optional_module("report", "matplotlib", "matplotlib", "report")
+    """Return the figure that ``write_table_figure`` writes."""
+    import_optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
 
     with rc_context(PAPER_STYLE):
-        if compares_data(table):
-            return _draw_places(table, WIDTHS[columns])
+        if can_rank_over_data_sets(table):
+            return _draw_mean_places(table, WIDTHS[columns])
         if table.layout.columns == "byzantine":
             return _draw_curves(table, WIDTHS[columns], results)
         return _draw_points(table, WIDTHS[columns])
@@ -76,11 +83,11 @@ def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> F
 
 def choose_width(table: Table) -> int:
     """Return the width of the figure in columns of a paper, which is two if the figure has several panels."""
-    panels = {table.layout.group_of(row) for row in table.rows}
+    panels = {table.layout.get_group(row) for row in table.rows}
     return 2 if table.layout.columns == "byzantine" and len(panels) > 1 else 1
 
 
-def has_one_unit(metric: str, varied_settings: Iterable[str]) -> bool:
+def has_common_unit(metric: str, varied_settings: Iterable[str]) -> bool:
     """Return whether panels that differ in the ``varied_settings`` can share their axis. Rates always can."""
     is_rate = metric in ("test_error", "held_out_error", "accuracy", "backdoor_success", "test_auc")
     return is_rate or not any(name.partition(".")[0] in _UNIT_SETTINGS for name in varied_settings)
@@ -91,56 +98,58 @@ def _compose_caption(table: Table) -> str:
     settings = ", ".join(filter(None, (*layout.rows, layout.columns)))
     ranks_text = "Worst honest rank of each run" if layout.worst_rank else "Means over honest ranks"
     ranks_text += f" (the {table.scored} that are honest in all cells)" * bool(table.scored)
-    intervals_text = f", with 95 % intervals over {table.seeds} seeds" * (table.seeds > 1 and not compares_data(table))
+    intervals_text = f", with 95 % intervals over {table.seeds} seeds" * (
+        table.seeds > 1 and not can_rank_over_data_sets(table)
+    )
     notes = [
-        f"The {metric_text(layout.metric)} by {settings}.",
+        f"The {name_metric_for_axis(layout.metric)} by {settings}.",
         f"{ranks_text}{intervals_text}.",
-        *describe_others(table),
+        *list_table_notes(table),
     ]
-    if compares_data(table):
+    if can_rank_over_data_sets(table):
         notes.append("A bar joins mean places whose difference may be chance (Nemenyi's test).")
     if any(cell.beyond for cell in table.cells.values()):
-        notes.append(f"Ringed: {BEYOND}.")
+        notes.append(f"Ringed: {BEYOND_GUARANTEE_TEXT}.")
     names = {position: " ".join(filter(None, (*position[0], position[1]))) for position in table.cells}
     if unconverged_cells := [names[position] for position, cell in table.cells.items() if cell.unconverged]:
         notes.append(
-            f"{UNCONVERGED.capitalize()}: "
+            f"{UNCONVERGED_TEXT.capitalize()}: "
             f"{'all' if len(unconverged_cells) == len(names) else ', '.join(unconverged_cells)}."
         )
     if personalised_names := [
-        f"{names[key]} [{number(cell.own)}]" for key, cell in table.cells.items() if cell.own is not None
+        f"{names[key]} [{format_number(cell.own)}]" for key, cell in table.cells.items() if cell.own is not None
     ]:
-        notes.append(f"{PERSONALISED.capitalize()}: {', '.join(personalised_names)}.")
+        notes.append(f"{PERSONALISED_TEXT.capitalize()}: {', '.join(personalised_names)}.")
     incomplete_names = [
         f"{names[position]} ({shortfall})"
         for position, cell in table.cells.items()
         if (shortfall := describe_shortfall(cell, table.seeds))
     ]
     if incomplete_names:
-        notes.append(f"Incomplete: {list_some(incomplete_names, 12)}.")
+        notes.append(f"Incomplete: {join_first_items(incomplete_names, 12)}.")
     return " ".join(notes)
 
 
 def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figure:
     """Draw the error over the share of Byzantine ranks: a line for each method, and a panel for each group of rows."""
     layout = table.layout
-    names = layout.group_of(layout.rows)
-    panels = [*dict.fromkeys(map(layout.group_of, table.rows))]
-    personalised_lines = {_name_line(layout.rows, row) for row in _list_personalised(table)}
+    names = layout.get_group(layout.rows)
+    panels = [*dict.fromkeys(map(layout.get_group, table.rows))]
+    personalised_lines = {_name_line(layout.rows, row) for row in _find_personalised_rows(table)}
     labels = {row: _name_line(layout.rows, row) for row in table.rows}
-    labels = {row: label + _PERSONALISED * (label in personalised_lines) for row, label in labels.items()}
+    labels = {row: label + _PERSONALISED_SUFFIX * (label in personalised_lines) for row, label in labels.items()}
     lines = [label for label in dict.fromkeys(labels.values()) if label != ALONE]
     titles = [
         ", ".join(value if name == "topology" else f"{name} {value}" for name, value in zip(names, panel, strict=True))
         for panel in panels
     ]
-    figure, grid = make_panels(titles, width, 1.6, 2.3, shares_scale=has_one_unit(layout.metric, names))
+    figure, grid = make_panels(titles, width, 1.6, 2.3, shares_scale=has_common_unit(layout.metric, names))
     means = np.abs([cell.mean for cell in table.cells.values()])
     ceiling = _find_ceiling(table)
     for axes, panel in zip(grid, panels, strict=True):
         settings = dict(zip(names, panel, strict=True))
-        shares = _find_shares(results, settings)
-        for row in (row for row in table.rows if layout.group_of(row) == panel):
+        shares = _find_byzantine_shares(results, settings)
+        for row in (row for row in table.rows if layout.get_group(row) == panel):
             cells = {column: table.cells[row, column] for column in shares if (row, column) in table.cells}
             points = [(shares[column], cell.mean, cell.spread, cell.beyond) for column, cell in cells.items()]
             _draw_line(axes, np.array(sorted(points)).reshape(-1, 4), ceiling, labels[row], lines)
@@ -157,12 +166,12 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
         elif len(visible_means) and not any(cell.mean < 0 for cell in table.cells.values()):
             axes.set_ylim(bottom=max(0, axes.get_ylim()[0]))
         if (position := axes.get_subplotspec()) and position.is_first_col():
-            axes.set_ylabel(_name_metric(table))
+            axes.set_ylabel(_make_metric_label(table))
     add_legend(figure)
     return figure
 
 
-def _list_personalised(table: Table) -> set[Row]:
+def _find_personalised_rows(table: Table) -> set[Row]:
     """Return the rows in which all cells with a finite mean are personalised. The caption names single such cells."""
     unpersonalised_rows = {row for (row, _), cell in table.cells.items() if cell.own is None and np.isfinite(cell.mean)}
     return {row for (row, _), cell in table.cells.items() if cell.own is not None} - unpersonalised_rows
@@ -172,13 +181,13 @@ def _find_ceiling(table: Table) -> float:
     """Return the absolute value above which a mean is off the scale."""
     magnitudes = [abs(cell.mean) for cell in table.cells.values() if 0 < abs(cell.mean) < np.inf]
     return (
-        _CEILING * float(np.quantile(magnitudes, 0.25, method="lower"))
+        _CEILING_FACTOR * float(np.quantile(magnitudes, 0.25, method="lower"))
         if magnitudes and not table.layout.against
         else np.inf
     )
 
 
-def _find_shares(results: Sequence[Result], panel: Mapping[str, str]) -> dict[str, float]:
+def _find_byzantine_shares(results: Sequence[Result], panel: Mapping[str, str]) -> dict[str, float]:
     """Return the percentage of Byzantine ranks for each column of a panel.
 
     Runs with the attack 'none' have no Byzantine ranks, so the largest percentage over all attacks is taken.
@@ -194,7 +203,7 @@ def _find_shares(results: Sequence[Result], panel: Mapping[str, str]) -> dict[st
 
 def _name_line(names: Row, row: Row) -> str:
     """Return the label of a row's line, which is its algorithm and its screen, or all its values if it has neither."""
-    method = [value for name, value in zip(names, row, strict=True) if name in METHOD] or row
+    method = [value for name, value in zip(names, row, strict=True) if name in METHOD_SETTINGS] or row
     return " + ".join(value for value in method if value not in ("", "average")) or "no screen"
 
 
@@ -216,7 +225,7 @@ def _draw_line(axes: Axes, points: NDArray[np.float64], ceiling: float, label: s
     is_off_scale = np.isinf(means) | (np.abs(means) > ceiling)
     means = np.where(is_off_scale, np.nan, means)
     marker = _MARKERS[index % len(_MARKERS)]
-    axes.plot(shares, means, color=colour, marker=marker, linewidth=1.3, markersize=3.5, label=literal(label))
+    axes.plot(shares, means, color=colour, marker=marker, linewidth=1.3, markersize=3.5, label=escape_label(label))
     axes.vlines(shares, means - spreads, means + spreads, color=colour, linewidth=0.8)
     draw_rings(axes, shares[rings > 0], means[rings > 0], colour)
     if is_off_scale.any():
@@ -234,7 +243,7 @@ def _draw_line(axes: Axes, points: NDArray[np.float64], ceiling: float, label: s
 
 def _draw_points(table: Table, width: float) -> Figure:
     """Draw a point with its interval for each cell, and a colour for each column."""
-    figure = new_figure(width, 0.55 + len(table.rows) * max(0.18, 0.1 * len(table.columns)))
+    figure = make_empty_figure(width, 0.55 + len(table.rows) * max(0.18, 0.1 * len(table.columns)))
     axes = figure.add_subplot()
     step = 0.8 / len(table.columns)
     ceiling = _find_ceiling(table)
@@ -246,12 +255,14 @@ def _draw_points(table: Table, width: float) -> Figure:
         is_off_scale = np.isinf(means) | (np.abs(means) > ceiling)
         means[is_off_scale] = np.nan
         style: dict[str, Any] = {"fmt": _MARKERS[index % len(_MARKERS)], "color": colour, "markersize": 3}
-        axes.errorbar(means, heights, xerr=np.nan_to_num(spreads), label=literal(column) or None, linewidth=1, **style)
+        axes.errorbar(
+            means, heights, xerr=np.nan_to_num(spreads), label=escape_label(column) or None, linewidth=1, **style
+        )
         rings = np.array([cell.beyond for cell in cells])
         draw_rings(axes, means[rings], heights[rings], colour)
         edge_style: dict[str, Any] = {"transform": axes.get_yaxis_transform(), "color": colour}
         for cell, height, is_hidden in zip(cells, heights, is_off_scale, strict=True):
-            value = "diverged" if np.isinf(cell.mean) else f"{number(cell.mean)} →"
+            value = "diverged" if np.isinf(cell.mean) else f"{format_number(cell.mean)} →"
             if note := value if is_hidden else describe_shortfall(cell, table.seeds):
                 axes.text(0.99, height, note, ha="right", va="center", fontsize=6, **edge_style)
     visible_means = [cell.mean for cell in table.cells.values() if abs(cell.mean) < ceiling]
@@ -262,26 +273,26 @@ def _draw_points(table: Table, width: float) -> Figure:
         axes.set_xlim(left=max(0, axes.get_xlim()[0]))
     for index in range(0, len(table.rows), 2):
         axes.axhspan(index - 0.5, index + 0.5, color="0.95", zorder=0, linewidth=0)
-    personalised_rows = _list_personalised(table)
+    personalised_rows = _find_personalised_rows(table)
     labels = [
-        shorten(", ".join(filter(None, row)), int(9 * width)) + _PERSONALISED * (row in personalised_rows)
+        shorten_name(", ".join(filter(None, row)), int(9 * width)) + _PERSONALISED_SUFFIX * (row in personalised_rows)
         for row in table.rows
     ]
-    axes.set_yticks(range(len(labels)), [*map(literal, labels)])
-    axes.set(xlabel=_name_metric(table), ylim=(len(table.rows) - 0.4, -0.6))
+    axes.set_yticks(range(len(labels)), [*map(escape_label, labels)])
+    axes.set(xlabel=_make_metric_label(table), ylim=(len(table.rows) - 0.4, -0.6))
     axes.grid(axis="x", alpha=0.3)
     add_legend(figure, table.layout.columns)
     return figure
 
 
-def _name_metric(table: Table) -> str:
-    name = literal(metric_text(table.layout.metric)) + ", worst rank" * table.layout.worst_rank
+def _make_metric_label(table: Table) -> str:
+    name = escape_label(name_metric_for_axis(table.layout.metric)) + ", worst rank" * table.layout.worst_rank
     return f"difference in {name}" if table.layout.against else name
 
 
-def _draw_places(table: Table, width: float) -> Figure:
+def _draw_mean_places(table: Table, width: float) -> Figure:
     """Draw the mean place of each row over the data sets. A bar joins rows that do not differ significantly."""
-    ranking = places(table)
+    ranking = compute_mean_places(table)
     names = list(ranking.mean)
     means = list(ranking.mean.values())
     groups = [
@@ -290,17 +301,17 @@ def _draw_places(table: Table, width: float) -> Figure:
         for last in [max(index for index in range(len(means)) if means[index] - means[first] < ranking.critical)]
         if last > first and (first == 0 or means[last] - means[first - 1] >= ranking.critical)
     ]
-    figure = new_figure(width, 0.6 + 0.2 * len(names) + 0.08 * len(groups))
+    figure = make_empty_figure(width, 0.6 + 0.2 * len(names) + 0.08 * len(groups))
     axes = figure.add_subplot()
     for index, (name, mean) in enumerate(zip(names, means, strict=True)):
         axes.plot([mean, mean], [0, index + 1], color="0.7", linewidth=0.8, zorder=1)
         axes.plot(mean, index + 1, "o", color="black", markersize=3)
         if any(cell.beyond and ", ".join(row) == name for (row, _), cell in table.cells.items()):
             draw_rings(axes, [mean], [index + 1])
-        axes.annotate(f" {literal(name)} {mean:.2f}", (mean, index + 1), va="center", fontsize=7)
+        axes.annotate(f" {escape_label(name)} {mean:.2f}", (mean, index + 1), va="center", fontsize=7)
     for bar_index, (first, last) in enumerate(groups):
         axes.plot([means[first], means[last]], [-0.5 - 0.5 * bar_index] * 2, color="black", linewidth=2.5)
-    axes.set(xlabel=f"mean place by {literal(table.layout.metric)}", yticks=[], xlim=(0.8, len(names) + 1.5))
+    axes.set(xlabel=f"mean place by {escape_label(table.layout.metric)}", yticks=[], xlim=(0.8, len(names) + 1.5))
     axes.set_ylim(len(names) + 0.7, -0.7 - 0.5 * len(groups))
     axes.spines[["left", "right", "top"]].set_visible(False)
     return figure

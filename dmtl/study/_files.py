@@ -14,7 +14,7 @@ from os.path import expanduser, isdir, isfile
 from pathlib import Path
 from typing import Any
 
-from dmtl.experiment.user_code import files, is_place
+from dmtl.experiment.user_code import is_import_path, list_source_files
 
 __all__ = ["hash_files"]
 
@@ -29,12 +29,15 @@ def hash_files(settings: Mapping[str, Any]) -> bytes:
     for key in ("data", "topology", "time_varying"):
         spec = settings.get(key) or {"name": ""}
         # Any setting of the user's own component may be a path; a value without a key is that of the first setting.
-        paths = [value for name, value in spec.items() if name in ("", "path") or is_place(spec["name"])]
+        paths = [value for name, value in spec.items() if name in ("", "path") or is_import_path(spec["name"])]
         digests += [_hash_path(path) for path in paths if path and isinstance(path, str)]
     if settings.get("start_from"):
         digests.append(_hash_path(settings["start_from"]))
     sources: set[Path] = set()
-    for module in {*files(settings), *(name for text in _list_texts(settings) for name in _IMPORT_PATH.findall(text))}:
+    for module in {
+        *list_source_files(settings),
+        *(name for text in _iterate_strings(settings) for name in _IMPORT_PATH.findall(text)),
+    }:
         _collect_module(module, sources)
     return b"".join(digests) + b"".join(_hash_file(str(source)) for source in sorted(sources))
 
@@ -75,13 +78,13 @@ def _read_digest(path: str, version: tuple[int, ...]) -> bytes:
         return hashlib.sha256(hashlib.file_digest(file, "sha256").digest()).digest()
 
 
-def _list_texts(value: Any) -> Iterator[str]:
+def _iterate_strings(value: Any) -> Iterator[str]:
     """Yield all strings in a value of nested mappings, lists and tuples."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, Mapping | list | tuple):
         for part in value.values() if isinstance(value, Mapping) else value:
-            yield from _list_texts(part)
+            yield from _iterate_strings(part)
 
 
 def _collect_module(module: str, sources: set[Path]) -> None:

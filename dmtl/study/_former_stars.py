@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from dmtl.study._results import Result
-from dmtl.study.statistics import Row, Table, find_sign, pass_holm
+from dmtl.study.statistics import Row, Table, get_metric_sign, is_significant_after_holm
 
 __all__ = ["restore_former_stars"]
 
@@ -20,7 +20,7 @@ def restore_former_stars(table: Table, results: Sequence[Result]) -> Table:
     layout = table.layout
     if layout.where or layout.against or layout.worst or layout.worst_rank or len(layout.rows) != 1:
         return table
-    sign = find_sign(layout.metric)
+    sign = get_metric_sign(layout.metric)
     errors = defaultdict[tuple[Row, str], dict[tuple[object, ...], float]](dict)
     for result in results:
         position = (result.settings[layout.rows[0]],), result.settings.get(layout.columns, "")
@@ -42,5 +42,5 @@ def restore_former_stars(table: Table, results: Sequence[Result]) -> Table:
                 if pair in errors[best_position]
             ]
             p_values.append(wilcoxon(differences, alternative="greater").pvalue if any(differences) else 1.0)
-        cells[best_position] = cells[best_position]._replace(best=pass_holm(p_values))
+        cells[best_position] = cells[best_position]._replace(best=is_significant_after_holm(p_values))
     return table._replace(cells=cells, has_former_stars=True)

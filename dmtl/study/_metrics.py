@@ -13,11 +13,11 @@ from dmtl.algorithms.wrappers._personalised.method import Personalised
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Algorithm, Task
 from dmtl.experiment.plan import Plan
-from dmtl.network.weights import couplings_of
+from dmtl.network.weights import get_couplings
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, ClassScores, pool_calibration, score_classes
 from dmtl.results.recorder import score_test_rows
 from dmtl.tasks.hinge import HingeTask
-from dmtl.tasks.rows import RowTask, weighted_sum
+from dmtl.tasks.rows import RowTask, compute_weighted_sum
 
 __all__ = ["AUC", "METRIC_SYNONYMS", "hash_graph", "measure_minority_share", "measure_ranks"]
 
@@ -29,7 +29,8 @@ METRIC_SYNONYMS = {"auc": AUC, "log_loss": "test_loss", "calibration_error": "te
 def measure_ranks(
     plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], observations: Mapping[int, Mapping[str, Any]]
 ) -> dict[int, dict[str, float]]:
-    """Return further metrics for each rank, from the final states and their observations by ``recorder.observe``.
+    """Return further metrics for each rank, from the final states and their observations by
+    ``recorder.collect_diagnostics``.
 
     A rank has an AUC if it predicts probabilities or margins, and its test rows have several classes. The calibration
     error, the consensus error, the disagreement and the trust belong to the whole run; each honest rank repeats them.
@@ -60,7 +61,7 @@ def _score_model(plan: Plan, task: Task, method: Algorithm[Any], state: Any) -> 
     test = task.parts.test
     models, shares = method.predictors(state)
     with np.errstate(all="ignore"):  # A model under attack may overflow.
-        margins = weighted_sum(shares, [test.x @ model for model in models])
+        margins = compute_weighted_sum(shares, [test.x @ model for model in models])
     if not np.isfinite(margins).all():
         return None
     quantiles = np.unique(margins, return_inverse=True)[1] / len(margins)
@@ -124,5 +125,5 @@ def hash_graph(plan: Plan) -> str:
     """Return a digest of the links of a run, of their weights, and of the rule by which they change."""
     links = plan.topology.mixing.links
     pairs = links.pairs.tolist()
-    couplings = [*map(float, couplings_of(plan.topology.given, pairs))]
+    couplings = [*map(float, get_couplings(plan.topology.given, pairs))]
     return hashlib.sha256(repr((links.size, pairs, couplings, plan.config.time_varying)).encode()).hexdigest()[:16]

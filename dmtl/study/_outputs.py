@@ -10,24 +10,32 @@ from io import TextIOWrapper
 from pathlib import Path
 
 from dmtl._inputs.kinds import Kind, find_kind
-from dmtl._inputs.text import csv_cell, visible
+from dmtl._inputs.text import escape_controls, escape_csv_cell
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FIRST_FORMAT_WITH_T_TESTS
-from dmtl.results.folder import replacing, writing
+from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.study._comparison import Note, list_replacements
-from dmtl.study._figures import choose_width, draw
+from dmtl.study._figures import choose_width, write_table_figure
 from dmtl.study._former_stars import restore_former_stars
-from dmtl.study._planning import THREATS, split_pair
-from dmtl.study._results import OWN, Grid, Ranks, Result, read_format
+from dmtl.study._planning import THREATS, split_method_and_screen
+from dmtl.study._results import UNPERSONALISED_PREFIX, Grid, Ranks, Result, read_format
 from dmtl.study.runs import Done
-from dmtl.study.statistics import METHOD, Layout, Table, summarise
-from dmtl.study.tables import formatted, list_legend
+from dmtl.study.statistics import METHOD_SETTINGS, Layout, Table, summarise_results
+from dmtl.study.tables import format_table, list_legend
 
-__all__ = ["NOTES", "RESULTS", "describe_failures", "find_notes", "list_warnings", "make_table", "write_outputs"]
+__all__ = [
+    "NOTES_FILE",
+    "RESULTS_FILE",
+    "describe_failures",
+    "find_notes_file",
+    "list_warnings",
+    "make_table",
+    "write_outputs",
+]
 
-RESULTS = "results.csv"
+RESULTS_FILE = "results.csv"
 """The file with a line for each run and rank."""
-NOTES = "table-notes.txt"
+NOTES_FILE = "table-notes.txt"
 """The file with all notes on the table, and with the warnings of all runs."""
 _SHOWN_IN_TABLE = (Kind.FORCED, Kind.UNBOUNDED, Kind.VOID_BOUND, Kind.DEGENERATE)
 """The warnings for which the table has a mark or a note."""
@@ -41,7 +49,7 @@ def write_outputs(
     With ``has_paper``, a study of defences also gets its table as CSV and LaTeX, and a figure if it varies the number
     of Byzantine ranks. There is no table if the runs have no common metric. Raises DmtlError if no run has results.
     """
-    _write_results(folder / RESULTS, grid, finished_runs)
+    _write_results(folder / RESULTS_FILE, grid, finished_runs)
     format_version = read_format(folder)
     results = grid.list_results(finished_runs)
     try:
@@ -53,12 +61,12 @@ def write_outputs(
         ]
     all_warnings = list_warnings(grid, finished_runs.values(), format_version, is_complete=True)
     notes = [*list_legend(table), *(f"Warning: {text}" for text in all_warnings)]
-    _write_text(folder / NOTES, "".join(f"{visible(note)}\n" for note in notes))
-    table = table._replace(notes_file=str(folder / NOTES))
+    _write_text(folder / NOTES_FILE, "".join(f"{escape_controls(note)}\n" for note in notes))
+    table = table._replace(notes_file=str(folder / NOTES_FILE))
     warnings = list_warnings(grid, finished_runs.values(), format_version)
     if has_paper and grid.references:
-        _write_text(folder / "table.csv", formatted(table, "csv"))
-        _write_text(folder / "table.tex", formatted(table, "latex"))
+        _write_text(folder / "table.csv", format_table(table, "csv"))
+        _write_text(folder / "table.tex", format_table(table, "latex"))
     if has_paper and grid.references and table.layout.columns == "byzantine":
         if find_spec("matplotlib") is None:
             return table, [
@@ -66,13 +74,13 @@ def write_outputs(
                 "the figure needs matplotlib: pip install 'dmtl[report]', and start the study again",
             ]
         for name in ("figure.png", "figure.pdf"):
-            draw(table, folder / name, choose_width(table), results)
+            write_table_figure(table, folder / name, choose_width(table), results)
     return table, warnings
 
 
-def find_notes(folder: Path) -> str:
+def find_notes_file(folder: Path) -> str:
     """Return the path of a study's notes, or an empty string if it is unfinished or an earlier release finished it."""
-    return str(folder / NOTES) if (folder / NOTES).is_file() else ""
+    return str(folder / NOTES_FILE) if (folder / NOTES_FILE).is_file() else ""
 
 
 def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_version: int) -> Table:
@@ -81,8 +89,8 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
         results = [
             result._replace(ranks=_add_accuracy(result.ranks), alone=_add_accuracy(result.alone)) for result in results
         ]
-    table = summarise(
-        results, grid.over, _choose_layout(grid, layout), format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS
+    table = summarise_results(
+        results, grid.over, _complete_layout(grid, layout), format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS
     )
     table = table._replace(notes=[*(Note(text, is_essential=False) for text in grid.notes), *table.notes])
     return restore_former_stars(table, results) if format_version < FIRST_FORMAT_WITH_T_TESTS else table
@@ -94,7 +102,7 @@ def describe_failures(reasons: Iterable[str], failure: str = "failed") -> list[s
         f"{runs} diverged{example}: {reason.removeprefix('diverged: ')}"
         if find_kind(reason) == Kind.DIVERGED
         else f"{runs} {failure}{example}: {reason}"
-        for runs, example, reason in _group(filter(None, reasons))
+        for runs, example, reason in _group_similar_sentences(filter(None, reasons))
     ]
 
 
@@ -109,8 +117,8 @@ def list_warnings(grid: Grid, runs: Iterable[Done], format_version: int, is_comp
         for text in run.warnings
         if is_complete or not (find_kind(text) in _SHOWN_IN_TABLE or text in list_replacements(run.taken))
     ]
-    warnings = [f"in {count}{example}: {text}" for count, example, text in _group(texts)]
-    methods = [split_pair(value)[0] for value in grid.over.get("algorithm", ())]
+    warnings = [f"in {count}{example}: {text}" for count, example, text in _group_similar_sentences(texts)]
+    methods = [split_method_and_screen(value)[0] for value in grid.over.get("algorithm", ())]
     has_several_cells = len(set(methods)) < len(methods) or grid.over.keys() - {"algorithm", "data"}
     if has_several_cells and format_version < FIRST_FORMAT_WITH_MATCHED_CELLS:
         warnings.append(
@@ -120,7 +128,7 @@ def list_warnings(grid: Grid, runs: Iterable[Done], format_version: int, is_comp
     return warnings
 
 
-def _group(sentences: Iterable[str]) -> Iterator[tuple[str, str, str]]:
+def _group_similar_sentences(sentences: Iterable[str]) -> Iterator[tuple[str, str, str]]:
     """Group the sentences that differ only in their numbers, and yield three texts for each group.
 
     These are the count as "N runs", the words ", for example" unless all its sentences are equal, and its first
@@ -137,13 +145,13 @@ def _add_accuracy(ranks: Ranks) -> Ranks:
     """Return the metrics of the ranks with the accuracy added, which is one minus the test error."""
 
     def compute_accuracies(metrics: Mapping[str, float | None]) -> dict[str, float]:
-        errors = {prefix: metrics.get(f"{prefix}test_error") for prefix in ("", OWN)}
+        errors = {prefix: metrics.get(f"{prefix}test_error") for prefix in ("", UNPERSONALISED_PREFIX)}
         return {f"{prefix}accuracy": 1 - error for prefix, error in errors.items() if error is not None}
 
     return {rank: {**metrics, **compute_accuracies(metrics)} for rank, metrics in ranks.items()}
 
 
-def _choose_layout(grid: Grid, layout: Layout) -> Layout:
+def _complete_layout(grid: Grid, layout: Layout) -> Layout:
     """Return the layout with defaults for the rows and the columns that the user has not chosen.
 
     The defaults are the first settings that vary. A study over Byzantine ranks has a column for each number of them,
@@ -155,16 +163,16 @@ def _choose_layout(grid: Grid, layout: Layout) -> Layout:
     varied_settings = [name for name in unused_settings if len(layout.where.get(name, grid.over[name])) > 1]
     if "byzantine" in grid.over and not layout.rows and layout.columns in ("", "byzantine"):
         worst_setting = layout.worst or ("attack" if "attack" in varied_settings else "")
-        groups = [name for name in varied_settings if name not in (*METHOD, "byzantine", worst_setting)]
-        if rows := (*groups, *(name for name in METHOD if name in unused_settings)):
+        groups = [name for name in varied_settings if name not in (*METHOD_SETTINGS, "byzantine", worst_setting)]
+        if rows := (*groups, *(name for name in METHOD_SETTINGS if name in unused_settings)):
             return layout._replace(rows=rows, columns="byzantine", worst=worst_setting)
     threat = next((name for name in THREATS if name in varied_settings), "")
     if "byzantine" not in grid.over and not layout.rows and (grid.references or (threat and len(varied_settings) > 2)):
-        groups = [name for name in varied_settings if name not in METHOD]
+        groups = [name for name in varied_settings if name not in METHOD_SETTINGS]
         columns = layout.columns or threat or next(reversed(groups), "")
         if rows := (
             *(name for name in groups if name != columns),
-            *(name for name in METHOD if name in unused_settings),
+            *(name for name in METHOD_SETTINGS if name in unused_settings),
         ):
             return layout._replace(rows=rows, columns=columns)
     rows = layout.rows or tuple((varied_settings or unused_settings or [*grid.over])[:1])
@@ -182,12 +190,16 @@ def _write_results(path: Path, grid: Grid, finished_runs: Mapping[str, Done]) ->
     columns = sorted(
         names, key=lambda name: name in ("bytes", "seconds", "beyond_guarantee") or name.startswith("alone_")
     )
-    with writing(path.parent), replacing(path) as binary, TextIOWrapper(binary, "utf-8", newline="") as file:
+    with (
+        translate_write_errors(path.parent),
+        open_atomically(path) as binary,
+        TextIOWrapper(binary, "utf-8", newline="") as file,
+    ):
         writer = csv.DictWriter(file, columns, lineterminator="\n")
         writer.writeheader()
-        writer.writerows({name: csv_cell(value) for name, value in row.items()} for row in rows)
+        writer.writerows({name: escape_csv_cell(value) for name, value in row.items()} for row in rows)
 
 
 def _write_text(path: Path, text: str) -> None:
-    with writing(path.parent), replacing(path) as file:
+    with translate_write_errors(path.parent), open_atomically(path) as file:
         file.write(text.encode())

@@ -12,41 +12,49 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dmtl._inputs.kinds import Kind
-from dmtl.core.errors import CompatibilityError, ConfigError, unknown
+from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
 from dmtl.experiment._shorthands import SHORTHANDS
-from dmtl.experiment.config import Config, load
+from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import look_up_alias, names
+from dmtl.experiment.registry import list_component_names, look_up_alias
 from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS
-from dmtl.study._common_plans import describe_data, has_common_reference
-from dmtl.study._comparison import Outline, keep_varied, outline_config
-from dmtl.study._references import Networks, has_open_bound, make_reference, set_open_bounds, share_rank_order
+from dmtl.study._common_plans import has_common_reference, make_data_key
+from dmtl.study._comparison import Outline, drop_common_settings, outline_config
+from dmtl.study._references import (
+    Networks,
+    choose_common_rank_order,
+    fill_screen_budgets,
+    has_unset_budget,
+    make_baseline_config,
+)
 from dmtl.study._results import Grid
-from dmtl.study._shared_scale import TRUTHFUL_SCALES, needs_truthful_scales
-from dmtl.study._shared_solver import choose_solvers, describe_solvers, has_own_solver, set_solver
-from dmtl.study.grid import Study, combinations
-from dmtl.study.runs import Done, compute, key_of, known, name_weakness
+from dmtl.study._shared_scale import TRUTHFUL_SCALES_NOTE, is_truthful_scale_needed
+from dmtl.study._shared_solver import apply_shared_solver, choose_solvers, describe_solvers, has_own_solver
+from dmtl.study.grid import Study, generate_combinations
+from dmtl.study.runs import Done, compute_and_store_runs, compute_run_key, describe_weakness, read_stored_runs
 
 __all__ = [
     "THREATS",
     "StudyPlan",
-    "judge_earlier_runs",
-    "lacks_weakness",
-    "list_settings",
+    "backfill_weaknesses",
+    "generate_run_settings",
+    "is_weakness_unknown",
     "plan_study",
-    "read_done",
-    "split_pair",
+    "read_finished_runs",
+    "split_method_and_screen",
     "try_plan",
 ]
 
 NONE = "none"
 """The value that leaves an option out. With the attack 'none', no rank is Byzantine."""
-_OPTIONAL = (
+_OPTIONAL_SETTINGS = (
     *("attack", "poison", "compressor", "features", "shift", "time_varying", "private", "tune", "stop", "start_from"),
     *("link", "splits", "join", "slow", "assignments"),
 )
 """The settings that are removed if their value is 'none', because they have no other value that switches them off."""
-_OPEN_BUDGET = "screens without b or f take the most Byzantine neighbours of an honest rank, if the graph allows."
+_DEFAULT_BUDGET_NOTE = (
+    "screens without b or f take the most Byzantine neighbours of an honest rank, if the graph allows."
+)
 """The sentence that replaces those of the single runs about the Byzantine budget of their screens."""
 THREATS = ("attack", "poison")
 
@@ -100,8 +108,8 @@ def plan_study(
     planned_config = None
     first_seed_config: Mapping[str, Any] = {}
     linear_plans: dict[str, Config] = {}
-    has_reference = _needs_reference(study)
-    cells = list(list_settings(study, format_version, read_options, mpi, inferences))
+    has_reference = _is_reference_needed(study)
+    cells = list(generate_run_settings(study, format_version, read_options, mpi, inferences))
     matched_configs = [
         raw_config
         for labels, raw_config in cells
@@ -109,19 +117,19 @@ def plan_study(
     ]
     own_solver_configs = [raw_config for raw_config in matched_configs if has_own_solver(raw_config)]
     solvers = choose_solvers(raw_config for raw_config in matched_configs if raw_config not in own_solver_configs)
-    scales = {"truthful_scales": True} if needs_truthful_scales(matched_configs) else {}
-    notes = describe_solvers(solvers) + [TRUTHFUL_SCALES] * bool(scales)
+    scales = {"truthful_scales": True} if is_truthful_scale_needed(matched_configs) else {}
+    notes = describe_solvers(solvers) + [TRUTHFUL_SCALES_NOTE] * bool(scales)
     requested_outlines: dict[str, Outline] = {}
     outline: Outline = {}
     shared_solvers = solvers
     for labels, cell_config in cells:
         if not labels["seed"]:
             shared_solvers = {} if cell_config in own_solver_configs else solvers
-        raw_config = set_solver(cell_config, shared_solvers) | scales
-        outline = outline if labels["seed"] else outline_config(load(_read_cell(study, labels, read_options)))
-        key = key_of(raw_config) + suffix
+        raw_config = apply_shared_solver(cell_config, shared_solvers) | scales
+        outline = outline if labels["seed"] else outline_config(parse_config(_read_cell(study, labels, read_options)))
+        key = compute_run_key(raw_config) + suffix
         first_seed_config = first_seed_config if labels["seed"] else raw_config
-        data_key = describe_data(first_seed_config)
+        data_key = make_data_key(first_seed_config)
         if is_part and (data_key in linear_plans or not has_reference):
             unplanned_runs[key] = first_seed_config
             planned_config = linear_plans.get(data_key)
@@ -139,16 +147,18 @@ def plan_study(
         runs[key] = raw_config
         if "byzantine" in grid_values or (has_reference and "screen" not in grid_values):
             # The row of the method needs a label, even if the study has only one method.
-            labels.setdefault("algorithm", grid_values.setdefault("algorithm", [load(raw_config).algorithm["name"]])[0])
+            labels.setdefault(
+                "algorithm", grid_values.setdefault("algorithm", [parse_config(raw_config).algorithm["name"]])[0]
+            )
         if has_reference and planned_config:
-            reference_config = make_reference(raw_config, planned_config)
-            references[key] = key_of(reference_config) + suffix
+            reference_config = make_baseline_config(raw_config, planned_config)
+            references[key] = compute_run_key(reference_config) + suffix
             runs[references[key]] = reference_config
-    grid = Grid(grid_values, labels_by_run, references, runs, keep_varied(requested_outlines), notes)
+    grid = Grid(grid_values, labels_by_run, references, runs, drop_common_settings(requested_outlines), notes)
     return StudyPlan(grid, inferences, refusals, unplanned_runs, max_ranks)
 
 
-def _needs_reference(study: Study) -> bool:
+def _is_reference_needed(study: Study) -> bool:
     """Return whether a study compares attacks or defences, and must gain a baseline in which the ranks learn alone."""
     methods = [study.get_value("algorithm", label) for label in study.over.get("algorithm", ())]
     has_local_method = any(str(method).partition(":")[0] == "local" for method in methods)
@@ -157,15 +167,15 @@ def _needs_reference(study: Study) -> bool:
     )
 
 
-def list_settings(
+def generate_run_settings(
     study: Study, format_version: int, read_options: Reader, mpi: bool, inferences: list[str]
 ) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
     """Yield the labels of each run, including its seed, and all its settings in the format ``format_version``."""
-    cells = [(labels, _read_cell(study, labels, read_options)) for labels in combinations(study)]
+    cells = [(labels, _read_cell(study, labels, read_options)) for labels in generate_combinations(study)]
     for _, cell_config in cells:
         # Further runs keep the format of the study, so that they stay comparable with earlier ones.
         cell_config["format"] = min(cell_config.get("format", format_version), format_version)
-    rank_order = share_rank_order(cell_config for labels, cell_config in cells if not labels["seed"])
+    rank_order = choose_common_rank_order(cell_config for labels, cell_config in cells if not labels["seed"])
     if rank_order.get("rank_order") == "tasks":
         inferences.append("numbers of ranks count the tasks of the data, so that they mean the same on every graph.")
     networks = Networks()
@@ -177,9 +187,9 @@ def list_settings(
         # Leaving out the seeds on which a screen is overwhelmed would flatter it.
         if raw_config.get("byzantine") or {"byzantine", *THREATS} & study.over.keys():
             raw_config.setdefault("force", True)
-        if has_open_bound(raw_config):
-            raw_config = set_open_bounds(raw_config, networks.build(raw_config))
-            inferences.append(_OPEN_BUDGET)
+        if has_unset_budget(raw_config):
+            raw_config = fill_screen_budgets(raw_config, networks.build(raw_config))
+            inferences.append(_DEFAULT_BUDGET_NOTE)
         yield labels, raw_config
 
 
@@ -193,8 +203,10 @@ def _read_cell(study: Study, labels: Mapping[str, Any], read_options: Reader) ->
             options.pop(key, None)
     if isinstance(assignment := varied_options.get("assignments"), str):
         options["assignments"] = (*study.fixed.get("assignments", ()), *[assignment] * (assignment != NONE))
-    options = {key: value for key, value in options.items() if not (key in _OPTIONAL and key in omitted_keys)}
-    method, screen = split_pair(options["algorithm"]) if isinstance(options.get("algorithm"), str) else ("", "")
+    options = {key: value for key, value in options.items() if not (key in _OPTIONAL_SETTINGS and key in omitted_keys)}
+    method, screen = (
+        split_method_and_screen(options["algorithm"]) if isinstance(options.get("algorithm"), str) else ("", "")
+    )
     alias = look_up_alias("algorithm", method.partition(":")[0])
     if alias and alias.screen and (screen or "screen" in study.over):
         raise ConfigError(f"the algorithm {method!r} includes its screen. Compare screens with {alias.component!r}.")
@@ -206,7 +218,7 @@ def _read_cell(study: Study, labels: Mapping[str, Any], read_options: Reader) ->
         options |= {"algorithm": method, "screen": screen}
     allowed_keys = {*Config.__struct_fields__, "attack", "poison", "config", "assignments", *SHORTHANDS}
     if unknown_key := next((key for key in options if key not in allowed_keys), ""):
-        raise unknown("setting", unknown_key, allowed_keys)
+        raise make_unknown_name_error("setting", unknown_key, allowed_keys)
     if isinstance(options.get("byzantine"), int | float):
         options["byzantine"] = str(options["byzantine"])
     repeatable_options = {
@@ -215,13 +227,15 @@ def _read_cell(study: Study, labels: Mapping[str, Any], read_options: Reader) ->
     return read_options(options | repeatable_options)
 
 
-def split_pair(text: str) -> tuple[str, str]:
+def split_method_and_screen(text: str) -> tuple[str, str]:
     """Split METHOD/SCREEN into its parts. The screen is empty if every slash belongs to a path or a setting."""
-    screens = {"auto", *names("screen"), *names("pre-screen")}
+    screens = {"auto", *list_component_names("screen"), *list_component_names("pre-screen")}
     for slash in re.finditer(r"/(?!t/)", text):  # A step size may be 3/t.
         method = text[: slash.start()]
         screen = text[slash.end() :]
-        is_method = ":" in method or (method in names("algorithm") and not Path(text.partition(":")[0]).is_file())
+        is_method = ":" in method or (
+            method in list_component_names("algorithm") and not Path(text.partition(":")[0]).is_file()
+        )
         is_user_screen = is_method and method.count("(") == method.count(")") and re.match(r"[^:,=()]+:[^\W\d]", screen)
         name = re.split("[:+]", screen)[0]
         is_alias = look_up_alias("screen", name) or look_up_alias("pre-screen", name)
@@ -237,7 +251,7 @@ def try_plan(raw_config: Mapping[str, Any], inferences: list[str]) -> tuple[Conf
     input.
     """
     try:
-        run_plan = plan(load(raw_config))
+        run_plan = plan(parse_config(raw_config))
         run_plan.node(0)
     except CompatibilityError as error:
         return None, str(error)
@@ -245,19 +259,21 @@ def try_plan(raw_config: Mapping[str, Any], inferences: list[str]) -> tuple[Conf
     return run_plan.config, ""
 
 
-def read_done(folder: Path, runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Done]:
+def read_finished_runs(folder: Path, runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Done]:
     """Return the stored results of the ``runs``, except refusals that --force now overrides.
 
     Releases up to 0.8.0 stored an MPI job that could not start, with the first line of the launcher's message. Such a
     record is ignored.
     """
-    stored_runs = {key: run for key, run in known(folder).items() if key in runs and not run.why.startswith("-----")}
+    stored_runs = {
+        key: run for key, run in read_stored_runs(folder).items() if key in runs and not run.why.startswith("-----")
+    }
     return {
         key: run for key, run in stored_runs.items() if not (runs[key].get("force") and Kind.NEEDS_FORCE in run.kinds)
     }
 
 
-def lacks_weakness(run: Done) -> bool:
+def is_weakness_unknown(run: Done) -> bool:
     """Return whether an earlier release stored an attacked run without recording whether the attack was bounded."""
     is_unrecorded = run.weakness is None or not (run.weakness or run.is_judged_whole)
     return is_unrecorded and any(row["byzantine"] for row in run.rows)
@@ -266,12 +282,14 @@ def lacks_weakness(run: Done) -> bool:
 def _add_weakness(finished_runs: Mapping[str, Done], key: str, raw_config: Mapping[str, Any]) -> Done:
     """Return a stored run with its ``weakness``, the reason why its attack was not bounded, from a new plan."""
     try:
-        return finished_runs[key]._replace(weakness=name_weakness(plan(load(raw_config))), is_judged_whole=True)
+        return finished_runs[key]._replace(
+            weakness=describe_weakness(plan(parse_config(raw_config))), is_judged_whole=True
+        )
     except CompatibilityError as error:  # This release would refuse the run.
         return finished_runs[key]._replace(weakness=str(error))
 
 
-def judge_earlier_runs(
+def backfill_weaknesses(
     folder: Path, grid: Grid, finished_runs: Mapping[str, Done], keys: Collection[str], file_name: str
 ) -> dict[str, Done]:
     """Add the ``weakness`` to the runs among ``keys`` that an earlier release stored without it, and return them.
@@ -279,12 +297,12 @@ def judge_earlier_runs(
     The updated runs are also stored in the folder.
     """
     pending_configs = {
-        key: grid.settings[key] for key in keys if key in finished_runs and lacks_weakness(finished_runs[key])
+        key: grid.settings[key] for key in keys if key in finished_runs and is_weakness_unknown(finished_runs[key])
     }
     if not pending_configs:
         return {}
     # If a run has two lines, the later one counts, and this file is read last.
-    updated_runs = compute(
+    updated_runs = compute_and_store_runs(
         pending_configs, folder, 1, file_name.replace("runs", "runs_judged"), partial(_add_weakness, finished_runs)
     )
     return {run.key: run for run in updated_runs}

@@ -9,57 +9,57 @@ from typing import Any
 import msgspec
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment._defence.budget import choose_budget, list_open_budgets, with_budget
-from dmtl.experiment._planner.rank_order import choose_rank_order, may_name_nodes
+from dmtl.experiment._defence.budget import choose_budget, fill_budgets, list_unset_budgets
+from dmtl.experiment._planner.rank_order import can_name_nodes, choose_rank_order
 from dmtl.experiment._planner.scales import is_scale_part_of_model
-from dmtl.experiment.config import Config, load, true_format
+from dmtl.experiment.config import Config, get_true_format, parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import describe_screen, make, make_screen
+from dmtl.experiment.specs import describe_screen, make_from_spec, make_screen
 from dmtl.experiment.stages.data import NATURAL
-from dmtl.experiment.stages.network import Network, Sites, network_of, network_on
+from dmtl.experiment.stages.network import Network, Sites, build_network, build_network_on_graph
 from dmtl.formats.table import FIRST_FORMAT_WITH_BEST_ALONE, FIRST_FORMAT_WITH_ONE_BASELINE
 from dmtl.network.weights import Graph
 from dmtl.results.baseline import BEST_ALONE, choose_baseline
 
-__all__ = ["Networks", "has_open_bound", "make_reference", "set_open_bounds", "share_rank_order"]
+__all__ = ["Networks", "choose_common_rank_order", "fill_screen_budgets", "has_unset_budget", "make_baseline_config"]
 
-_COOPERATION = (
+_COOPERATION_SETTINGS = (
     *("byzantine", "screen", "compressor", "tune", "held_out", "private", "stop", "personalise"),
     *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds", "truthful_scales"),
 )
 """The settings that say how ranks cooperate. The baseline of learning alone does not inherit them."""
 
 
-def make_reference(raw_config: Mapping[str, Any], planned_config: Config | None = None) -> dict[str, Any]:
+def make_baseline_config(raw_config: Mapping[str, Any], planned_config: Config | None = None) -> dict[str, Any]:
     """Return the settings with which the ranks of the run ``raw_config`` learn alone, on the same rows.
 
     ``planned_config`` is the configuration of that run's plan, with any seed. By default the run is planned here.
     """
-    reference = {name: value for name, value in raw_config.items() if name not in _COOPERATION}
+    reference = {name: value for name, value in raw_config.items() if name not in _COOPERATION_SETTINGS}
     if reference.get("transport") == "simulated-async":
         del reference["transport"]
-    config = planned_config or plan(load(raw_config)).config
+    config = planned_config or plan(parse_config(raw_config)).config
     baseline = choose_baseline(msgspec.to_builtins(config))
-    if baseline == BEST_ALONE and true_format(config) < FIRST_FORMAT_WITH_BEST_ALONE:
+    if baseline == BEST_ALONE and get_true_format(config) < FIRST_FORMAT_WITH_BEST_ALONE:
         # A stored study keeps its figures.
         baseline = {"algorithm": {"name": "local"}, "task": {**(config.task or {}), "l2": "auto"}}
     has_free_scale = baseline == BEST_ALONE and not is_scale_part_of_model(config.task, config.features)
-    if has_free_scale and true_format(config) >= FIRST_FORMAT_WITH_ONE_BASELINE:
+    if has_free_scale and get_true_format(config) >= FIRST_FORMAT_WITH_ONE_BASELINE:
         reference = {name: value for name, value in reference.items() if name not in ("standardise", "targets")}
     return reference | baseline
 
 
-def has_open_bound(raw_config: Mapping[str, Any]) -> bool:
+def has_unset_budget(raw_config: Mapping[str, Any]) -> bool:
     """Return whether a run has a screen or pre-screen whose number of Byzantine neighbours is not given."""
-    return any(list_open_budgets(load(raw_config).screen))
+    return any(list_unset_budgets(parse_config(raw_config).screen))
 
 
-def share_rank_order(cells: Iterable[Mapping[str, Any]]) -> dict[str, str]:
+def choose_common_rank_order(cells: Iterable[Mapping[str, Any]]) -> dict[str, str]:
     """Return the setting ``rank_order`` that gives each task the same rank in all cells and their baselines.
 
     The result is empty if no such setting is needed.
     """
-    configs = [load(raw_config) for raw_config in cells]
+    configs = [parse_config(raw_config) for raw_config in cells]
     orders = {choose_rank_order(config)[0] for config in configs if config.rank_order == "auto"} - {"tasks"}
     if not orders:
         return {}
@@ -78,35 +78,35 @@ class Networks:
 
     def build(self, raw: Mapping[str, Any]) -> Network:
         """Return the network of a run, with its Byzantine ranks."""
-        config = load(raw)
+        config = parse_config(raw)
         members = [member for group in config.byzantine for member in group.ranks]
-        size = config.ranks or self._lay_out({**raw, "seed": 0})[0]
-        if not may_name_nodes(config.topology) and all(member in range(size) for member in members):
-            return network_of(config, size)
-        _, graph, sites = self._lay_out(raw)
-        return network_on(graph, make("topology", config.topology), config, sites)
+        size = config.ranks or self._resolve_layout({**raw, "seed": 0})[0]
+        if not can_name_nodes(config.topology) and all(member in range(size) for member in members):
+            return build_network(config, size)
+        _, graph, sites = self._resolve_layout(raw)
+        return build_network_on_graph(graph, make_from_spec("topology", config.topology), config, sites)
 
-    def _lay_out(self, raw_config: Mapping[str, Any]) -> tuple[int, Graph, Sites]:
+    def _resolve_layout(self, raw_config: Mapping[str, Any]) -> tuple[int, Graph, Sites]:
         """Return the number of ranks, the graph and the sites of a run, from a cached plan without cooperation."""
-        local_config = {name: value for name, value in raw_config.items() if name not in _COOPERATION}
+        local_config = {name: value for name, value in raw_config.items() if name not in _COOPERATION_SETTINGS}
         local_config["algorithm"] = "local:step_size=1"
         key = repr(local_config)
         if key not in self._layouts:
-            run = plan(load(local_config))
+            run = plan(parse_config(local_config))
             sites = Sites(run.pool.labels, run.pool.positions) if run.config.partition == NATURAL else Sites()
             self._layouts[key] = run.topology.size, run.topology.given, sites
         return self._layouts[key]
 
 
-def set_open_bounds(raw_config: Mapping[str, Any], network: Network) -> dict[str, Any]:
+def fill_screen_budgets(raw_config: Mapping[str, Any], network: Network) -> dict[str, Any]:
     """Return the settings with a value for each Byzantine budget of the screen that the user has not given.
 
     The budget is the largest number of Byzantine neighbours of an honest rank, and at least 1. It is lower if the
     screen could not work with that budget on some rank's neighbours; the run is then beyond the screen's guarantee.
     """
-    config = load(raw_config)
+    config = parse_config(raw_config)
     budget = choose_budget(config.screen, network)
-    chain = with_budget(config.screen, budget)
+    chain = fill_budgets(config.screen, budget)
     with suppress(ConfigError):  # The budget may have no default.
         if describe_screen(make_screen(config.screen)) == describe_screen(make_screen(chain)):
             return dict(raw_config)

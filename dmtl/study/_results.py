@@ -9,24 +9,24 @@ from typing import Any, NamedTuple
 
 from dmtl._inputs.kinds import BEYOND_GUARANTEE, Kind
 from dmtl.core.errors import ResultsError
-from dmtl.formats.numbers import checked
+from dmtl.formats.numbers import check_format_number
 from dmtl.formats.table import FORMAT
 from dmtl.results._following import describe_following
-from dmtl.results.folder import replacing, writing
+from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.study._comparison import NO_OUTLINE, Outline
 from dmtl.study.runs import Done
 
-__all__ = ["COSTS", "GRID", "OWN", "Grid", "Ranks", "Result", "read_format", "read_grid"]
+__all__ = ["COST_METRICS", "GRID_FILE", "UNPERSONALISED_PREFIX", "Grid", "Ranks", "Result", "read_format", "read_grid"]
 
-GRID = "study.json"
+GRID_FILE = "study.json"
 """The file that says what a study compares."""
-COSTS = ("rounds", "bytes", "seconds")
+COST_METRICS = ("rounds", "bytes", "seconds")
 """The metrics that are not compared with learning alone."""
-OWN = "method_"
+UNPERSONALISED_PREFIX = "method_"
 """The prefix of the test metrics of the method's own models, in a run whose last step has personalised them."""
-_FACTS = ("rank", "task", "byzantine")
+_FACT_COLUMNS = ("rank", "task", "byzantine")
 """The columns that a run stores about a rank besides its metrics."""
-_RENAMED = {"byzantine": "is_byzantine", "task": "task_name", "rounds": "rounds_run"}
+_RENAMED_COLUMNS = {"byzantine": "is_byzantine", "task": "task_name", "rounds": "rounds_run"}
 """The name that a stored column takes in the results of a study that varies a setting of the same name."""
 
 Ranks = Mapping[int, Mapping[str, float | None]]
@@ -72,7 +72,7 @@ class Result(NamedTuple):
     @property
     def is_personalised(self) -> bool:
         """Whether a last step has replaced the models of its method."""
-        return any(name.startswith(OWN) for metrics in self.ranks.values() for name in metrics)
+        return any(name.startswith(UNPERSONALISED_PREFIX) for metrics in self.ranks.values() for name in metrics)
 
 
 class Grid(NamedTuple):
@@ -103,32 +103,32 @@ class Grid(NamedTuple):
 
     def write(self, folder: Path, number: int) -> None:
         """Store the grid in a folder, with the version of its format."""
-        with writing(folder):
+        with translate_write_errors(folder):
             folder.mkdir(parents=True, exist_ok=True)
-            with replacing(folder / GRID) as file:
+            with open_atomically(folder / GRID_FILE) as file:
                 file.write(json.dumps({"format": number, **self._asdict()}, default=repr).encode())
 
     def list_rows(self, finished_runs: Mapping[str, Done]) -> list[dict[str, Any]]:
         """Return a row for each run and rank, with settings, facts and metrics, in the order of the study."""
-        renamed_columns = {name: column for name, column in _RENAMED.items() if name in self.over}
-        has_marks = any(map(_is_beyond, finished_runs.values()))
+        renamed_columns = {name: column for name, column in _RENAMED_COLUMNS.items() if name in self.over}
+        has_marks = any(map(_is_beyond_guarantee, finished_runs.values()))
         return [
             {**values, **{renamed_columns.get(name, name): value for name, value in row.items()}}
             | {
                 f"alone_{name}": value
                 for name, value in baseline_metrics.get(row["rank"], {}).items()
-                if name not in COSTS
+                if name not in COST_METRICS
             }
-            | ({"beyond_guarantee": _is_beyond(run)} if has_marks else {})
-            for _, values, run, baseline_metrics in self._match(finished_runs)
+            | ({"beyond_guarantee": _is_beyond_guarantee(run)} if has_marks else {})
+            for _, values, run, baseline_metrics in self._match_finished_runs(finished_runs)
             for row in run.rows
         ]
 
     def list_results(self, finished_runs: Mapping[str, Done]) -> list[Result]:
         """Return the runs that have ended, diverged or failed, in the order of the study."""
         results = []
-        for combination, values, run, baseline_metrics in self._match(finished_runs):
-            honest_metrics = _list_honest(run)
+        for combination, values, run, baseline_metrics in self._match_finished_runs(finished_runs):
+            honest_metrics = _collect_honest_metrics(run)
             # A diverged run has no rows, but its baseline has the same tasks.
             rows = run.rows or (finished_runs[self.references[run.key]].rows if baseline_metrics else [])
             results.append(
@@ -143,7 +143,7 @@ class Grid(NamedTuple):
                     },
                     share=1 - len(honest_metrics) / len(run.rows) if honest_metrics else 0.0,
                     powerless=Kind.POWERLESS in run.kinds,
-                    beyond=_is_beyond(run),
+                    beyond=_is_beyond_guarantee(run),
                     key=run.key,
                     is_variant=run.is_variant,
                     failed=not honest_metrics and Kind.DIVERGED not in run.kinds,
@@ -163,7 +163,7 @@ class Grid(NamedTuple):
     def describe_following(self, finished_runs: Mapping[str, Done]) -> list[str]:
         """Return a clause for each combination that reports how far its neural networks followed their neighbours."""
         reports_by_label: dict[str, list[Mapping[str, float]]] = {}
-        for _, values, run, _ in self._match(finished_runs):
+        for _, values, run, _ in self._match_finished_runs(finished_runs):
             if run.following:
                 label = ", ".join([*(f"{name}={values[name]}" for name in self.over), "all seeds"])
                 reports_by_label.setdefault(label, []).extend(run.following)
@@ -171,14 +171,18 @@ class Grid(NamedTuple):
             f"{label}: {describe_following(rank.get for rank in ranks)[0]}" for label, ranks in reports_by_label.items()
         ]
 
-    def _match(self, finished_runs: Mapping[str, Done]) -> list[tuple[str, Mapping[str, Any], Done, Ranks]]:
+    def _match_finished_runs(
+        self, finished_runs: Mapping[str, Done]
+    ) -> list[tuple[str, Mapping[str, Any], Done, Ranks]]:
         """Return the name, the values, the run and the baseline's metrics of each finished combination."""
         matches = []
         for name, values in self.runs.items():
             key = name.partition("#")[0]
             if key in finished_runs:
                 reference = finished_runs.get(self.references.get(key, ""))
-                matches.append((name, values, finished_runs[key], _list_honest(reference) if reference else {}))
+                matches.append(
+                    (name, values, finished_runs[key], _collect_honest_metrics(reference) if reference else {})
+                )
         return matches
 
 
@@ -186,29 +190,31 @@ def read_grid(folder: Path) -> Grid:
     """Return the grid in a folder. Raise ResultsError if there is none, or if it has a newer format."""
     read_format(folder)
     try:
-        content = json.loads((folder / GRID).read_text(encoding="utf-8"))
+        content = json.loads((folder / GRID_FILE).read_text(encoding="utf-8"))
         optional_fields = {name: content[name] for name in Grid._field_defaults if name in content}
         return Grid(content["over"], content["runs"], content.get("references", {}), **optional_fields)
     except (OSError, ValueError, KeyError, TypeError) as error:
-        raise ResultsError(f"{folder} has no readable {GRID}. Start the study again; what is done stays.") from error
+        raise ResultsError(
+            f"{folder} has no readable {GRID_FILE}. Start the study again; what is done stays."
+        ) from error
 
 
 def read_format(folder: Path) -> int:
     """Return the format in which the study in a folder began. Raise ResultsError if it is newer than this release's."""
     try:
-        content = json.loads((folder / GRID).read_text(encoding="utf-8"))
+        content = json.loads((folder / GRID_FILE).read_text(encoding="utf-8"))
     except (OSError, ValueError):
         return FORMAT
-    return checked(content.get("format", 2), folder) if isinstance(content, dict) else FORMAT
+    return check_format_number(content.get("format", 2), folder) if isinstance(content, dict) else FORMAT
 
 
-def _is_beyond(run: Done) -> bool:
+def _is_beyond_guarantee(run: Done) -> bool:
     return bool(run.weakness or BEYOND_GUARANTEE.intersection(run.kinds))
 
 
-def _list_honest(run: Done) -> Ranks:
+def _collect_honest_metrics(run: Done) -> Ranks:
     return {
-        row["rank"]: {name: value for name, value in row.items() if name not in _FACTS}
+        row["rank"]: {name: value for name, value in row.items() if name not in _FACT_COLUMNS}
         for row in run.rows
         if not row["byzantine"]
     }

@@ -15,25 +15,25 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from dmtl.study._comparison import Note
 from dmtl.study._results import Ranks, Result
 
-__all__ = ["count_scored_ranks", "describe_scored_ranks", "score_common_ranks"]
+__all__ = ["count_scored_ranks", "describe_scored_ranks", "restrict_to_common_ranks"]
 
-_PLACING = ("byzantine", "attack", "poison", "algorithm", "screen")
+_MATCHED_SETTINGS = ("byzantine", "attack", "poison", "algorithm", "screen")
 """The settings in which matched runs may differ, if the attackers' placements are not nested in the whole study."""
 
 
-def score_common_ranks(results: Sequence[Result]) -> list[Result]:
+def restrict_to_common_ranks(results: Sequence[Result]) -> list[Result]:
     """Return the results with only the ranks that are honest in all runs of their seed, where placements are nested."""
     matched_results = list(results)
-    for task_group in _group(results, range(len(results)), _identify_tasks):
+    for task_group in _group_indices(results, range(len(results)), _make_tasks_key):
         groups = [task_group]
-        if not _find_common(results, task_group):
-            groups = _group(results, task_group, _identify_network)
+        if not _find_common_ranks(results, task_group):
+            groups = _group_indices(results, task_group, _make_network_key)
         for group in groups:
-            if common_ranks := _find_common(results, group):
+            if common_ranks := _find_common_ranks(results, group):
                 for index in group:
                     result = results[index]
                     matched_results[index] = result._replace(
-                        ranks=_keep(result.ranks, common_ranks), alone=_keep(result.alone, common_ranks)
+                        ranks=_select_ranks(result.ranks, common_ranks), alone=_select_ranks(result.alone, common_ranks)
                     )
     return matched_results
 
@@ -41,7 +41,9 @@ def score_common_ranks(results: Sequence[Result]) -> list[Result]:
 def describe_scored_ranks(results: Sequence[Result], scored_results: Sequence[Result]) -> list[Note]:
     """Return a note if the ``scored_results`` leave honest ranks out, or if they differ in their ranks."""
     if _has_unequal_ranks(scored_results):
-        extent = ", as far as they were not matched by leaving honest ranks out" * _is_reduced(results, scored_results)
+        extent = ", as far as they were not matched by leaving honest ranks out" * _has_omitted_ranks(
+            results, scored_results
+        )
         return [Note(f"Cells score different ranks, because other ranks are Byzantine in them{extent}.")]
     if counts := count_scored_ranks(results, scored_results):
         return [Note(f"All cells score the {counts} ranks that are honest in each of them.", is_essential=False)]
@@ -53,7 +55,7 @@ def count_scored_ranks(results: Sequence[Result], scored_results: Sequence[Resul
 
     Otherwise the text is empty.
     """
-    if _has_unequal_ranks(scored_results) or not _is_reduced(results, scored_results):
+    if _has_unequal_ranks(scored_results) or not _has_omitted_ranks(results, scored_results):
         return ""
     return " or ".join(
         dict.fromkeys(
@@ -64,7 +66,7 @@ def count_scored_ranks(results: Sequence[Result], scored_results: Sequence[Resul
     )
 
 
-def _is_reduced(results: Sequence[Result], scored_results: Sequence[Result]) -> bool:
+def _has_omitted_ranks(results: Sequence[Result], scored_results: Sequence[Result]) -> bool:
     return any(
         len(scored_result.ranks) < len(result.ranks)
         for result, scored_result in zip(results, scored_results, strict=True)
@@ -73,22 +75,22 @@ def _is_reduced(results: Sequence[Result], scored_results: Sequence[Result]) -> 
 
 def _has_unequal_ranks(scored_results: Sequence[Result]) -> bool:
     rank_sets = {
-        (_identify_tasks(scored_result), frozenset(scored_result.ranks))
+        (_make_tasks_key(scored_result), frozenset(scored_result.ranks))
         for scored_result in scored_results
         if scored_result.ranks
     }
     return len(rank_sets) > len({tasks for tasks, _ in rank_sets})
 
 
-def _identify_tasks(result: Result) -> Hashable:
+def _make_tasks_key(result: Result) -> Hashable:
     return result.seed, result.tasks
 
 
-def _identify_network(result: Result) -> Hashable:
-    return tuple(value for name, value in result.settings.items() if name not in _PLACING)
+def _make_network_key(result: Result) -> Hashable:
+    return tuple(value for name, value in result.settings.items() if name not in _MATCHED_SETTINGS)
 
 
-def _group(
+def _group_indices(
     results: Sequence[Result], indices: Iterable[int], make_key: Callable[[Result], Hashable]
 ) -> list[list[int]]:
     groups = defaultdict[Hashable, list[int]](list)
@@ -97,12 +99,12 @@ def _group(
     return list(groups.values())
 
 
-def _find_common(results: Sequence[Result], group: Sequence[int]) -> set[int]:
+def _find_common_ranks(results: Sequence[Result], group: Sequence[int]) -> set[int]:
     """Return the smallest set of honest ranks in a group if they are honest in all its runs, or else an empty set."""
     honest_sets = [set(results[index].ranks) for index in group if results[index].ranks]
     smallest_set = min(honest_sets, key=len, default=set[int]())
     return smallest_set if all(smallest_set <= ranks for ranks in honest_sets) else set()
 
 
-def _keep(ranks: Ranks, common_ranks: set[int]) -> Ranks:
+def _select_ranks(ranks: Ranks, common_ranks: set[int]) -> Ranks:
     return {rank: metrics for rank, metrics in ranks.items() if rank in common_ranks}

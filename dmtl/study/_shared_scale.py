@@ -11,20 +11,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 
-__all__ = ["TRUTHFUL_SCALES", "needs_truthful_scales"]
+__all__ = ["TRUTHFUL_SCALES_NOTE", "is_truthful_scale_needed"]
 
-TRUTHFUL_SCALES = "Attackers report the scale of their data truthfully, so that it is the same in all cells."
+TRUTHFUL_SCALES_NOTE = "Attackers report the scale of their data truthfully, so that it is the same in all cells."
 
 
-def needs_truthful_scales(cells: Iterable[Mapping[str, Any]]) -> bool:
+def is_truthful_scale_needed(cells: Iterable[Mapping[str, Any]]) -> bool:
     """Return whether the cells have different attackers, and the user has not set ``truthful_scales``."""
     attackers = set()
     for raw_config in cells:
         if "truthful_scales" in raw_config:
             return False
         # A group with neither attack nor poison gets the default attack.
-        groups = [group for group in load(raw_config).byzantine if group.attack or not group.poison]
+        groups = [group for group in parse_config(raw_config).byzantine if group.attack or not group.poison]
         attackers.add(tuple((group.count, group.ranks) for group in groups))
     return len(attackers) > 1

@@ -14,29 +14,29 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from dmtl.algorithms.common.solvers import allows_fast_solver
-from dmtl.core._decision import METHOD
+from dmtl.core._decision import METHOD_PREFIX
 from dmtl.core.errors import CompatibilityError
-from dmtl.experiment._defence.auto_screen import is_auto
+from dmtl.experiment._defence.auto_screen import is_screen_auto
 from dmtl.experiment._defence.bounds import has_learnt_strength
-from dmtl.experiment.config import load
-from dmtl.experiment.families import is_variant
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.families import is_screened_variant
 from dmtl.experiment.plan import Plan, plan
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.specs import make_from_spec, parse_spec
 
-__all__ = ["choose_solvers", "describe_solvers", "has_own_solver", "set_solver"]
+__all__ = ["apply_shared_solver", "choose_solvers", "describe_solvers", "has_own_solver"]
 
 Settings = Mapping[str, Any]
 Solvers = Mapping[str, Mapping[str, str]]
 """The solver settings that all cells of a method share, keyed by the method's name."""
 
-_NO_BEARING = ("algorithm", "data", "tasks", "test", "rounds")
+_IRRELEVANT_SETTINGS = ("algorithm", "data", "tasks", "test", "rounds")
 """Of cells that differ only in these settings, only one is planned, since every job of an array repeats this work."""
 
 
 def has_own_solver(raw_config: Settings) -> bool:
     """Return whether a cell has ``laplacian:strength=auto``, by its settings or by the choice of ``--screen auto``."""
-    config = load(raw_config)
-    if config.algorithm["name"] == "laplacian" and is_auto(config) and (run := _try_plan(raw_config)):
+    config = parse_config(raw_config)
+    if config.algorithm["name"] == "laplacian" and is_screen_auto(config) and (run := _try_plan(raw_config)):
         config = run.config
     return has_learnt_strength(config)
 
@@ -45,24 +45,24 @@ def choose_solvers(cells: Iterable[Settings]) -> Solvers:
     """Return the settings that make the solver of each method safe in all its ``cells``, where the fast one is not."""
     cells_by_method = defaultdict[str, list[Settings]](list)
     for raw_config in cells:
-        if name := _name_open_method(raw_config):
+        if name := _name_method_with_auto_solver(raw_config):
             cells_by_method[name].append(raw_config)
     return {
         name: solver_settings
         for name, method_cells in cells_by_method.items()
-        if len(method_cells) > 1 and (solver_settings := _find_slowest(method_cells))
+        if len(method_cells) > 1 and (solver_settings := _find_safest_solver(method_cells))
     }
 
 
-def set_solver(raw_config: Settings, solvers: Solvers) -> dict[str, Any]:
+def apply_shared_solver(raw_config: Settings, solvers: Solvers) -> dict[str, Any]:
     """Return the settings of a run with the solver that the cells of its method share."""
-    if not (solvers and (solver_settings := solvers.get(_name_open_method(raw_config)))):
+    if not (solvers and (solver_settings := solvers.get(_name_method_with_auto_solver(raw_config)))):
         return dict(raw_config)
-    spec = parse(raw_config["algorithm"], "algorithm")
+    spec = parse_spec(raw_config["algorithm"], "algorithm")
     if "form" in solver_settings and "form" not in spec:
         candidate_config = {**raw_config, "algorithm": spec | dict(solver_settings)}
         run = _try_plan(candidate_config | {"seed": 0})
-        if run and not is_variant(run.config.algorithm):
+        if run and not is_screened_variant(run.config.algorithm):
             return candidate_config
     return {**raw_config, "algorithm": spec | {"solver": solver_settings["solver"]}}
 
@@ -76,26 +76,26 @@ def describe_solvers(solvers: Solvers) -> list[str]:
     ]
 
 
-def _name_open_method(raw_config: Settings) -> str:
+def _name_method_with_auto_solver(raw_config: Settings) -> str:
     """Return the name of a run's method if it has a fast solver and the user chose no solver, or else ""."""
-    spec = load(raw_config).algorithm
-    is_solver_free = spec.get("solver", "auto") == "auto" and allows_fast_solver(make("algorithm", spec))
+    spec = parse_config(raw_config).algorithm
+    is_solver_free = spec.get("solver", "auto") == "auto" and allows_fast_solver(make_from_spec("algorithm", spec))
     return spec["name"] if is_solver_free else ""
 
 
-def _find_slowest(cells: list[Settings]) -> dict[str, str]:
+def _find_safest_solver(cells: list[Settings]) -> dict[str, str]:
     """Return the settings of the slowest solver that is planned for any cell. They are empty for the fast solver."""
     solver_settings: dict[str, str] = {}
     seen_keys = set()
     for raw_config in reversed(cells):  # Users list the plain case first.
-        cell_key = repr({key: value for key, value in raw_config.items() if key not in _NO_BEARING})
+        cell_key = repr({key: value for key, value in raw_config.items() if key not in _IRRELEVANT_SETTINGS})
         if cell_key in seen_keys or not (run := _try_plan(raw_config)):
             continue
         seen_keys.add(cell_key)
-        decisions = {decision.setting.removeprefix(METHOD): decision.value for decision in run.decisions}
+        decisions = {decision.setting.removeprefix(METHOD_PREFIX): decision.value for decision in run.decisions}
         if decisions.get("solver") == "proximal":
             solver_settings = {"solver": "proximal"}
-        elif decisions.get("solver") == "gradient" and not is_variant(run.config.algorithm):
+        elif decisions.get("solver") == "gradient" and not is_screened_variant(run.config.algorithm):
             solver_settings = {name: decisions[name] for name in ("solver", "form") if name in decisions}
             if "form" in solver_settings or "form" not in run.config.algorithm:
                 break
@@ -105,6 +105,6 @@ def _find_slowest(cells: list[Settings]) -> dict[str, str]:
 def _try_plan(raw_config: Settings) -> Plan | None:
     """Return the plan of a run, or None if its components are incompatible."""
     try:
-        return plan(load(raw_config))
+        return plan(parse_config(raw_config))
     except CompatibilityError:  # The study reports the error when it runs the cell.
         return None

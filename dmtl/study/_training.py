@@ -12,13 +12,13 @@ from collections.abc import Sequence
 from statistics import fmean
 from typing import Any, NamedTuple, cast
 
-from dmtl.algorithms._median_pull.method import ADAM_STEP, MedianPull
+from dmtl.algorithms._median_pull.method import ADAM_STEP_SIZE, MedianPull
 from dmtl.algorithms._median_pull.validated_pull import ValidatedPull
-from dmtl.algorithms.common.solvers import Accelerated, is_accelerated, takes_proximal_steps
+from dmtl.algorithms.common.solvers import Accelerated, can_take_proximal_steps, is_accelerated
 from dmtl.algorithms.coupled.local import Local, is_plain_local
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.local_steps.outer import InnerOuter
-from dmtl.algorithms.local_steps.steps import steps_of
+from dmtl.algorithms.local_steps.steps import count_local_steps
 from dmtl.algorithms.one_model.gradient_tracking import CommonStep
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.wrappers._personalised.method import Personalised
@@ -41,7 +41,7 @@ OWN_SOLVER = "the method's own"
 BY_CURVATURE = "set by the curvature"
 _DESCENT = "gradient descent"
 _ADAM = "Adam"
-_INNER_SOLVES = ("regularised.shared_subspace:SharedSubspace", "regularised._factorised:Factorised")
+_METHODS_WITH_INNER_SOLVES = ("regularised.shared_subspace:SharedSubspace", "regularised._factorised:Factorised")
 """The methods that have a step size for their basis, but solve for the coefficients."""
 
 
@@ -56,7 +56,7 @@ class Training(NamedTuple):
 
 def summarise_training(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Training:
     """Return the training of a run from its final states, with the mean number of steps and the largest step size."""
-    trainings = [_describe_rank(plan, node, state) for node, state in zip(nodes, states, strict=True)]
+    trainings = [_summarise_rank_training(plan, node, state) for node, state in zip(nodes, states, strict=True)]
     step_counts = [training.gradient_steps for training in trainings if training.gradient_steps is not None]
     step_sizes = [training.step_size for training in trainings if isinstance(training.step_size, float)]
     return Training(
@@ -67,7 +67,7 @@ def summarise_training(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeS
     )
 
 
-def _describe_rank(plan: Plan, node: Node, final_state: NodeState) -> Training:
+def _summarise_rank_training(plan: Plan, node: Node, final_state: NodeState) -> Training:
     """Return the training of one rank, after unwrapping its method and subtracting the rounds that wrappers used."""
     method = node.algorithm
     task = node.task
@@ -100,17 +100,17 @@ def _describe_rank(plan: Plan, node: Node, final_state: NodeState) -> Training:
         state = state.inner
     if _is_method(plan.method, "online.drom:DROM"):  # Its algorithms do not declare their step size.
         return Training("dual averaging", rounds, plan.method.step_size, warm_start)
-    return _describe_method(method, state, task, node.view, max(rounds, 0))._replace(warm_start=warm_start)
+    return _summarise_method_training(method, state, task, node.view, max(rounds, 0))._replace(warm_start=warm_start)
 
 
-def _describe_method(method: Any, state: Any, task: Task, view: View, rounds: int) -> Training:
+def _summarise_method_training(method: Any, state: Any, task: Task, view: View, rounds: int) -> Training:
     """Return the training of a method without wrappers that has run for the given number of ``rounds``."""
     if not type(method).__module__.startswith("dmtl."):
         return Training(OWN_SOLVER, method.steps_taken(state), method.step_size or None)
     if isinstance(method, InnerOuter):
         inner_optimiser = method.inner(task, view)
         optimiser = _DESCENT if inner_optimiser.rule == "sgd" else _ADAM
-        return Training(optimiser, rounds * inner_optimiser.number, _name_size(inner_optimiser.step_size))
+        return Training(optimiser, rounds * inner_optimiser.number, _describe_step_size(inner_optimiser.step_size))
     if type(method) is Replicated:  # The fast solver is a subclass, and is excluded here.
         steps = max(rounds - method.info.diameter, 0) // max(len(method.info.roots), 1)
         return Training("FISTA" if method.fast else "ISTA", steps, BY_CURVATURE)
@@ -118,22 +118,24 @@ def _describe_method(method: Any, state: Any, task: Task, view: View, rounds: in
         return Training(_DESCENT, max(rounds - method.info.diameter, 0), BY_CURVATURE)
     settings = method.method if isinstance(method, ValidatedPull) else getattr(method, "settings", method)
     step_size = getattr(settings, "step_size", method.step_size)
-    if step_size == 0 or _solves_locally(method, state, task):
+    if step_size == 0 or _has_own_local_solver(method, state, task):
         return Training()
     reported_steps = method.steps_taken(state)
     steps = _count_steps(settings, state, task, view, rounds) if reported_steps is None else int(reported_steps)
     if getattr(settings, "optimizer", "") == "adam" or (
         isinstance(settings, MedianPull) and not isinstance(task, Smooth)
     ):
-        return Training(_ADAM, steps, step_size or ADAM_STEP)
-    return Training(_DESCENT + " with momentum" * bool(getattr(settings, "momentum", 0)), steps, _name_size(step_size))
+        return Training(_ADAM, steps, step_size or ADAM_STEP_SIZE)
+    return Training(
+        _DESCENT + " with momentum" * bool(getattr(settings, "momentum", 0)), steps, _describe_step_size(step_size)
+    )
 
 
-def _name_size(size: Schedule | None) -> Schedule:
+def _describe_step_size(size: Schedule | None) -> Schedule:
     return BY_CURVATURE if size is None else size
 
 
-def _solves_locally(method: Any, state: Any, task: Task) -> bool:
+def _has_own_local_solver(method: Any, state: Any, task: Task) -> bool:
     """Return whether a method that has a step size does more than gradient steps on this task."""
     if isinstance(method, Local):
         has_solution = isinstance(task, Solved) and task.solution is not None
@@ -142,8 +144,8 @@ def _solves_locally(method: Any, state: Any, task: Task) -> bool:
         )
     if isinstance(method, Accelerated):
         has_momentum = is_accelerated(method) and getattr(state, "ahead", ()) is not None
-        return has_momentum or takes_proximal_steps(method, task)
-    return any(_is_method(method, path) for path in _INNER_SOLVES)
+        return has_momentum or can_take_proximal_steps(method, task)
+    return any(_is_method(method, path) for path in _METHODS_WITH_INNER_SOLVES)
 
 
 def _count_steps(settings: Any, state: Any, task: Task, view: View, rounds: int) -> int:
@@ -154,7 +156,7 @@ def _count_steps(settings: Any, state: Any, task: Task, view: View, rounds: int)
         return int(rounds - max(rounds - settings.warm_up, 0) // (settings.pace + 1))
     steps = getattr(settings, "steps", None)
     if epochs := getattr(settings, "epochs", None):
-        steps = steps_of(task, view, epochs, steps)
+        steps = count_local_steps(task, view, epochs, steps)
     if _is_method(settings, "mixtures.fedem:FedEM") and settings.one:  # The components take turns.
         rounds //= settings.components
     return rounds * getattr(settings, "local_rounds", 1) * (1 if steps is None else steps)

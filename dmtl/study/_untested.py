@@ -13,23 +13,23 @@ from math import isclose
 
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.results.report.formatting import join_names
-from dmtl.study._comparison import Note, name_concerned
+from dmtl.study._comparison import Note, name_affected_cells
 from dmtl.study._results import Result
 
-__all__ = ["describe_untested"]
+__all__ = ["describe_untested_cells"]
 
-_ATTACKING = ("byzantine", "attack", "poison")
-_MESSAGING = (*_ATTACKING, "topology", "weights", "screen", "compressor", "link", "time_varying")
+_ATTACK_SETTINGS = ("byzantine", "attack", "poison")
+_MESSAGE_SETTINGS = (*_ATTACK_SETTINGS, "topology", "weights", "screen", "compressor", "link", "time_varying")
 """The settings that nobody expects to change a method without messages."""
-_COMPARED = ("loss", "test_loss", "test_rmse", "test_deviance", "test_error")
-_ROUNDING = 1e-9
+_COMPARED_METRICS = ("loss", "test_loss", "test_rmse", "test_deviance", "test_error")
+_ROUNDING_TOLERANCE = 1e-9
 """The relative difference up to which figures are identical. Sums in another order differ by less."""
 
 _Seeds = Mapping[int, Result]
 """The runs of one combination, keyed by their seed."""
 
 
-def describe_untested(results: Sequence[Result]) -> list[Note]:
+def describe_untested_cells(results: Sequence[Result]) -> list[Note]:
     """Return the notes on degenerate or equal graphs, unused messages, attacks without effect and identical results."""
     successful_runs = [result for result in results if result.ranks]
     attacked_runs = [result for result in successful_runs if result.share]
@@ -37,45 +37,45 @@ def describe_untested(results: Sequence[Result]) -> list[Note]:
         text for run in successful_runs for text in run.warnings if find_kind(text) == Kind.DEGENERATE
     )
     notes = [Note(text[0].upper() + text[1:]) for text in degeneracy_warnings]
-    notes += _describe_runs(
+    notes += _describe_affected_runs(
         successful_runs, _is_isolated, "the honest ranks used no honest message in any logged round"
     )
-    notes += _describe_runs(
+    notes += _describe_affected_runs(
         successful_runs,
         lambda run: len(run.ranks) > run.isolated >= len(run.ranks) / 2,
         "at least half of the honest ranks used no honest message in any logged round",
     )
-    notes += _describe_runs(
+    notes += _describe_affected_runs(
         successful_runs,
         lambda run: 0 < run.isolated < len(run.ranks) / 2,
         "some honest ranks used no honest message in any logged round",
         is_essential=False,
     )
-    notes += _describe_runs(
+    notes += _describe_affected_runs(
         successful_runs, lambda run: Kind.UNASKED in map(find_kind, run.warnings), "the method never called its screen"
     )
-    notes += _describe_runs(
+    notes += _describe_affected_runs(
         attacked_runs, lambda run: run.powerless, "the attack had no way to act, and tested no defence"
     )
     for setting in successful_runs[0].settings if successful_runs else ():
-        notes += _describe_identical(successful_runs, setting)
+        notes += _describe_identical_cells(successful_runs, setting)
     return notes
 
 
-def _describe_runs(
+def _describe_affected_runs(
     runs: Sequence[Result], is_affected: Callable[[Result], bool], clause: str, is_essential: bool = True
 ) -> list[Note]:
     """Return a note that states ``clause`` for the runs that satisfy a predicate, or no note if there are none."""
     affected_labels = [run.settings for run in runs if is_affected(run)]
     unaffected_labels = [run.settings for run in runs if not is_affected(run)]
     return (
-        [Note(f"For {name_concerned(affected_labels, unaffected_labels)}, {clause}.", is_essential)]
+        [Note(f"For {name_affected_cells(affected_labels, unaffected_labels)}, {clause}.", is_essential)]
         if affected_labels
         else []
     )
 
 
-def _describe_identical(runs: Sequence[Result], setting: str) -> Iterator[Note]:
+def _describe_identical_cells(runs: Sequence[Result], setting: str) -> Iterator[Note]:
     """Yield a note for each set of values of a setting that give the same graph or the same results."""
     cells_by_context = defaultdict[tuple[tuple[str, str], ...], dict[str, dict[int, Result]]](lambda: defaultdict(dict))
     for run in runs:
@@ -97,7 +97,7 @@ def _describe_identical(runs: Sequence[Result], setting: str) -> Iterator[Note]:
     for (predicate, values), contexts in findings.items():
         subject = join_names(values, len(values))
         unaffected_contexts = [dict(context) for context in compared_contexts if context not in contexts]
-        scope = f" for {name_concerned(map(dict, contexts), unaffected_contexts)}" if unaffected_contexts else ""
+        scope = f" for {name_affected_cells(map(dict, contexts), unaffected_contexts)}" if unaffected_contexts else ""
         yield Note(f"The values {subject} of {setting} {predicate}{scope}.")
 
 
@@ -124,13 +124,15 @@ def _has_same_results(first: Result, second: Result) -> bool:
     ranks = first.ranks.keys() & second.ranks.keys()
     if not ranks or any(first.ranks[rank].get("loss") is None for rank in ranks):  # Error rates may agree by chance.
         return False
-    pairs = ((first.ranks[rank].get(name), second.ranks[rank].get(name)) for rank in ranks for name in _COMPARED)
+    pairs = (
+        (first.ranks[rank].get(name), second.ranks[rank].get(name)) for rank in ranks for name in _COMPARED_METRICS
+    )
     return all(
         first_value == second_value
         or (
             first_value is not None
             and second_value is not None
-            and isclose(first_value, second_value, rel_tol=_ROUNDING)
+            and isclose(first_value, second_value, rel_tol=_ROUNDING_TOLERANCE)
         )
         for first_value, second_value in pairs
     )
@@ -143,8 +145,8 @@ def _is_isolated(run: Result) -> bool:
 
 def _is_explained(runs: Sequence[Result], setting: str) -> bool:
     """Return whether equal results are to be expected of these runs, which differ in ``setting``, and need no note."""
-    if setting in _ATTACKING and all(run.powerless or not run.share for run in runs):
+    if setting in _ATTACK_SETTINGS and all(run.powerless or not run.share for run in runs):
         return True
-    return setting in _MESSAGING and all(
+    return setting in _MESSAGE_SETTINGS and all(
         _is_isolated(run) or all(metrics.get("bytes") == 0 for metrics in run.ranks.values()) for run in runs
     )

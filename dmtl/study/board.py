@@ -12,7 +12,7 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.study.statistics import Cell, interval
+from dmtl.study.statistics import Cell, compute_mean_interval
 
 __all__ = ["NONE", "Board", "Errors", "Place", "Score", "Standing"]
 
@@ -63,39 +63,39 @@ class Board(ABC):
     larger_is_better: ClassVar[bool] = False
 
     @abstractmethod
-    def attacks(self) -> list[str]:
+    def list_attacks(self) -> list[str]:
         """Return the specs of all attacks that take part."""
 
     @abstractmethod
-    def about(self) -> str:
+    def describe_scores(self) -> str:
         """Return the sentences that explain the numbers in the cells."""
 
     def list_rows(self) -> list[str]:
         """Return the rows that come with dmtl."""
-        return [*dict.fromkeys(row for row, _, _ in self.published())]
+        return [*dict.fromkeys(row for row, _, _ in self.read_published_errors())]
 
-    def spec(self, name: str) -> str:
+    def complete_spec(self, name: str) -> str:
         """Return the spec of a row, with the settings that it has on this board."""
         return name
 
-    def figures(self, errors: Errors, entry: Place) -> Sequence[float]:
+    def compute_scores(self, errors: Errors, entry: Place) -> Sequence[float]:
         """Return the score of an entry for each seed. By default the score is the error itself."""
         return errors[entry]
 
-    def options(self, entry: Place, seed: int) -> dict[str, Any]:
+    def make_run_options(self, entry: Place, seed: int) -> dict[str, Any]:
         """Return the options of one run."""
         row, setting, attack = entry
         options = {**self.settings[setting], self.kind: row, "seed": seed, "attack": attack}
         return {key: value for key, value in options.items() if attack != NONE or key not in ("attack", "byzantine")}
 
-    def runs(self, rows: Sequence[str], seeds: int | None) -> Iterator[tuple[Place, dict[str, Any]]]:
+    def generate_runs(self, rows: Sequence[str], seeds: int | None) -> Iterator[tuple[Place, dict[str, Any]]]:
         """Yield the entry and the options of each run, for the first ``seeds`` seeds or for all."""
-        attacks = (NONE, *self.attacks())
+        attacks = (NONE, *self.list_attacks())
         for entry in ((row, setting, attack) for row in rows for setting in self.settings for attack in attacks):
             for seed in self.seeds[:seeds]:
-                yield entry, self.options(entry, seed)
+                yield entry, self.make_run_options(entry, seed)
 
-    def published(self) -> Errors:
+    def read_published_errors(self) -> Errors:
         """Return the errors of the rows that come with dmtl."""
         with self.file.open(encoding="utf-8", newline="") as file:
             return {
@@ -110,14 +110,17 @@ class Board(ABC):
             writer.writerow([self.kind, "setting", "attack", "errors"])
             writer.writerows([*key, " ".join(f"{error:.4f}" for error in seeds)] for key, seeds in errors.items())
 
-    def standings(self, errors: Errors) -> list[Standing]:
+    def compute_standings(self, errors: Errors) -> list[Standing]:
         """Return the standings of all rows, with the best first."""
         from scipy.stats import rankdata
 
         rows = dict.fromkeys(entry[0] for entry in errors)
-        scores = {row: {setting: self._score(errors, row, setting) for setting in self.settings} for row in rows}
+        scores = {row: {setting: self._score_row(errors, row, setting) for setting in self.settings} for row in rows}
         worst_scores = np.array(
-            [[self.figures(errors, (row, name, score.attack)) for name, score in scores[row].items()] for row in rows]
+            [
+                [self.compute_scores(errors, (row, name, score.attack)) for name, score in scores[row].items()]
+                for row in rows
+            ]
         )
         means = np.array([[score.worst.mean for score in scores[row].values()] for row in rows])
         sign = -1 if self.larger_is_better else 1
@@ -125,17 +128,21 @@ class Board(ABC):
         places_by_seed = rankdata(sign * worst_scores, axis=0).mean(axis=1)  # The shape is (rows, seeds).
         standings = [
             Standing(
-                row, interval(places_by_seed[index].tolist())._replace(mean=float(mean_places[index])), scores[row]
+                row,
+                compute_mean_interval(places_by_seed[index].tolist())._replace(mean=float(mean_places[index])),
+                scores[row],
             )
             for index, row in enumerate(rows)
         ]
         return sorted(standings, key=lambda standing: (standing.place.mean, standing.screen))
 
-    def _score(self, errors: Errors, row: str, setting: str) -> Score:
+    def _score_row(self, errors: Errors, row: str, setting: str) -> Score:
         """Return the score of a row in a setting under its worst attack. Raise ConfigError if it has no results."""
-        scores = {key[2]: self.figures(errors, key) for key in errors if key[:2] == (row, setting) and key[2] != NONE}
+        scores = {
+            key[2]: self.compute_scores(errors, key) for key in errors if key[:2] == (row, setting) and key[2] != NONE
+        }
         if not scores:
             raise ConfigError(f"{row!r} has no results for {setting!r}.")
         means = {attack: float(np.mean(seed_scores)) for attack, seed_scores in scores.items()}
         attack = (min if self.larger_is_better else max)(means, key=means.__getitem__)
-        return Score(interval(scores[attack]), attack, float(np.mean([*means.values()])))
+        return Score(compute_mean_interval(scores[attack]), attack, float(np.mean([*means.values()])))

@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 
 from dmtl._inputs.files import read_input
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.options import SYNONYMS, experiment
+from dmtl.experiment.options import SYNONYMS, add_experiment_options
 
-__all__ = ["Study", "combinations", "name_setting", "parse_over", "read_study"]
+__all__ = ["Study", "generate_combinations", "name_setting", "parse_over", "read_study"]
 
-_REFUSED = ("out", "name", "overwrite", "resume", "seed", "checkpoint_every", "trace")
+_RESERVED_SETTINGS = ("out", "name", "overwrite", "resume", "seed", "checkpoint_every", "trace")
 """The settings that the study chooses itself, and that the user must not give."""
 
 
@@ -61,7 +61,7 @@ def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[
     )
     if not varied_options:
         raise ConfigError("the study compares nothing. Write --over algorithm=local,laplacian.")
-    if reserved_key := next((key for key in _REFUSED if key in fixed_options or key in varied_options), ""):
+    if reserved_key := next((key for key in _RESERVED_SETTINGS if key in fixed_options or key in varied_options), ""):
         raise ConfigError(
             f"{reserved_key} is up to the study. Leave it out; --seeds and --out are options of the study."
         )
@@ -90,7 +90,7 @@ def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[s
         first_part, *later_parts = values.split(",")
         parts = [first_part.strip()]
         for part in later_parts:
-            if _continues(name, parts[-1], part):
+            if _is_continuation(name, parts[-1], part):
                 parts[-1] += f",{part}"
             else:
                 parts.append(part.strip())
@@ -98,7 +98,7 @@ def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[s
     return values_by_setting
 
 
-def combinations(study: Study) -> Iterator[dict[str, Any]]:
+def generate_combinations(study: Study) -> Iterator[dict[str, Any]]:
     """Yield the values of the varied settings for each run, together with its seed."""
     for values in product(*study.over.values()):
         for seed in range(study.seeds):
@@ -109,17 +109,17 @@ def name_setting(option: str) -> str:
     """Return the name of the setting of an option of ``dmtl run``, such as ``task`` for ``loss``."""
     flag = "--" + option.strip().replace("_", "-")
     name = SYNONYMS.get(flag, flag).removeprefix("--").replace("-", "_")
-    return _list_options().get(name, name)
+    return _map_flags_to_settings().get(name, name)
 
 
 @cache
-def _list_options() -> dict[str, str]:
+def _map_flags_to_settings() -> dict[str, str]:
     """Return the name of the setting for each flag of ``dmtl run``, whose dashes are stripped or become underscores."""
-    options = vars(experiment(lambda: None))["__click_params__"]
+    options = vars(add_experiment_options(lambda: None))["__click_params__"]
     return {flag.removeprefix("--").replace("-", "_"): option.name for option in options for flag in option.opts}
 
 
-def _continues(setting: str, value: str, part: str) -> bool:
+def _is_continuation(setting: str, value: str, part: str) -> bool:
     """Return whether the ``part`` after a comma is a further setting of the same ``value``."""
     key, equals_sign, _ = part.strip().partition("=")
     if setting in ("stop", "assignments") or not equals_sign or ":" in key:

@@ -29,12 +29,12 @@ from dmtl.core.errors import DivergedError
 from dmtl.core.task import Task
 from dmtl.data._published import is_fetched
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.experiment.stages.method import HELD_OUT
 from dmtl.study.board import NONE, Board, Errors, Place
-from dmtl.study.related import SETS, TASKS, related
+from dmtl.study.related import SETS, TASKS, load_related_tasks
 
 __all__ = [
     "ALONE",
@@ -46,9 +46,9 @@ __all__ = [
     "HONEST",
     "KEPT",
     "Kept",
-    "built",
-    "error_of",
-    "measured",
+    "build_linear_task",
+    "compute_test_error",
+    "measure_errors",
 ]
 
 SEEDS = (201, 202, 203, *range(211, 221))
@@ -72,24 +72,24 @@ class Kept(Board):
     kind = "algorithm"
     larger_is_better = True
 
-    def attacks(self) -> list[str]:
+    def list_attacks(self) -> list[str]:
         """Return the attacks that see only messages."""
         return list(BLIND)
 
-    def about(self) -> str:
+    def describe_scores(self) -> str:
         """Return the sentences that explain the numbers in the cells."""
         return (
             f"Share of a server's gain over learning alone that the honest ranks keep under the worst of {len(BLIND)} "
             f"attacks. Four of twenty ranks are Byzantine, and each has six neighbours."
         )
 
-    def figures(self, errors: Errors, entry: Place) -> Sequence[float]:
+    def compute_scores(self, errors: Errors, entry: Place) -> Sequence[float]:
         """Return for each seed a number whose mean over the seeds is the share that is kept.
 
         These numbers scatter only as far as the method departs from that share of the server's gain on the same seed.
         """
         seed_count = len(errors[entry])
-        reference_errors = self.references(entry[1])
+        reference_errors = self.read_reference_errors(entry[1])
         alone_errors, central_errors = (np.array(reference_errors[row][:seed_count]) for row in (ALONE, CENTRAL))
         gains = alone_errors - errors[entry]
         server_gains = alone_errors - central_errors
@@ -98,28 +98,28 @@ class Kept(Board):
             return [share] * seed_count
         return list(share + (gains - share * server_gains) / server_gains.mean())
 
-    def references(self, setting: str) -> Mapping[str, tuple[float, ...]]:
+    def read_reference_errors(self, setting: str) -> Mapping[str, tuple[float, ...]]:
         """Return the errors of learning alone and of the server, for each seed."""
-        errors = Board.published(self)
+        errors = Board.read_published_errors(self)
         return {row: errors[row, setting, NONE] for row in (ALONE, CENTRAL)}
 
     def has_gain(self, setting: str) -> bool:
         """Return whether the server gains enough on a set for a share of it to mean something."""
-        errors = self.references(setting)
+        errors = self.read_reference_errors(setting)
         return bool(np.mean(errors[CENTRAL]) <= (1 - LEAST_GAIN) * np.mean(errors[ALONE]))
 
-    def of(self, files: bool) -> Kept:
+    def select_data_sets(self, files: bool) -> Kept:
         """Return the board of the measured data sets on which the server gains enough.
 
         Unless the user has given a folder with their ``files``, only built-in and fetched sets are included.
         """
         names = [name for name in SETS if self.has_gain(name) and (files or not SETS[name].in_file or is_fetched(name))]
-        errors = Board.published(self)
+        errors = Board.read_published_errors(self)
         return replace(self, settings={name: {} for name in names if ("auto", name, NONE) in errors})
 
-    def published(self) -> Errors:
+    def read_published_errors(self) -> Errors:
         """Return the errors of the methods that come with dmtl, under the attacks of the board."""
-        errors = Board.published(self)
+        errors = Board.read_published_errors(self)
         rows = {row for row, _, attack in errors if attack != NONE}
         return {
             (row, setting, attack): seed_errors
@@ -131,24 +131,26 @@ class Kept(Board):
 KEPT = Kept({name: {} for name in SETS}, SEEDS, Path(__file__).with_name("kept.csv"))
 
 
-def measured(entries: Sequence[Place], seeds: Sequence[int], folder: str, jobs: int) -> Iterator[Errors]:
+def measure_errors(entries: Sequence[Place], seeds: Sequence[int], folder: str, jobs: int) -> Iterator[Errors]:
     """Yield the errors of these entries of the board, one data set at a time. ``folder`` has the files of real sets."""
     names = dict.fromkeys(setting for _, setting, _ in entries)
     entries_by_set = {name: [entry for entry in entries if entry[1] == name] for name in names}
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as pool:
-        pending_errors = {name: pool.map(partial(_errors, name, entries_by_set[name], folder), seeds) for name in names}
+        pending_errors = {
+            name: pool.map(partial(_compute_errors, name, entries_by_set[name], folder), seeds) for name in names
+        }
         for name, seed_errors in pending_errors.items():
             yield dict(zip(entries_by_set[name], zip(*seed_errors, strict=True), strict=True))
 
 
-def built(data: Dataset) -> Task:
+def build_linear_task(data: Dataset) -> Task:
     """Return a task with a linear model and l2=auto for this data. Its loss depends on the number of classes."""
     name = {0: "least-squares", 2: "logistic"}.get(data.classes, "softmax")
-    task: Task = make("task", {"name": name, "l2": "auto"}).build(data)
+    task: Task = make_from_spec("task", {"name": name, "l2": "auto"}).build(data)
     return task
 
 
-def error_of(tasks: Sequence[Task], models: Any, ranks: Sequence[int] = HONEST) -> float:
+def compute_test_error(tasks: Sequence[Task], models: Any, ranks: Sequence[int] = HONEST) -> float:
     """Return the mean squared error or the log-loss of ``models`` (n, d) on the test rows, averaged over ``ranks``."""
     scores = [tasks[rank].evaluate(models[rank]) for rank in ranks]
     return float(
@@ -156,9 +158,9 @@ def error_of(tasks: Sequence[Task], models: Any, ranks: Sequence[int] = HONEST) 
     )
 
 
-def _errors(name: str, entries: Sequence[Place], folder: str, seed: int) -> list[float]:
+def _compute_errors(name: str, entries: Sequence[Place], folder: str, seed: int) -> list[float]:
     """Return the error of each entry of the board, for the data set ``name`` as drawn with one seed."""
-    datasets = related(name, seed, folder)
+    datasets = load_related_tasks(name, seed, folder)
     errors: list[float] = []
     task_cache: dict[tuple[int, str, bool], Task] = {}
 
@@ -167,8 +169,8 @@ def _errors(name: str, entries: Sequence[Place], folder: str, seed: int) -> list
         if (key := (rank, poison, has_held_out)) not in task_cache:
             data = datasets[rank]
             if poison:
-                data = make("poison", parse(poison, "poison"))(data, np.random.default_rng(seed))
-            task_cache[key] = built(_with_held_out(data) if has_held_out else data)
+                data = make_from_spec("poison", parse_spec(poison, "poison"))(data, np.random.default_rng(seed))
+            task_cache[key] = build_linear_task(_split_off_held_out(data) if has_held_out else data)
         return task_cache[key]
 
     for row, _, attack in entries:
@@ -177,24 +179,24 @@ def _errors(name: str, entries: Sequence[Place], folder: str, seed: int) -> list
             "algorithm": method,
             "screen": screen or "average",
             "byzantine": {} if attack in (NONE, FLIP) else dict.fromkeys(BYZANTINE, attack),
-            "rounds": 0 if make("algorithm", parse(method, "method")).planned_rounds else ROUNDS,
+            "rounds": 0 if make_from_spec("algorithm", parse_spec(method, "method")).planned_rounds else ROUNDS,
             "seed": seed,
             "force": True,
         }
         # The planner is offered held-out rows. They go back to the training rows unless its screen needs them.
         tasks = [get_task(rank, attack, True) for rank in range(TASKS)] if screen else []
-        if not (screen and plan(load(settings | {"topology": _GRAPH}), tasks=tasks).screen.needs_held_out):
+        if not (screen and plan(parse_config(settings | {"topology": _GRAPH}), tasks=tasks).screen.needs_held_out):
             tasks = [get_task(rank, attack, False) for rank in range(TASKS)]
         try:
             with warnings.catch_warnings(action="ignore"):  # The board measures missing defences anyway.
                 result = simulate(_GRAPH, tasks, curves=False, **settings)
-            errors.append(error_of(tasks, result.models))
+            errors.append(compute_test_error(tasks, result.models))
         except DivergedError:
             errors.append(np.inf)
     return errors
 
 
-def _with_held_out(data: Dataset) -> Dataset:
+def _split_off_held_out(data: Dataset) -> Dataset:
     training_count = round((1 - HELD_OUT) * len(data.y))
     return replace(
         data,

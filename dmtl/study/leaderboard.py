@@ -6,11 +6,11 @@ Two ranks are Byzantine. There are five settings. In three, the digits are split
 a complete graph of ten ranks, or unevenly on a random graph of twelve. In the other two, the tasks differ: ten schools
 lie on a complete graph, or twelve on a random one. A run has 100 rounds, with the step size of the steepest rank and
 the targets as they are. A screen is given only the number of Byzantine ranks that there may be; where it needs a scale,
-it gets the one in ``GIVEN``, tuned on other seeds with equal effort for all. The seeds here are reserved for the
-comparison. The score of a screen in a setting is the mean test error of the honest ranks under the worst attack, and
-screens are ordered by the mean of their places. Attacks that need real messages, and ``line-search``, which takes
-minutes, are left out. So are ``forge``, ``hug``, ``mirror`` and ``push``, which aim at methods for tasks that differ,
-and ``nan`` and ``extreme``, whose messages are discarded before any screen sees them.
+it gets the one in ``REQUIRED_SETTINGS``, tuned on other seeds with equal effort for all. The seeds here are reserved
+for the comparison. The score of a screen in a setting is the mean test error of the honest ranks under the worst
+attack, and screens are ordered by the mean of their places. Attacks that need real messages, and ``line-search``, which
+takes minutes, are left out. So are ``forge``, ``hug``, ``mirror`` and ``push``, which aim at methods for tasks that
+differ, and ``nan`` and ``extreme``, whose messages are discarded before any screen sees them.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ __all__ = [
     "Score",
     "Screens",
     "Standing",
-    "attacks",
+    "add_board_settings",
+    "list_board_attacks",
     "published",
     "runs",
-    "spec",
     "standings",
     "write",
 ]
 
 SEEDS = (1001, 1002, 1003)
 BYZANTINE = 2
-GIVEN = MappingProxyType(
+REQUIRED_SETTINGS = MappingProxyType(
     {
         "balance": "gamma=0.32",
         "bulyan": "f=1",
@@ -53,7 +53,7 @@ GIVEN = MappingProxyType(
     }
 )
 """The values of settings that have no default. ``benchmarks/robustness/leaderboard_scales.py`` tunes the scales."""
-_COMMON = {
+_COMMON_OPTIONS = {
     "agreement": "trusting",
     "topology": "complete",
     "byzantine": str(BYZANTINE),
@@ -61,25 +61,25 @@ _COMMON = {
     "held_out": 0.2,
     "force": True,
 }
-_DIGITS = {**_COMMON, "data": "digits", "ranks": 10, "algorithm": "diffusion"}
-_UNEVEN = {**_DIGITS, "partition": ("dirichlet:alpha=1",)}
-_SCHOOLS = {**_COMMON, "data": "exam", "tasks": "0-9", "algorithm": "laplacian", "targets": "none"}
-_RANDOM = "erdos-renyi:p=0.6"
+_DIGITS = {**_COMMON_OPTIONS, "data": "digits", "ranks": 10, "algorithm": "diffusion"}
+_UNEVEN_DIGITS = {**_DIGITS, "partition": ("dirichlet:alpha=1",)}
+_SCHOOLS = {**_COMMON_OPTIONS, "data": "exam", "tasks": "0-9", "algorithm": "laplacian", "targets": "none"}
+_RANDOM_GRAPH = "erdos-renyi:p=0.6"
 SETTINGS: Mapping[str, Mapping[str, Any]] = MappingProxyType(
     {
         "digits": {**_DIGITS, "partition": ("iid",)},
-        "uneven digits": _UNEVEN,
-        "uneven, random graph": {**_UNEVEN, "ranks": 12, "topology": _RANDOM},
+        "uneven digits": _UNEVEN_DIGITS,
+        "uneven, random graph": {**_UNEVEN_DIGITS, "ranks": 12, "topology": _RANDOM_GRAPH},
         "schools": _SCHOOLS,
-        "schools, random graph": {**_SCHOOLS, "tasks": "0-11", "topology": _RANDOM},
+        "schools, random graph": {**_SCHOOLS, "tasks": "0-11", "topology": _RANDOM_GRAPH},
     }
 )
 """The options of ``dmtl run`` for the name of each setting."""
 PUBLISHED = Path(__file__).with_name("leaderboard.csv")
 """The file with the errors of the screens that come with dmtl."""
-_LEFT_OUT = ("line-search", "forge", "hug", "lure", "mirror", "push", "backdoor", "creep", "edge", "teach")
+_EXCLUDED_ATTACKS = ("line-search", "forge", "hug", "lure", "mirror", "push", "backdoor", "creep", "edge", "teach")
 """The attacks that search, or that are aimed at one method and not at screens."""
-_DISCARDED = ("extreme", "nan")
+_DISCARDED_ATTACKS = ("extreme", "nan")
 """The attacks that a screen cannot distinguish from ``silent``."""
 
 
@@ -88,9 +88,9 @@ class Screens(Board):
 
     kind = "screen"
 
-    def attacks(self) -> list[str]:
+    def list_attacks(self) -> list[str]:
         """Return all built-in attacks that take part."""
-        return attacks()
+        return list_board_attacks()
 
     def list_rows(self) -> list[str]:
         """Return all built-in screens, also those that have no stored errors yet."""
@@ -98,45 +98,52 @@ class Screens(Board):
 
         return sorted(BUILTIN["screen"])
 
-    def spec(self, name: str) -> str:
+    def complete_spec(self, name: str) -> str:
         """Return the spec of a screen, with its number of Byzantine ranks or its scale."""
-        return spec("screen", name)
+        return add_board_settings("screen", name)
 
-    def about(self) -> str:
+    def describe_scores(self) -> str:
         """Return the sentences that explain the numbers in the cells."""
         return (
-            f"Test error of the honest ranks under the worst of {len(self.attacks())} attacks; 'random': on a random "
-            f"graph. Two ranks are Byzantine."
+            f"Test error of the honest ranks under the worst of {len(self.list_attacks())} attacks; 'random': on a "
+            f"random graph. Two ranks are Byzantine."
         )
 
 
 SCREENS = Screens(SETTINGS, SEEDS, PUBLISHED)
-runs, published, write, standings = SCREENS.runs, SCREENS.published, SCREENS.write, SCREENS.standings
+runs, published, write, standings = (
+    SCREENS.generate_runs,
+    SCREENS.read_published_errors,
+    SCREENS.write,
+    SCREENS.compute_standings,
+)
 
 
-def attacks() -> list[str]:
+def list_board_attacks() -> list[str]:
     """Return the specs of all attacks that take part."""
     from dmtl.core.types import ProtocolAttack
-    from dmtl.experiment.registry import BUILTIN, find
+    from dmtl.experiment.registry import BUILTIN, find_component
 
     excluded_attacks = {
-        *_LEFT_OUT,
-        *_DISCARDED,
-        *(name for name in BUILTIN["attack"] if issubclass(find("attack", name), ProtocolAttack)),
+        *_EXCLUDED_ATTACKS,
+        *_DISCARDED_ATTACKS,
+        *(name for name in BUILTIN["attack"] if issubclass(find_component("attack", name), ProtocolAttack)),
     }
-    return [spec("attack", name) for name in sorted(BUILTIN["attack"]) if name not in excluded_attacks]
+    return [add_board_settings("attack", name) for name in sorted(BUILTIN["attack"]) if name not in excluded_attacks]
 
 
-def spec(kind: str, name: str) -> str:
+def add_board_settings(kind: str, name: str) -> str:
     """Return the spec of a component with its settings for the board. A spec that has settings stays as it is."""
-    from dmtl.experiment.registry import names
-    from dmtl.experiment.specs import settings
+    from dmtl.experiment.registry import list_component_names
+    from dmtl.experiment.specs import get_setting_types
 
     if "+" in name:
-        return "+".join(spec(kind, part) for part in name.split("+"))
+        return "+".join(add_board_settings(kind, part) for part in name.split("+"))
     if ":" in name:
         return name
-    kind = "pre-screen" if kind == "screen" and name in names("pre-screen") else kind
-    budget = ",".join(f"{key}={BYZANTINE}" for key in ("b", "f") if kind != "attack" and key in settings(kind, name))
-    settings_text = GIVEN.get(name, budget)
+    kind = "pre-screen" if kind == "screen" and name in list_component_names("pre-screen") else kind
+    budget = ",".join(
+        f"{key}={BYZANTINE}" for key in ("b", "f") if kind != "attack" and key in get_setting_types(kind, name)
+    )
+    settings_text = REQUIRED_SETTINGS.get(name, budget)
     return f"{name}:{settings_text}" if settings_text else name

@@ -8,17 +8,17 @@ from pathlib import Path
 
 import numpy as np
 
-from dmtl.results.folder import json_value, writing
+from dmtl.results.folder import to_json_value, translate_write_errors
 from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.page import Picture
 from dmtl.study._results import Result
-from dmtl.study.statistics import LEVEL, Layout, Table, combine_ranks, find_sign, measured
+from dmtl.study.statistics import CONFIDENCE_LEVEL, Layout, Table, collect_metric_names, combine_ranks, get_metric_sign
 from dmtl.study.tables import format_html
 
 __all__ = ["write_page"]
 
 TEMPLATE = Path(__file__).with_name("page.html")
-MOST_SEEDS = 60
+MAX_SEEDS = 60
 """The largest number of seeds for which the page has an exact confidence interval."""
 
 
@@ -37,7 +37,8 @@ def write_page(
     from scipy.stats import t
 
     names = sorted(
-        measured(results), key=lambda name: (METRICS.index(name) if name in METRICS else 9, name != "loss", name)
+        collect_metric_names(results),
+        key=lambda name: (METRICS.index(name) if name in METRICS else 9, name != "loss", name),
     )
     entries = [
         {
@@ -47,15 +48,15 @@ def write_page(
             "unconverged": result.unconverged,
             "diverged": not (result.ranks or result.failed),
             "failed": result.failed,
-            "metrics": {name: _combine(result, Layout((), metric=name)) for name in names},
-            "worst": {name: _combine(result, Layout((), metric=name, worst_rank=True)) for name in names},
+            "metrics": {name: _combine_rank_values(result, Layout((), metric=name)) for name in names},
+            "worst": {name: _combine_rank_values(result, Layout((), metric=name, worst_rank=True)) for name in names},
         }
         for result in results
     ]
-    maximised_metrics = [name for name in names if find_sign(name) < 0]
-    quantiles = t.ppf((1 + LEVEL) / 2, np.arange(1, MOST_SEEDS)).tolist()
+    maximised_metrics = [name for name in names if get_metric_sign(name) < 0]
+    quantiles = t.ppf((1 + CONFIDENCE_LEVEL) / 2, np.arange(1, MAX_SEEDS)).tolist()
     data = json.dumps(
-        json_value(
+        to_json_value(
             {
                 "over": grid_values,
                 "runs": entries,
@@ -70,12 +71,12 @@ def write_page(
     text = TEMPLATE.read_text(encoding="utf-8").replace("DATA", data.replace("<", "\\u003c"), 1)
     text = text.replace("FIGURES", "\n".join(picture.as_html() for picture in pictures), 1)
     text = text.replace("<!--SUMMARY-->", format_html(table) if table else "", 1)
-    with writing(path.parent):
+    with translate_write_errors(path.parent):
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
 
 
-def _combine(result: Result, layout: Layout) -> float | None:
+def _combine_rank_values(result: Result, layout: Layout) -> float | None:
     """Return a run's mean or worst value over its honest ranks, or None if there is none or one of them is None."""
     values = [metrics[layout.metric] for metrics in result.ranks.values() if layout.metric in metrics]
     finite_values = [value for value in values if value is not None]

@@ -19,15 +19,15 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data import _published
 from dmtl.data.pool import Dataset
-from dmtl.data.scale import common_scale, standardise, statistics, with_targets
+from dmtl.data.scale import compute_common_scale, compute_statistics, rescale_targets, standardise
 from dmtl.data.schools import Exam
 
-__all__ = ["SETS", "TASKS", "Source", "on_common_scale", "related", "rows_of"]
+__all__ = ["SETS", "TASKS", "Source", "load_related_tasks", "load_rows", "standardise_jointly"]
 
 TASKS = 20
-TESTED = 400
+MAX_TEST_ROWS = 400
 """The largest number of test rows of a task."""
-_DRAWN = 20
+_SYNTHETIC_FEATURES = 20
 """The number of features of a synthetic set. Its noise has variance 1."""
 
 
@@ -56,28 +56,30 @@ SETS: Mapping[str, Source] = MappingProxyType(
 )
 
 
-def related(name: str, seed: int, folder: str = "") -> list[Dataset]:
+def load_related_tasks(name: str, seed: int, folder: str = "") -> list[Dataset]:
     """Return the data of a set's tasks on their common scale. The seed chooses the tasks and their rows."""
     source, rng = SETS[name], np.random.default_rng([seed, list(SETS).index(name)])
-    x, y, task = _draw_rows(name, rng) if name in ("subspace", "groups") else rows_of(name, folder)
+    x, y, task = _draw_rows(name, rng) if name in ("subspace", "groups") else load_rows(name, folder)
     task_ids, counts = np.unique(task, return_counts=True)
     datasets = []
     for task_id in rng.permutation(task_ids[counts >= source.least])[:TASKS]:
         rows = rng.permutation(np.flatnonzero(task == task_id))
-        train, test = rows[: source.rows], rows[source.rows : source.rows + TESTED]
+        train, test = rows[: source.rows], rows[source.rows : source.rows + MAX_TEST_ROWS]
         datasets.append(Dataset(x[train], y[train], x[:0], y[:0], x[test], y[test], source.classes))
-    return on_common_scale(datasets)
+    return standardise_jointly(datasets)
 
 
-def on_common_scale(tasks: list[Dataset]) -> list[Dataset]:
+def standardise_jointly(tasks: list[Dataset]) -> list[Dataset]:
     """Return the data of the tasks, standardised by the scale on which their ranks would agree."""
-    feature_scale = common_scale([statistics(data.x) for data in tasks])
-    target_scale = None if tasks[0].classes else common_scale([statistics(data.y[:, None]) for data in tasks])
+    feature_scale = compute_common_scale([compute_statistics(data.x) for data in tasks])
+    target_scale = (
+        None if tasks[0].classes else compute_common_scale([compute_statistics(data.y[:, None]) for data in tasks])
+    )
     units = (float(target_scale.mean[0]), float(target_scale.deviation[0])) if target_scale else (0.0, 1.0)
-    return [standardise(with_targets(data, *units), feature_scale) for data in tasks]
+    return [standardise(rescale_targets(data, *units), feature_scale) for data in tasks]
 
 
-def rows_of(name: str, folder: str) -> tuple[Mat, Vec, NDArray[Any]]:
+def load_rows(name: str, folder: str) -> tuple[Mat, Vec, NDArray[Any]]:
     """Return features, targets and tasks of all rows of a real set."""
     if name == "exam":
         pool = Exam().load(0, 0)
@@ -85,7 +87,7 @@ def rows_of(name: str, folder: str) -> tuple[Mat, Vec, NDArray[Any]]:
     if folder:
         x, y, task = _read_arrays(name, folder)
     else:
-        pool = _published.SETS[name]().load(0, 0)
+        pool = _published.PUBLISHED_SETS[name]().load(0, 0)
         x, y, task = pool.x[:, SETS[name].columns], pool.y, pool.task
     return np.where(np.isnan(x), np.nanmedian(x, axis=0), x), y, task
 
@@ -106,11 +108,11 @@ def _read_arrays(name: str, folder: str) -> tuple[Mat, Vec, NDArray[Any]]:
 
 def _draw_rows(name: str, rng: np.random.Generator) -> tuple[Mat, Vec, NDArray[Any]]:
     """Return rows of tasks whose weights are in a subspace of three directions, or near one of three vectors."""
-    directions = rng.normal(size=(3, _DRAWN)) / np.sqrt(5)
+    directions = rng.normal(size=(3, _SYNTHETIC_FEATURES)) / np.sqrt(5)
     if name == "subspace":
         weights = rng.normal(size=(TASKS, 3)) @ directions / np.sqrt(3)
     else:
-        weights = directions[rng.integers(3, size=TASKS)] + 0.05 * rng.normal(size=(TASKS, _DRAWN))
-    task = np.repeat(np.arange(TASKS), SETS[name].rows + TESTED)
-    x = rng.normal(size=(len(task), _DRAWN))
+        weights = directions[rng.integers(3, size=TASKS)] + 0.05 * rng.normal(size=(TASKS, _SYNTHETIC_FEATURES))
+    task = np.repeat(np.arange(TASKS), SETS[name].rows + MAX_TEST_ROWS)
+    x = rng.normal(size=(len(task), _SYNTHETIC_FEATURES))
     return x, np.vecdot(x, weights[task]) + rng.normal(size=len(task)), task

@@ -30,11 +30,11 @@ from tempfile import TemporaryDirectory
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dmtl._inputs.kinds import Kind, find_kind, mark
+from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
 from dmtl.core.errors import ConfigError, DivergedError, TransportError
-from dmtl.experiment.families import is_variant
-from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
-from dmtl.results.folder import json_value, writing
+from dmtl.experiment.families import is_screened_variant
+from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
+from dmtl.results.folder import to_json_value, translate_write_errors
 from dmtl.study._comparison import NO_OUTLINE, Outline, outline_run
 from dmtl.study._metrics import hash_graph, measure_minority_share, measure_ranks
 
@@ -45,27 +45,27 @@ if TYPE_CHECKING:
     from dmtl.results._defence import MessageUse
 
 __all__ = [
-    "FILE",
+    "RUNS_FILE",
     "Done",
     "Run",
-    "compute",
-    "estimate",
-    "key_of",
-    "known",
-    "name_weakness",
+    "compute_and_store_runs",
+    "compute_run_key",
+    "describe_weakness",
+    "estimate_cost",
+    "read_stored_runs",
     "run_on_mpi",
     "run_once",
-    "shown",
+    "show_progress",
 ]
 
-FILE = "runs.jsonl"
+RUNS_FILE = "runs.jsonl"
 """The file in the folder of a study that has a line for each run."""
-AHEAD = 3
+QUEUED_RUNS_PER_WORKER = 3
 """The number of runs that are submitted to each worker at a time."""
-_AFTERMATH = ("RevokedError", "TransportError", "AgreedError")
+_SECONDARY_ERRORS = ("RevokedError", "TransportError", "AgreedError")
 _Events = defaultdict[str, dict[int, dict[str, Any]]]
 """The last event of each kind, by its kind and its rank."""
-_START_AGAIN = "Start the study again; the runs that are done stay."
+_RESTART_ADVICE = "Start the study again; the runs that are done stay."
 
 
 class Done(NamedTuple):
@@ -107,20 +107,24 @@ Run = Callable[[str, Mapping[str, Any]], Done]
 """A function that computes a run from its key and its settings. Other processes must be able to import it."""
 
 
-def key_of(raw_config: Mapping[str, Any]) -> str:
+def compute_run_key(raw_config: Mapping[str, Any]) -> str:
     """Return a digest of everything that can change a run's result: its settings and the files that they name."""
-    from dmtl.experiment.config import digest, identity, is_stated, load, true_format
-    from dmtl.legacy._defence_rules import choose_rules
+    from dmtl.experiment.config import get_true_format, hash_config, is_stated, parse_config, select_result_settings
+    from dmtl.legacy._defence_rules import choose_defence_rules
     from dmtl.study._files import hash_files
 
-    config = load(raw_config)
-    text = digest(config)
-    if is_stated(config, "held_out") and not config.held_out and choose_rules(true_format(config)).honours_held_out:
+    config = parse_config(raw_config)
+    text = hash_config(config)
+    if (
+        is_stated(config, "held_out")
+        and not config.held_out
+        and choose_defence_rules(get_true_format(config)).honours_held_out
+    ):
         text += " no held-out rows"  # The same value, left open, allows the planner to hold rows out.
-    return hashlib.sha256(text.encode() + hash_files(identity(config))).hexdigest()
+    return hashlib.sha256(text.encode() + hash_files(select_result_settings(config))).hexdigest()
 
 
-def name_weakness(plan: Plan) -> str:
+def describe_weakness(plan: Plan) -> str:
     """Return the reason why the attack of a run is not bounded, as the run's verdict gives it.
 
     The result is empty if the attack is bounded, or has no way to act.
@@ -136,11 +140,11 @@ def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None)
 
     ``key`` is the digest of the run. If ``study`` is given, the run's curves are stored in that folder.
     """
-    from dmtl.experiment.config import load
+    from dmtl.experiment.config import parse_config
     from dmtl.experiment.plan import plan_for_runner
     from dmtl.results._defence import tally_message_use
-    from dmtl.results._following import collect_following, describe_following
-    from dmtl.results.recorder import observe
+    from dmtl.results._following import collect_following_metrics, describe_following
+    from dmtl.results.recorder import collect_diagnostics
     from dmtl.runtime.evaluation import Evaluation
     from dmtl.runtime.runner import Runner
     from dmtl.study._plots.course import CourseLog, MessageLog
@@ -150,8 +154,8 @@ def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None)
     weakness = ""
     course_log = None
     try:
-        plan = plan_for_runner(load(raw_config))
-        weakness = name_weakness(plan)
+        plan = plan_for_runner(parse_config(raw_config))
+        weakness = describe_weakness(plan)
         course_log = CourseLog(plan)
         message_log = MessageLog(plan)
         runner = Runner(plan, observers=[course_log, message_log] if study else [message_log], progress=False)
@@ -159,22 +163,22 @@ def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None)
         outcome = runner.run()
     except DivergedError as error:
         if study and course_log:
-            course_log.finish().write(study, key)
-        return Done(key, [], mark(Kind.DIVERGED, f"diverged: {error}"), warnings, weakness)
+            course_log.build_course().write(study, key)
+        return Done(key, [], tag_sentence(Kind.DIVERGED, f"diverged: {error}"), warnings, weakness)
     except Exception as error:
         return _record_error(Done(key, [], "", warnings, weakness), error, study)
     seconds = perf_counter() - start_time
     rows = []
     last_evaluation = Evaluation(runner.nodes, outcome.states)
     if (
-        course_log.newest
-        and course_log.newest.nodes is last_evaluation.nodes
-        and course_log.newest.round == plan.config.rounds
+        course_log.last_evaluation
+        and course_log.last_evaluation.nodes is last_evaluation.nodes
+        and course_log.last_evaluation.round == plan.config.rounds
     ):
-        last_evaluation = course_log.newest
+        last_evaluation = course_log.last_evaluation
     observations = {
         node.view.rank: observation
-        for node, observation in zip(last_evaluation.nodes, last_evaluation.of_all(observe), strict=True)
+        for node, observation in zip(last_evaluation.nodes, last_evaluation.map_nodes(collect_diagnostics), strict=True)
     }
     extra_metrics = measure_ranks(plan, last_evaluation.nodes, last_evaluation.states, observations)
     for node, state, metrics in zip(
@@ -184,16 +188,18 @@ def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None)
         facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine, "rounds": rounds}
         all_metrics = {**metrics, **node.algorithm.metrics(state.model, state.view), **extra_metrics[rank]}
         scalars = {name: value for name, value in all_metrics.items() if isinstance(value, Real) and name not in facts}
-        rows.append(json_value({**facts, **scalars, "bytes": node.bytes_sent(rounds), "seconds": seconds}))
+        rows.append(to_json_value({**facts, **scalars, "bytes": node.bytes_sent(rounds), "seconds": seconds}))
     if study:
-        course_log.finish().write(study, key)
-    following_metrics = collect_following(last_evaluation.nodes, last_evaluation.states, plan.byzantine)
+        course_log.build_course().write(study, key)
+    following_metrics = collect_following_metrics(last_evaluation.nodes, last_evaluation.states, plan.byzantine)
     _, following_warning = describe_following(rank.get for rank in following_metrics)
-    limited_tests_warning = describe_limited_tests(row.get(LIMITED_SHARE) for row in rows if not row["byzantine"])
+    limited_tests_warning = describe_limited_predictions(row.get(LIMITED_SHARE) for row in rows if not row["byzantine"])
     warnings = [
         *dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged, following_warning, limited_tests_warning]))
     ]
-    result = Done(key, rows, "", warnings, weakness, following_metrics, is_variant=is_variant(plan.config.algorithm))
+    result = Done(
+        key, rows, "", warnings, weakness, following_metrics, is_variant=is_screened_variant(plan.config.algorithm)
+    )
     result = _add_evidence(result, plan, last_evaluation.nodes, tally_message_use(plan, message_log.rounds))
     is_unconverged = bool(outcome.unconverged or outcome.falling) or Kind.UNFINISHED in result.kinds
     return result._replace(
@@ -210,7 +216,7 @@ def _add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], message_use: Mes
     is_silence_intended = all(isinstance(faults.attack, Silent) for faults in plan.byzantine.values())
     if message_use.is_attack_unheard and not is_silence_intended and Kind.POWERLESS not in run.kinds:
         text = "the attack had no way to act: no valid message of it reached an honest rank in any logged round."
-        warnings.append(mark(Kind.POWERLESS, text))
+        warnings.append(tag_sentence(Kind.POWERLESS, text))
     minority_share = measure_minority_share(plan, nodes)
     return run._replace(
         warnings=warnings, graph=hash_graph(plan), isolated=message_use.isolated, minority_share=minority_share
@@ -223,7 +229,7 @@ def _record_error(run: Done, error: Exception, study_folder: Path | None) -> Don
     An error other than ConfigError is raised again if it is a fault of the machine, or if there is no study folder.
     """
     if isinstance(error, ConfigError):
-        return Done(run.key, [], mark(find_kind(error.args[0]), str(error)))
+        return Done(run.key, [], tag_sentence(find_kind(error.args[0]), str(error)))
     # A fault of the machine is no result of the run, and must not be stored as one.
     if study_folder is None or any(isinstance(cause, OSError | MemoryError) for cause in (error, error.__cause__)):
         raise error
@@ -236,30 +242,32 @@ def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = Non
     Raises TransportError if the job could not start or was killed, which says nothing about the run.
     """
     from dmtl.experiment._defence.cut_warnings import warn_of_cuts
-    from dmtl.experiment.config import load
+    from dmtl.experiment.config import parse_config
     from dmtl.experiment.plan import plan_for_runner
-    from dmtl.results.files import list_ranks, read_events
+    from dmtl.results.files import read_events, read_rank_logs
     from dmtl.results.report.reader import read_run
-    from dmtl.runtime.mpi.local_job import command, environment
+    from dmtl.runtime.mpi.local_job import build_job_environment, build_mpirun_command
     from dmtl.study._plots.course import read_course
 
-    config = load(raw_config)
+    config = parse_config(raw_config)
     try:
         plan = plan_for_runner(config)
         nodes = [plan.node(rank) for rank in range(plan.topology.size)]
     except Exception as error:
         return _record_error(Done(key, []), error, study)
-    run = Done(key, [], "", [*warn_of_cuts(plan), *plan.warnings, *plan.data_warnings()], name_weakness(plan))
+    run = Done(key, [], "", [*warn_of_cuts(plan), *plan.warnings, *plan.data_warnings()], describe_weakness(plan))
     with TemporaryDirectory(prefix="dmtl-") as folder:
         settings_path = Path(folder, "settings.toml")
         run_folder = Path(folder, "run")
-        settings_path.write_text(_spell_request(config), encoding="utf-8")
-        job = command(
+        settings_path.write_text(_format_stated_settings(config), encoding="utf-8")
+        job = build_mpirun_command(
             len(nodes), ["-m", "dmtl", "run", "--config", str(settings_path), "--trust-code", "--out", str(run_folder)]
         )
-        process = subprocess.run(job, env=environment(), capture_output=True, text=True, errors="replace", check=False)
+        process = subprocess.run(
+            job, env=build_job_environment(), capture_output=True, text=True, errors="replace", check=False
+        )
         events: _Events = defaultdict(dict)
-        for rank, log in list_ranks(run_folder).items() if run_folder.exists() else ():
+        for rank, log in read_rank_logs(run_folder).items() if run_folder.exists() else ():
             for event in read_events(log)[0]:
                 events[event["event"]][rank] = event
         if study and events["round"]:
@@ -269,7 +277,7 @@ def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = Non
     return run._replace(why=_explain_failure(process, events))
 
 
-def _spell_request(config: Config) -> str:
+def _format_stated_settings(config: Config) -> str:
     """Return the stated settings as TOML.
 
     A file with all settings could not distinguish a stated default from a setting that is left to the planner.
@@ -288,10 +296,10 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
     from dmtl.results._defence import read_message_use
     from dmtl.results._following import FOLLOWING_METRICS
     from dmtl.results._model.flagged import describe_flagged, read_model_summary
-    from dmtl.results._sites import site_warnings
+    from dmtl.results._sites import list_site_warnings
     from dmtl.results.checkpoints import Saved
     from dmtl.results.ending import read_ending
-    from dmtl.runtime.backend import minimises
+    from dmtl.runtime.backend import is_minimising_loss
 
     rows: list[dict[str, Any]] = []
     for rank in sorted({*events["round"], *plan.byzantine}):  # A dead attacker still counts in the Byzantine share.
@@ -304,10 +312,10 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
     checkpoints = Saved(folder)
     states = [checkpoints.load(nodes[rank], end["round"]) for rank, end in events["end"].items()]
     extra_metrics = measure_ranks(plan, finished_nodes, states, events["round"])
-    rows = [json_value(row | extra_metrics.get(row["rank"], {})) for row in rows]
+    rows = [to_json_value(row | extra_metrics.get(row["rank"], {})) for row in rows]
     if any(isinstance(state.model, regrouped.State) for state in states):  # The method has started again, or halted.
         states = []
-    ending = read_ending(folder, len(nodes), plan.byzantine, plan.last_third, minimises(plan))
+    ending = read_ending(folder, len(nodes), plan.byzantine, plan.last_third, is_minimising_loss(plan))
     unfinished_warning = ""
     if events["halted"]:
         unfinished_warning = f"the run has stopped after {rounds} rounds, because a rank went missing."
@@ -317,20 +325,22 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
         unfinished_warning = f"did not terminate within {rounds} rounds: --stop {plan.config.stop} was not reached."
     warnings = [
         *run.warnings,
-        *site_warnings(folder),
+        *list_site_warnings(folder),
         *ending.sites,
         ending.risen or ending.unconverged,
         unfinished_warning,
     ]
     warnings += describe_flagged(read_model_summary(folder, plan.config.algorithm["name"]))
     if events[Kind.UNASKED]:
-        warnings.append(mark(Kind.UNASKED, "the screen had no effect: the method never called mix() or mix.trust()."))
+        warnings.append(
+            tag_sentence(Kind.UNASKED, "the screen had no effect: the method never called mix() or mix.trust().")
+        )
     following_rows = [row for row in rows if row.keys() >= set(FOLLOWING_METRICS) and not row["byzantine"]]
     run = run._replace(
         rows=rows,
         warnings=[*dict.fromkeys(filter(None, warnings))],
         following=[{name: row[name] for name in FOLLOWING_METRICS} for row in following_rows],
-        is_variant=is_variant(plan.config.algorithm),
+        is_variant=is_screened_variant(plan.config.algorithm),
         unconverged=bool(unfinished_warning or ending.unconverged or ending.falling) or Kind.UNFINISHED in run.kinds,
         taken=outline_run(plan, finished_nodes, states, rounds),
     )
@@ -341,12 +351,12 @@ def _explain_failure(process: subprocess.CompletedProcess[str], events: _Events)
     """Return the reason why a job has no results. Raise TransportError if the machine is at fault."""
     # One failure makes the other ranks fail too. A job that ends before it has a folder can only print its error.
     errors = sorted(
-        (event["error"] for event in events["failed"].values()), key=lambda error: error.startswith(_AFTERMATH)
+        (event["error"] for event in events["failed"].values()), key=lambda error: error.startswith(_SECONDARY_ERRORS)
     )
     errors += re.findall(r"(?m)^dmtl: error: (.*)", process.stderr)
     exit_code = process.returncode
     if exit_code == DivergedError.exit_code:
-        return mark(Kind.DIVERGED, f"diverged: {next(iter(errors), '').removeprefix('DivergedError: ')}")
+        return tag_sentence(Kind.DIVERGED, f"diverged: {next(iter(errors), '').removeprefix('DivergedError: ')}")
     is_killed = not 0 <= exit_code <= 128
     if not is_killed and (events["round"] or events["failed"] or (errors and exit_code == ConfigError.exit_code)):
         return str(next(iter(errors), f"the job ended with {exit_code}"))
@@ -355,19 +365,19 @@ def _explain_failure(process: subprocess.CompletedProcess[str], events: _Events)
     reason = next(iter(errors), " ".join(text_lines[:3]).partition(". ")[0] or "it gave no reason")
     raise TransportError(
         f"the MPI job of a run {'was killed' if is_killed else 'could not start'} (exit code {exit_code}): "
-        f"{reason.rstrip('.')}. Check the machine with 'mpirun -n 2 dmtl doctor'. {_START_AGAIN}"
+        f"{reason.rstrip('.')}. Check the machine with 'mpirun -n 2 dmtl doctor'. {_RESTART_ADVICE}"
     )
 
 
-def estimate(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:
+def estimate_cost(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:
     """Estimate the seconds that all runs will take, and a worker's peak memory in bytes, from a sample of the runs."""
     sample = dict(list(pending_runs.items())[:: max(1, len(pending_runs) // (3 * jobs))])
-    costs = [result.rows[0] for result in _compute(sample, jobs, partial(_measure, run))]
+    costs = [result.rows[0] for result in _compute_runs(sample, jobs, partial(_measure_cost, run))]
     seconds = sum(cost["seconds"] for cost in costs) / len(costs) * len(pending_runs) / min(jobs, len(pending_runs))
     return seconds, max(cost["peak"] for cost in costs)
 
 
-def _measure(run: Run, key: str, raw_config: Mapping[str, Any]) -> Done:
+def _measure_cost(run: Run, key: str, raw_config: Mapping[str, Any]) -> Done:
     """Compute a run, and return a result with only its seconds and the peak memory of its process in bytes."""
     start_time = perf_counter()
     run(key, raw_config)
@@ -376,7 +386,7 @@ def _measure(run: Run, key: str, raw_config: Mapping[str, Any]) -> Done:
     return Done(key, [{"seconds": perf_counter() - start_time, "peak": peak_bytes}])
 
 
-def known(folder: Path) -> dict[str, Done]:
+def read_stored_runs(folder: Path) -> dict[str, Done]:
     """Return the runs that all jobs of an array have stored in a folder, by their keys. Truncated lines are skipped."""
     runs_by_key = {}
     for file in sorted(folder.glob("runs*.jsonl")):
@@ -386,7 +396,7 @@ def known(folder: Path) -> dict[str, Done]:
                 kinds = record.pop("kinds", ())
                 run = Done(**{"is_judged_whole": False, **record})
                 if kinds:
-                    reason, *warnings = map(mark, map(Kind, kinds), (run.why, *run.warnings))
+                    reason, *warnings = map(tag_sentence, map(Kind, kinds), (run.why, *run.warnings))
                     run = run._replace(why=reason, warnings=warnings)
             except (ValueError, TypeError):
                 continue
@@ -394,36 +404,40 @@ def known(folder: Path) -> dict[str, Done]:
     return runs_by_key
 
 
-def compute(
-    pending_runs: Mapping[str, Mapping[str, Any]], folder: Path, jobs: int, file_name: str = FILE, run: Run = run_once
+def compute_and_store_runs(
+    pending_runs: Mapping[str, Mapping[str, Any]],
+    folder: Path,
+    jobs: int,
+    file_name: str = RUNS_FILE,
+    run: Run = run_once,
 ) -> Iterator[Done]:
     """Compute the pending runs with ``run`` on ``jobs`` processes. Append each result to a file, and yield it."""
-    with writing(folder):
+    with translate_write_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
         is_truncated = (folder / file_name).exists() and not (folder / file_name).read_bytes().endswith(b"\n")
         file = (folder / file_name).open("a", encoding="utf-8")
     with file:
         if is_truncated:
             file.write("\n")
-        for result in _compute(pending_runs, jobs, run):
-            with writing(folder):
+        for result in _compute_runs(pending_runs, jobs, run):
+            with translate_write_errors(folder):
                 file.write(json.dumps(result._asdict() | {"kinds": result.kinds}) + "\n")
                 file.flush()
             yield result
 
 
-def _compute(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> Iterator[Done]:
+def _compute_runs(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> Iterator[Done]:
     """Yield the results of the pending runs as they finish, using worker processes if ``jobs`` exceeds 1."""
     if jobs == 1:
         yield from map(run, pending_runs, pending_runs.values())
         return
-    with ProcessPoolExecutor(jobs, get_context("spawn"), _prepare, (list(sys.path),)) as workers:
+    with ProcessPoolExecutor(jobs, get_context("spawn"), _initialise_worker, (list(sys.path),)) as workers:
         remaining_runs, active_futures = iter(pending_runs.items()), set()
         try:
             while True:
                 for key, raw_config in remaining_runs:
-                    active_futures.add(workers.submit(_unless_orphaned, run, os.getpid(), key, raw_config))
-                    if len(active_futures) >= AHEAD * jobs:
+                    active_futures.add(workers.submit(_run_unless_orphaned, run, os.getpid(), key, raw_config))
+                    if len(active_futures) >= QUEUED_RUNS_PER_WORKER * jobs:
                         break
                 if not active_futures:
                     return
@@ -434,34 +448,34 @@ def _compute(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run)
         except BrokenProcessPool:
             raise TransportError(
                 f"a worker process of the study was killed, perhaps for lack of memory, which fewer --jobs than {jobs} "
-                f"would save. {_START_AGAIN}"
+                f"would save. {_RESTART_ADVICE}"
             ) from None
         except BaseException:  # Do not wait for runs that nobody wants. Without an error, 'with' waits for them.
             workers.shutdown(wait=False, cancel_futures=True)
             raise
 
 
-def _unless_orphaned(run: Run, parent_pid: int, key: str, raw_config: Mapping[str, Any]) -> Done:
+def _run_unless_orphaned(run: Run, parent_pid: int, key: str, raw_config: Mapping[str, Any]) -> Done:
     """Compute a run, or end this worker if the study was killed."""
     if os.getppid() != parent_pid:
         os._exit(1)
     return run(key, raw_config)
 
 
-def _prepare(path: list[str]) -> None:
+def _initialise_worker(path: list[str]) -> None:
     """Give a worker the parent's import path, and make it ignore keyboard interrupts."""
     import signal
     import warnings
 
-    from dmtl.runtime.memory import keep_pages
+    from dmtl.runtime.memory import keep_freed_memory
 
     sys.path[:] = path
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends the study.
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
-    keep_pages()
+    keep_freed_memory()
 
 
-def shown(runs: Iterator[Done], count: int, quiet: bool = False) -> Iterator[Done]:
+def show_progress(runs: Iterator[Done], count: int, quiet: bool = False) -> Iterator[Done]:
     """Return an iterator over the ``runs`` that shows the progress and the remaining time on a terminal."""
     if quiet or not count or not sys.stderr.isatty():
         return runs

@@ -18,37 +18,37 @@ from dmtl.core.errors import ConfigError
 from dmtl.results.report.metrics import METRICS
 from dmtl.study._comparison import Note, Planned, describe_differences
 from dmtl.study._metrics import AUC, METRIC_SYNONYMS
-from dmtl.study._results import COSTS, OWN, Ranks, Result
-from dmtl.study._scored_ranks import count_scored_ranks, describe_scored_ranks, score_common_ranks
-from dmtl.study._untested import describe_untested
+from dmtl.study._results import COST_METRICS, UNPERSONALISED_PREFIX, Ranks, Result
+from dmtl.study._scored_ranks import count_scored_ranks, describe_scored_ranks, restrict_to_common_ranks
+from dmtl.study._untested import describe_untested_cells
 
 __all__ = [
     "ALONE",
-    "LEVEL",
-    "METHOD",
+    "CONFIDENCE_LEVEL",
+    "METHOD_SETTINGS",
     "Cell",
     "Layout",
     "Places",
     "Row",
     "Table",
     "check_layout",
+    "collect_metric_names",
     "combine_ranks",
+    "compute_mean_interval",
+    "compute_mean_places",
     "describe_comparison",
-    "find_sign",
-    "interval",
-    "measured",
-    "pass_holm",
-    "places",
-    "summarise",
+    "get_metric_sign",
+    "is_significant_after_holm",
+    "summarise_results",
 ]
 
-LEVEL = 0.95
+CONFIDENCE_LEVEL = 0.95
 """The confidence level of the intervals. The significance level of the tests is one minus this value."""
-METHOD = ("algorithm", "screen")
+METHOD_SETTINGS = ("algorithm", "screen")
 """The settings that make a method. Rows that differ only in these compete with each other."""
 ALONE = "alone"
 """The label of the baseline of learning alone. It is listed among the algorithms, or else among the screens."""
-_RARE = 0.2
+_RARE_CLASS_SHARE = 0.2
 """Classes are rare if less than this share of the test rows lie outside the most frequent class."""
 
 Row = tuple[str, ...]
@@ -108,14 +108,14 @@ class Layout(NamedTuple):
         """Return the row and the column of the runs with these settings."""
         return tuple(settings[name] for name in self.rows), settings.get(self.columns, "")
 
-    def group_of(self, row: Row) -> Row:
+    def get_group(self, row: Row) -> Row:
         """Return the values that a row shares with its competitors, which are all but its algorithm and its screen.
 
         The result is empty if the rows name neither of these, since all rows then compete.
         """
-        if not set(METHOD) & set(self.rows):
+        if not set(METHOD_SETTINGS) & set(self.rows):
             return ()
-        return tuple(value for name, value in zip(self.rows, row, strict=True) if name not in METHOD)
+        return tuple(value for name, value in zip(self.rows, row, strict=True) if name not in METHOD_SETTINGS)
 
 
 class Table(NamedTuple):
@@ -149,7 +149,7 @@ class Table(NamedTuple):
         return {name: values for name, values in self.others.items() if len(values) > 1 and name != self.layout.worst}
 
 
-def summarise(
+def summarise_results(
     results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout, same_ranks: bool = True
 ) -> Table:
     """Return the table of the ``results`` of a study that varies the settings ``over``.
@@ -168,9 +168,9 @@ def summarise(
         for candidate in results
         if layout.includes(candidate) or tuple(candidate.settings.values()) in partners
     ]
-    scored_results = score_common_ranks(compared_results) if same_ranks else compared_results
+    scored_results = restrict_to_common_ranks(compared_results) if same_ranks else compared_results
     metric, notes = _choose_metric(compared_results, layout.metric)
-    table = _tabulate(scored_results, over, layout._replace(metric=metric))
+    table = _build_table(scored_results, over, layout._replace(metric=metric))
     layout = table.layout
     notes += describe_comparison(compared_results, scored_results)
     personalised_positions = {
@@ -178,14 +178,16 @@ def summarise(
         for candidate in scored_results
         if candidate.is_personalised and layout.includes(candidate)
     }
-    if personalised_positions and OWN + layout.metric in measured(scored_results):
-        unpersonalised_cells = _tabulate([_undo_personalising(result) for result in scored_results], over, layout).cells
+    if personalised_positions and UNPERSONALISED_PREFIX + layout.metric in collect_metric_names(scored_results):
+        unpersonalised_cells = _build_table(
+            [_undo_personalising(result) for result in scored_results], over, layout
+        ).cells
         marked_cells = {
             position: table.cells[position]._replace(own=unpersonalised_cells[position].mean)
             for position in personalised_positions & {*unpersonalised_cells}
         }
         table = table._replace(cells={**table.cells, **marked_cells})
-    elif personalised_positions and layout.metric not in (*COSTS, "consensus_error"):
+    elif personalised_positions and layout.metric not in (*COST_METRICS, "consensus_error"):
         notes.append(Note(f"Where runs personalise their models, {layout.metric} is that before personalising."))
     return table._replace(notes=notes, scored=count_scored_ranks(compared_results, scored_results))
 
@@ -197,14 +199,14 @@ def _choose_metric(results: Sequence[Result], requested_metric: str) -> tuple[st
     """
     successful_runs = [result for result in results if result.ranks]
     if requested_metric:
-        return requested_metric if requested_metric in measured(successful_runs) else METRIC_SYNONYMS.get(
+        return requested_metric if requested_metric in collect_metric_names(successful_runs) else METRIC_SYNONYMS.get(
             requested_metric, requested_metric
         ), []
     shares = [result.minority_share for result in successful_runs if result.minority_share is not None]
-    if not shares or np.mean(shares) >= _RARE:
+    if not shares or np.mean(shares) >= _RARE_CLASS_SHARE:
         return "", []
     rarity_text = f"Only {100 * np.mean(shares):.2g} % of the test rows lie outside the most frequent class"
-    if all(AUC in measured([result]) for result in successful_runs):
+    if all(AUC in collect_metric_names([result]) for result in successful_runs):
         return AUC, [Note(f"{rarity_text}, so the table shows the AUC, of which more is better, and not test_error.")]
     return "", [Note(f"{rarity_text}, so error rates say little, but not all runs have an AUC.")]
 
@@ -212,26 +214,37 @@ def _choose_metric(results: Sequence[Result], requested_metric: str) -> tuple[st
 def describe_comparison(results: Sequence[Result], scored_results: Sequence[Result]) -> list[Note]:
     """Return notes on settings that the runs did not test, on the scored ranks, and on differences between plans."""
     plans = [Planned(result.settings, result.seed, result.asked, result.taken) for result in results if result.taken]
-    return [*describe_untested(results), *describe_scored_ranks(results, scored_results), *describe_differences(plans)]
+    return [
+        *describe_untested_cells(results),
+        *describe_scored_ranks(results, scored_results),
+        *describe_differences(plans),
+    ]
 
 
 def _undo_personalising(result: Result) -> Result:
     """Return the result with the test metrics of the method's own models."""
     ranks = {
-        rank: {**metrics, **{name.removeprefix(OWN): value for name, value in metrics.items() if name.startswith(OWN)}}
+        rank: {
+            **metrics,
+            **{
+                name.removeprefix(UNPERSONALISED_PREFIX): value
+                for name, value in metrics.items()
+                if name.startswith(UNPERSONALISED_PREFIX)
+            },
+        }
         for rank, metrics in result.ranks.items()
     }
     return result._replace(ranks=ranks)
 
 
-def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
+def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
     """Return the table of the results for a layout, still without notes and without the unpersonalised means."""
     included_results = [result for result in results if layout.includes(result)]
-    names = sorted(measured(included_results))
+    names = sorted(collect_metric_names(included_results))
     is_metric_given = bool(layout.metric)
     layout = layout._replace(metric=layout.metric or next((name for name in METRICS if name in names), "loss"))
     runs_without_metric = [
-        result for result in included_results if result.ranks and layout.metric not in measured([result])
+        result for result in included_results if result.ranks and layout.metric not in collect_metric_names([result])
     ]
     # A requested metric, such as a backdoor's success, may exist in only some runs. But a default metric must not leave
     # out runs with another kind of target.
@@ -244,10 +257,17 @@ def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     candidates = defaultdict[tuple[Row, str], dict[str, _Sample]](lambda: defaultdict(dict))
     unfailed_results = [result for result in included_results if not result.failed]
     run_values = list(
-        _measure(unfailed_results, [result for result in results if not result.failed], layout, _place_reference(over))
+        _compute_run_values(
+            unfailed_results,
+            [result for result in results if not result.failed],
+            layout,
+            _choose_baseline_setting(over),
+        )
     )
     for settings, seed, value in run_values:
-        candidates[layout.locate(settings)][settings.get(layout.worst, "")][_pair(settings, seed, layout)] = value
+        candidates[layout.locate(settings)][settings.get(layout.worst, "")][
+            _make_pairing_key(settings, seed, layout)
+        ] = value
     if not candidates:
         raise ConfigError(
             "the table would be empty: no run with these settings has results. 'dmtl study' says which runs have "
@@ -263,7 +283,7 @@ def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     }
     seed_count = len({result.seed for result in included_results})
     variant_labels = (
-        [run.settings[name] for name in METHOD if name in over] for run in included_results if run.is_variant
+        [run.settings[name] for name in METHOD_SETTINGS if name in over] for run in included_results if run.is_variant
     )
     variants = sorted({" with ".join(names) or "all runs" for names in variant_labels})
     return Table(
@@ -279,12 +299,12 @@ def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     )
 
 
-def _place_reference(grid_values: Mapping[str, Sequence[str]]) -> str:
+def _choose_baseline_setting(grid_values: Mapping[str, Sequence[str]]) -> str:
     """Return the setting among whose values learning alone is listed."""
     return "algorithm" if "algorithm" in grid_values else "screen"
 
 
-def _pair(settings: Mapping[str, str], seed: int, layout: Layout) -> tuple[Any, ...]:
+def _make_pairing_key(settings: Mapping[str, str], seed: int, layout: Layout) -> tuple[Any, ...]:
     """Return the key by which a run is paired with runs of other rows, which is its seed and the averaged settings."""
     layout_settings = (*layout.rows, layout.columns, layout.worst)
     return seed, *(value for name, value in settings.items() if name not in layout_settings)
@@ -302,12 +322,12 @@ def _compute_cells(
     failed_pairs = defaultdict[tuple[Row, str], set[tuple[Any, ...]]](set)
     for result in results:
         if result.failed and tuple(result.settings.values()) in feasible_combinations:
-            failed_pairs[layout.locate(result.settings)].add(_pair(result.settings, result.seed, layout))
-    sign = find_sign(layout.metric)
+            failed_pairs[layout.locate(result.settings)].add(_make_pairing_key(result.settings, result.seed, layout))
+    sign = get_metric_sign(layout.metric)
     groups = defaultdict[tuple[Row, str], dict[tuple[Row, str], tuple[str, _Sample]]](dict)
     for (row, column), samples in candidates.items():
         errors = [sign * np.mean([*sample.values()]) for sample in samples.values()]
-        groups[layout.group_of(row), column][row, column] = [*samples.items()][np.argmax(errors)]
+        groups[layout.get_group(row), column][row, column] = [*samples.items()][np.argmax(errors)]
     failures = Counter(layout.locate(result.settings) for result in results if result.failed)
     cells = dict.fromkeys(failures, Cell(np.nan, np.nan))
     is_partial = False
@@ -321,11 +341,13 @@ def _compute_cells(
             is_partial |= len(paired_sample) < len(sample)
             means = _average_by_seed(paired_sample)
             infinite_values = [value for value in sample.values() if np.isinf(value)]
-            cells[position] = interval(infinite_values[:1] or means)._replace(worst=worst_value, seeds=len(means))
+            cells[position] = compute_mean_interval(infinite_values[:1] or means)._replace(
+                worst=worst_value, seeds=len(means)
+            )
             if not infinite_values:
                 seed_means[position] = means
         is_paired = common_pairs and not any(failed_pairs[position] for position in group)
-        if is_paired and (best_position := _find_best(seed_means, layout.metric)):
+        if is_paired and (best_position := _find_best_cell(seed_means, layout.metric)):
             cells[best_position] = cells[best_position]._replace(best=True)
     counts = Counter(layout.locate(result.settings) for result in results)
     positions_beyond_guarantee = {layout.locate(result.settings) for result in results if result.beyond}
@@ -347,7 +369,7 @@ class Places(NamedTuple):
     """The smallest difference between two mean places that is significant at the 5 % level."""
 
 
-def places(table: Table) -> Places:
+def compute_mean_places(table: Table) -> Places:
     """Rank the rows within each column, which is a data set, and return their mean places.
 
     The critical difference is that of Nemenyi's test: Demsar, "Statistical comparisons of classifiers over multiple
@@ -361,12 +383,12 @@ def places(table: Table) -> Places:
         raise ConfigError(
             f"{', '.join(missing_cell[0])!r} has no results on {missing_cell[1]!r}, so places cannot be compared."
         )
-    sign = find_sign(table.layout.metric)
+    sign = get_metric_sign(table.layout.metric)
     means = np.array([[sign * table.cells[row, column].mean for column in table.columns] for row in table.rows])
     mean_places = rankdata(means, axis=0).mean(axis=1)
     row_count, data_set_count = means.shape
     critical_difference = float(
-        studentized_range.ppf(LEVEL, row_count, np.inf)
+        studentized_range.ppf(CONFIDENCE_LEVEL, row_count, np.inf)
         / np.sqrt(2)
         * np.sqrt(row_count * (row_count + 1) / (6 * data_set_count))
     )
@@ -374,19 +396,19 @@ def places(table: Table) -> Places:
     return Places({", ".join(table.rows[row]): float(mean_places[row]) for row in order}, critical_difference)
 
 
-def measured(results: Iterable[Result]) -> set[str]:
+def collect_metric_names(results: Iterable[Result]) -> set[str]:
     """Return the names of all metrics that occur in the results."""
     return {name for result in results for metrics in result.ranks.values() for name in metrics}
 
 
-def interval(values: Sequence[float]) -> Cell:
+def compute_mean_interval(values: Sequence[float]) -> Cell:
     """Return a cell with the mean of the seeds' values and half the width of its confidence interval."""
     from scipy.stats import t
 
     means = np.array(values)
     if len(means) < 2 or not np.isfinite(means).all():
         return Cell(float(means.mean()), np.nan)
-    spread = t.ppf((1 + LEVEL) / 2, len(means) - 1) * means.std(ddof=1) / np.sqrt(len(means))
+    spread = t.ppf((1 + CONFIDENCE_LEVEL) / 2, len(means) - 1) * means.std(ddof=1) / np.sqrt(len(means))
     return Cell(float(means.mean()), float(spread))
 
 
@@ -402,7 +424,7 @@ def check_layout(layout: Layout, grid_values: Mapping[str, Sequence[str]], with_
     for name, value in (*filter_pairs, *layout.against.items()):
         allowed_values = (
             [*grid_values[name], ALONE]
-            if with_reference and name == _place_reference(grid_values)
+            if with_reference and name == _choose_baseline_setting(grid_values)
             else grid_values[name]
         )
         if value not in allowed_values:
@@ -411,7 +433,7 @@ def check_layout(layout: Layout, grid_values: Mapping[str, Sequence[str]], with_
             )
 
 
-def _measure(
+def _compute_run_values(
     included_results: Sequence[Result], results: Sequence[Result], layout: Layout, baseline_setting: str
 ) -> Iterator[_Figure]:
     """Yield the settings, seed and value of each included run that has the metric.
@@ -422,12 +444,12 @@ def _measure(
     honest in both. A run without a partner is left out.
     """
     partners = {(result.seed, *result.settings.values()): result.ranks for result in results}
-    worst_value = find_sign(layout.metric) * np.inf
-    if baseline_setting in layout.rows and not layout.against and layout.metric not in COSTS:
-        yield from _measure_alone(included_results, layout, baseline_setting)
+    worst_value = get_metric_sign(layout.metric) * np.inf
+    if baseline_setting in layout.rows and not layout.against and layout.metric not in COST_METRICS:
+        yield from _compute_baseline_values(included_results, layout, baseline_setting)
     for result in included_results:
         settings = result.settings
-        values = _select(result.ranks, layout.metric)
+        values = _extract_metric(result.ranks, layout.metric)
         if layout.against:
             partner = partners.get((result.seed, *{**settings, **layout.against}.values()))
             if layout.against.get(baseline_setting) == ALONE:
@@ -436,15 +458,17 @@ def _measure(
                 continue
             if result.ranks and not partner:
                 yield settings, result.seed, -worst_value
-            partner_values = _select(partner, layout.metric)
+            partner_values = _extract_metric(partner, layout.metric)
             values = {rank: value - partner_values[rank] for rank, value in values.items() if rank in partner_values}
         if values or not result.ranks:
             yield settings, result.seed, combine_ranks([*values.values()], layout) if values else worst_value
 
 
-def _measure_alone(included_results: Sequence[Result], layout: Layout, baseline_setting: str) -> Iterator[_Figure]:
+def _compute_baseline_values(
+    included_results: Sequence[Result], layout: Layout, baseline_setting: str
+) -> Iterator[_Figure]:
     """Yield the values of learning alone. Each method has a baseline with its own training, and the best counts."""
-    labels = {name: "" for name in METHOD if name in layout.rows} | {baseline_setting: ALONE}
+    labels = {name: "" for name in METHOD_SETTINGS if name in layout.rows} | {baseline_setting: ALONE}
 
     def make_cell_key(result: Result) -> tuple[tuple[str, str], ...]:
         return tuple({**result.settings, **labels}.items())
@@ -453,13 +477,13 @@ def _measure_alone(included_results: Sequence[Result], layout: Layout, baseline_
     honest_ranks = {(make_cell_key(result), result.seed): result.ranks for result in included_results if result.ranks}
     baselines_by_cell = defaultdict[tuple[tuple[str, str], ...], dict[Row, dict[int, float]]](lambda: defaultdict(dict))
     for result in included_results:
-        values = _select(result.alone, layout.metric)
+        values = _extract_metric(result.alone, layout.metric)
         ranks = honest_ranks.get((make_cell_key(result), result.seed), values)
         if honest_values := [value for rank, value in values.items() if rank in ranks]:
             baselines_by_cell[make_cell_key(result)][tuple(result.settings.values())][result.seed] = combine_ranks(
                 honest_values, layout
             )
-    sign = find_sign(layout.metric)
+    sign = get_metric_sign(layout.metric)
     for settings, baselines in baselines_by_cell.items():
         best_baseline = min(
             baselines.values(), key=lambda seed_values: (-len(seed_values), sign * np.mean([*seed_values.values()]))
@@ -467,18 +491,18 @@ def _measure_alone(included_results: Sequence[Result], layout: Layout, baseline_
         yield from ((dict(settings), seed, value) for seed, value in best_baseline.items())
 
 
-def _select(ranks: Ranks, metric: str) -> dict[int, float]:
+def _extract_metric(ranks: Ranks, metric: str) -> dict[int, float]:
     """Return the value of each rank that has the metric. A value that was not finite is NaN."""
     return {rank: float(np.array(metrics[metric], float)) for rank, metrics in ranks.items() if metric in metrics}
 
 
 def combine_ranks(values: Sequence[float], layout: Layout) -> float:
     """Return the mean of the values of a run's honest ranks, or the worst if the layout asks for that."""
-    sign = find_sign(layout.metric)
+    sign = get_metric_sign(layout.metric)
     return float(sign * np.max(sign * np.array(values)) if layout.worst_rank else np.mean(values))
 
 
-def find_sign(metric: str) -> int:
+def get_metric_sign(metric: str) -> int:
     """Return 1 for a metric of which less is better, and -1 for the others."""
     return -1 if metric.endswith(("r2", "accuracy", "auc", "trust_honest")) else 1
 
@@ -491,12 +515,12 @@ def _average_by_seed(sample: _Sample) -> list[float]:
     return [float(np.mean(runs[seed])) for seed in sorted(runs)]
 
 
-def _find_best(seed_means: Mapping[tuple[Row, str], Sequence[float]], metric: str) -> tuple[Row, str] | None:
+def _find_best_cell(seed_means: Mapping[tuple[Row, str], Sequence[float]], metric: str) -> tuple[Row, str] | None:
     """Return the position of the best cell if it is significantly better than every other, or else None."""
     from scipy.stats import t
 
     errors = {
-        position: find_sign(metric) * np.array(values)
+        position: get_metric_sign(metric) * np.array(values)
         for position, values in seed_means.items()
         if np.isfinite(values).all()
     }
@@ -514,10 +538,10 @@ def _find_best(seed_means: Mapping[tuple[Row, str], Sequence[float]], metric: st
             differences.mean(axis=1) * np.sqrt(seed_count) / differences.std(axis=1, ddof=1), seed_count - 1
         )
     # The tests are two-sided, because the data have chosen which cell is the best.
-    return best_position if pass_holm(2 * p_values) else None
+    return best_position if is_significant_after_holm(2 * p_values) else None
 
 
-def pass_holm(p_values: ArrayLike) -> bool:
+def is_significant_after_holm(p_values: ArrayLike) -> bool:
     """Return whether all these p-values are significant after Holm's correction."""
     sorted_p_values = np.sort(p_values)
-    return bool((sorted_p_values * np.arange(len(sorted_p_values), 0, -1)).max() < 1 - LEVEL)
+    return bool((sorted_p_values * np.arange(len(sorted_p_values), 0, -1)).max() < 1 - CONFIDENCE_LEVEL)

@@ -16,66 +16,69 @@ from typing import NamedTuple
 
 from dmtl._inputs import text as texts
 from dmtl.core.errors import ConfigError
-from dmtl.results.folder import json_value
+from dmtl.results.folder import to_json_value
 from dmtl.results.report.formatting import (
     describe_test_sets,
     divide_columns,
-    fold_to_terminal,
+    format_number,
+    get_terminal_width,
     join_names,
     name_metric,
-    number,
-    terminal_width,
+    wrap_to_terminal,
 )
 from dmtl.study._comparison import Note
-from dmtl.study.statistics import ALONE, Cell, Table, places
+from dmtl.study.statistics import ALONE, Cell, Table, compute_mean_places
 
 __all__ = [
-    "BEYOND",
+    "BEYOND_GUARANTEE_TEXT",
     "FORMATS",
-    "PERSONALISED",
-    "UNCONVERGED",
-    "aligned",
-    "compares_data",
+    "PERSONALISED_TEXT",
+    "UNCONVERGED_TEXT",
+    "can_rank_over_data_sets",
     "condense_notes",
-    "describe_others",
     "describe_shortfall",
+    "format_aligned_rows",
     "format_html",
-    "formatted",
-    "legend",
+    "format_legend",
+    "format_markdown_rows",
+    "format_table",
     "list_cells",
     "list_legend",
-    "markdown",
+    "list_table_notes",
 ]
 
-BEYOND = "beyond the guarantee of the screen or method"
+BEYOND_GUARANTEE_TEXT = "beyond the guarantee of the screen or method"
 """The meaning of the mark "(!)" in a cell."""
-UNCONVERGED = "not converged in at least one of the runs"
-PERSONALISED = "personalised by a last step; in brackets, the method's own models"
-_MARKS = {"beyond": ("(!)", f"{BEYOND} in at least one of the runs"), "unconverged": ("(u)", UNCONVERGED)}
+UNCONVERGED_TEXT = "not converged in at least one of the runs"
+PERSONALISED_TEXT = "personalised by a last step; in brackets, the method's own models"
+_MARKS = {
+    "beyond": ("(!)", f"{BEYOND_GUARANTEE_TEXT} in at least one of the runs"),
+    "unconverged": ("(u)", UNCONVERGED_TEXT),
+}
 """The sign and the meaning of each mark, by its field of ``Cell``."""
 _LATEX_SIGNS = {"(!)": r"\dag{}", "(u)": r"\ddag{}", "[ ]": r"[\,]", "*": "Bold:"}
 _FOOTNOTE_WIDTH = 56
 """The smallest width, in characters, to which a LaTeX footnote is wrapped. It fits into a column of a paper."""
 
 
-def formatted(table: Table, format_name: str) -> str:
+def format_table(table: Table, format_name: str) -> str:
     """Return the table in one of ``FORMATS``."""
     if format_name not in FORMATS:
         raise ConfigError(f"format is {format_name!r}. Allowed: {', '.join(FORMATS)}.")
     return FORMATS[format_name](table)
 
 
-def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
+def format_legend(table: Table, escaped: Callable[[str], str] = texts.escape_controls) -> str:
     """Return all notes on the table as one paragraph, for programs and pages."""
     return " ".join(map(escaped, list_legend(table._replace(notes_file=""))))
 
 
 def list_legend(table: Table) -> list[str]:
     """Return the lines below a table as plain text."""
-    return [f"{sign}: {text}" if sign else text for sign, text in _list_entries(table)]
+    return [f"{sign}: {text}" if sign else text for sign, text in _list_legend_entries(table)]
 
 
-def _list_entries(table: Table) -> list[tuple[str, str]]:
+def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
     """Return the sentences below a table, each with the sign that it explains, if any."""
     layout = table.layout
     cells = table.cells.values()
@@ -94,11 +97,11 @@ def _list_entries(table: Table) -> list[tuple[str, str]]:
         entries.append(("failed", "runs that were refused or ended with an error. A mean of the others may flatter."))
     for field, (sign, meaning) in _MARKS.items():
         if any(getattr(cell, field) for cell in cells):
-            entries.append((_name_sharing_cells(table, field) or sign, f"{meaning}."))
+            entries.append((_name_marked_cells(table, field) or sign, f"{meaning}."))
     if any(cell.own is not None for cell in cells):
-        entries.append(("[ ]", f"{PERSONALISED}."))
+        entries.append(("[ ]", f"{PERSONALISED_TEXT}."))
     if any(cell.best for cell in cells):
-        group_settings = " and ".join(layout.group_of(layout.rows))
+        group_settings = " and ".join(layout.get_group(layout.rows))
         rivals_text = f" with the same {group_settings}" if group_settings else ""
         test = "Wilcoxon's test over ranks" if table.has_former_stars else "paired t-test"
         caveat = " That test of an earlier release takes ranks as independent, and gives too many stars."
@@ -106,16 +109,16 @@ def _list_entries(table: Table) -> list[tuple[str, str]]:
             ("*", f"best in its column{rivals_text} ({test}, Holm; p < 0.05).{caveat * table.has_former_stars}")
         )
     sentences = []
-    if compares_data(table):
-        ranking = places(table)
+    if can_rank_over_data_sets(table):
+        ranking = compute_mean_places(table)
         order = ", ".join(f"{name} {mean_rank:.2f}" for name, mean_rank in ranking.mean.items())
         sentences.append(f"Mean places: {order}; differences below {ranking.critical:.2f} may be chance (Nemenyi).")
     if table.partial:
         sentences.append("Runs that a row of a column lacks are left out of its other rows.")
-    return [*entries, *(("", sentence) for sentence in (*sentences, *describe_others(table)))]
+    return [*entries, *(("", sentence) for sentence in (*sentences, *list_table_notes(table)))]
 
 
-def _name_sharing_cells(table: Table, field: str) -> str:
+def _name_marked_cells(table: Table, field: str) -> str:
     """Return a description of the cells that have the mark ``field``, if it can replace the marks in the cells.
 
     It can if the methods have several cells and all have the mark, apart from at most a quarter that lie in one row or
@@ -150,7 +153,7 @@ def _name_column(table: Table, column: str) -> str:
     return f"{table.layout.columns}={column}" if column[0].isdigit() else column
 
 
-def describe_others(table: Table) -> list[str]:
+def list_table_notes(table: Table) -> list[str]:
     """Return the notes on facts that the cells do not show. If a file has all notes, they are condensed."""
     layout = table.layout
     notes = []
@@ -186,28 +189,28 @@ def describe_shortfall(cell: Cell, seeds: int) -> str:
     return f"{cell.seeds} of {seeds} seeds" if 0 < cell.seeds < seeds else ""
 
 
-def compares_data(table: Table) -> bool:
+def can_rank_over_data_sets(table: Table) -> bool:
     """Return whether the columns are data sets on which all rows have results, so that the rows can be ranked."""
     is_complete = all((row, column) in table.cells for row in table.rows for column in table.columns)
     is_complete = is_complete and not any(cell.failed for cell in table.cells.values())
     return table.layout.columns == "data" and is_complete and len(table.rows) > 1 and len(table.columns) > 1
 
 
-def markdown(lines: Sequence[Sequence[str]]) -> str:
+def format_markdown_rows(lines: Sequence[Sequence[str]]) -> str:
     """Return a header and rows as a Markdown table."""
     head, *rows = lines
     return "\n".join("| " + " | ".join(line) + " |" for line in (head, ["---"] * len(head), *rows))
 
 
-def aligned(lines: Sequence[Sequence[str]], label_count: int = 1) -> str:
+def format_aligned_rows(lines: Sequence[Sequence[str]], label_count: int = 1) -> str:
     """Return a header and rows as text. The first ``label_count`` columns are aligned left, and the others right.
 
     A table that is wider than the terminal is split into several, each of which repeats the left-aligned columns.
     """
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     parts = []
-    for column_indices in divide_columns(widths, label_count, terminal_width(), gap=2):
-        head, *rows = texts.align([[line[column] for column in column_indices] for line in lines], label_count)
+    for column_indices in divide_columns(widths, label_count, get_terminal_width(), gap=2):
+        head, *rows = texts.align_table([[line[column] for column in column_indices] for line in lines], label_count)
         parts.append("\n".join([head, "-" * len(head), *rows]))
     return "\n\n".join(parts)
 
@@ -231,9 +234,9 @@ class _CellText(NamedTuple):
         return [*[f"[{self.own}]"] * bool(self.own), *[f"({self.shortfall})"] * bool(self.shortfall), *self.marks]
 
 
-def _spell_cells(table: Table) -> list[list[_CellText]]:
+def _format_cells(table: Table) -> list[list[_CellText]]:
     """Return the texts of the cells of each row, without the marks that a sentence of the legend replaces."""
-    signs = {field: sign for field, (sign, _) in _MARKS.items() if not _name_sharing_cells(table, field)}
+    signs = {field: sign for field, (sign, _) in _MARKS.items() if not _name_marked_cells(table, field)}
 
     def format_cell(cell: Cell | None) -> _CellText:
         if cell is None or (cell.failed and not cell.seeds):
@@ -242,23 +245,23 @@ def _spell_cells(table: Table) -> list[list[_CellText]]:
         shortfall = describe_shortfall(cell, table.seeds)
         if isinf(cell.mean):
             return _CellText("diverged", shortfall=shortfall, marks=marks)
-        mean = _spell_number(cell.mean)
-        unpersonalised_mean = "" if cell.own is None else _spell_number(cell.own)
-        return _CellText(mean, _spell_spread(cell.spread, mean), cell.best, unpersonalised_mean, shortfall, marks)
+        mean = _format_number(cell.mean)
+        unpersonalised_mean = "" if cell.own is None else _format_number(cell.own)
+        return _CellText(mean, _format_spread(cell.spread, mean), cell.best, unpersonalised_mean, shortfall, marks)
 
     return [[format_cell(table.cells.get((row, column))) for column in table.columns] for row in table.rows]
 
 
-def _spell_number(value: float) -> str:
-    return f"{value:.3g}" if abs(value) >= 1e5 else number(value)  # One digit is too coarse for counts of bytes.
+def _format_number(value: float) -> str:
+    return f"{value:.3g}" if abs(value) >= 1e5 else format_number(value)  # One digit is too coarse for counts of bytes.
 
 
-def _spell_spread(spread: float, mean: str) -> str:
+def _format_spread(spread: float, mean: str) -> str:
     """Return half an interval with the decimals of its mean, unless these would show it as zero."""
     if isnan(spread):
         return ""
     rounded = f"{spread:.{len(mean.partition('.')[2])}f}"
-    return rounded if float(rounded) and "e" not in mean and spread < 1e5 else _spell_number(spread)
+    return rounded if float(rounded) and "e" not in mean and spread < 1e5 else _format_number(spread)
 
 
 def _list_lines(
@@ -268,22 +271,24 @@ def _list_lines(
     head = [*table.layout.rows, *(_name_column(table, column) for column in table.columns)]
     rows = [
         [*map(escape_text, row), *(" ".join([format_mean(cell), *cell.list_remarks()]) for cell in cells)]
-        for row, cells in zip(table.rows, _spell_cells(table), strict=True)
+        for row, cells in zip(table.rows, _format_cells(table), strict=True)
     ]
     return [[*map(escape_text, head)], *rows]
 
 
-def _text(table: Table) -> str:
+def _format_text(table: Table) -> str:
     """Return the table in the first arrangement that fits the terminal, or else in several parts.
 
     To save width, the conditions under which methods compete become headings, and then intervals move to a second line.
     """
     arrangements = [
-        _arrange(table, has_headings, is_stacked) for is_stacked, has_headings in product((False, True), repeat=2)
+        _arrange_body(table, has_headings, is_stacked) for is_stacked, has_headings in product((False, True), repeat=2)
     ]
-    fitting_bodies = (body for body in arrangements if "\n\n" not in body and _measure_width(body) <= terminal_width())
+    fitting_bodies = (
+        body for body in arrangements if "\n\n" not in body and _measure_width(body) <= get_terminal_width()
+    )
     lines = list_legend(table) + [f"All notes are in {table.notes_file}."] * bool(table.notes_file)
-    notes = "".join(f"{fold_to_terminal(texts.visible(line), '  ')}\n" for line in lines)
+    notes = "".join(f"{wrap_to_terminal(texts.escape_controls(line), '  ')}\n" for line in lines)
     return f"{next(fitting_bodies, arrangements[-1])}\n\n{notes}"
 
 
@@ -291,12 +296,12 @@ def _measure_width(text: str) -> int:
     return max(map(len, text.splitlines()))
 
 
-def _arrange(table: Table, has_headings: bool, is_stacked: bool) -> str:
+def _arrange_body(table: Table, has_headings: bool, is_stacked: bool) -> str:
     """Return the body of a table as text, in which the means of a column stand below each other."""
     settings = table.layout.rows
-    groups = table.layout.group_of(settings)
+    groups = table.layout.get_group(settings)
     heading_setting_count = len(groups) if has_headings and settings[: len(groups)] == groups else 0
-    columns = [_align_column(cells, is_stacked) for cells in zip(*_spell_cells(table), strict=True)]
+    columns = [_align_column(cells, is_stacked) for cells in zip(*_format_cells(table), strict=True)]
     heads = [_name_column(table, column) for column in table.columns]
     widths = [max(len(head), len(column[0][0])) for head, column in zip(heads, columns, strict=True)]
     lines = [[*settings[heading_setting_count:], *map(str.ljust, heads, widths)]]
@@ -312,12 +317,12 @@ def _arrange(table: Table, has_headings: bool, is_stacked: bool) -> str:
         if "".join(spreads).strip():
             lines.append([""] * len(names) + [*map(str.ljust, spreads, widths)])
     parts = []
-    for part in aligned([[*map(texts.visible, line)] for line in lines], len(settings) - heading_setting_count).split(
-        "\n\n"
-    ):
+    for part in format_aligned_rows(
+        [[*map(texts.escape_controls, line)] for line in lines], len(settings) - heading_setting_count
+    ).split("\n\n"):
         head, rule, *rows = part.splitlines()
         for position, heading in reversed(headings.items()):
-            rows.insert(position - 1, texts.visible(heading))
+            rows.insert(position - 1, texts.escape_controls(heading))
         parts.append("\n".join(line.rstrip() for line in (head, rule, *rows)))
     return "\n\n".join(parts)
 
@@ -334,11 +339,13 @@ def _align_column(cells: Sequence[_CellText], is_stacked: bool) -> list[tuple[st
     return [(first_line.ljust(width), second_line.ljust(width)) for first_line, second_line in pairs]
 
 
-def _markdown(table: Table) -> str:
-    lines = _list_lines(table, lambda cell: f"**{cell.join()}**" if cell.is_best else cell.join(), texts.markdown)
+def _format_markdown(table: Table) -> str:
+    lines = _list_lines(
+        table, lambda cell: f"**{cell.join()}**" if cell.is_best else cell.join(), texts.escape_markdown
+    )
     notes = [re.sub(r"^\*:", "Bold:", line) for line in list_legend(table)]
     notes += [f"All notes are in {table.notes_file}."] * bool(table.notes_file)
-    return f"{markdown(lines)}\n\n" + "".join(f"* {texts.markdown(note)}\n" for note in notes)
+    return f"{format_markdown_rows(lines)}\n\n" + "".join(f"* {texts.escape_markdown(note)}\n" for note in notes)
 
 
 def format_html(table: Table) -> str:
@@ -359,46 +366,51 @@ def format_html(table: Table) -> str:
     return f'<table class="summary">\n{body}\n</table>\n{notes}'
 
 
-def _latex(table: Table) -> str:
+def _format_latex(table: Table) -> str:
     """Return a tabular for booktabs. Its footnotes have the essential notes, and a comment has all."""
     layout = table.layout
     label_count = len(layout.rows)
     column_count = label_count + len(table.columns)
-    lines = [f"% {legend(table, texts.latex)}", rf"\begin{{tabular}}{{{'l' * column_count}}}", r"\toprule"]
+    lines = [
+        f"% {format_legend(table, texts.escape_latex)}",
+        rf"\begin{{tabular}}{{{'l' * column_count}}}",
+        r"\toprule",
+    ]
     if layout.columns:
         lines.append(
-            "& " * label_count + rf"\multicolumn{{{len(table.columns)}}}{{c}}{{{texts.latex(layout.columns)}}} \\"
+            "& " * label_count
+            + rf"\multicolumn{{{len(table.columns)}}}{{c}}{{{texts.escape_latex(layout.columns)}}} \\"
         )
         lines.append(rf"\cmidrule(l){{{label_count + 1}-{column_count}}}")
     head = [*layout.rows, *(column or name_metric(layout.metric) for column in table.columns)]
-    lines += [" & ".join(map(texts.latex, head)) + r" \\", r"\midrule"]
-    for index, (row, cells) in enumerate(zip(table.rows, _spell_cells(table), strict=True)):
-        group = layout.group_of(row)
-        is_continued = index > 0 and group == layout.group_of(table.rows[index - 1])
+    lines += [" & ".join(map(texts.escape_latex, head)) + r" \\", r"\midrule"]
+    for index, (row, cells) in enumerate(zip(table.rows, _format_cells(table), strict=True)):
+        group = layout.get_group(row)
+        is_continued = index > 0 and group == layout.get_group(table.rows[index - 1])
         lines += [r"\addlinespace"] * (index > 0 and not is_continued)
-        repeated_settings = layout.group_of(layout.rows) if is_continued else ()
+        repeated_settings = layout.get_group(layout.rows) if is_continued else ()
         labels = [
-            "" if name in repeated_settings else texts.latex(value)
+            "" if name in repeated_settings else texts.escape_latex(value)
             for name, value in zip(layout.rows, row, strict=True)
         ]
-        lines.append(" & ".join([*labels, *map(_spell_latex_cell, cells)]) + r" \\")
+        lines.append(" & ".join([*labels, *map(_format_latex_cell, cells)]) + r" \\")
     lines.append(r"\bottomrule")
     # A footnote that is wider than the table would stretch its last column.
     plain_lines = _list_lines(table, lambda cell: cell.join("+"), str)
     width = max(_FOOTNOTE_WIDTH, sum(max(map(len, column)) + 2 for column in zip(*plain_lines[1:], strict=True)))
-    (_, headline), *entries = _list_entries(table)
+    (_, headline), *entries = _list_legend_entries(table)
     metric = name_metric(layout.metric)
     for sign, text in [("", f"{metric[0].upper()}{metric[1:]}: {headline.partition(': ')[2]}"), *entries]:
         prefix = _LATEX_SIGNS.get(sign, "")
         entry_text = f"{sign}: {text}" if sign and not prefix else text
         for line in wrap(entry_text, width, break_long_words=False, break_on_hyphens=False):
-            footnote = f"{prefix} {texts.latex(line)}".strip().replace("+-", r"$\pm$")
+            footnote = f"{prefix} {texts.escape_latex(line)}".strip().replace("+-", r"$\pm$")
             lines.append(rf"\multicolumn{{{column_count}}}{{l}}{{\footnotesize {footnote}}} \\")
             prefix = ""
     return "\n".join([*lines, r"\end{tabular}", ""])
 
 
-def _spell_latex_cell(cell: _CellText) -> str:
+def _format_latex_cell(cell: _CellText) -> str:
     def typeset_exponents(text: str) -> str:
         return re.sub(r"e([+-]\d+)", lambda match: rf" \cdot 10^{{{int(match[1])}}}", text)
 
@@ -435,11 +447,11 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
     return records
 
 
-def _csv(table: Table) -> str:
+def _format_csv(table: Table) -> str:
     # Programs read the CSV of earlier releases, so the test set that these releases used gets no note.
     sentences = [
         sentence
-        for sentence in describe_others(table._replace(notes_file=""))
+        for sentence in list_table_notes(table._replace(notes_file=""))
         if sentence != describe_test_sets(["own"])
     ]
     notes = " ".join(["Worst honest rank of each run."] * table.layout.worst_rank + sentences)
@@ -447,17 +459,23 @@ def _csv(table: Table) -> str:
     file = StringIO()
     writer = csv.writer(file, lineterminator="\n")
     writer.writerow(records[0])
-    writer.writerows(map(texts.csv_cell, record.values()) for record in records)
+    writer.writerows(map(texts.escape_csv_cell, record.values()) for record in records)
     return file.getvalue()
 
 
-def _json(table: Table) -> str:
+def _format_json(table: Table) -> str:
     cells = [{**record, "diverged": int(isinf(float(record["mean"])))} for record in list_cells(table)]
-    content = {"metric": table.layout.metric, "seeds": table.seeds, "cells": cells, "legend": legend(table)}
-    return json.dumps(json_value(content), indent=1) + "\n"
+    content = {"metric": table.layout.metric, "seeds": table.seeds, "cells": cells, "legend": format_legend(table)}
+    return json.dumps(to_json_value(content), indent=1) + "\n"
 
 
 FORMATS: Mapping[str, Callable[[Table], str]] = MappingProxyType(
-    {"text": _text, "markdown": _markdown, "latex": _latex, "csv": _csv, "json": _json}
+    {
+        "text": _format_text,
+        "markdown": _format_markdown,
+        "latex": _format_latex,
+        "csv": _format_csv,
+        "json": _format_json,
+    }
 )
 """The function that formats a table, for the name of each format."""

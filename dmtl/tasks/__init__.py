@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
+from dmtl.core.lazy import make_lazy_exports
 
 COMPONENTS = {
     "task": {
@@ -38,4 +38,4 @@ if TYPE_CHECKING:
     from dmtl.tasks.softmax import Softmax as Softmax
     from dmtl.tasks.torch import Torch as Torch
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS)
+    __getattr__, __dir__, __all__ = make_lazy_exports(__name__, COMPONENTS)

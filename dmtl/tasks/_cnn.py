@@ -15,8 +15,8 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.data.pool import Dataset
-from dmtl.tasks._torch_model import device_of, import_torch
-from dmtl.tasks.rows import Part, Rescalable, RidgeSettings, check_settings, select_rows
+from dmtl.tasks._torch_model import choose_device, import_torch
+from dmtl.tasks.rows import Part, Rescalable, RidgeSettings, check_task_settings, select_rows
 from dmtl.tasks.torch import Torch, TorchTask, build_module_task
 
 __all__ = ["CNN", "LOSS_ROWS", "STEP_SIZE", "CNNTask", "make_unflatten"]
@@ -28,7 +28,7 @@ LOSS_ROWS = 256
 _KERNEL = 5
 _SMALLEST_UNPADDED = 16
 """The shortest side of an image, in pixels, that survives two convolutions and poolings without padding."""
-_MOST_CHANNELS = 4
+_MAX_CHANNELS = 4
 _LAST_SCORED: list[Any] = []
 """A cache of the last evaluation: its settings and parameters, weak references to its rows, and its metrics."""
 
@@ -68,7 +68,7 @@ class CNN(RidgeSettings, Rescalable):
     uses_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
-        check_settings("cnn", self.l2, self.batch)
+        check_task_settings("cnn", self.l2, self.batch)
         if not re.fullmatch(r"auto|cpu|cuda(:\d+)?", self.device):
             raise ConfigError(f"'cnn' has device={self.device!r}. Allowed: auto, cpu, cuda, cuda:0, cuda:1 and so on.")
         if not re.fullmatch(r"([1-9]\d{0,5}(x[1-9]\d{0,5}){1,2})?", self.shape):
@@ -77,7 +77,7 @@ class CNN(RidgeSettings, Rescalable):
     def on(self, place: int) -> CNN:
         """Return the settings for the rank with the index ``place`` on its machine. Ranks take the GPUs in turn."""
         import_torch("cnn")
-        return replace(self, device=device_of(self.device, place))
+        return replace(self, device=choose_device(self.device, place))
 
     def build(self, data: Dataset) -> CNNTask:
         """Return the task of a rank with these ``data``."""
@@ -109,15 +109,15 @@ class CNNTask(TorchTask):
         """Return f(w): on a mini-batch with ``rng``, and otherwise on a fixed sample of the training rows."""
         if rng is not None or not self.settings.batch or self.training_rows <= LOSS_ROWS:
             return super().loss(w, rng)
-        return self._mean_loss(self._loss_sample, w) + self.settings.l2 / 2 * float(w @ w)
+        return self._compute_mean_loss(self._loss_sample, w) + self.settings.l2 / 2 * float(w @ w)
 
-    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+    def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         # All ranks begin with the same model, so a process scores it only once on the common test set.
         key = self.settings, w.tobytes()
         cache = _LAST_SCORED[:]
         if cache and cache[0] == key and cache[1]() is part.x and cache[2]() is part.y:
             return dict(cache[3])
-        metrics = super()._metrics(part, w)
+        metrics = super()._compute_metrics(part, w)
         _LAST_SCORED[:] = key, ref(part.x), ref(part.y), metrics
         return metrics
 
@@ -129,7 +129,7 @@ class CNNTask(TorchTask):
 
 def _has_channels_last(shape: tuple[int, ...]) -> bool:
     """Return whether an image of this shape is taken to have its channels on the last axis, or to have only one."""
-    return len(shape) == 2 or shape[2] <= _MOST_CHANNELS < shape[0] or shape[2] < min(shape[:2])
+    return len(shape) == 2 or shape[2] <= _MAX_CHANNELS < shape[0] or shape[2] < min(shape[:2])
 
 
 def make_unflatten(shape: tuple[int, ...]) -> Any:

@@ -31,7 +31,7 @@ import numpy as np
 
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.sparse import is_sparse
-from dmtl.tasks.rows import Part, apply_weights, in_double_precision
+from dmtl.tasks.rows import Part, apply_weights, to_double_precision
 
 __all__ = ["CountLimit", "find_limit", "limit_scores"]
 
@@ -45,13 +45,13 @@ _EVEN_REACH = 10.0
 """The number of standard deviations from the mean of an evenly spaced column over which the limit rises."""
 _OTHER_REACH = 4.0
 """The number of standard deviations over which the limit rises along a constant column or a significant slope."""
-_MOST_SKEWNESS = 0.6
-_FEWEST_ROWS = 20
+_MAX_SKEWNESS = 0.6
+_MIN_ROWS = 20
 """Significant slopes count only with at least this many rows, because fewer often hide the long tail of a column."""
 _SIGNIFICANCE = 0.001
-_MOST_CONCAVITY = 2.0
+_MAX_CONCAVITY = 2.0
 """The number of standard errors by which the coefficient of a squared column may lie below 0."""
-_LEAST_VARIANCE = 0.1
+_MIN_VARIANCE = 0.1
 """This is added to the variance of each count, so that one unexpected event does not decide the dispersion."""
 
 
@@ -92,7 +92,7 @@ def limit_scores(train: Part, x: Mat, model: Vec, has_intercept: bool) -> Vec:
 @np.errstate(all="ignore")  # A model under attack may overflow.
 def find_limit(train: Part, model: Vec, has_intercept: bool) -> CountLimit:
     """Return the limit of a model (d,) for the task with these training rows."""
-    train = in_double_precision(train)
+    train = to_double_precision(train)
     slopes = np.zeros(len(model) - has_intercept)
     constant_limit = CountLimit(_compute_base(train), 0.0, 0.0, slopes.copy())
     columns = np.arange(len(slopes))
@@ -137,7 +137,7 @@ def _choose_reaches(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Vec:
     skewness = np.sign(slopes) * np.mean(z_scores**3, axis=0)
     is_even = np.array([_is_evenly_spaced(column) for column in x.T], np.bool_)
     is_significant = _test_slopes(train, z_scores, slopes * deviations, log_rates)
-    return np.select([skewness >= _MOST_SKEWNESS, is_even, is_significant], [0.0, _EVEN_REACH, _OTHER_REACH])
+    return np.select([skewness >= _MAX_SKEWNESS, is_even, is_significant], [0.0, _EVEN_REACH, _OTHER_REACH])
 
 
 def _is_evenly_spaced(column: Vec) -> bool:
@@ -155,16 +155,16 @@ def _test_slopes(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Mask:
     means = np.exp(log_rates if train.offsets is None else log_rates + train.offsets)
     curvatures = apply_weights(train, means)
     total_curvature = curvatures.sum()
-    if rows < _FEWEST_ROWS or dof < 1 or not 0 < total_curvature < math.inf:
+    if rows < _MIN_ROWS or dof < 1 or not 0 < total_curvature < math.inf:
         return np.zeros(columns, np.bool_)
     shares = curvatures / total_curvature
     centred_x = x - shares @ x
     precision = np.linalg.inv(centred_x.T @ (shares[:, None] * centred_x) + 1e-9 * np.eye(columns))
-    dispersion = apply_weights(train, (train.y - means) ** 2 / (means + _LEAST_VARIANCE)).sum() / dof
+    dispersion = apply_weights(train, (train.y - means) ** 2 / (means + _MIN_VARIANCE)).sum() / dof
     standard_errors = np.sqrt(max(dispersion, 1.0) * np.diag(precision) / total_curvature)
     is_significant: Mask = np.abs(slopes) > stdtrit(dof, 1 - _SIGNIFICANCE) * standard_errors
     squares = centred_x**2 - shares @ centred_x**2
     squares -= centred_x @ precision @ (centred_x.T @ (shares[:, None] * squares))
     terms = apply_weights(train, train.y - means)[:, None] * squares
-    is_concave: Mask = terms.sum(axis=0) < -_MOST_CONCAVITY * np.linalg.norm(terms, axis=0)
+    is_concave: Mask = terms.sum(axis=0) < -_MAX_CONCAVITY * np.linalg.norm(terms, axis=0)
     return is_significant & ~is_concave

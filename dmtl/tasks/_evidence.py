@@ -31,29 +31,29 @@ from typing import Any, ClassVar, NamedTuple, Self
 import numpy as np
 
 from dmtl._mixed.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios, compute_log_prior
-from dmtl.core._newton import proximal_point
+from dmtl.core._newton import find_proximal_point
 from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import LEVEL_VAR, Expansion, Likelihood
 from dmtl.core.task import Smooth
 from dmtl.core.types import Mat, Vec
-from dmtl.data.sparse import gram, is_sparse, moments
+from dmtl.data.sparse import compute_moments, compute_weighted_gram, is_sparse
 from dmtl.tasks.linear import LinearTask
-from dmtl.tasks.rows import Part, check_settings, in_double_precision
+from dmtl.tasks.rows import Part, check_task_settings, to_double_precision
 
-__all__ = ["AUTO", "ClassTask", "check_ridge", "for_numbers"]
+__all__ = ["AUTO", "ClassTask", "check_ridge", "fit_ridge_by_evidence"]
 
 AUTO = "auto"
-LARGEST = 4000
+MAX_SPECTRUM_SIZE = 4000
 """The maximum size of the shorter side (rows or columns) of a table whose spectrum is computed."""
 _CLASS_RATIOS = np.geomspace(1e-4, 1e4, 8 * 3 + 1)
 """The ratios of signal to noise for classes and counts. They are few, because each needs a fit."""
-_LOGISTIC = pi**2 / 3
+_LOGISTIC_VARIANCE = pi**2 / 3
 """The variance of the logistic noise that turns scores into classes."""
-_HOPELESS = 6.0
+_MAX_POSTERIOR_DROP = 6.0
 """No weaker ridge is tried once the log posterior has fallen this far below its maximum."""
-_SURE = 1e-3
+_MIN_CURVATURE = 1e-3
 """The curvature that an expansion adds to each row's loss, as a row that is certain at one model is not so at all."""
-_ENOUGH = 0.01
+_FIT_TOLERANCE = 0.01
 """The error in the log posterior that an inexact fit of the model may cause."""
 
 
@@ -63,7 +63,7 @@ def check_ridge(task: str, l2: float | str, batch: int) -> None:
         raise ConfigError(
             f"'{task}' has l2={l2}. l2 is the weight of the ridge, a finite number of at least 0, or {AUTO}."
         )
-    check_settings(task, 0.0, batch)
+    check_task_settings(task, 0.0, batch)
 
 
 class _Features(NamedTuple):
@@ -78,22 +78,26 @@ class _Features(NamedTuple):
     """The mean squared distance of a row from ``mean``, or 1 if that is 0."""
 
     @classmethod
-    def of(cls, train: Part, bias: bool) -> _Features:
+    def from_part(cls, train: Part, bias: bool) -> _Features:
         """Return the features of the training rows, without the constant last column that a ``bias`` adds.
 
         The mean and the spread use the weights of the rows.
         """
         x = (train.x[:, :-1] if bias else train.x).astype(np.float64)
-        if min(x.shape) > LARGEST:
+        if min(x.shape) > MAX_SPECTRUM_SIZE:
             raise ConfigError(
                 f"l2={AUTO} needs the spectrum of {x.shape[0]:,} rows of {x.shape[1]:,} features, and one of the two "
-                f"may be at most {LARGEST:,}. Give a number, or choose one with --tune l2."
+                f"may be at most {MAX_SPECTRUM_SIZE:,}. Give a number, or choose one with --tune l2."
             )
-        mean, variance = moments(x) if train.weights is None else _weighted_moments(x, train.weights.astype(np.float64))
+        mean, variance = (
+            compute_moments(x)
+            if train.weights is None
+            else _compute_weighted_moments(x, train.weights.astype(np.float64))
+        )
         spread = float(variance.sum() + (0.0 if bias else mean @ mean))
         return cls(x, bias, mean * bias, spread or 1.0)
 
-    def product(self, weights: Vec) -> Any:
+    def compute_gram(self, weights: Vec) -> Any:
         """Return the smaller of Z'Z and ZZ', where Z is the centred rows times the roots of ``weights`` (m,)."""
         x, roots = self.x, np.sqrt(weights)
         centre = self.bias * (x.T @ weights) / weights.sum()
@@ -101,12 +105,17 @@ class _Features(NamedTuple):
             z = (x - centre) * roots[:, None]
             return z.T @ z if x.shape[1] <= x.shape[0] else z @ z.T
         if x.shape[1] <= x.shape[0]:
-            return gram(x, weights) - weights.sum() * np.outer(centre, centre)
+            return compute_weighted_gram(x, weights) - weights.sum() * np.outer(centre, centre)
         centre_products = x @ centre
-        kernel: Mat = gram(x.T, np.ones(x.shape[1])) - centre_products - centre_products[:, None] + centre @ centre
+        kernel: Mat = (
+            compute_weighted_gram(x.T, np.ones(x.shape[1]))
+            - centre_products
+            - centre_products[:, None]
+            + centre @ centre
+        )
         return kernel * np.outer(roots, roots)
 
-    def transposed(self, r: Vec) -> Vec:
+    def multiply_transposed(self, r: Vec) -> Vec:
         """Return Z'r (p,), where Z holds the centred rows."""
         return self.x.T @ r - self.mean * r.sum() if is_sparse(self.x) else (self.x - self.mean).T @ r
 
@@ -122,17 +131,17 @@ def _weigh_kernel(kernel: Mat, weights: Vec, bias: bool) -> Mat:
     return gram_matrix
 
 
-def _weighted_moments(x: Any, weights: Vec) -> tuple[Vec, Vec]:
+def _compute_weighted_moments(x: Any, weights: Vec) -> tuple[Vec, Vec]:
     """Return the weighted mean and variance of each column. A constant column has a variance of exactly 0."""
     shares = weights / weights.sum()
     mean = x.T @ shares
     variance = x.multiply(x).T @ shares - mean**2 if is_sparse(x) else shares @ (x - mean) ** 2
-    return mean, np.where(moments(x)[1] > 0, np.maximum(variance, 0.0), 0.0)
+    return mean, np.where(compute_moments(x)[1] > 0, np.maximum(variance, 0.0), 0.0)
 
 
-def for_numbers(train: Part, bias: bool) -> tuple[float, Vec]:
+def fit_ridge_by_evidence(train: Part, bias: bool) -> tuple[float, Vec]:
     """Return the ``l2`` that the evidence chooses for least squares, and the minimiser (d,) in double precision."""
-    features = _Features.of(train, bias)
+    features = _Features.from_part(train, bias)
     rows, columns = features.x.shape
     weights = np.ones(rows) if train.weights is None else train.weights.astype(np.float64)
     roots = np.sqrt(weights)
@@ -141,12 +150,12 @@ def for_numbers(train: Part, bias: bool) -> tuple[float, Vec]:
     y = train.y.astype(np.float64)
     target_mean = float((weights * y).sum() / weights.sum()) * bias
     y = roots * (y - target_mean)
-    eigenvalues, eigenvectors = np.linalg.eigh(features.product(weights))
+    eigenvalues, eigenvectors = np.linalg.eigh(features.compute_gram(weights))
     is_nonzero = eigenvalues > eigenvalues[-1:] * max(rows, columns) * np.finfo(np.float64).eps
     eigenvalues, eigenvectors = eigenvalues[is_nonzero], eigenvectors[:, is_nonzero]
     # These are the targets in the basis of the left singular vectors.
     coordinates = (
-        eigenvectors.T @ features.transposed(roots * y) / np.sqrt(eigenvalues)
+        eigenvectors.T @ features.multiply_transposed(roots * y) / np.sqrt(eigenvalues)
         if columns <= rows
         else eigenvectors.T @ y
     )
@@ -163,7 +172,7 @@ def for_numbers(train: Part, bias: bool) -> tuple[float, Vec]:
     w = (
         eigenvectors @ (np.sqrt(eigenvalues) * shrunk_coordinates)
         if columns <= rows
-        else features.transposed(roots * (eigenvectors @ shrunk_coordinates))
+        else features.multiply_transposed(roots * (eigenvectors @ shrunk_coordinates))
     )
     return ridge / rows, np.append(w, target_mean - features.mean @ w) if bias else w
 
@@ -174,31 +183,31 @@ class ClassTask(LinearTask, Smooth, Likelihood):
 
     smoothness: float
     """The Lipschitz constant of the full-batch gradient."""
-    _score_variance: ClassVar[float] = _LOGISTIC
+    _score_variance: ClassVar[float] = _LOGISTIC_VARIANCE
     """The variance of the scores at which signal and noise are equally strong."""
 
     @abstractmethod
-    def _solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
+    def _make_newton_solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
         """Return a function that maps a model and a gradient to the Newton step for f + rho/2 |w|^2."""
 
     @abstractmethod
-    def _bends(self, w: Vec) -> tuple[Vec, Mat]:
+    def _compute_curvatures(self, w: Vec) -> tuple[Vec, Mat]:
         """Return the trace (m,) of each row's Hessian with respect to its scores, and the sum of these Hessians."""
 
     def misfit(self, w: Vec) -> float:
         """Return the sum of the rows' losses."""
-        return self._mean_loss(self.parts.train, w) * self.training_rows
+        return self._compute_mean_loss(self.parts.train, w) * self.training_rows
 
     def expansion(self, w: Vec) -> Expansion:
         """Return the gradient of the sum of the rows' losses, and the two factors of its Hessian."""
         gradient, curvatures, score_factor = self._expand_by_rows(w)
-        return Expansion(gradient, gram(self.parts.train.x, curvatures), score_factor)
+        return Expansion(gradient, compute_weighted_gram(self.parts.train.x, curvatures), score_factor)
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
         train = self.parts.train
-        traces, hessian_sum = self._bends(w)
-        gradient = (train.x.T @ self._slopes(train, w)).ravel()
-        curvatures = traces + (_SURE if train.weights is None else _SURE * train.weights)
+        traces, hessian_sum = self._compute_curvatures(w)
+        gradient = (train.x.T @ self._differentiate_loss(train, w)).ravel()
+        curvatures = traces + (_MIN_CURVATURE if train.weights is None else _MIN_CURVATURE * train.weights)
         return gradient, curvatures, hessian_sum / max(traces.sum(), np.finfo(np.float64).tiny)
 
     def alone(self) -> tuple[Vec, float]:
@@ -210,8 +219,8 @@ class ClassTask(LinearTask, Smooth, Likelihood):
         """Return a copy of this task that has the ridge of ``l2=auto``, and the minimiser for that ridge."""
         rows = self.training_rows
         bias = self.settings.bias
-        features = _Features.of(self.parts.train, bias)
-        double_task = replace(self, parts=self.parts._replace(train=in_double_precision(self.parts.train)))
+        features = _Features.from_part(self.parts.train, bias)
+        double_task = replace(self, parts=self.parts._replace(train=to_double_precision(self.parts.train)))
         # The intercept is the score at the origin, which may be far from all rows.
         intercept_precision = 1 / (LEVEL_VAR * (1 + float(features.mean @ features.mean) / features.spread))
 
@@ -222,16 +231,18 @@ class ClassTask(LinearTask, Smooth, Likelihood):
                 smoothness=self.smoothness + max(l2, intercept_precision / rows),
             )
 
-        kernel = features.product(np.ones(rows)) if rows < features.x.shape[1] else None
+        kernel = features.compute_gram(np.ones(rows)) if rows < features.x.shape[1] else None
         log_evidence: list[float] = []
         models: list[Vec] = [np.zeros(self.dim)]
         for ratio in _CLASS_RATIOS:
             task = set_ridge(double_task, ratio)
-            models.append(w := proximal_point(task, task._solver(0.0), models[-1], 0.0, _ENOUGH / rows))
-            weights, hessian_sum = task._bends(w)
+            models.append(
+                w := find_proximal_point(task, task._make_newton_solver(0.0), models[-1], 0.0, _FIT_TOLERANCE / rows)
+            )
+            weights, hessian_sum = task._compute_curvatures(w)
             class_eigenvalues = np.maximum(np.linalg.eigvalsh(hessian_sum), 0.0)
             weights = np.maximum(weights, np.finfo(np.float64).tiny)
-            product = features.product(weights) if kernel is None else _weigh_kernel(kernel, weights, bias)
+            product = features.compute_gram(weights) if kernel is None else _weigh_kernel(kernel, weights, bias)
             if kernel is not None and len(class_eigenvalues) == 1:
                 factor = class_eigenvalues[0] / (weights.sum() * rows * task.settings.l2)
                 log_determinant = np.linalg.slogdet(np.eye(rows) + factor * product).logabsdet
@@ -244,12 +255,12 @@ class ClassTask(LinearTask, Smooth, Likelihood):
             log_evidence.append(float(-rows * task.loss(w) - log_determinant / 2))
             ratios = _CLASS_RATIOS[: len(log_evidence)]
             log_posterior = compute_log_prior(ratios) + log_evidence
-            if log_posterior[-1] < log_posterior.max() - _HOPELESS:
+            if log_posterior[-1] < log_posterior.max() - _MAX_POSTERIOR_DROP:
                 break
         ratio = choose_signal_ratios(np.array([log_evidence]), ratios)[0].item()
         task, nearest_model = (
             set_ridge(double_task, ratio),
             models[1 + int(np.argmin(np.abs(np.log(ratios) - log(ratio))))],
         )
-        w = proximal_point(task, task._solver(0.0), nearest_model, 0.0)
+        w = find_proximal_point(task, task._make_newton_solver(0.0), nearest_model, 0.0)
         return replace(set_ridge(self, ratio), solution=w.astype(self.parts.train.x.dtype))

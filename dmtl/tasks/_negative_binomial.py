@@ -8,17 +8,22 @@ from typing import Any, ClassVar, cast
 
 import numpy as np
 
-from dmtl._mixed.counts import LARGEST_DISPERSION, compute_half_deviances, differentiate_counts, score_dispersion
+from dmtl._mixed.counts import (
+    LARGEST_DISPERSION,
+    compute_dispersion_score,
+    compute_half_deviances,
+    differentiate_counts,
+)
 from dmtl.core._observations import Observations
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.tasks._evidence import AUTO
-from dmtl.tasks._poisson import LEAST_CURVATURE, OVERFLOW, Poisson, PoissonTask, compute_mean_count, compute_scores
+from dmtl.tasks._poisson import MAX_LOG_COUNT, MIN_CURVATURE, Poisson, PoissonTask, compute_mean_count, compute_scores
 from dmtl.tasks.rows import Part, Parts, apply_weights
 
 __all__ = ["NegativeBinomial", "NegativeBinomialTask"]
 
-_LEAST_DISPERSION = 1e-9
+_MIN_DISPERSION = 1e-9
 """This replaces a dispersion of 0, because the loss divides by the dispersion."""
 _SCORING_STEPS = 6
 _ROWS_PER_PARAMETER = 2
@@ -56,24 +61,24 @@ class NegativeBinomial(Poisson):
         Poisson.__post_init__(self)
         dispersion = self.dispersion
         if dispersion != AUTO and (
-            isinstance(dispersion, str) or not _LEAST_DISPERSION <= dispersion <= LARGEST_DISPERSION
+            isinstance(dispersion, str) or not _MIN_DISPERSION <= dispersion <= LARGEST_DISPERSION
         ):
             raise ConfigError(
                 f"'negative-binomial' has dispersion={dispersion}. Give a number above 0 and up to "
                 f"{LARGEST_DISPERSION:g}, or {AUTO}."
             )
 
-    def _bind(self, parts: Parts, smoothness: float) -> PoissonTask:
+    def _make_task(self, parts: Parts, smoothness: float) -> PoissonTask:
         if not isinstance(self.dispersion, str):
-            return NegativeBinomialTask(self, parts, smoothness, OVERFLOW, self.dispersion)
-        task = NegativeBinomialTask(self, parts, smoothness, OVERFLOW, 1.0)
-        intercept_model = task._level_model()
-        task = task._with_dispersion_at(intercept_model, 1)
+            return NegativeBinomialTask(self, parts, smoothness, MAX_LOG_COUNT, self.dispersion)
+        task = NegativeBinomialTask(self, parts, smoothness, MAX_LOG_COUNT, 1.0)
+        intercept_model = task._fit_intercept_only()
+        task = task._fit_dispersion(intercept_model, 1)
         if task.training_rows < _ROWS_PER_PARAMETER * task.dim:
             return task
-        solution = task._solve(intercept_model).solution
+        solution = task._fit_solution(intercept_model).solution
         assert solution is not None
-        return task._with_dispersion_at(solution, task.dim)
+        return task._fit_dispersion(solution, task.dim)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -89,47 +94,49 @@ class NegativeBinomialTask(PoissonTask):
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
         train = self.parts.train
-        slopes, curvatures, _ = differentiate_counts(train.y, self._predicted(train, w), self.dispersion)
-        min_curvature = LEAST_CURVATURE / (1 / compute_mean_count(train) + self.dispersion)
+        slopes, curvatures, _ = differentiate_counts(train.y, self._predict(train, w), self.dispersion)
+        min_curvature = MIN_CURVATURE / (1 / compute_mean_count(train) + self.dispersion)
         return (
             train.x.T @ apply_weights(train, slopes),
             apply_weights(train, curvatures + min_curvature),
             np.ones((1, 1)),
         )
 
-    def _with_dispersion_at(self, model: Vec, parameters: int) -> NegativeBinomialTask:
+    def _fit_dispersion(self, model: Vec, parameters: int) -> NegativeBinomialTask:
         """Return a copy of the task whose dispersion is estimated from the residuals of ``model``.
 
         ``parameters`` is the number of parameters that were fitted to obtain the model.
         """
         train = self.parts.train
         y = train.y.astype(np.float64)
-        means = self._predicted(train, model).astype(np.float64)
+        means = self._predict(train, model).astype(np.float64)
         weights = apply_weights(train, np.ones(len(y)))
         leverages = np.full(len(y), min(parameters / weights.sum(), 1 / _ROWS_PER_PARAMETER))
         dispersion = self.dispersion
         for _ in range(_SCORING_STEPS):
-            score, information = score_dispersion(y, means, weights, leverages, dispersion)
+            score, information = compute_dispersion_score(y, means, weights, leverages, dispersion)
             # One unit of information keeps the estimate near its initial value if there are hardly any events.
-            dispersion = min(max(dispersion + score / (information + 1), _LEAST_DISPERSION), LARGEST_DISPERSION)
+            dispersion = min(max(dispersion + score / (information + 1), _MIN_DISPERSION), LARGEST_DISPERSION)
         return replace(self, dispersion=dispersion)
 
-    def _observations(self, keeps_sparse: bool = False) -> Observations:
+    def _get_observations(self, keeps_sparse: bool = False) -> Observations:
         is_given = cast(NegativeBinomial, self.settings).dispersion != AUTO
-        rows = PoissonTask._observations(self, keeps_sparse)
+        rows = PoissonTask._get_observations(self, keeps_sparse)
         return rows._replace(dispersion=self.dispersion, is_dispersion_given=is_given)
 
-    def _bends(self, w: Vec) -> tuple[Vec, Mat]:
+    def _compute_curvatures(self, w: Vec) -> tuple[Vec, Mat]:
         train = self.parts.train
-        curvatures = apply_weights(train, self._continue(train.y, compute_scores(train, w), self.log_ceiling)[2])
+        curvatures = apply_weights(
+            train, self._expand_at_ceiling(train.y, compute_scores(train, w), self.log_ceiling)[2]
+        )
         return curvatures, curvatures.sum(keepdims=True)[None]
 
-    def _slopes(self, part: Part, w: Vec) -> Mat:
-        excess, slopes, curvatures = self._continue(part.y, compute_scores(part, w), self.log_ceiling)
+    def _differentiate_loss(self, part: Part, w: Vec) -> Mat:
+        excess, slopes, curvatures = self._expand_at_ceiling(part.y, compute_scores(part, w), self.log_ceiling)
         return apply_weights(part, slopes + excess * curvatures)
 
-    def _half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
-        excess, slopes, curvatures = self._continue(y, scores, log_ceiling)
+    def _compute_half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
+        excess, slopes, curvatures = self._expand_at_ceiling(y, scores, log_ceiling)
         capped_scores = np.minimum(scores, log_ceiling, dtype=np.float64)
         capped_deviances = compute_half_deviances(y.astype(np.float64), capped_scores, self.dispersion).astype(
             scores.dtype
@@ -137,7 +144,7 @@ class NegativeBinomialTask(PoissonTask):
         deviances: Vec = capped_deviances + excess * (slopes + excess * curvatures / 2)
         return deviances
 
-    def _continue(self, y: Vec, scores: Vec, log_ceiling: float) -> tuple[Vec, Vec, Vec]:
+    def _expand_at_ceiling(self, y: Vec, scores: Vec, log_ceiling: float) -> tuple[Vec, Vec, Vec]:
         """Return each score's excess over the ceiling, and the loss's first two derivatives at the capped score."""
         capped_scores = np.minimum(scores, log_ceiling)
         return scores - capped_scores, *differentiate_counts(y, np.exp(capped_scores), self.dispersion)[:2]

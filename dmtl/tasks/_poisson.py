@@ -13,16 +13,16 @@ import numpy as np
 
 from dmtl._inputs.advice import advise
 from dmtl.core._batched.values import each, number
-from dmtl.core._newton import conjugate_gradients, proximal_point
+from dmtl.core._newton import find_proximal_point, solve_by_conjugate_gradients
 from dmtl.core._observations import Observations
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.data.sparse import gram, is_sparse
+from dmtl.data.sparse import compute_weighted_gram, is_sparse
 from dmtl.tasks._count_limit import limit_scores
 from dmtl.tasks._evidence import ClassTask, check_ridge
-from dmtl.tasks.linear import scale_rows, top_eigenvalue
+from dmtl.tasks.linear import compute_top_eigenvalue, scale_rows
 from dmtl.tasks.rows import (
     Part,
     Parts,
@@ -30,21 +30,21 @@ from dmtl.tasks.rows import (
     WeightedPart,
     apply_weights,
     average_rows,
-    in_double_precision,
-    prepare,
-    report,
-    weighted_sum,
+    compute_weighted_sum,
+    prepare_parts,
+    report_metrics,
+    to_double_precision,
 )
 
 __all__ = ["Poisson", "PoissonTask"]
 
 _HEADROOM = 4.0
 """The ratio of the ceiling, above which the exponential is continued by a parabola, to a task's largest count."""
-OVERFLOW = 30.0
+MAX_LOG_COUNT = 30.0
 """The logarithm of a ceiling that no count reaches. It keeps the loss of any model finite, also in float32."""
 _PRIOR_EVENTS = 0.5
 """The events that are added to a task's total count, so that a task without events has a finite intercept."""
-LEAST_CURVATURE = 1e-3
+MIN_CURVATURE = 1e-3
 """The share of a task's mean count that a quadratic expansion adds to the curvature of each row."""
 
 
@@ -96,20 +96,20 @@ class Poisson(RidgeSettings):
                 + "."
             )
         check_counts = partial(_check_counts, self._name)
-        parts = prepare(self._name, data, self.bias, check_counts, takes_weights=True, takes_exposure=True)
+        parts = prepare_parts(self._name, data, self.bias, check_counts, takes_weights=True, takes_exposure=True)
         settings = replace(self, l2=0.0) if isinstance(self.l2, str) else self
-        max_eigenvalue = top_eigenvalue(scale_rows(parts.train))
+        max_eigenvalue = compute_top_eigenvalue(scale_rows(parts.train))
         # While the task is fitted, its smoothness only says how large the rounding errors of a gradient are.
-        task = settings._bind(parts, max_eigenvalue * compute_mean_count(parts.train))
-        task = task.by_evidence() if isinstance(self.l2, str) else task._solve(task._level_model())
+        task = settings._make_task(parts, max_eigenvalue * compute_mean_count(parts.train))
+        task = task.by_evidence() if isinstance(self.l2, str) else task._fit_solution(task._fit_intercept_only())
         assert task.solution is not None
-        expected_counts = task._predicted(parts.train, task.solution)
+        expected_counts = task._predict(parts.train, task.solution)
         ceiling = _HEADROOM * max(float(parts.train.y.max()) + 1, float(expected_counts.max()))
         return replace(task, smoothness=max_eigenvalue * ceiling + task.settings.l2, log_ceiling=math.log(ceiling))
 
-    def _bind(self, parts: Parts, smoothness: float) -> PoissonTask:
+    def _make_task(self, parts: Parts, smoothness: float) -> PoissonTask:
         """Return the task for these rows, with a ceiling that no count reaches."""
-        return PoissonTask(self, parts, smoothness, OVERFLOW)
+        return PoissonTask(self, parts, smoothness, MAX_LOG_COUNT)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -133,29 +133,37 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
     def test_losses(self, w: Vec) -> Vec:
         """Return the loss of the prediction for each test row."""
         test = self.parts.test
-        return apply_weights(test, self._half_deviances(test.y, self._predict_scores(test, w), self.log_ceiling))
+        return apply_weights(
+            test, self._compute_half_deviances(test.y, self._predict_scores(test, w), self.log_ceiling)
+        )
 
     def curvature(self, w: Vec) -> Mat:
         """Return X'diag(mu)X/m + l2 I, (d, d), in double precision."""
-        return gram(self.parts.train.x, self._bends(w)[0] / self.training_rows) + self._l2 * np.eye(self.dim)
+        return compute_weighted_gram(
+            self.parts.train.x, self._compute_curvatures(w)[0] / self.training_rows
+        ) + self._l2 * np.eye(self.dim)
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
         """Return the projected Hessian B'HB (r, r) for the ``basis`` B (d, r), without forming H."""
-        return gram(self.parts.train.x @ basis, self._bends(w)[0] / self.training_rows) + self._ridge_on(basis)
+        return compute_weighted_gram(
+            self.parts.train.x @ basis, self._compute_curvatures(w)[0] / self.training_rows
+        ) + self._project_ridge(basis)
 
     def prox(self, v: Vec, rho: float) -> Vec:
         """Return argmin_w f(w) + rho/2 |w - v|^2, (d,), by Newton steps from ``v``; rho > 0."""
-        return proximal_point(self, self._solver(rho), v, rho)
+        return find_proximal_point(self, self._make_newton_solver(rho), v, rho)
 
     def misfit(self, w: Vec) -> float:
         """Return half the deviance of the training rows, without the ceiling."""
         train = self.parts.train
-        return number(np.sum(apply_weights(train, self._half_deviances(train.y, compute_scores(train, w), OVERFLOW))))
+        return number(
+            np.sum(apply_weights(train, self._compute_half_deviances(train.y, compute_scores(train, w), MAX_LOG_COUNT)))
+        )
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
         train = self.parts.train
-        expected_counts = self._predicted(train, w)
-        curvatures = apply_weights(train, expected_counts + LEAST_CURVATURE * compute_mean_count(train))
+        expected_counts = self._predict(train, w)
+        curvatures = apply_weights(train, expected_counts + MIN_CURVATURE * compute_mean_count(train))
         gradient = train.x.T @ apply_weights(train, expected_counts - train.y)
         return gradient, curvatures, np.ones((1, 1))
 
@@ -167,96 +175,103 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
     def by_evidence(self) -> Self:
         """Return a copy of this task that has the ridge of ``l2=auto``, and the minimiser for that ridge."""
         train = self.parts.train
-        intercept_model = self._level_model()
+        intercept_model = self._fit_intercept_only()
         # The prior of the intercept is centred at the task's mean log rate, so that the unit of the exposure has no
         # effect.
         centred_rows = cast(Part, WeightedPart(train.x, train.y, train.weights, compute_scores(train, intercept_model)))
         fitted_task = ClassTask.by_evidence(
-            replace(self, parts=self.parts._replace(train=centred_rows), log_ceiling=OVERFLOW)
+            replace(self, parts=self.parts._replace(train=centred_rows), log_ceiling=MAX_LOG_COUNT)
         )
         assert fitted_task.solution is not None
         model = fitted_task.solution + intercept_model
         l2 = fitted_task.settings.l2
         task = replace(self.with_ridge(l2, 0.0), smoothness=self.smoothness + l2)
         # If all counts are 0, an unpenalised intercept has no minimiser.
-        return task._solve(model) if train.y.any() else replace(task, solution=model.astype(train.x.dtype))
+        return task._fit_solution(model) if train.y.any() else replace(task, solution=model.astype(train.x.dtype))
 
     def held_out_losses(self, models: Mat) -> Mat:
         """Return half the deviance (m, rows) of ``models`` (m, d) on each held-out row, without the ceiling."""
-        return self._without_ceiling()._losses(self.parts.held_out, models)
+        return self._remove_ceiling()._compute_model_losses(self.parts.held_out, models)
 
     def clipped_grad(self, w: Vec, clip: float, order: int) -> Vec:
         """Return the clipped gradient of the loss without the ceiling.
 
         Through the ceiling, one row could change the gradients of all other rows.
         """
-        return ClassTask.clipped_grad(self._without_ceiling(), w, clip, order)
+        return ClassTask.clipped_grad(self._remove_ceiling(), w, clip, order)
 
     def surprise(self, w: Vec) -> tuple[float, float]:
         """Return half the mean deviance and the mean squared error on the training rows."""
-        metrics = self._metrics(self.parts.train, w)
+        metrics = self._compute_metrics(self.parts.train, w)
         return metrics["loss"], metrics["rmse"] ** 2
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the expected counts of ``models`` (m, d), averaged with the weights ``shares`` (m,)."""
 
         def measure_part(part: Part) -> dict[str, float]:
-            expected_counts = weighted_sum(shares, [self._predicted(part, w) for w in models])
-            metrics = self._count_metrics(
+            expected_counts = compute_weighted_sum(shares, [self._predict(part, w) for w in models])
+            metrics = self._compute_count_metrics(
                 part, np.log(np.maximum(expected_counts, np.finfo(expected_counts.dtype).tiny))
             )
-            if self._limits(part):
+            if self._has_rate_limit(part):
                 score_reductions = sum(compute_scores(part, w) - self._predict_scores(part, w) for w in models)
                 metrics["limited"] = average_rows(part, np.greater(score_reductions, 0))
             return metrics
 
-        return report(self.parts, measure_part(self.parts.train)["loss"] * self._mean_weight(), measure_part)
+        return report_metrics(
+            self.parts, measure_part(self.parts.train)["loss"] * self._compute_mean_weight(), measure_part
+        )
 
-    def _without_ceiling(self) -> Self:
-        return replace(self, log_ceiling=OVERFLOW)
+    def _remove_ceiling(self) -> Self:
+        return replace(self, log_ceiling=MAX_LOG_COUNT)
 
-    def _level_model(self) -> Vec:
+    def _fit_intercept_only(self) -> Vec:
         """Return the model (d,) whose intercept is the log rate of all training rows, and whose slopes are 0."""
-        train = in_double_precision(self.parts.train)
+        train = to_double_precision(self.parts.train)
         model = np.zeros(self.dim)
         if self.intercepts:
             exposure = apply_weights(train, np.exp(compute_scores(train, model))).sum()
             model[-1] = math.log((apply_weights(train, train.y).sum() + _PRIOR_EVENTS) / exposure)
         return model
 
-    def _solve(self, start: Vec) -> Self:
+    def _fit_solution(self, start: Vec) -> Self:
         """Return a copy of the task whose ``solution`` minimises the loss without the ceiling."""
         train = self.parts.train
-        double_task = replace(self._without_ceiling(), parts=self.parts._replace(train=in_double_precision(train)))
+        double_task = replace(self._remove_ceiling(), parts=self.parts._replace(train=to_double_precision(train)))
         return replace(
-            self, solution=proximal_point(double_task, double_task._solver(0.0), start, 0.0).astype(train.x.dtype)
+            self,
+            solution=find_proximal_point(double_task, double_task._make_newton_solver(0.0), start, 0.0).astype(
+                train.x.dtype
+            ),
         )
 
-    def _solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
+    def _make_newton_solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
         x = self.parts.train.x
         ridge = self._l2 + rho
         # Without any ridge the Hessian may be singular, and for wide or sparse rows it would be larger than the data.
         is_direct = self.settings.l2 + rho > 0 and not is_sparse(x) and self.dim <= self.training_rows
 
         def solve(model: Vec, gradient: Vec) -> Vec:
-            curvatures = self._bends(model)[0] / self.training_rows
+            curvatures = self._compute_curvatures(model)[0] / self.training_rows
             if is_direct:
                 with suppress(np.linalg.LinAlgError):  # Rounding errors of large counts may swallow the ridge.
-                    hessian = gram(x, curvatures) + ridge * np.eye(self.dim)
+                    hessian = compute_weighted_gram(x, curvatures) + ridge * np.eye(self.dim)
                     return np.linalg.solve(hessian, gradient).astype(gradient.dtype, copy=False)
-            return conjugate_gradients(lambda s: x.T @ (curvatures * (x @ s)) + ridge * s, gradient, tolerance=1e-3)
+            return solve_by_conjugate_gradients(
+                lambda s: x.T @ (curvatures * (x @ s)) + ridge * s, gradient, tolerance=1e-3
+            )
 
         return solve
 
-    def _bends(self, w: Vec) -> tuple[Vec, Mat]:
+    def _compute_curvatures(self, w: Vec) -> tuple[Vec, Mat]:
         train = self.parts.train
         curvatures = apply_weights(train, np.exp(np.minimum(compute_scores(train, w), self.log_ceiling)))
         return curvatures, curvatures.sum(keepdims=True)[None]
 
-    def _observations(self, keeps_sparse: bool = False) -> Observations:
-        return self._training_observations("poisson", keeps_sparse, self.parts.train.y)
+    def _get_observations(self, keeps_sparse: bool = False) -> Observations:
+        return self._make_observations("poisson", keeps_sparse, self.parts.train.y)
 
-    def _limits(self, part: Part) -> bool:
+    def _has_rate_limit(self, part: Part) -> bool:
         """Return whether the predictions for these rows are limited, which is possible only for the test rows.
 
         Held-out rows are used to compare models, and a limit would hide a model's extreme predictions from them.
@@ -265,38 +280,38 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
 
     def _predict_scores(self, part: Part, w: Vec) -> Vec:
         """Return the logarithms (m,) of the predicted counts."""
-        if not self._limits(part):
+        if not self._has_rate_limit(part):
             return compute_scores(part, w)
         scores = each(limit_scores, self.parts.train, part.x, w, self.settings.bias)
         return scores if part.offsets is None else scores + part.offsets
 
-    def _predicted(self, part: Part, w: Vec) -> Mat:
-        expected_counts: Vec = np.exp(np.minimum(self._predict_scores(part, w), OVERFLOW))
+    def _predict(self, part: Part, w: Vec) -> Mat:
+        expected_counts: Vec = np.exp(np.minimum(self._predict_scores(part, w), MAX_LOG_COUNT))
         return expected_counts
 
-    def _slopes(self, part: Part, w: Vec) -> Mat:
+    def _differentiate_loss(self, part: Part, w: Vec) -> Mat:
         scores = compute_scores(part, w)
         capped_scores = np.minimum(scores, self.log_ceiling)
         return apply_weights(part, np.exp(capped_scores) * (1 + (scores - capped_scores)) - part.y)
 
-    def _row_losses(self, part: Part, w: Vec) -> Vec:
-        return apply_weights(part, self._half_deviances(part.y, compute_scores(part, w), self.log_ceiling))
+    def _compute_row_losses(self, part: Part, w: Vec) -> Vec:
+        return apply_weights(part, self._compute_half_deviances(part.y, compute_scores(part, w), self.log_ceiling))
 
-    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+    def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         scores = self._predict_scores(part, w)
-        metrics = self._count_metrics(part, scores)
-        if self._limits(part):
+        metrics = self._compute_count_metrics(part, scores)
+        if self._has_rate_limit(part):
             metrics["limited"] = average_rows(part, scores < compute_scores(part, w))
         return metrics
 
-    def _count_metrics(self, part: Part, scores: Vec) -> dict[str, float]:
+    def _compute_count_metrics(self, part: Part, scores: Vec) -> dict[str, float]:
         """Return the mean Poisson deviance, the mean loss and the RMSE of the predictions exp(``scores``)."""
-        errors = np.exp(np.minimum(scores, OVERFLOW)) - part.y
-        deviance = 2 * average_rows(part, PoissonTask._half_deviances(self, part.y, scores, OVERFLOW))
-        loss = average_rows(part, self._half_deviances(part.y, scores, OVERFLOW))
+        errors = np.exp(np.minimum(scores, MAX_LOG_COUNT)) - part.y
+        deviance = 2 * average_rows(part, PoissonTask._compute_half_deviances(self, part.y, scores, MAX_LOG_COUNT))
+        loss = average_rows(part, self._compute_half_deviances(part.y, scores, MAX_LOG_COUNT))
         return {"deviance": deviance, "loss": loss, "rmse": average_rows(part, errors * errors) ** 0.5}
 
-    def _half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
+    def _compute_half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
         """Return mu - y + y log(y / mu), (m,), with mu = exp(scores) continued by a parabola above the ceiling."""
         capped_scores = np.minimum(scores, log_ceiling)
         excess = scores - capped_scores

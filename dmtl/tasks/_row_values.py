@@ -11,17 +11,17 @@ from dmtl.core.task import TaskSettings
 from dmtl.core.types import Vec
 from dmtl.data.pool import Pool
 
-__all__ = ["check_support", "checked_values", "refuse_unused"]
+__all__ = ["check_row_value_support", "refuse_unused_row_values", "validate_row_values"]
 
 
-def check_support(name: str, task: TaskSettings, pool: Pool, is_streamed: bool) -> None:
+def check_row_value_support(name: str, task: TaskSettings, pool: Pool, is_streamed: bool) -> None:
     """Raise CompatibilityError if a run would ignore the weights or the exposure of the data.
 
     A task declares that it uses them through the class attributes ``takes_weights`` and ``takes_exposure``.
     """
     has_weights = pool.weights is not None
     has_exposure = pool.exposure is not None
-    refuse_unused(
+    refuse_unused_row_values(
         name,
         has_weights and not getattr(task, "takes_weights", False),
         has_exposure and not getattr(task, "takes_exposure", False),
@@ -32,7 +32,7 @@ def check_support(name: str, task: TaskSettings, pool: Pool, is_streamed: bool) 
         )
 
 
-def refuse_unused(name: str, has_unused_weights: bool, has_unused_exposure: bool) -> None:
+def refuse_unused_row_values(name: str, has_unused_weights: bool, has_unused_exposure: bool) -> None:
     """Raise CompatibilityError if the data have weights or an exposure that the task ``name`` would ignore."""
     if has_unused_exposure:
         raise CompatibilityError(
@@ -45,7 +45,7 @@ def refuse_unused(name: str, has_unused_weights: bool, has_unused_exposure: bool
         )
 
 
-def checked_values(task: str, name: str, values: Vec, rows: int, dtype: np.dtype[Any], allow_zero: bool) -> Vec:
+def validate_row_values(task: str, name: str, values: Vec, rows: int, dtype: np.dtype[Any], allow_zero: bool) -> Vec:
     """Return the weights or exposures ``values`` as ``dtype``.
 
     Raise ConfigError unless there is one finite, positive value for each row. With ``allow_zero``, 0 is valid too.

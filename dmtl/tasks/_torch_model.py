@@ -15,9 +15,18 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Layer
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Criterion", "Tensor", "TorchModel", "criterion", "device_of", "import_torch", "keeping_threads", "threads"]
+__all__ = [
+    "Criterion",
+    "Tensor",
+    "TorchModel",
+    "choose_device",
+    "import_torch",
+    "make_criterion",
+    "preserve_threads",
+    "set_threads",
+]
 
-CHUNK = 256
+CHUNK_ROWS = 256
 """The number of rows in one forward pass without gradients, so that memory does not grow with the data."""
 Tensor = Any
 """A stand-in for ``torch.Tensor``, which cannot be named without importing PyTorch."""
@@ -32,22 +41,22 @@ def import_torch(task: str = "torch") -> Any:
     return torch
 
 
-def threads(count: int) -> None:
+def set_threads(count: int) -> None:
     """Set the number of threads of PyTorch in this process."""
     import_torch().set_num_threads(count)
 
 
 @contextmanager
-def keeping_threads(task: str = "torch") -> Iterator[None]:
+def preserve_threads(task: str = "torch") -> Iterator[None]:
     """Restore the number of PyTorch's threads after a block, because building a ``task`` changes that number."""
     count = import_torch(task).get_num_threads()
     try:
         yield
     finally:
-        threads(count)
+        set_threads(count)
 
 
-def device_of(name: str, local_rank: int = 0) -> str:
+def choose_device(name: str, local_rank: int = 0) -> str:
     """Return the device, such as 'cpu' or 'cuda:0', of the rank with the index ``local_rank`` on its machine.
 
     Raise ConfigError if the requested GPU does not exist.
@@ -90,12 +99,12 @@ class Criterion:
             raise ConfigError(f"loss {self.name} fails: {type(error).__name__}: {error}.") from error
         if tuple(getattr(loss, "shape", (0,))) != () or not loss.requires_grad:
             raise ConfigError(
-                f"loss {self.name} makes {_show(loss)} of {len(y)} rows, and a loss is one number with a gradient. "
-                f"Return its mean over rows, a torch tensor without axes."
+                f"loss {self.name} makes {_describe_value(loss)} of {len(y)} rows, and a loss is one number with a "
+                f"gradient. Return its mean over rows, a torch tensor without axes."
             )
 
 
-def criterion(name: str, custom_loss: Callable[[Tensor, Tensor], Tensor] | None) -> Criterion:
+def make_criterion(name: str, custom_loss: Callable[[Tensor, Tensor], Tensor] | None) -> Criterion:
     """Return the criterion 'cross-entropy' or 'mse', or one that wraps the user's function ``custom_loss``.
 
     The user's function takes outputs and targets, and returns the mean loss over the rows.
@@ -126,29 +135,29 @@ class TorchModel:
         """
         torch = import_torch()
         self.place, self.made, self.sizes, self.device, self.half = place, made, sizes, device, half
-        self.module = self._new(0).to(device)
-        self.norms = _norms(self.module)
+        self.module = self._build_module(0).to(device)
+        self.norms = _find_batch_norms(self.module)
         self.reference: Tensor = torch.empty(0)
         """The rank's training rows, from which the batch norms take their means and variances."""
         self.statistics: Vec | None = None
         """Fixed means and variances of the batch norms, or None to compute them from ``reference``."""
         self._measured: Vec | None = None
         """The parameters for which the statistics of the batch norms were last set."""
-        self.trainable = _trainable(self.module)
-        _refuse(place, self.module, self.trainable)
+        self.trainable = _get_trainable_parameters(self.module)
+        _check_module_state(place, self.module, self.trainable)
         self.dim = sum(int(parameter.numel()) for parameter in self.trainable.values())
         self.flat = torch.empty(self.dim, dtype=torch.float32, device=device)
-        for parameter, flat_view in zip(self.trainable.values(), self._views(self.flat), strict=True):
+        for parameter, flat_view in zip(self.trainable.values(), self._split_into_views(self.flat), strict=True):
             parameter.data = flat_view.copy_(parameter.data)
 
-    def _new(self, seed: int) -> Any:
+    def _build_module(self, seed: int) -> Any:
         """Return a new module, whose own initialisation draws its parameters from ``seed``."""
         torch = import_torch()
         try:
             parameter_names = set(inspect.signature(self.made).parameters)
         except ValueError:  # A callable that is implemented in C has no signature.
             parameter_names = set()
-        with self._draw_from(seed):
+        with self._use_seed(seed):
             try:
                 module = self.made(**{name: size for name, size in self.sizes.items() if name in parameter_names})
             except Exception as error:  # The user's code may raise anything.
@@ -161,7 +170,7 @@ class TorchModel:
                     module.eval()(torch.zeros(1, self.sizes["features"]))
         return module.float()
 
-    def _views(self, flat: Tensor) -> Iterator[Tensor]:
+    def _split_into_views(self, flat: Tensor) -> Iterator[Tensor]:
         """Yield a view of the tensor ``flat`` for each trainable parameter, in the shape of that parameter."""
         offset = 0
         for parameter in self.trainable.values():
@@ -190,7 +199,10 @@ class TorchModel:
     def start(self, seed: int) -> Vec:
         """Return the flat parameters (d,) that the module's own initialisation draws from ``seed``."""
         model: Vec = np.concatenate(
-            [parameter.detach().numpy().ravel() for parameter in _trainable(self._new(seed)).values()]
+            [
+                parameter.detach().numpy().ravel()
+                for parameter in _get_trainable_parameters(self._build_module(seed)).values()
+            ]
         )
         return model
 
@@ -205,7 +217,7 @@ class TorchModel:
         initial_buffers = {name: tensor.clone() for name, tensor in self.module.named_buffers()}
         self.module.train()
         try:
-            with self._draw_from(0), self._exact():
+            with self._use_seed(0), self._use_exact_arithmetic():
                 outputs = self._forward(x)
         except Exception as error:  # The user's code may raise anything.
             raise ConfigError(
@@ -225,24 +237,24 @@ class TorchModel:
             )
         loss.check(self.place, outputs, y, classes)
 
-    def outputs(self, w: Vec, x: Tensor) -> Tensor:
+    def compute_outputs(self, w: Vec, x: Tensor) -> Tensor:
         """Return the module's outputs for some rows at ``w``, in evaluation mode."""
         torch = import_torch()
-        self._load(w)
+        self._load_parameters(w)
         self.module.eval()
-        with torch.no_grad(), self._exact():
-            self._normalise(w)
-            return torch.cat([self._forward(chunk) for chunk in x.split(CHUNK)]) if len(x) else self._forward(x)
+        with torch.no_grad(), self._use_exact_arithmetic():
+            self._update_norm_statistics(w)
+            return torch.cat([self._forward(chunk) for chunk in x.split(CHUNK_ROWS)]) if len(x) else self._forward(x)
 
-    def measured(self, w: Vec) -> Vec:
+    def compute_norm_statistics(self, w: Vec) -> Vec:
         """Return the means and variances of all batch norms at ``w`` as one vector, which may be empty."""
-        self._load(w)
-        with import_torch().no_grad(), self._exact():
-            self._normalise(w)
+        self._load_parameters(w)
+        with import_torch().no_grad(), self._use_exact_arithmetic():
+            self._update_norm_statistics(w)
         statistics = [buffer.cpu().numpy() for norm in self.norms for buffer in (norm.running_mean, norm.running_var)]
         return np.concatenate(statistics) if statistics else np.zeros(0)
 
-    def _normalise(self, w: Vec) -> None:
+    def _update_norm_statistics(self, w: Vec) -> None:
         """Set the means and variances that the batch norms use for an evaluation at ``w``.
 
         These statistics are not part of the state: they follow from the parameters and the rank's own rows, so no
@@ -263,11 +275,11 @@ class TorchModel:
         elif len(self.reference) > 1:
             for norm in self.norms:
                 norm.train()
-            for chunk in self.reference.tensor_split(-(-len(self.reference) // CHUNK)):
+            for chunk in self.reference.tensor_split(-(-len(self.reference) // CHUNK_ROWS)):
                 self._forward(chunk)
             self.module.eval()
 
-    def forget(self) -> None:
+    def invalidate_statistics(self) -> None:
         """Make the next evaluation set the statistics of the batch norms again."""
         self._measured = None
 
@@ -281,14 +293,14 @@ class TorchModel:
             norm.train()
         self._measured = None
 
-    def blended(self, models: Mat, shares: Vec, x: Tensor, has_classes: bool) -> Tensor:
+    def blend_outputs(self, models: Mat, shares: Vec, x: Tensor, has_classes: bool) -> Tensor:
         """Return the outputs of ``models`` (m, d), averaged with the weights ``shares``.
 
         For classification, the result is the logarithm of the averaged probabilities.
         """
         blend: Any = 0.0
         for w, share in zip(models, shares, strict=True):
-            outputs = self.outputs(w, x)
+            outputs = self.compute_outputs(w, x)
             blend = blend + float(share) * (outputs.softmax(1) if has_classes and outputs.ndim == 2 else outputs)
         return (
             blend.clamp(min=import_torch().finfo(import_torch().float32).tiny).log()
@@ -296,12 +308,12 @@ class TorchModel:
             else blend
         )
 
-    def value(self, loss: Criterion, w: Vec, x: Tensor, y: Tensor, seed: int) -> float:
+    def compute_loss(self, loss: Criterion, w: Vec, x: Tensor, y: Tensor, seed: int) -> float:
         """Return the loss of some rows at ``w``, with dropout drawn from ``seed``."""
         torch = import_torch()
-        self._load(w)
+        self._load_parameters(w)
         self._set_training(True)
-        with torch.no_grad(), self._draw_from(seed), self._exact(), self._autocast():
+        with torch.no_grad(), self._use_seed(seed), self._use_exact_arithmetic(), self._autocast():
             return float(loss.mean(self._forward(x), y))
 
     def gradient(
@@ -313,12 +325,14 @@ class TorchModel:
         gradient needs no concatenation.
         """
         torch = import_torch()
-        self._load(w)
+        self._load_parameters(w)
         self._set_training(seed is not None)
         flat_gradient = self.flat * l2
-        for parameter, gradient_view in zip(self.trainable.values(), self._views(flat_gradient), strict=True):
+        for parameter, gradient_view in zip(
+            self.trainable.values(), self._split_into_views(flat_gradient), strict=True
+        ):
             parameter.grad = gradient_view
-        with self._draw_from(seed), self._exact(), self._autocast():
+        with self._use_seed(seed), self._use_exact_arithmetic(), self._autocast():
             outputs = self._forward(x)
             if weights is None:
                 mean_loss = loss.mean(outputs, y)
@@ -334,7 +348,7 @@ class TorchModel:
         outputs = self.module(x)
         return outputs[:, 0] if outputs.ndim == 2 and outputs.shape[1] == 1 else outputs
 
-    def _load(self, w: Vec) -> None:
+    def _load_parameters(self, w: Vec) -> None:
         """Copy ``w`` into the parameters. There is one copy, with the same memory layout in every process."""
         if self.device == "cpu":
             np.copyto(self.flat.numpy(), w, casting="same_kind")
@@ -342,7 +356,7 @@ class TorchModel:
             self.flat.copy_(import_torch().from_numpy(np.array(w, np.float32)))
 
     @contextmanager
-    def _draw_from(self, seed: int | None) -> Iterator[None]:
+    def _use_seed(self, seed: int | None) -> Iterator[None]:
         """Seed PyTorch's generator within a block, and restore its state afterwards. None leaves it alone."""
         torch = import_torch()
         if seed is None:
@@ -360,7 +374,7 @@ class TorchModel:
         return torch.autocast(self.device.partition(":")[0], torch.bfloat16, enabled=self.half)
 
     @contextmanager
-    def _exact(self) -> Iterator[None]:
+    def _use_exact_arithmetic(self) -> Iterator[None]:
         """Compute deterministically and in full single precision within a block, also on a GPU."""
         if self.device == "cpu":
             yield
@@ -369,12 +383,12 @@ class TorchModel:
             yield
 
 
-def _trainable(module: Any) -> dict[str, Any]:
+def _get_trainable_parameters(module: Any) -> dict[str, Any]:
     """Return the parameters that require a gradient, by name; a shared one appears once."""
     return {name: parameter for name, parameter in module.named_parameters() if parameter.requires_grad}
 
 
-def _norms(module: Any) -> list[Any]:
+def _find_batch_norms(module: Any) -> list[Any]:
     """Return the batch norms of a module that keep running statistics."""
     batch_norm_class = import_torch().nn.modules.batchnorm._BatchNorm
     return [
@@ -384,7 +398,7 @@ def _norms(module: Any) -> list[Any]:
     ]
 
 
-def _refuse(module_name: str, module: Any, parameters: Mapping[str, Any]) -> None:
+def _check_module_state(module_name: str, module: Any, parameters: Mapping[str, Any]) -> None:
     """Raise ConfigError unless the state of a module is a non-empty vector of real parameters."""
     if not parameters:
         raise ConfigError(f"{module_name} has no parameter that requires a gradient.")
@@ -396,7 +410,7 @@ def _refuse(module_name: str, module: Any, parameters: Mapping[str, Any]) -> Non
             f"{module_name} has {unsupported_name!r} of {parameters[unsupported_name].dtype}, and messages hold "
             f"real numbers only."
         )
-    norm_buffer_ids = {id(buffer) for norm in _norms(module) for buffer in norm.buffers()}
+    norm_buffer_ids = {id(buffer) for norm in _find_batch_norms(module) for buffer in norm.buffers()}
     running_buffer_names = [
         name
         for name, buffer in module.named_buffers()
@@ -409,6 +423,6 @@ def _refuse(module_name: str, module: Any, parameters: Mapping[str, Any]) -> Non
         )
 
 
-def _show(value: Any) -> str:
+def _describe_value(value: Any) -> str:
     shape = getattr(value, "shape", None)
     return f"a {type(value).__name__}" if shape is None else f"a tensor of shape {tuple(shape)}"

@@ -11,7 +11,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Smooth, TaskSettings
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.tasks.rows import Part, RowTask, check_settings, draw, misfit, prepare
+from dmtl.tasks.rows import Part, RowTask, check_task_settings, draw_batch, make_wrong_data_error, prepare_parts
 
 __all__ = ["Bearing", "BearingTask"]
 
@@ -39,18 +39,18 @@ class Bearing(TaskSettings):
     """rows per mini-batch, drawn without replacement, where gradients are stochastic; 0: all rows even then"""
 
     def __post_init__(self) -> None:
-        check_settings("bearing", 0.0, self.batch)
+        check_task_settings("bearing", 0.0, self.batch)
 
     def build(self, data: Dataset) -> BearingTask:
         """Return the task of a rank with these ``data``."""
         if data.classes:
-            raise misfit("bearing", "bearings and distances", data.classes)
+            raise make_wrong_data_error("bearing", "bearings and distances", data.classes)
         if data.x.shape[1] != 4:
             raise ConfigError(
                 f"task 'bearing' is for rows of a bearing and a place, 4 features; the data have {data.x.shape[1]}. "
                 f"Use 'least-squares'."
             )
-        parts = prepare("bearing", data, False, lambda y: y)
+        parts = prepare_parts("bearing", data, False, lambda y: y)
         if np.linalg.norm(parts.train.x[:, :2].mean(axis=0)) < 1e-3:
             raise ConfigError(
                 "task 'bearing' needs bearings as measured, and the mean of these is 0. Give --standardise none."
@@ -74,11 +74,11 @@ class BearingTask(RowTask, Smooth):
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
         """Return the mean squared error along the bearings at ``w`` (2,)."""
-        return self._mean_loss(draw(self.parts.train, self.settings.batch, rng), w)
+        return self._compute_mean_loss(draw_batch(self.parts.train, self.settings.batch, rng), w)
 
     def losses(self, models: Mat, rng: np.random.Generator | None = None) -> Vec:
         """Return the losses (m,) of ``models`` (m, 2), all on the same rows."""
-        part = draw(self.parts.train, self.settings.batch, rng)
+        part = draw_batch(self.parts.train, self.settings.batch, rng)
         u, x = part.x[:, :2], part.x[:, 2:]
         errors = (part.y + np.vecdot(x, u))[:, None] - u @ models.T
         mean_losses: Vec = np.square(errors).sum(axis=0) / len(errors)
@@ -86,7 +86,7 @@ class BearingTask(RowTask, Smooth):
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return ``w`` minus the mean of the measured points, (2,)."""
-        x, d = draw(self.parts.train, self.settings.batch, rng)
+        x, d = draw_batch(self.parts.train, self.settings.batch, rng)
         gradient: Vec = w - (x[:, 2:] + d[:, None] * x[:, :2]).mean(axis=0)
         return gradient
 
@@ -95,19 +95,19 @@ class BearingTask(RowTask, Smooth):
         loss = self.loss(w)
         return loss, loss
 
-    def _row_losses(self, part: Part, w: Vec) -> Vec:
-        errors = _errors(part, w)
+    def _compute_row_losses(self, part: Part, w: Vec) -> Vec:
+        errors = _compute_errors(part, w)
         return errors * errors
 
-    def _mean_loss(self, part: Part, w: Vec) -> float:
-        errors = _errors(part, w)
+    def _compute_mean_loss(self, part: Part, w: Vec) -> float:
+        errors = _compute_errors(part, w)
         return float(errors @ errors) / len(errors)
 
-    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        return {"loss": self._mean_loss(part, w)}
+    def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+        return {"loss": self._compute_mean_loss(part, w)}
 
 
-def _errors(part: Part, w: Vec) -> Vec:
+def _compute_errors(part: Part, w: Vec) -> Vec:
     """Return the error (m,) of the point ``w`` along the bearing of each row."""
     u, x = part.x[:, :2], part.x[:, 2:]
     errors: Vec = part.y + np.vecdot(x - w, u)

@@ -9,10 +9,10 @@ from typing import ClassVar
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.data.features import RBF, mapped
+from dmtl.data.features import RBF, map_features
 from dmtl.data.pool import Dataset
 from dmtl.tasks.least_squares import LeastSquares, LeastSquaresTask
-from dmtl.tasks.rows import Rescalable, misfit
+from dmtl.tasks.rows import Rescalable, make_wrong_data_error
 
 __all__ = ["GPFeatures"]
 
@@ -63,9 +63,9 @@ class GPFeatures(Rescalable):
     def build(self, data: Dataset) -> LeastSquaresTask:
         """Return the task of a rank with these ``data``."""
         if data.classes not in (0, 2):
-            raise misfit("gp-features", "numbers or two classes", data.classes)
+            raise make_wrong_data_error("gp-features", "numbers or two classes", data.classes)
         feature_map = RBF(self.count, self.width).drawn(data.x.shape[1], self.draw)
         counted_rows = len(data.y) if data.weights is None else np.count_nonzero(data.weights.train)
         ridge = self.noise**2 / max(int(counted_rows), 1)
-        feature_data = mapped(data, lambda x: (self.signal * feature_map(x)).astype(x.dtype, copy=False))
+        feature_data = map_features(data, lambda x: (self.signal * feature_map(x)).astype(x.dtype, copy=False))
         return LeastSquares(l2=ridge, batch=self.batch, bias=False).build(feature_data)

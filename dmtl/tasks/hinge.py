@@ -10,8 +10,8 @@ import numpy as np
 
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.tasks.linear import SingleScore, signs
-from dmtl.tasks.rows import Part, RidgeSettings, check_settings, misfit, prepare
+from dmtl.tasks.linear import SingleScore, encode_signs
+from dmtl.tasks.rows import Part, RidgeSettings, check_task_settings, make_wrong_data_error, prepare_parts
 
 __all__ = ["Hinge", "HingeTask"]
 
@@ -43,13 +43,13 @@ class Hinge(RidgeSettings):
     takes_sparse: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
-        check_settings("hinge", self.l2, self.batch)
+        check_task_settings("hinge", self.l2, self.batch)
 
     def build(self, data: Dataset) -> HingeTask:
         """Return the task of a rank with these ``data``."""
         if data.classes != 2:
-            raise misfit("hinge", "two classes", data.classes)
-        return HingeTask(self, prepare("hinge", data, self.bias, signs))
+            raise make_wrong_data_error("hinge", "two classes", data.classes)
+        return HingeTask(self, prepare_parts("hinge", data, self.bias, encode_signs))
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -72,10 +72,10 @@ class HingeTask(SingleScore):
         new_alpha: Vec = y * np.clip(y * alpha + (1 - y * z) / q, 0.0, 1.0)
         return new_alpha
 
-    def _slopes(self, part: Part, w: Vec) -> Mat:
+    def _differentiate_loss(self, part: Part, w: Vec) -> Mat:
         slopes: Mat = -part.y * (part.y * (part.x @ w) < 1)
         return slopes
 
-    def _row_losses(self, part: Part, w: Vec) -> Vec:
+    def _compute_row_losses(self, part: Part, w: Vec) -> Vec:
         losses: Vec = np.maximum(0.0, 1 - part.y * (part.x @ w))
         return losses

@@ -10,30 +10,30 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._batched.values import number
-from dmtl.core._newton import conjugate_gradients
+from dmtl.core._newton import solve_by_conjugate_gradients
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Expansion, Likelihood
 from dmtl.core.task import Curved, Proximable, Smooth, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.sparse import is_sparse
-from dmtl.tasks._evidence import check_ridge, for_numbers
-from dmtl.tasks.linear import SingleScore, scale_rows, second_moment, signs, top_eigenvalue
+from dmtl.tasks._evidence import check_ridge, fit_ridge_by_evidence
+from dmtl.tasks.linear import SingleScore, compute_second_moment, compute_top_eigenvalue, encode_signs, scale_rows
 from dmtl.tasks.rows import (
     Part,
     Rescalable,
     RidgeSettings,
     apply_weights,
     average_rows,
-    misfit,
-    prepare,
-    report,
-    weighted_sum,
+    compute_weighted_sum,
+    make_wrong_data_error,
+    prepare_parts,
+    report_metrics,
 )
 
 __all__ = ["LeastSquares", "LeastSquaresTask"]
 
-EXACT = 1e-13
+SOLVER_TOLERANCE = 1e-13
 """The relative residual at which a linear system counts as solved."""
 
 
@@ -69,43 +69,45 @@ class LeastSquares(RidgeSettings, Rescalable):
 
     def build(self, data: Dataset) -> LeastSquaresTask:
         """Return the task of a rank with these ``data``."""
-        task = self._build(data)
+        task = self._build_without_groups(data)
         if data.groups is None:
             return task
         groups = np.resize(data.groups, len(data.y))  # Data poisoning may have changed the number of rows.
         return replace(task, groups=groups if data.weights is None else groups[data.weights.train > 0])
 
-    def _build(self, data: Dataset) -> LeastSquaresTask:
+    def _build_without_groups(self, data: Dataset) -> LeastSquaresTask:
         if data.classes not in (0, 2):
-            raise misfit("least-squares", "numbers or two classes", data.classes)
-        parts = prepare("least-squares", data, self.bias, signs if data.classes else lambda y: y, takes_weights=True)
+            raise make_wrong_data_error("least-squares", "numbers or two classes", data.classes)
+        parts = prepare_parts(
+            "least-squares", data, self.bias, encode_signs if data.classes else lambda y: y, takes_weights=True
+        )
         x = scale_rows(parts.train)
         if isinstance(self.l2, str):
-            l2, w = for_numbers(parts.train, self.bias)
-            task = Iterative(replace(self, l2=l2), parts, data.classes, top_eigenvalue(x) + l2)
+            l2, w = fit_ridge_by_evidence(parts.train, self.bias)
+            task = Iterative(replace(self, l2=l2), parts, data.classes, compute_top_eigenvalue(x) + l2)
             return replace(task.with_ridge(l2, 0.0), solution=w.astype(x.dtype))
         if is_sparse(x):
-            return Iterative(self, parts, data.classes, top_eigenvalue(x) + self.l2)
+            return Iterative(self, parts, data.classes, compute_top_eigenvalue(x) + self.l2)
         if x.shape[1] > len(x):
-            eigenvalues, eigenvectors = _thin(x)
+            eigenvalues, eigenvectors = _decompose_wide(x)
             hessian = None
         else:
-            moment = second_moment(x)
+            moment = compute_second_moment(x)
             eigenvalues, eigenvectors = np.linalg.eigh(moment)
-            hessian = _with_ridge(moment, self.l2)
+            hessian = _add_ridge(moment, self.l2)
         projection = eigenvectors.T @ (parts.train.x.T @ apply_weights(parts.train, parts.train.y) / len(x))
         eigenvalues = np.maximum(eigenvalues, 0.0) + self.l2  # Rounding may have made some negative.
         return Decomposed(self, parts, data.classes, eigenvalues, eigenvectors, projection, hessian)
 
 
-def _with_ridge(moment: Mat, l2: float) -> Mat:
+def _add_ridge(moment: Mat, l2: float) -> Mat:
     """Return the Hessian ``moment`` + l2 I, (d, d), as a read-only array."""
     hessian: Mat = moment + l2 * np.eye(len(moment))
     hessian.flags.writeable = False
     return hessian
 
 
-def _thin(x: Mat) -> tuple[Vec, Mat]:
+def _decompose_wide(x: Mat) -> tuple[Vec, Mat]:
     """Return the positive eigenvalues of X'X/m, ascending, and their eigenvectors (d, r), for fewer rows than columns.
 
     The eigenvalues equal those of the smaller matrix XX'/m, so the cost is of the order m^3 + m^2 d.
@@ -128,33 +130,37 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
 
     def misfit(self, w: Vec) -> float:
         """Return half the sum of the squared residuals."""
-        return self._mean_loss(self.parts.train, w) * self.training_rows
+        return self._compute_mean_loss(self.parts.train, w) * self.training_rows
 
     def expansion(self, w: Vec) -> Expansion:
         """Return the gradient X'(Xw - y) and the Hessian X'X of half the sum of squared residuals."""
         train = self.parts.train
-        hessian = second_moment(scale_rows(train)) * train.x.shape[0]
-        return Expansion(train.x.T @ self._slopes(train, w), hessian, np.ones((1, 1)))
+        hessian = compute_second_moment(scale_rows(train)) * train.x.shape[0]
+        return Expansion(train.x.T @ self._differentiate_loss(train, w), hessian, np.ones((1, 1)))
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
         train = self.parts.train
-        return train.x.T @ self._slopes(train, w), apply_weights(train, np.ones(len(train.y))), np.ones((1, 1))
+        return (
+            train.x.T @ self._differentiate_loss(train, w),
+            apply_weights(train, np.ones(len(train.y))),
+            np.ones((1, 1)),
+        )
 
     def alone(self) -> tuple[Vec, float]:
         """Return the local model that ``l2=auto`` gives, and its prior variance relative to the noise variance."""
-        l2, w = for_numbers(self.parts.train, self.settings.bias)
+        l2, w = fit_ridge_by_evidence(self.parts.train, self.settings.bias)
         return w, 1 / (l2 * self.training_rows)
 
-    def _observations(self, keeps_sparse: bool = False) -> Observations:
-        return self._training_observations("gaussian", keeps_sparse, self.parts.train.y)._replace(groups=self.groups)
+    def _get_observations(self, keeps_sparse: bool = False) -> Observations:
+        return self._make_observations("gaussian", keeps_sparse, self.parts.train.y)._replace(groups=self.groups)
 
     def curvature(self, w: Vec) -> Mat:
         """Return the Hessian X'X/m + l2 I, (d, d)."""
-        return second_moment(scale_rows(self.parts.train)) + self._l2 * np.eye(self.dim)
+        return compute_second_moment(scale_rows(self.parts.train)) + self._l2 * np.eye(self.dim)
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
         """Return the projected Hessian B'HB (r, r) for the ``basis`` B (d, r), without forming H."""
-        return second_moment(scale_rows(self.parts.train) @ basis) + self._ridge_on(basis)
+        return compute_second_moment(scale_rows(self.parts.train) @ basis) + self._project_ridge(basis)
 
     def conjugate(self, alpha: Vec) -> float:
         """Return mean(alpha^2 / (2v) - y alpha), where v are the row weights. Every ``alpha`` (m,) is feasible."""
@@ -179,7 +185,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         """Return the mean loss on the training rows, and their mean squared error or, for classes, their error rate."""
         if self.classes:
             return SingleScore.surprise(self, w)
-        loss = self._reported_loss(self.parts.train, w)
+        loss = self._compute_reported_loss(self.parts.train, w)
         return loss, 2 * loss * self.parts.unit**2
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
@@ -187,29 +193,31 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
 
         For a linear model, that equals averaging the predictions.
         """
-        mean_model = weighted_sum(shares, list(models))
-        return report(
-            self.parts, self._mean_loss(self.parts.train, mean_model), lambda part: self._metrics(part, mean_model)
+        mean_model = compute_weighted_sum(shares, list(models))
+        return report_metrics(
+            self.parts,
+            self._compute_mean_loss(self.parts.train, mean_model),
+            lambda part: self._compute_metrics(part, mean_model),
         )
 
-    def _predicted(self, part: Part, w: Vec) -> Mat:
-        return SingleScore._predicted(self, part, w) if self.classes else part.x @ w
+    def _predict(self, part: Part, w: Vec) -> Mat:
+        return SingleScore._predict(self, part, w) if self.classes else part.x @ w
 
-    def _slopes(self, part: Part, w: Vec) -> Mat:
+    def _differentiate_loss(self, part: Part, w: Vec) -> Mat:
         return apply_weights(part, part.x.dot(w) - part.y)
 
-    def _row_losses(self, part: Part, w: Vec) -> Vec:
+    def _compute_row_losses(self, part: Part, w: Vec) -> Vec:
         residual: Vec = part.x @ w - part.y
         return apply_weights(part, residual * residual / 2)
 
-    def _mean_loss(self, part: Part, w: Vec) -> float:
+    def _compute_mean_loss(self, part: Part, w: Vec) -> float:
         residual = part.x.dot(w) - part.y
         return number(residual.dot(apply_weights(part, residual))) / (2 * len(residual))
 
-    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+    def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         if self.classes:
-            return SingleScore._metrics(self, part, w)
-        loss = self._reported_loss(part, w)
+            return SingleScore._compute_metrics(self, part, w)
+        loss = self._compute_reported_loss(part, w)
         if part.weights is None:
             deviations = part.y - np.add.reduce(part.y) / len(part.y)  # This equals ``mean`` bitwise, 3 times faster.
             variance = number(deviations.dot(deviations)) / len(deviations)
@@ -248,8 +256,8 @@ class Decomposed(LeastSquaresTask):
         """Return the Hessian H, (d, d)."""
         return LeastSquaresTask.curvature(self, w) if self.hessian is None else self.hessian
 
-    def _with_curvature(self, shift: float) -> dict[str, Any]:
-        hessian = None if self.hessian is None else _with_ridge(self.hessian, shift)
+    def _shift_spectrum(self, shift: float) -> dict[str, Any]:
+        hessian = None if self.hessian is None else _add_ridge(self.hessian, shift)
         return {"values": self.values + shift, "hessian": hessian}
 
     def prox(self, v: Vec, rho: float) -> Vec:
@@ -283,4 +291,4 @@ class Iterative(LeastSquaresTask):
             return hessian_product
 
         gradient = x.T @ apply_weights(train, x @ v64 - train.y) / rows + self._l2 * v64
-        return (v64 - conjugate_gradients(multiply_hessian, gradient, EXACT)).astype(v.dtype)
+        return (v64 - solve_by_conjugate_gradients(multiply_hessian, gradient, SOLVER_TOLERANCE)).astype(v.dtype)

@@ -15,13 +15,20 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.solved import Solved
 from dmtl.core.task import Clipping, Dual, Reweighting
 from dmtl.core.types import Mat, Vec
-from dmtl.data.sparse import dense, gram, is_sparse, row_norms, stacked
-from dmtl.tasks._classes import labels
-from dmtl.tasks.rows import Part, RidgeTask, Targets, average_rows, batch_rows, draw, select_rows
+from dmtl.data.sparse import compute_row_norms, compute_weighted_gram, is_sparse, stack_matrices, to_dense
+from dmtl.tasks._classes import check_labels
+from dmtl.tasks.rows import Part, RidgeTask, Targets, average_rows, draw_batch, draw_batch_indices, select_rows
 
-__all__ = ["LinearTask", "SingleScore", "second_moment", "signs", "top_eigenvalue", "two_classes"]
+__all__ = [
+    "LinearTask",
+    "SingleScore",
+    "compute_second_moment",
+    "compute_top_eigenvalue",
+    "encode_signs",
+    "stack_binary_probabilities",
+]
 
-LARGE = 500
+MAX_DIRECT_SIZE = 500
 """The spectrum of a sparse table with more rows and more columns than this is found iteratively."""
 
 
@@ -48,9 +55,9 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
 
         This task must have been built from the same settings with l2=0.
         """
-        return replace(self, settings=settings, **self._with_curvature(settings.l2))
+        return replace(self, settings=settings, **self._shift_spectrum(settings.l2))
 
-    def _with_curvature(self, shift: float) -> dict[str, Any]:
+    def _shift_spectrum(self, shift: float) -> dict[str, Any]:
         """Return the new values of the fields that change if ``shift`` is added to every eigenvalue of the Hessian."""
         return {"smoothness": cast(Any, self).smoothness + shift}
 
@@ -59,12 +66,12 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         task = RidgeTask.window(self, first, last)
         return task if self.solution is None else replace(task, solution=None)
 
-    def _ridge_on(self, basis: Mat) -> Mat:
+    def _project_ridge(self, basis: Mat) -> Mat:
         """Return the Hessian of the ridge, projected onto the columns of ``basis`` (d, r), as (r, r)."""
         return self.settings.l2 * (basis.T @ basis) if self.ridges is None else (basis.T * self.ridges) @ basis
 
     @abstractmethod
-    def _slopes(self, part: Part, w: Vec) -> Mat:
+    def _differentiate_loss(self, part: Part, w: Vec) -> Mat:
         """Return the derivative s of each row's weighted loss with respect to its scores, (m,) or (m, classes)."""
 
     @property
@@ -79,10 +86,10 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient X's/m + l2 w, (d,), on a mini-batch if ``rng`` is given."""
-        part = self.parts.train if rng is None else draw(self._sampled_rows, self.settings.batch, rng)
+        part = self.parts.train if rng is None else draw_batch(self._sampled_rows, self.settings.batch, rng)
         # ``dot`` is bitwise equal to ``@``, and has less than half of its overhead.
         l2 = self.settings.l2 if self.ridges is None else self.ridges
-        gradient: Vec = part.x.T.dot(self._slopes(part, w)).ravel() / len(part.y) + l2 * w
+        gradient: Vec = part.x.T.dot(self._differentiate_loss(part, w)).ravel() / len(part.y) + l2 * w
         return gradient
 
     @classmethod
@@ -101,7 +108,8 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         # Some kernels of BLAS add in another order unless a vector is aligned like a newly allocated one.
         aligned_models = np.empty((len(tasks), dim + dim % 2))[:, :dim]
         calls = [
-            (part.x.T.dot, task._slopes, part, w) for task, part, w in zip(tasks, parts, aligned_models, strict=True)
+            (part.x.T.dot, task._differentiate_loss, part, w)
+            for task, part, w in zip(tasks, parts, aligned_models, strict=True)
         ]
 
         def compute_gradients(models: Mat) -> Mat:
@@ -112,58 +120,58 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
 
         return compute_gradients
 
-    def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None) -> Vec:
-        gradient: Vec = (part.x.T @ self._slopes(part, w)).ravel() / len(part.y) + self._l2 * w
+    def _compute_gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None) -> Vec:
+        gradient: Vec = (part.x.T @ self._differentiate_loss(part, w)).ravel() / len(part.y) + self._l2 * w
         return gradient
 
     def clipped_grad(self, w: Vec, clip: float, order: int) -> Vec:
         """Return the full-batch gradient (d,), with each row's gradient clipped to the 1- or 2-norm ``clip``."""
-        x, slopes = self.parts.train.x, self._slopes(self.parts.train, w).reshape(self.training_rows, -1)
+        x, slopes = self.parts.train.x, self._differentiate_loss(self.parts.train, w).reshape(self.training_rows, -1)
         # Both norms of the outer product x_i s_i' are products of norms.
-        gradient_norms = row_norms(x, order) * np.linalg.norm(slopes, order, axis=1)
+        gradient_norms = compute_row_norms(x, order) * np.linalg.norm(slopes, order, axis=1)
         row_factors = (clip / np.maximum(gradient_norms, clip) / len(slopes)).astype(x.dtype)
         gradient: Vec = (x.T @ (slopes * row_factors[:, None])).ravel() + self._l2 * w
         return gradient
 
     def reweighted_grad(self, w: Vec, weigh: Callable[[Vec], Vec], rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, with each row's term multiplied by its entry of ``weigh(losses)`` (m,)."""
-        part = draw(self.parts.train, self.settings.batch, rng)
-        return self._weigh_gradient(part, w, weigh(self._row_losses(part, w)))
+        part = draw_batch(self.parts.train, self.settings.batch, rng)
+        return self._compute_weighted_gradient(part, w, weigh(self._compute_row_losses(part, w)))
 
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, with each row's term multiplied by its entry of ``weights`` (m,)."""
-        rows = batch_rows(self.training_rows, self.settings.batch, rng)
-        return self._weigh_gradient(select_rows(self.parts.train, rows), w, weights[rows])
+        rows = draw_batch_indices(self.training_rows, self.settings.batch, rng)
+        return self._compute_weighted_gradient(select_rows(self.parts.train, rows), w, weights[rows])
 
-    def _weigh_gradient(self, part: Part, w: Vec, weights: Vec) -> Vec:
-        slopes = self._slopes(part, w).reshape(len(weights), -1)
+    def _compute_weighted_gradient(self, part: Part, w: Vec, weights: Vec) -> Vec:
+        slopes = self._differentiate_loss(part, w).reshape(len(weights), -1)
         return (part.x.T @ (slopes * weights[:, None])).ravel() / len(weights) + self._l2 * w
 
-    def _training_observations(self, family: Family, keeps_sparse: bool, y: Vec) -> Observations:
+    def _make_observations(self, family: Family, keeps_sparse: bool, y: Vec) -> Observations:
         """Return the training rows with the targets ``y`` (m,), in double precision."""
         train = self.parts.train
         weights = np.ones(len(y)) if train.weights is None else train.weights
         offsets = np.zeros(len(y)) if train.offsets is None else train.offsets
-        x = (train.x if keeps_sparse else dense(train.x, "a mixed model")).astype(np.float64, copy=False)
+        x = (train.x if keeps_sparse else to_dense(train.x, "a mixed model")).astype(np.float64, copy=False)
         y, weights, offsets = (np.asarray(column, np.float64) for column in (y, weights, offsets))
         return Observations(family, x, y, weights, offsets, repeats=self.parts.repeats)
 
-    def _train_on_all(self) -> Self:
+    def _include_held_out_rows(self) -> Self:
         """Return the task with its held-out rows among the training rows."""
         train, held_out, *_ = self.parts
         if not len(held_out.y):
             return self
-        columns = (None if pair[0] is None else stacked(pair) for pair in zip(train, held_out, strict=True))
+        columns = (None if pair[0] is None else stack_matrices(pair) for pair in zip(train, held_out, strict=True))
         return replace(self, parts=self.parts._replace(train=type(train)._make(columns), half=None), solution=None)
 
-    def _mean_weight(self) -> float:
+    def _compute_mean_weight(self) -> float:
         """Return the mean weight of a training row."""
         weights = self.parts.train.weights
         return 1.0 if weights is None else number(np.mean(weights))
 
     def surprise(self, w: Vec) -> tuple[float, float]:
         """Return the mean loss and the error rate on the training rows."""
-        metrics = self._metrics(self.parts.train, w)
+        metrics = self._compute_metrics(self.parts.train, w)
         return metrics["loss"], metrics["error"]
 
 
@@ -191,22 +199,25 @@ class SingleScore(LinearTask, Dual):
             )
         return self.settings.l2
 
-    def _predicted(self, part: Part, w: Vec) -> Mat:
+    def _predict(self, part: Part, w: Vec) -> Mat:
         """Return the predicted classes as one-hot rows (m, 2), because the scores are not calibrated probabilities."""
-        return two_classes((part.x @ w > 0).astype(w.dtype))
+        return stack_binary_probabilities((part.x @ w > 0).astype(w.dtype))
 
-    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        return {"error": average_rows(part, (part.x @ w > 0) != (part.y > 0)), "loss": self._reported_loss(part, w)}
+    def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+        return {
+            "error": average_rows(part, (part.x @ w > 0) != (part.y > 0)),
+            "loss": self._compute_reported_loss(part, w),
+        }
 
 
-def two_classes(probability: Vec) -> Mat:
+def stack_binary_probabilities(probability: Vec) -> Mat:
     """Return the probabilities (m, 2) of both classes, given the probability (m,) of class 1."""
     return np.column_stack((1 - probability, probability))
 
 
-def signs(y: Vec) -> Targets:
+def encode_signs(y: Vec) -> Targets:
     """Return labels 0 and 1 (m,) as -1 and +1."""
-    return 2.0 * labels(y, 2) - 1  # Unsigned integers would wrap around.
+    return 2.0 * check_labels(y, 2) - 1  # Unsigned integers would wrap around.
 
 
 def scale_rows(part: Part) -> Mat:
@@ -222,23 +233,23 @@ def scale_rows(part: Part) -> Mat:
     return scaled_x
 
 
-def second_moment(x: Mat) -> Mat:
+def compute_second_moment(x: Mat) -> Mat:
     """Return X'X/m as a dense array (q, q) in double precision, whatever the type of ``x``."""
     if is_sparse(x):
-        return gram(x, np.full(x.shape[0], 1 / x.shape[0]))
+        return compute_weighted_gram(x, np.full(x.shape[0], 1 / x.shape[0]))
     x64 = x.astype(np.float64, copy=False)
     return x64.T @ x64 / len(x)
 
 
-def top_eigenvalue(x: Mat) -> float:
+def compute_top_eigenvalue(x: Mat) -> float:
     """Return the largest eigenvalue of X'X/m: sigma_max^2 / m."""
     rows, columns = x.shape
-    if is_sparse(x) and min(x.shape) > LARGE:
+    if is_sparse(x) and min(x.shape) > MAX_DIRECT_SIZE:
         from scipy.sparse.linalg import svds
 
         # The start vector is fixed, so that all ranks find the same number.
         x64 = x.astype(np.float64, copy=False)
         sigma_max = float(svds(x64, k=1, v0=np.ones(min(x.shape)), return_singular_vectors=False)[0])
         return float(sigma_max**2 / rows)
-    moment = second_moment(x) if columns <= rows else second_moment(x.T) * (columns / rows)
+    moment = compute_second_moment(x) if columns <= rows else compute_second_moment(x.T) * (columns / rows)
     return number(np.linalg.eigvalsh(moment)[-1])

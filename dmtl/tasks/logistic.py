@@ -9,21 +9,29 @@ from typing import ClassVar
 
 import numpy as np
 
-from dmtl.core._newton import conjugate_gradients, proximal_point
+from dmtl.core._newton import find_proximal_point, solve_by_conjugate_gradients
 from dmtl.core._observations import Observations
 from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.data.sparse import gram, is_sparse
-from dmtl.tasks._classes import probabilities, report_classes
+from dmtl.data.sparse import compute_weighted_gram, is_sparse
+from dmtl.tasks._classes import compute_probabilities, report_class_metrics
 from dmtl.tasks._evidence import ClassTask, check_ridge
-from dmtl.tasks.linear import SingleScore, scale_rows, signs, top_eigenvalue, two_classes
-from dmtl.tasks.rows import Part, Parts, RidgeSettings, apply_weights, misfit, prepare, weighted_sum
+from dmtl.tasks.linear import SingleScore, compute_top_eigenvalue, encode_signs, scale_rows, stack_binary_probabilities
+from dmtl.tasks.rows import (
+    Part,
+    Parts,
+    RidgeSettings,
+    apply_weights,
+    compute_weighted_sum,
+    make_wrong_data_error,
+    prepare_parts,
+)
 
 __all__ = ["Logistic", "LogisticTask"]
 
-_STEPS = 100
-_CLOSE = 1e-15
+_MAX_NEWTON_STEPS = 100
+_NEWTON_TOLERANCE = 1e-15
 """Newton's method stops when the relative size of its step falls to this value."""
 _TINY = 1e-300
 """This replaces 0 in a logarithm that is multiplied by 0."""
@@ -61,11 +69,11 @@ class Logistic(RidgeSettings):
     def build(self, data: Dataset) -> LogisticTask:
         """Return the task of a rank with these ``data``."""
         if data.classes != 2:
-            raise misfit("logistic", "two classes", data.classes)
+            raise make_wrong_data_error("logistic", "two classes", data.classes)
         if isinstance(self.l2, str):
             return replace(self, l2=0.0).build(data).by_evidence()
-        parts = prepare("logistic", data, self.bias, signs, takes_weights=True)
-        return LogisticTask(self, parts, top_eigenvalue(scale_rows(parts.train)) / 4 + self.l2)
+        parts = prepare_parts("logistic", data, self.bias, encode_signs, takes_weights=True)
+        return LogisticTask(self, parts, compute_top_eigenvalue(scale_rows(parts.train)) / 4 + self.l2)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -77,39 +85,43 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
 
         The result is in double precision, because a small ridge would be lost in single precision.
         """
-        return gram(self.parts.train.x, self._bend(w)) + self._l2 * np.eye(self.dim)
+        return compute_weighted_gram(self.parts.train.x, self._compute_scaled_curvatures(w)) + self._l2 * np.eye(
+            self.dim
+        )
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
         """Return the projected Hessian B'HB (r, r) for the ``basis`` B (d, r), without forming H."""
         scores = self.parts.train.x @ basis
-        return gram(scores, self._bend(w)) + self._ridge_on(basis)
+        return compute_weighted_gram(scores, self._compute_scaled_curvatures(w)) + self._project_ridge(basis)
 
     def prox(self, v: Vec, rho: float) -> Vec:
         """Return argmin_w f(w) + rho/2 |w - v|^2, (d,), by Newton steps from ``v``; rho > 0."""
-        return proximal_point(self, self._solver(rho), v, rho)
+        return find_proximal_point(self, self._make_newton_solver(rho), v, rho)
 
-    def _solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
+    def _make_newton_solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
         x, ridge = self.parts.train.x, self._l2 + rho
         if is_sparse(x) or self.dim > self.training_rows:  # The Hessian would be larger than the data.
 
             def solve(model: Vec, gradient: Vec) -> Vec:
-                curvatures = self._bend(model).astype(x.dtype)
-                return conjugate_gradients(lambda s: x.T @ (curvatures * (x @ s)) + ridge * s, gradient, tolerance=1e-3)
+                curvatures = self._compute_scaled_curvatures(model).astype(x.dtype)
+                return solve_by_conjugate_gradients(
+                    lambda s: x.T @ (curvatures * (x @ s)) + ridge * s, gradient, tolerance=1e-3
+                )
         else:
             diagonal = ridge * np.eye(self.dim)
 
             def solve(model: Vec, gradient: Vec) -> Vec:
-                return np.linalg.solve(gram(x, self._bend(model)) + diagonal, gradient).astype(
-                    gradient.dtype, copy=False
-                )
+                return np.linalg.solve(
+                    compute_weighted_gram(x, self._compute_scaled_curvatures(model)) + diagonal, gradient
+                ).astype(gradient.dtype, copy=False)
 
         return solve
 
-    def _observations(self, keeps_sparse: bool = False) -> Observations:
-        return self._training_observations("bernoulli", keeps_sparse, (self.parts.train.y + 1) / 2)
+    def _get_observations(self, keeps_sparse: bool = False) -> Observations:
+        return self._make_observations("bernoulli", keeps_sparse, (self.parts.train.y + 1) / 2)
 
-    def _bends(self, w: Vec) -> tuple[Vec, Mat]:
-        curvatures = self._bend(w) * self.training_rows
+    def _compute_curvatures(self, w: Vec) -> tuple[Vec, Mat]:
+        curvatures = self._compute_scaled_curvatures(w) * self.training_rows
         return curvatures, curvatures.sum(keepdims=True)[None]
 
     def conjugate(self, alpha: Vec) -> float:
@@ -123,7 +135,7 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
             p = p / train.weights
             # An average of feasible duals may exceed the weight by a rounding error.
             p = np.where(p <= 1 + 4 * np.finfo(train.weights.dtype).eps, np.minimum(p, 1), p)
-        return -float(np.mean(apply_weights(train, _entropy(p)))) if ((p >= 0) & (p <= 1)).all() else math.inf
+        return -float(np.mean(apply_weights(train, _compute_entropy(p)))) if ((p >= 0) & (p <= 1)).all() else math.inf
 
     def dual_step(self, row: int, alpha: float, z: float, q: float) -> float:
         """Return the new dual y v p of one row with the weight v.
@@ -133,7 +145,7 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         train = self.parts.train
         y = float(train.y[row])
         weight = 1.0 if train.weights is None else float(train.weights[row])
-        return y * weight * _root(q * y * alpha - y * z, q * weight)
+        return y * weight * _solve_dual_step(q * y * alpha - y * z, q * weight)
 
     def dual_steps(self, alpha: Vec, z: Vec, q: float) -> Vec:
         """Return the new duals (m,) after a ``dual_step`` on every row."""
@@ -141,54 +153,60 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         y = train.y
         offsets = y * (q * alpha - z)
         curvatures = [q] * len(y) if train.weights is None else (q * train.weights).tolist()
-        return apply_weights(train, y * np.fromiter(map(_root, offsets.tolist(), curvatures), y.dtype, len(y)))
+        return apply_weights(
+            train, y * np.fromiter(map(_solve_dual_step, offsets.tolist(), curvatures), y.dtype, len(y))
+        )
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the probabilities of ``models`` (m, d), averaged with the weights ``shares`` (m,)."""
 
         def average_probabilities(part: Part) -> Mat:
-            class_0_probabilities = weighted_sum(shares, [_sigmoids(part.x @ w) for w in models])
+            class_0_probabilities = compute_weighted_sum(
+                shares, [_compute_error_probabilities(part.x @ w) for w in models]
+            )
             return np.stack((class_0_probabilities, 1 - class_0_probabilities), axis=1)
 
         train, held_out, test = (part._replace(y=np.stack((part.y < 0, part.y > 0), axis=1)) for part in self.parts[:3])
-        return report_classes(Parts(train, held_out, test, None), average_probabilities)
+        return report_class_metrics(Parts(train, held_out, test, None), average_probabilities)
 
-    def _predicted(self, part: Part, w: Vec) -> Mat:
-        return two_classes(probabilities(np.column_stack((np.zeros(len(part.y)), part.x @ w)))[:, 1])
+    def _predict(self, part: Part, w: Vec) -> Mat:
+        return stack_binary_probabilities(
+            compute_probabilities(np.column_stack((np.zeros(len(part.y)), part.x @ w)))[:, 1]
+        )
 
-    def _slopes(self, part: Part, w: Vec) -> Mat:
-        return apply_weights(part, -part.y * _sigmoids(part.y * (part.x @ w)))
+    def _differentiate_loss(self, part: Part, w: Vec) -> Mat:
+        return apply_weights(part, -part.y * _compute_error_probabilities(part.y * (part.x @ w)))
 
-    def _row_losses(self, part: Part, w: Vec) -> Vec:
+    def _compute_row_losses(self, part: Part, w: Vec) -> Vec:
         return apply_weights(part, np.logaddexp(0.0, -part.y * (part.x @ w)))
 
-    def _bend(self, w: Vec) -> Vec:
+    def _compute_scaled_curvatures(self, w: Vec) -> Vec:
         """Return the second derivative (m,) of each row's loss with respect to its score, divided by the row count."""
         train = self.parts.train
-        s = _sigmoids(train.y * (train.x @ w))
+        s = _compute_error_probabilities(train.y * (train.x @ w))
         return apply_weights(train, s * (1 - s) / len(train.y))
 
 
-def _sigmoids(margin: Vec) -> Vec:
+def _compute_error_probabilities(margin: Vec) -> Vec:
     """Return sigmoid(-margin), (m,), the probability of the wrong label, without overflow."""
     error_probabilities: Vec = np.exp(-np.logaddexp(0.0, margin))
     return error_probabilities
 
 
-def _root(offset: float, q: float) -> float:
+def _solve_dual_step(offset: float, q: float) -> float:
     """Return sigmoid(s), where s solves s + q sigmoid(s) = ``offset``.
 
     The root is found by Newton steps, with bisection whenever a step leaves the bracketing interval.
     """
     low, high = offset - q, offset
     s = min(max(0.0, low), high)
-    for _ in range(_STEPS):
+    for _ in range(_MAX_NEWTON_STEPS):
         p = _sigmoid(s)
         residual = s + q * p - offset
         low, high = (s, high) if residual < 0 else (low, s)
         next_s = s - residual / (1 + q * p * (1 - p))
         next_s = next_s if low <= next_s <= high else (low + high) / 2
-        if abs(next_s - s) <= _CLOSE * (1 + abs(s)):
+        if abs(next_s - s) <= _NEWTON_TOLERANCE * (1 + abs(s)):
             return _sigmoid(next_s)
         s = next_s
     return _sigmoid(s)
@@ -198,7 +216,7 @@ def _sigmoid(s: float) -> float:
     return 1 / (1 + math.exp(-s)) if s >= 0 else math.exp(s) / (1 + math.exp(s))
 
 
-def _entropy(p: Vec) -> Vec:
+def _compute_entropy(p: Vec) -> Vec:
     """Return the binary entropy -p log p - (1 - p) log(1 - p), (m,), which is 0 for p = 0 and p = 1."""
     complement = 1 - p
     return -(p * np.log(np.maximum(p, _TINY)) + complement * np.log(np.maximum(complement, _TINY)))

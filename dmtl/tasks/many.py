@@ -8,14 +8,14 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.errors import ConfigError, unknown
+from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset, Origin
-from dmtl.tasks._row_values import refuse_unused
+from dmtl.tasks._row_values import refuse_unused_row_values
 from dmtl.tasks.hinge import Hinge
 from dmtl.tasks.least_squares import LeastSquares
 from dmtl.tasks.logistic import Logistic
-from dmtl.tasks.rows import Rescalable, check_settings
+from dmtl.tasks.rows import Rescalable, check_task_settings
 
 __all__ = ["Many"]
 
@@ -55,28 +55,30 @@ class Many(Rescalable):
     """whether a constant 1 is the last feature of each task"""
 
     def __post_init__(self) -> None:
-        check_settings("many", self.l2, self.batch)
+        check_task_settings("many", self.l2, self.batch)
         if self.inner not in INNER:
-            raise unknown("inner task of 'many':", self.inner, INNER)
+            raise make_unknown_name_error("inner task of 'many':", self.inner, INNER)
 
     def build(self, data: Dataset) -> Any:
         """Return the task of a rank with these ``data``."""
-        refuse_unused("many", data.weights is not None, data.exposure is not None)
+        refuse_unused_row_values("many", data.weights is not None, data.exposure is not None)
         inner_settings = INNER[self.inner](self.l2, self.batch, bias=False)
         try:
-            return inner_settings.build(self._in_blocks(data))
+            return inner_settings.build(self._expand_dataset(data))
         except ConfigError as error:
             raise ConfigError(str(error).replace(f"task {self.inner!r}", "task 'many'")) from None
 
-    def _in_blocks(self, data: Dataset) -> Dataset:
+    def _expand_dataset(self, data: Dataset) -> Dataset:
         """Return the data with one block of features per natural task, and with interleaved training rows."""
-        origin = data.origin or Origin(_single(data.y), _single(data.held_y), _single(data.test_y), 1)
-        x = self._blocks(data.x, origin.train, origin.tasks)
-        held_x = self._blocks(data.held_x, origin.held, origin.tasks)
-        test_x = self._blocks(data.test_x, origin.test, origin.tasks)
-        return _in_turn(replace(data, x=x, held_x=held_x, test_x=test_x, truth=None), origin)
+        origin = data.origin or Origin(
+            _assign_single_task(data.y), _assign_single_task(data.held_y), _assign_single_task(data.test_y), 1
+        )
+        x = self._expand_rows(data.x, origin.train, origin.tasks)
+        held_x = self._expand_rows(data.held_x, origin.held, origin.tasks)
+        test_x = self._expand_rows(data.test_x, origin.test, origin.tasks)
+        return _interleave_tasks(replace(data, x=x, held_x=held_x, test_x=test_x, truth=None), origin)
 
-    def _blocks(self, x: Mat, task_indices: Numbers, task_count: int) -> Mat:
+    def _expand_rows(self, x: Mat, task_indices: Numbers, task_count: int) -> Mat:
         """Return the rows (m, tasks q) with the features of each in the block of its task, and 0 elsewhere."""
         rows = np.concatenate([x, np.ones((len(x), int(self.bias)), x.dtype)], axis=1)
         blocks = np.zeros((len(x), task_count, rows.shape[1]), rows.dtype)
@@ -84,12 +86,12 @@ class Many(Rescalable):
         return blocks.reshape(len(x), task_count * rows.shape[1])
 
 
-def _single(y: Vec) -> Numbers:
+def _assign_single_task(y: Vec) -> Numbers:
     """Return the task index 0 for each row, for data that have no natural tasks."""
     return np.zeros(len(y), np.int64)
 
 
-def _in_turn(data: Dataset, origin: Origin) -> Dataset:
+def _interleave_tasks(data: Dataset, origin: Origin) -> Dataset:
     """Reorder the training rows so that the tasks alternate."""
     task_indices = origin.train
     index_in_task = np.empty(len(task_indices), np.int64)

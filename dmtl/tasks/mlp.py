@@ -13,16 +13,16 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Layer
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.tasks._classes import class_metrics, cross_entropies, one_hot, probabilities
+from dmtl.tasks._classes import compute_class_metrics, compute_cross_entropies, compute_probabilities, one_hot
 from dmtl.tasks.rows import (
     NetworkTask,
     Part,
     Rescalable,
     RidgeSettings,
-    check_settings,
-    prepare,
-    report,
-    weighted_sum,
+    check_task_settings,
+    compute_weighted_sum,
+    prepare_parts,
+    report_metrics,
 )
 
 __all__ = ["MLP", "MLPTask"]
@@ -56,7 +56,7 @@ class MLP(RidgeSettings, Rescalable):
     centred: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
-        check_settings("mlp", self.l2, self.batch)
+        check_task_settings("mlp", self.l2, self.batch)
         if self.activation not in get_args(Activation):
             raise ConfigError(f"'mlp' has activation={self.activation!r}. It is relu or tanh.")
         if not all(width.isdecimal() and int(width) > 0 for width in self.hidden.split("x")):
@@ -70,7 +70,7 @@ class MLP(RidgeSettings, Rescalable):
         def encode(y: Vec) -> Mat:
             return one_hot(y, data.classes) if data.classes else y[:, None]
 
-        parts = prepare("mlp", data, False, encode)
+        parts = prepare_parts("mlp", data, False, encode)
         hidden_widths = tuple(int(width) for width in self.hidden.split("x"))
         return MLPTask(
             self, parts, (data.x.shape[1], *hidden_widths, data.classes or 1), data.classes, _groups=data.split_groups
@@ -121,7 +121,7 @@ class MLPTask(NetworkTask):
 
     def surprise(self, w: Vec) -> tuple[float, float]:
         """Return the mean training loss, and the training error rate or, for regression, mean squared error."""
-        loss = self._mean_loss(self.parts.train, w)
+        loss = self._compute_mean_loss(self.parts.train, w)
         if not self.classes:
             return loss, 2 * loss * self.parts.unit**2
         scores = self._forward(self.parts.train.x, w).scores
@@ -129,27 +129,31 @@ class MLPTask(NetworkTask):
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the predictions of ``models`` (m, d), averaged with the weights ``shares`` (m,)."""
-        prediction, y = self._mean_prediction(self.parts.train, models, shares), self.parts.train.y
-        loss = class_metrics(prediction, y)["loss"] if self.classes else float(np.mean((prediction - y) ** 2)) / 2
-        return report(self.parts, loss, lambda part: self._evaluate_blend(part, models, shares))
+        prediction, y = self._average_predictions(self.parts.train, models, shares), self.parts.train.y
+        loss = (
+            compute_class_metrics(prediction, y)["loss"] if self.classes else float(np.mean((prediction - y) ** 2)) / 2
+        )
+        return report_metrics(self.parts, loss, lambda part: self._evaluate_blend(part, models, shares))
 
-    def _matrices(self, w: Vec) -> list[Mat]:
+    def _split_into_matrices(self, w: Vec) -> list[Mat]:
         return [w[layer.where].reshape(layer.shape) for layer in self.layers.values()]
 
     def _forward(self, x: Mat, w: Vec) -> Pass:
-        inputs, matrices = [x], self._matrices(w)
+        inputs, matrices = [x], self._split_into_matrices(w)
         for matrix in matrices[:-1]:
             z = inputs[-1] @ matrix[:-1] + matrix[-1]
             inputs.append(np.maximum(z, 0) if self.settings.activation == "relu" else np.tanh(z))
         return Pass(tuple(inputs), inputs[-1] @ matrices[-1][:-1] + matrices[-1][-1])
 
-    def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None) -> Vec:
+    def _compute_gradient(
+        self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None
+    ) -> Vec:
         """Return the gradient (d,) by back-propagation, with each row's term multiplied by its ``weights`` (m,)."""
         inputs, scores = self._forward(part.x, w)
-        delta = (probabilities(scores) if self.classes else scores) - part.y
+        delta = (compute_probabilities(scores) if self.classes else scores) - part.y
         # The factor has the data's own type, because single precision would otherwise become double.
         delta *= (1 / len(delta) if weights is None else weights[:, None] / len(delta)) * np.ones((), delta.dtype)
-        gradient, matrices = w * self.settings.l2, self._matrices(w)
+        gradient, matrices = w * self.settings.l2, self._split_into_matrices(w)
         slices = [layer.where for layer in self.layers.values()]
         for index in reversed(range(len(matrices))):
             h, layer_slice = inputs[index], slices[index]
@@ -161,29 +165,29 @@ class MLPTask(NetworkTask):
                 delta = (delta @ matrices[index][:-1].T) * activation_slope
         return gradient
 
-    def _row_losses(self, part: Part, w: Vec) -> Vec:
+    def _compute_row_losses(self, part: Part, w: Vec) -> Vec:
         scores = self._forward(part.x, w).scores
         if not self.classes:
             residual: Vec = scores[:, 0] - part.y[:, 0]
             return residual * residual / 2
-        return cross_entropies(scores, part.y)
+        return compute_cross_entropies(scores, part.y)
 
-    def _predicted(self, part: Part, w: Vec) -> Mat:
-        predictions = self._mean_prediction(part, w[None], np.ones(1))
+    def _predict(self, part: Part, w: Vec) -> Mat:
+        predictions = self._average_predictions(part, w[None], np.ones(1))
         return predictions if self.classes else predictions[:, 0]
 
-    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+    def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         return self._evaluate_blend(part, w[None], np.ones(1))
 
-    def _mean_prediction(self, part: Part, models: Mat, shares: Vec) -> Mat:
+    def _average_predictions(self, part: Part, models: Mat, shares: Vec) -> Mat:
         """Return the weighted mean (rows, outputs) of the probabilities or numbers that the ``models`` predict."""
         scores = [self._forward(part.x, w).scores for w in models]
-        return weighted_sum(shares, [probabilities(z) for z in scores] if self.classes else scores)
+        return compute_weighted_sum(shares, [compute_probabilities(z) for z in scores] if self.classes else scores)
 
     def _evaluate_blend(self, part: Part, models: Mat, shares: Vec) -> Mapping[str, float]:
         """Return the metrics of the mean prediction on some rows."""
-        prediction, y = self._mean_prediction(part, models, shares), part.y
+        prediction, y = self._average_predictions(part, models, shares), part.y
         if self.classes:
-            return class_metrics(prediction, y)
+            return compute_class_metrics(prediction, y)
         mse, variance = float(np.mean((prediction - y) ** 2)), float(np.var(y))
         return {"rmse": mse**0.5, **({"r2": 1 - mse / variance} if variance > 0 else {})}

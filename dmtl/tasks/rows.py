@@ -26,9 +26,9 @@ from dmtl.core.task import Halving, TaskSettings, Weighted, Windowed
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data._repeats import count_repeats
 from dmtl.data.pool import Dataset, RowValues
-from dmtl.data.sparse import entries, is_sparse, with_ones
+from dmtl.data.sparse import append_ones_column, get_stored_entries, is_sparse
 from dmtl.data.split import draw_held_out
-from dmtl.tasks._row_values import checked_values, refuse_unused
+from dmtl.tasks._row_values import refuse_unused_row_values, validate_row_values
 
 __all__ = [
     "NetworkTask",
@@ -39,20 +39,20 @@ __all__ = [
     "RidgeTask",
     "RowTask",
     "Targets",
-    "batch_rows",
-    "check_settings",
-    "draw",
-    "misfit",
-    "prepare",
-    "report",
-    "weighted_sum",
+    "check_task_settings",
+    "compute_weighted_sum",
+    "draw_batch",
+    "draw_batch_indices",
+    "make_wrong_data_error",
+    "prepare_parts",
+    "report_metrics",
 ]
 
 Targets = NDArray[np.floating[Any]]
 """Encoded targets: numbers or signs (m,), or one-hot rows (m, classes)."""
 _SAMPLED_ROWS = 32
 """The size of the fixed sample of training rows on which a neural network compares models."""
-_MOST_DECIDING_ROWS = 500
+_MAX_HELD_OUT_ROWS = 500
 """The maximum number of training rows that a neural network holds out, as they are evaluated in every round."""
 
 
@@ -91,7 +91,7 @@ def select_rows(part: Part, rows: Any) -> Part:
     return type(part)._make(None if column is None else column[rows] for column in part)
 
 
-def in_double_precision(part: Part) -> Part:
+def to_double_precision(part: Part) -> Part:
     """Return the same rows in double precision."""
     return type(part)._make(None if column is None else column.astype(np.float64, copy=False) for column in part)
 
@@ -190,11 +190,11 @@ class RowTask(Windowed):
 
     def held_out_losses(self, models: Mat) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on each held-out row, without the ridge."""
-        return self._losses(self.parts.held_out, models)
+        return self._compute_model_losses(self.parts.held_out, models)
 
     def test_losses(self, w: Vec) -> Vec:
         """Return the loss of ``w`` (d,) on each test row, without the ridge."""
-        return self._row_losses(self.parts.test, w) if len(self.parts.test.y) else np.zeros(0)
+        return self._compute_row_losses(self.parts.test, w) if len(self.parts.test.y) else np.zeros(0)
 
     def window(self, first: int, last: int) -> Self:
         """Return the task with only the training rows ``first`` to ``last - 1``.
@@ -207,42 +207,42 @@ class RowTask(Windowed):
 
     def evaluate(self, w: Vec) -> dict[str, float]:
         """Return the training loss at ``w`` (d,), and the metrics on the held-out and test rows."""
-        return report(self.parts, self.loss(w), lambda part: self._metrics(part, w))
+        return report_metrics(self.parts, self.loss(w), lambda part: self._compute_metrics(part, w))
 
     def predictions(self, w: Vec) -> Mat:
         """Return the predictions of ``w`` (d,) for the test rows: numbers (t,), or class probabilities (t, classes)."""
-        predictions, level, unit = self._predicted(self.parts.test, w), self.parts.level, self.parts.unit
+        predictions, level, unit = self._predict(self.parts.test, w), self.parts.level, self.parts.unit
         return predictions if (level, unit) == (0, 1) else level + unit * predictions.astype(np.float64)
 
-    def _predicted(self, part: Part, w: Vec) -> Mat:
+    def _predict(self, part: Part, w: Vec) -> Mat:
         """Return the predictions for some rows."""
         raise ConfigError(f"{type(self).__name__} does not say how it predicts. Give it a method predictions(w).")
 
     @abstractmethod
-    def _row_losses(self, part: Part, w: Vec) -> Vec:
+    def _compute_row_losses(self, part: Part, w: Vec) -> Vec:
         """Return the loss (m,) of each row times its weight, without the ridge."""
 
     @abstractmethod
-    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+    def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         """Return the metrics on some rows, by name."""
 
-    def _mean_loss(self, part: Part, w: Vec) -> float:
+    def _compute_mean_loss(self, part: Part, w: Vec) -> float:
         """Return the mean loss of some rows, without the ridge."""
-        return number(np.mean(self._row_losses(part, w)))
+        return number(np.mean(self._compute_row_losses(part, w)))
 
-    def _reported_loss(self, part: Part, w: Vec) -> float:
+    def _compute_reported_loss(self, part: Part, w: Vec) -> float:
         """Return the weighted mean of the rows' losses.
 
-        This divides by the sum of the weights, whereas ``_mean_loss`` divides by the number of rows.
+        This divides by the sum of the weights, whereas ``_compute_mean_loss`` divides by the number of rows.
         """
-        loss = self._mean_loss(part, w)
+        loss = self._compute_mean_loss(part, w)
         return loss if part.weights is None else loss / number(np.mean(part.weights))
 
-    def _losses(self, part: Part, models: Mat) -> Mat:
+    def _compute_model_losses(self, part: Part, models: Mat) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on some rows, with infinity in place of NaN."""
         array_prototype: Any = models if type(cast(Any, models)) is Batched else None
         with np.errstate(all="ignore"):  # A malicious model may overflow.
-            losses = np.array([self._row_losses(part, w) for w in models], np.float64, like=array_prototype)
+            losses = np.array([self._compute_row_losses(part, w) for w in models], np.float64, like=array_prototype)
         losses = losses.reshape(len(models), len(part.y))
         losses[np.isnan(losses)] = np.inf
         return losses
@@ -263,21 +263,21 @@ class RidgeTask(RowTask, Halving):
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
         """Return the loss f at ``w`` (d,), on a mini-batch if ``rng`` is given."""
-        part = draw(self.parts.train, self.settings.batch, rng)
+        part = draw_batch(self.parts.train, self.settings.batch, rng)
         ridge = self.settings.l2 * number(w @ w) if self.ridges is None else number(w @ (self.ridges * w))
-        return self._mean_loss(part, w) + ridge / 2
+        return self._compute_mean_loss(part, w) + ridge / 2
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) of f at ``w``, on a mini-batch if ``rng`` is given."""
-        return self._gradient(draw(self.parts.train, self.settings.batch, rng), w, rng)
+        return self._compute_gradient(draw_batch(self.parts.train, self.settings.batch, rng), w, rng)
 
     @abstractmethod
-    def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None) -> Vec:
+    def _compute_gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) of f on some rows. ``rng`` is for random layers such as dropout."""
 
     def row_losses(self, models: Mat) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on each training row, without the ridge."""
-        return self._losses(self.parts.train, models)
+        return self._compute_model_losses(self.parts.train, models)
 
     def half_grads(self, pair: Mat, rng: np.random.Generator | None = None) -> Mat:
         """Return the gradients (2, d) of ``pair[0]`` on half 0 of the training rows and of ``pair[1]`` on half 1.
@@ -286,16 +286,16 @@ class RidgeTask(RowTask, Halving):
         """
         gradients = np.zeros_like(pair)
         for half_index, w in enumerate(pair):
-            rows = self._half(half_index)
+            rows = self._select_half(half_index)
             if len(rows.y):
-                gradients[half_index] = self._gradient(draw(rows, self.settings.batch, rng), w, rng)
+                gradients[half_index] = self._compute_gradient(draw_batch(rows, self.settings.batch, rng), w, rng)
         return gradients
 
     def half_losses(self, models: Mat, which: int) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on each row of half 0 or 1."""
-        return self._losses(self._half(which), models)
+        return self._compute_model_losses(self._select_half(which), models)
 
-    def _half(self, half_index: int) -> Part:
+    def _select_half(self, half_index: int) -> Part:
         """Return half 0 or 1 of the training rows. Both halves are empty if either would have fewer than two rows."""
         y = self.parts.train.y
         is_in_second_half = self.parts.half
@@ -328,7 +328,7 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
             non_target_rows = select_rows(test, test.y[:, 0] == 0 if test.y.ndim == 2 else test.y != 0)
             if len(non_target_rows.y):
                 metrics["backdoor_success"] = (
-                    1 - self._metrics(_add_trigger(non_target_rows, self._trigger), w)["error"]
+                    1 - self._compute_metrics(_add_trigger(non_target_rows, self._trigger), w)["error"]
                 )
         return metrics
 
@@ -357,15 +357,15 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
     def _plant_trigger(self, value: float) -> Self:
         return replace(self, parts=self.parts._replace(train=_add_trigger(self.parts.train, value)))
 
-    def _watch_trigger(self, value: float) -> Self:
+    def _add_trigger_metric(self, value: float) -> Self:
         return replace(self, _trigger=value)
 
     def _sample_losses(self, models: Mat) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on a few training rows, which are always the same."""
-        return self._losses(self._sample, models)
+        return self._compute_model_losses(self._balanced_sample, models)
 
     @cached_property
-    def _sample(self) -> Part:
+    def _balanced_sample(self) -> Part:
         """Evenly spread training rows, with equally many of each class, so that a rare class counts too."""
         labels = self._list_labels()
         order = np.argsort(labels, kind="stable")
@@ -390,7 +390,7 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
             train = self.parts.train
             held_out = self.parts.held_out
             if not self.held_out_rows:
-                is_held_out = self._choose_rows(min(round(share * self.training_rows), _MOST_DECIDING_ROWS), by_groups)
+                is_held_out = self._choose_rows(min(round(share * self.training_rows), _MAX_HELD_OUT_ROWS), by_groups)
                 held_out = select_rows(train, np.flatnonzero(is_held_out))
                 train = select_rows(train, np.flatnonzero(~is_held_out))
             tasks = [replace(self, parts=self.parts._replace(train=part, half=None)) for part in (train, held_out)]
@@ -410,15 +410,19 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
 
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, with each row's term multiplied by its entry of ``weights`` (m,)."""
-        rows, row_weights = _weighted_rows(weights, batch_rows(self.training_rows, self.settings.batch, rng))
+        rows, row_weights = _drop_zero_weights(
+            weights, draw_batch_indices(self.training_rows, self.settings.batch, rng)
+        )
         return (
-            self._gradient(select_rows(self.parts.train, rows), w, rng, row_weights)
+            self._compute_gradient(select_rows(self.parts.train, rows), w, rng, row_weights)
             if len(row_weights)
             else w * self.settings.l2
         )
 
     @abstractmethod
-    def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None) -> Vec:
+    def _compute_gradient(
+        self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None
+    ) -> Vec:
         """Return the gradient (d,) of f on some rows, with each row's term multiplied by its ``weights`` (m,)."""
 
 
@@ -432,7 +436,7 @@ def _add_trigger(part: Part, value: float) -> Part:
     return Part(x, y)
 
 
-def check_settings(task: str, l2: float, batch: int) -> None:
+def check_task_settings(task: str, l2: float, batch: int) -> None:
     """Raise ConfigError unless ``l2`` is finite and at least 0, and ``batch`` is at least 0."""
     if not (math.isfinite(l2) and l2 >= 0):
         raise ConfigError(f"'{task}' has l2={l2}. l2 is the weight of the ridge, a finite number of at least 0.")
@@ -440,7 +444,7 @@ def check_settings(task: str, l2: float, batch: int) -> None:
         raise ConfigError(f"'{task}' has batch={batch}. batch is a number of rows, at least 1, or 0 for all rows.")
 
 
-def misfit(task: str, expected_targets: str, classes: int) -> ConfigError:
+def make_wrong_data_error(task: str, expected_targets: str, classes: int) -> ConfigError:
     """Return the error for data whose targets do not suit the ``task``, with advice on what to use instead."""
     if classes == 0:
         return ConfigError(
@@ -450,7 +454,7 @@ def misfit(task: str, expected_targets: str, classes: int) -> ConfigError:
     return ConfigError(f"task '{task}' is for {expected_targets}; the data have {classes}. {advice}")
 
 
-def prepare(
+def prepare_parts(
     task: str,
     data: Dataset,
     bias: bool,
@@ -463,13 +467,13 @@ def prepare(
 
     Raises ConfigError if the data have weights or an exposure that the task does not support.
     """
-    refuse_unused(
+    refuse_unused_row_values(
         task, data.weights is not None and not takes_weights, data.exposure is not None and not takes_exposure
     )
     dtype = np.dtype(np.float32 if data.x.dtype == np.float32 else np.float64)
 
     def make_part(x: Mat, y: Vec) -> Part:
-        rows = with_ones(x, dtype) if bias else x.astype(dtype, copy=False)
+        rows = append_ones_column(x, dtype) if bias else x.astype(dtype, copy=False)
         return Part(
             rows if is_sparse(rows) or rows.flags.c_contiguous else np.ascontiguousarray(rows), encode(y).astype(dtype)
         )
@@ -482,7 +486,7 @@ def prepare(
     parts = Parts(train, held_out, test, data.half, data.level, data.unit, count_repeats(data.y, data.split_groups))
     if 0 in parts.train.x.shape:
         raise ConfigError(f"task '{task}' needs a training row and a parameter; x has the shape {data.x.shape}.")
-    if not all(np.isfinite(entries(array)).all() for rows in parts[:3] for array in rows):
+    if not all(np.isfinite(get_stored_entries(array)).all() for rows in parts[:3] for array in rows):
         raise ConfigError(f"task '{task}' needs finite numbers; the data have NaN or infinity. Drop or fill them.")
     return parts if data.weights is None and data.exposure is None else _attach_row_values(task, parts, data)
 
@@ -495,7 +499,7 @@ def _attach_row_values(task: str, parts: Parts, data: Dataset) -> Parts:
         if values is None:
             return None, None, None
         pairs = zip(values, parts[:3], strict=True)
-        return [checked_values(task, name, column, len(part.y), dtype, allow_zero) for column, part in pairs]
+        return [validate_row_values(task, name, column, len(part.y), dtype, allow_zero) for column, part in pairs]
 
     weights = validate_columns("weight", data.weights, allow_zero=True)
     exposures = validate_columns("exposure", data.exposure, allow_zero=False)
@@ -515,25 +519,25 @@ def _attach_row_values(task: str, parts: Parts, data: Dataset) -> Parts:
     return parts._replace(train=train, held_out=held_out, test=test, half=half)
 
 
-def draw(part: Part, size: int, rng: np.random.Generator | None) -> Part:
+def draw_batch(part: Part, size: int, rng: np.random.Generator | None) -> Part:
     """Return a mini-batch of ``size`` distinct rows, in their original order.
 
     Without ``rng``, or if ``size`` is 0 or covers all rows, the part itself is returned without a copy.
     """
     if rng is None:
         return part
-    rows = batch_rows(part.y.shape[0], size, rng)  # Unlike ``len``, a shape may differ between batched tasks.
+    rows = draw_batch_indices(part.y.shape[0], size, rng)  # Unlike ``len``, a shape may differ between batched tasks.
     return part if isinstance(rows, slice) else select_rows(part, rows)
 
 
-def batch_rows(count: int, size: int, rng: np.random.Generator | None) -> NDArray[np.int64] | slice:
+def draw_batch_indices(count: int, size: int, rng: np.random.Generator | None) -> NDArray[np.int64] | slice:
     """Return the sorted indices of a mini-batch of ``size`` out of ``count`` rows, or a slice of all rows."""
     if rng is None or not 0 < size < count:
         return slice(None)
     return np.sort(rng.choice(count, size, replace=False, shuffle=False))
 
 
-def _weighted_rows(weights: Vec, rows: NDArray[np.int64] | slice) -> tuple[NDArray[np.int64] | slice, Vec]:
+def _drop_zero_weights(weights: Vec, rows: NDArray[np.int64] | slice) -> tuple[NDArray[np.int64] | slice, Vec]:
     """Return the subset of ``rows`` whose weight is not 0, and the rescaled weights of that subset.
 
     The weights are multiplied by the share of the rows that remain, so that a mean over the subset equals the mean over
@@ -546,7 +550,7 @@ def _weighted_rows(weights: Vec, rows: NDArray[np.int64] | slice) -> tuple[NDArr
     return nonzero_rows, weights[nonzero_rows] * weights.dtype.type(len(nonzero_rows) / len(row_weights))
 
 
-def weighted_sum(shares: Vec, predictions: Sequence[Mat]) -> Mat:
+def compute_weighted_sum(shares: Vec, predictions: Sequence[Mat]) -> Mat:
     """Return the sum of ``predictions`` times ``shares`` (m,), added in the order of the models."""
     total: Mat = np.zeros_like(predictions[0])
     for share, prediction in zip(shares, predictions, strict=True):
@@ -554,7 +558,7 @@ def weighted_sum(shares: Vec, predictions: Sequence[Mat]) -> Mat:
     return total
 
 
-def report(parts: Parts, train_loss: float, measure: Callable[[Part], Mapping[str, float]]) -> dict[str, float]:
+def report_metrics(parts: Parts, train_loss: float, measure: Callable[[Part], Mapping[str, float]]) -> dict[str, float]:
     """Return ``train_loss`` together with the metrics that ``measure`` computes on the held-out and test rows.
 
     A part without rows or without weight is left out. An RMSE is converted to the user's units.

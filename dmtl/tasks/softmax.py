@@ -9,16 +9,25 @@ from typing import ClassVar
 import numpy as np
 
 from dmtl.core._batched.values import each
-from dmtl.core._newton import conjugate_gradients, proximal_point
+from dmtl.core._newton import find_proximal_point, solve_by_conjugate_gradients
 from dmtl.core._observations import Observations
 from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.data.sparse import gram, is_sparse
-from dmtl.tasks._classes import cross_entropies, one_hot, probabilities, report_classes
+from dmtl.data.sparse import compute_weighted_gram, is_sparse
+from dmtl.tasks._classes import compute_cross_entropies, compute_probabilities, one_hot, report_class_metrics
 from dmtl.tasks._evidence import ClassTask, check_ridge
-from dmtl.tasks.linear import scale_rows, top_eigenvalue
-from dmtl.tasks.rows import Part, RidgeSettings, apply_weights, average_rows, draw, misfit, prepare, weighted_sum
+from dmtl.tasks.linear import compute_top_eigenvalue, scale_rows
+from dmtl.tasks.rows import (
+    Part,
+    RidgeSettings,
+    apply_weights,
+    average_rows,
+    compute_weighted_sum,
+    draw_batch,
+    make_wrong_data_error,
+    prepare_parts,
+)
 
 __all__ = ["Softmax", "SoftmaxTask"]
 
@@ -56,11 +65,11 @@ class Softmax(RidgeSettings):
     def build(self, data: Dataset) -> SoftmaxTask:
         """Return the task of a rank with these ``data``."""
         if data.classes < 2:
-            raise misfit("softmax", "two or more classes", data.classes)
+            raise make_wrong_data_error("softmax", "two or more classes", data.classes)
         if isinstance(self.l2, str):
             return replace(self, l2=0.0).build(data).by_evidence()
-        parts = prepare("softmax", data, self.bias, lambda y: each(one_hot, y, data.classes), takes_weights=True)
-        return SoftmaxTask(self, parts, top_eigenvalue(scale_rows(parts.train)) / 2 + self.l2)
+        parts = prepare_parts("softmax", data, self.bias, lambda y: each(one_hot, y, data.classes), takes_weights=True)
+        return SoftmaxTask(self, parts, compute_top_eigenvalue(scale_rows(parts.train)) / 2 + self.l2)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -77,7 +86,7 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         """Return the losses (m,) of ``models`` (m, d), all on the same rows."""
         if is_sparse(self.parts.train.x):  # SciPy has no product with a stack of matrices.
             return ClassTask.losses(self, models, rng)
-        part = draw(self.parts.train, self.settings.batch, rng)
+        part = draw_batch(self.parts.train, self.settings.batch, rng)
         z = np.matmul(part.x, models.reshape(len(models), part.x.shape[1], -1))
         z -= z.max(axis=2, keepdims=True)
         row_losses = np.log(np.exp(z).sum(axis=2)) - (z * part.y).sum(axis=2)
@@ -92,12 +101,12 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
     def curvature(self, w: Vec) -> Mat:
         """Return the Hessian (d, d), with the blocks X'diag(P_a ([a = b] - P_b))X/m for the classes a and b."""
         x = self.parts.train.x
-        class_probabilities = probabilities(_scores(x.astype(np.float64, copy=False), w))
+        class_probabilities = compute_probabilities(_compute_scores(x.astype(np.float64, copy=False), w))
         (rows, q), classes = x.shape, class_probabilities.shape[1]
         blocks = np.empty((q, classes, q, classes))
         for a in range(classes):
             for b in range(classes):
-                blocks[:, a, :, b] = gram(
+                blocks[:, a, :, b] = compute_weighted_gram(
                     x,
                     apply_weights(
                         self.parts.train, class_probabilities[:, a] * ((a == b) - class_probabilities[:, b]) / rows
@@ -110,34 +119,36 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
         """Return the projected Hessian B'HB (r, r) for the ``basis`` B, without forming H, which may need gigabytes."""
-        multiply_hessian = self._product(w)
+        multiply_hessian = self._make_hessian_product(w)
         projected_hessian: Mat = basis.T @ np.stack([multiply_hessian(column) for column in basis.T], axis=1)
-        return projected_hessian + self._ridge_on(basis)
+        return projected_hessian + self._project_ridge(basis)
 
     def prox(self, v: Vec, rho: float) -> Vec:
         """Return argmin_w f(w) + rho/2 |w - v|^2, (d,), by Newton steps from ``v``; rho > 0."""
-        return proximal_point(self, self._solver(rho), v, rho)
+        return find_proximal_point(self, self._make_newton_solver(rho), v, rho)
 
-    def _solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
+    def _make_newton_solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
         ridge = self._l2 + rho
 
         def solve(model: Vec, gradient: Vec) -> Vec:
-            multiply_hessian = self._product(model)
-            return conjugate_gradients(lambda s: multiply_hessian(s) + ridge * s, gradient, tolerance=1e-3)
+            multiply_hessian = self._make_hessian_product(model)
+            return solve_by_conjugate_gradients(lambda s: multiply_hessian(s) + ridge * s, gradient, tolerance=1e-3)
 
         return solve
 
-    def _observations(self, keeps_sparse: bool = False) -> Observations:
-        return self._training_observations("categorical", keeps_sparse, self.parts.train.y.argmax(axis=1))
+    def _get_observations(self, keeps_sparse: bool = False) -> Observations:
+        return self._make_observations("categorical", keeps_sparse, self.parts.train.y.argmax(axis=1))
 
     def _compute_misfits(self, models: Mat) -> Vec:
         train = self.parts.train
         weights_by_feature = models.reshape(len(models), train.x.shape[1], -1).swapaxes(0, 1)
-        scores = np.hsplit(_scores(train.x, weights_by_feature.ravel()), len(models))
-        return np.array([apply_weights(train, cross_entropies(model_scores, train.y)).sum() for model_scores in scores])
+        scores = np.hsplit(_compute_scores(train.x, weights_by_feature.ravel()), len(models))
+        return np.array(
+            [apply_weights(train, compute_cross_entropies(model_scores, train.y)).sum() for model_scores in scores]
+        )
 
-    def _bends(self, w: Vec) -> tuple[Vec, Mat]:
-        class_probabilities = probabilities(_scores(self.parts.train.x, w))
+    def _compute_curvatures(self, w: Vec) -> tuple[Vec, Mat]:
+        class_probabilities = compute_probabilities(_compute_scores(self.parts.train.x, w))
         weighted_probabilities = apply_weights(self.parts.train, class_probabilities)
         return (weighted_probabilities * (1 - class_probabilities)).sum(axis=1), np.diag(
             weighted_probabilities.sum(axis=0)
@@ -147,39 +158,39 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         """Return the metrics of the probabilities of ``models`` (m, d), averaged with the weights ``shares`` (m,)."""
 
         def average_probabilities(part: Part) -> Mat:
-            return weighted_sum(shares, [probabilities(_scores(part.x, w)) for w in models])
+            return compute_weighted_sum(shares, [compute_probabilities(_compute_scores(part.x, w)) for w in models])
 
-        return report_classes(self.parts, average_probabilities)
+        return report_class_metrics(self.parts, average_probabilities)
 
-    def _product(self, w: Vec) -> Callable[[Vec], Vec]:
+    def _make_hessian_product(self, w: Vec) -> Callable[[Vec], Vec]:
         """Return a function that multiplies a vector (d,) by the Hessian at ``w``, without the ridge."""
         train = self.parts.train
         x = train.x
-        class_probabilities = probabilities(_scores(x, w))
+        class_probabilities = compute_probabilities(_compute_scores(x, w))
 
         def multiply_hessian(s: Vec) -> Vec:
-            probability_changes = class_probabilities * _scores(x, s)
+            probability_changes = class_probabilities * _compute_scores(x, s)
             probability_changes -= class_probabilities * probability_changes.sum(axis=1, keepdims=True)
             hessian_product: Vec = (x.T @ apply_weights(train, probability_changes)).ravel() / len(class_probabilities)
             return hessian_product
 
         return multiply_hessian
 
-    def _predicted(self, part: Part, w: Vec) -> Mat:
-        return probabilities(_scores(part.x, w))
+    def _predict(self, part: Part, w: Vec) -> Mat:
+        return compute_probabilities(_compute_scores(part.x, w))
 
-    def _slopes(self, part: Part, w: Vec) -> Mat:
-        return apply_weights(part, probabilities(_scores(part.x, w)) - part.y)
+    def _differentiate_loss(self, part: Part, w: Vec) -> Mat:
+        return apply_weights(part, compute_probabilities(_compute_scores(part.x, w)) - part.y)
 
-    def _row_losses(self, part: Part, w: Vec) -> Vec:
-        return apply_weights(part, cross_entropies(_scores(part.x, w), part.y))
+    def _compute_row_losses(self, part: Part, w: Vec) -> Vec:
+        return apply_weights(part, compute_cross_entropies(_compute_scores(part.x, w), part.y))
 
-    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        is_misclassified = _scores(part.x, w).argmax(axis=1) != part.y.argmax(axis=1)
-        return {"error": average_rows(part, is_misclassified), "loss": self._reported_loss(part, w)}
+    def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+        is_misclassified = _compute_scores(part.x, w).argmax(axis=1) != part.y.argmax(axis=1)
+        return {"error": average_rows(part, is_misclassified), "loss": self._compute_reported_loss(part, w)}
 
 
-def _scores(x: Mat, w: Vec) -> Mat:
+def _compute_scores(x: Mat, w: Vec) -> Mat:
     """Return the scores X W (m, classes) in column-major order, which makes sums over classes several times faster."""
     scores: Mat = (w.reshape(x.shape[1], -1).T @ x.T).T
     return scores

@@ -14,24 +14,24 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Layer
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.places import named
-from dmtl.tasks._classes import labels
-from dmtl.tasks._torch_model import Criterion, TorchModel, criterion, device_of, import_torch, threads
+from dmtl.places import load_object
+from dmtl.tasks._classes import check_labels
+from dmtl.tasks._torch_model import Criterion, TorchModel, choose_device, import_torch, make_criterion, set_threads
 from dmtl.tasks.rows import (
     NetworkTask,
     Part,
     Parts,
     Rescalable,
     RidgeSettings,
-    check_settings,
-    draw,
-    prepare,
-    report,
+    check_task_settings,
+    draw_batch,
+    prepare_parts,
+    report_metrics,
 )
 
 __all__ = ["Torch", "TorchTask", "build_module_task"]
 
-TRIED = 4
+CHECK_ROWS = 4
 """The number of rows on which a module is checked before round 0."""
 
 
@@ -76,7 +76,7 @@ class Torch(RidgeSettings, Rescalable):
     """threads of PyTorch in each process; another number may change the last bits"""
 
     def __post_init__(self) -> None:
-        check_settings("torch", self.l2, self.batch)
+        check_task_settings("torch", self.l2, self.batch)
         if not re.fullmatch(r"auto|cpu|cuda(:\d+)?", self.device):
             raise ConfigError(f"'torch' has device={self.device!r}. Allowed: auto, cpu, cuda, cuda:0, cuda:1 ..")
         if self.threads < 1:
@@ -90,14 +90,14 @@ class Torch(RidgeSettings, Rescalable):
 
     def on(self, place: int) -> Torch:
         """Return the settings for the rank with the index ``place`` on its machine. Ranks take the GPUs in turn."""
-        return replace(self, device=device_of(self.device, place))
+        return replace(self, device=choose_device(self.device, place))
 
     def build(self, data: Dataset) -> TorchTask:
         """Return the task of a rank with these ``data``."""
         import_torch()
-        return build_module_task(self, "torch", named(self.module, "the module of 'torch'"), data)
+        return build_module_task(self, "torch", load_object(self.module, "the module of 'torch'"), data)
 
-    def _criterion(self, classes: int) -> Criterion:
+    def _make_criterion(self, classes: int) -> Criterion:
         name = self.loss or ("cross-entropy" if classes else "mse")
         if name == "cross-entropy" and classes < 2:
             raise ConfigError(
@@ -105,11 +105,11 @@ class Torch(RidgeSettings, Rescalable):
                 f"{classes or 'numbers'}. Use loss=mse."
             )
         if ":" not in name:
-            return criterion(name, None)
-        custom_loss = named(name, "the loss of 'torch'")
+            return make_criterion(name, None)
+        custom_loss = load_object(name, "the loss of 'torch'")
         if not callable(custom_loss):
             raise ConfigError(f"the loss of 'torch' {name!r} is no function.")
-        return criterion(repr(name), custom_loss)
+        return make_criterion(repr(name), custom_loss)
 
 
 @dataclass(frozen=True, eq=False)
@@ -120,7 +120,7 @@ class TorchTask(NetworkTask):
     criterion: Criterion
     classes: int
     _last_loss: list[Any] = field(default_factory=list, init=False, repr=False)
-    """A cache of the rows, the parameters and the result of the last call of ``_mean_loss``."""
+    """A cache of the rows, the parameters and the result of the last call of ``_compute_mean_loss``."""
 
     @property
     def dim(self) -> int:
@@ -143,41 +143,45 @@ class TorchTask(NetworkTask):
         with super().sample_rows(count, seed, keeps_training) as sampled_task:
             # BatchNorm would otherwise pass over all training rows.
             self.network.reference = sampled_task.parts.train.x
-            self.network.forget()
+            self.network.invalidate_statistics()
             try:
                 yield sampled_task
             finally:
                 self.network.reference = reference
-                self.network.forget()
+                self.network.invalidate_statistics()
 
     def start(self, rng: np.random.Generator) -> Vec:
         """Return the module's own initial parameters."""
-        return self.network.start(_seed(rng))
+        return self.network.start(_draw_seed(rng))
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
         """Return the loss f(w). With ``rng``, it is computed on a mini-batch and with dropout."""
         if rng is None:
             return super().loss(w)
-        part = draw(self.parts.train, self.settings.batch, rng)
-        return self.network.value(self.criterion, w, *part, _seed(rng)) + self.settings.l2 / 2 * float(w @ w)
+        part = draw_batch(self.parts.train, self.settings.batch, rng)
+        return self.network.compute_loss(self.criterion, w, *part, _draw_seed(rng)) + self.settings.l2 / 2 * float(
+            w @ w
+        )
 
     def statistics(self, w: Vec) -> Vec:
         """Return the means and variances of the BatchNorm layers at ``w``."""
-        return self.network.measured(w)
+        return self.network.compute_norm_statistics(w)
 
     def with_statistics(self, found: Vec) -> TorchTask:
         """Fix the means and variances of BatchNorm to a result of ``statistics``, and return this same task."""
         self.network.statistics = found
-        self.network.forget()
+        self.network.invalidate_statistics()
         self._last_loss.clear()
         return self
 
     def surprise(self, w: Vec) -> tuple[float, float]:
         """Return the mean training loss, and the training error rate or, for regression, mean squared error."""
         part = self.parts.train
-        outputs = self.network.outputs(w, part.x)
-        metrics = self._of_outputs(part, outputs)
-        return self._mean(outputs, part), metrics.get("error", (metrics.get("rmse", 0.0) * self.parts.unit) ** 2)
+        outputs = self.network.compute_outputs(w, part.x)
+        metrics = self._evaluate_outputs(part, outputs)
+        return self._apply_criterion(outputs, part), metrics.get(
+            "error", (metrics.get("rmse", 0.0) * self.parts.unit) ** 2
+        )
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the predictions of ``models`` (m, d), averaged with the weights ``shares`` (m,).
@@ -186,45 +190,47 @@ class TorchTask(NetworkTask):
         """
 
         def average_outputs(part: Part) -> Any:
-            return self.network.blended(models, shares, part.x, bool(self.classes))
+            return self.network.blend_outputs(models, shares, part.x, bool(self.classes))
 
         train = self.parts.train
-        return report(
+        return report_metrics(
             self.parts,
-            self._mean(average_outputs(train), train),
-            lambda part: self._of_outputs(part, average_outputs(part)),
+            self._apply_criterion(average_outputs(train), train),
+            lambda part: self._evaluate_outputs(part, average_outputs(part)),
         )
 
-    def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None) -> Vec:
+    def _compute_gradient(
+        self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None
+    ) -> Vec:
         """Return the gradient (d,), with each row's term times its ``weights`` (m,). ``rng`` enables dropout."""
-        seed = None if rng is None else _seed(rng)
+        seed = None if rng is None else _draw_seed(rng)
         return self.network.gradient(self.criterion, w, *part, self.settings.l2, weights, seed)
 
-    def _mean(self, outputs: Mat, part: Part) -> float:
+    def _apply_criterion(self, outputs: Mat, part: Part) -> float:
         return float(self.criterion.mean(outputs, part.y))
 
-    def _mean_loss(self, part: Part, w: Vec) -> float:
+    def _compute_mean_loss(self, part: Part, w: Vec) -> float:
         # An evaluation asks for the training loss twice: by itself, and among the metrics.
         cache = self._last_loss
         if not (cache and cache[0] is part and np.array_equal(cache[1], w)):
-            cache[:] = part, np.array(w), self._mean(self.network.outputs(w, part.x), part)
+            cache[:] = part, np.array(w), self._apply_criterion(self.network.compute_outputs(w, part.x), part)
         return float(cache[2])
 
-    def _row_losses(self, part: Part, w: Vec) -> Vec:
+    def _compute_row_losses(self, part: Part, w: Vec) -> Vec:
         if not len(part.y):
             return np.zeros(0)
-        losses: Vec = self.criterion.rows(self.network.outputs(w, part.x), part.y).cpu().numpy()
+        losses: Vec = self.criterion.rows(self.network.compute_outputs(w, part.x), part.y).cpu().numpy()
         return losses
 
-    def _predicted(self, part: Part, w: Vec) -> Mat:
-        outputs = self.network.outputs(w, part.x)
+    def _predict(self, part: Part, w: Vec) -> Mat:
+        outputs = self.network.compute_outputs(w, part.x)
         predictions: Mat = (outputs.softmax(1) if self.classes else outputs).cpu().numpy()
         return predictions
 
-    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        return self._of_outputs(part, self.network.outputs(w, part.x))
+    def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+        return self._evaluate_outputs(part, self.network.compute_outputs(w, part.x))
 
-    def _of_outputs(self, part: Part, outputs: Any) -> dict[str, float]:
+    def _evaluate_outputs(self, part: Part, outputs: Any) -> dict[str, float]:
         """Return the metrics of the module's outputs on some rows."""
         y: Any = part.y
         metrics = {}
@@ -233,25 +239,25 @@ class TorchTask(NetworkTask):
         if not self.classes and outputs.shape == y.shape:
             mse, variance = float(((outputs - y) ** 2).mean()), float(y.var(correction=0))
             metrics |= {"rmse": mse**0.5, **({"r2": 1 - mse / variance} if variance > 0 else {})}
-        return metrics if self.criterion.name == "mse" else {**metrics, "loss": self._mean(outputs, part)}
+        return metrics if self.criterion.name == "mse" else {**metrics, "loss": self._apply_criterion(outputs, part)}
 
 
 def build_module_task(settings: Torch, name: str, make_module: Callable[..., Any], data: Dataset) -> TorchTask:
     """Return the task for the module that ``make_module`` builds. Error messages call the task ``name``."""
-    device = device_of(settings.device)
-    threads(settings.threads)
-    loss = settings._criterion(data.classes)
-    parts = prepare(name, data, False, lambda y: labels(y, data.classes) if data.classes else y)
+    device = choose_device(settings.device)
+    set_threads(settings.threads)
+    loss = settings._make_criterion(data.classes)
+    parts = prepare_parts(name, data, False, lambda y: check_labels(y, data.classes) if data.classes else y)
     sizes = {"features": data.x.shape[1], "classes": data.classes}
     uses_bfloat16 = settings.precision == "bfloat16"
     network = TorchModel(f"module {settings.module or name!r}", make_module, sizes, device, uses_bfloat16)
     has_labels = bool(data.classes)
     train, held_out, test = (Part(*network.rows(part.x, part.y, has_labels)) for part in parts[:3])
     network.reference = train.x
-    network.check(loss, train.x[:TRIED], train.y[:TRIED], data.classes)
+    network.check(loss, train.x[:CHECK_ROWS], train.y[:CHECK_ROWS], data.classes)
     parts = Parts(train, held_out, test, *parts[3:])
     return TorchTask(settings, parts, network, loss, data.classes, _groups=data.split_groups)
 
 
-def _seed(rng: np.random.Generator) -> int:
+def _draw_seed(rng: np.random.Generator) -> int:
     return int(rng.integers(2**63))

@@ -12,7 +12,7 @@ import re
 import unicodedata
 from collections.abc import Callable, Iterator
 
-from dmtl.cli._docstrings import WRITTEN
+from dmtl.cli._docstrings import SOURCE_LINE_WIDTH
 
 __all__ = ["blocks", "html", "inline", "is_reference", "link"]
 
@@ -89,7 +89,7 @@ def blocks(text: str) -> Iterator[tuple[str, str]]:
 
 def _begins(line: str, before: str) -> bool:
     """Whether a line begins a paragraph: with its label, or because the last sentence ended where there was room."""
-    room = len(before) + 1 + len(line.split()[0]) <= WRITTEN
+    room = len(before) + 1 + len(line.split()[0]) <= SOURCE_LINE_WIDTH
     return before.endswith((".", ":", ";", ".)")) and bool(room or _LABEL.match(line))
 
 

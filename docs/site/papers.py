@@ -9,12 +9,12 @@ from pathlib import Path
 from textwrap import fill
 
 import dmtl
-from dmtl.cli._docstrings import Page, read
-from dmtl.cli.show import example
-from dmtl.experiment._aliases import ABSENT, ALIASES
-from dmtl.experiment.families import is_variant
-from dmtl.experiment.registry import names
-from dmtl.experiment.settings import gathered
+from dmtl.cli._docstrings import Page, read_page
+from dmtl.cli.show import format_example
+from dmtl.experiment._aliases import ALIASES, MISSING_COMPONENTS
+from dmtl.experiment.families import is_screened_variant
+from dmtl.experiment.registry import list_component_names
+from dmtl.experiment.settings import merge_options
 
 HERE = Path(__file__).parent
 INTRODUCTION = """\
@@ -86,7 +86,7 @@ def judge_defence(method: str) -> str:
     for screen, defence in (("average", "built in"), ("median", "screen"), ("auto", "auto")):
         for model in ({}, {"data": "synthetic:classes=2"}, {"data": "synthetic:classes=2", "task": "mlp"}):
             try:
-                plan = dmtl.plan(dmtl.load(gathered(settings | model | {"screen": screen})))
+                plan = dmtl.plan(dmtl.load(merge_options(settings | model | {"screen": screen})))
             except dmtl.DmtlError:
                 continue
             if not plan.weakness:
@@ -98,7 +98,7 @@ def judge_defence(method: str) -> str:
 def judge_fidelity(page: Page) -> str:
     """Return how near a method is to its paper, by what its description says."""
     if parent := re.search(r"Update: as in '([\w-]+)'", page.doc):
-        return judge_fidelity(read("algorithm", parent[1]))
+        return judge_fidelity(read_page("algorithm", parent[1]))
     if re.search(r"is\s+a\s+reconstruction", page.doc):
         return "reconstructed"
     return "adapted" if re.search(r"Differences\s+from\s+the\s+papers?:\s+(?!none)", page.doc) else "exact"
@@ -106,11 +106,13 @@ def judge_fidelity(page: Page) -> str:
 
 def list_rows() -> Iterator[tuple[str, str, str, str]]:
     """Yield the cells of each method that has a paper."""
-    for method in (*names("algorithm"), *FORMS):
-        page = read("algorithm", method.partition(":")[0])
+    for method in (*list_component_names("algorithm"), *FORMS):
+        page = read_page("algorithm", method.partition(":")[0])
         if "\nOurs." not in page.doc and (paper := cite(page, FORMS.get(method, ""))):
-            runnable = method if method in FORMS else example(page).split()[-1]
-            variant = "; variant if screened" * is_variant({"name": method.partition(":")[0], "screened": True})
+            runnable = method if method in FORMS else format_example(page).split()[-1]
+            variant = "; variant if screened" * is_screened_variant(
+                {"name": method.partition(":")[0], "screened": True}
+            )
             yield paper, f"`{method}`", judge_defence(runnable), judge_fidelity(page) + variant
 
 
@@ -121,7 +123,7 @@ def write_other_names() -> str:
         kind = "loss" if alias.kind == "task" else alias.kind
         screen = f" with `{alias.screen}`" if alias.screen else ""
         rows.append(f"|{', '.join(alias.names.split())}|{kind}|`{alias.component}`{screen}|{alias.difference}|")
-    absent = ", ".join(name for alias in ABSENT for name in alias.names.split())
+    absent = ", ".join(name for alias in MISSING_COMPONENTS for name in alias.names.split())
     return OTHER_NAMES.format(rows="\n".join(rows), absent=fill(absent, 119))
 
 

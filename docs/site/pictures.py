@@ -15,12 +15,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 import dmtl
-from dmtl.attacks.omniscient import Knowledge, informed
+from dmtl.attacks.omniscient import Knowledge, bind_knowledge
 from dmtl.core.errors import DmtlError
-from dmtl.core.mailbox import inbox_of
+from dmtl.core.mailbox import make_inbox
 from dmtl.core.types import View
 from dmtl.data import Dataset
-from dmtl.experiment.registry import find
+from dmtl.experiment.registry import find_component
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.tasks import LeastSquares
@@ -132,7 +132,7 @@ def _view(rank: int, others: Iterable[int], colluders: tuple[int, ...], round: i
 
 
 def _screen(name: str) -> tuple[str, str]:
-    component = find("screen", name)
+    component = find_component("screen", name)
     screen = component(**component.example)
     rng = np.random.default_rng(2)
     x = rng.normal(size=(26, 2))
@@ -158,19 +158,19 @@ def _screen(name: str) -> tuple[str, str]:
 
 
 def _attack(name: str) -> tuple[str, str]:
-    component = find("attack", name)
+    component = find_component("attack", name)
     graph = nx.complete_graph(9)
     honest = np.concatenate([[OWN], HONEST, [[0.0, 0.25], [0.25, 0.05]]])
     tasks = _tasks()[0]
-    method, screen = find("algorithm", "diffusion")(), find("screen", "average")()
+    method, screen = find_component("algorithm", "diffusion")(), find_component("screen", "average")()
     knowledge = Knowledge(2, Topology(graph, metropolis(graph)), method, screen, (7, 8), lambda rank: tasks[rank % 8])
-    attack = informed(component(**component.example), knowledge)
+    attack = bind_knowledge(component(**component.example), knowledge)
     drawn, plane = 0, Plane(np.concatenate([honest * 1.8, honest * -1.2]))
     for rank in (7, 8):
         view = _view(rank, (other for other in range(9) if other != rank), (7, 8), 1)
         received = np.concatenate([np.zeros((1, 1, 2)), honest[list(view.sources), None]])
         outbox = np.tile(honest[rank], (len(view.targets), 1, 1))
-        inbox = inbox_of(received, np.zeros(len(view.sources), int))
+        inbox = make_inbox(received, np.zeros(len(view.sources), int))
         memory = attack.init(tasks[0], view)
         for round in range(2):
             sent, memory = attack(outbox, inbox, memory, tasks[0], view._replace(round=round))
@@ -198,7 +198,7 @@ CIRCLES = ("ring", "complete", "exponential", "small-world")
 def _topology(name: str) -> tuple[str, str]:
     if name == "file":
         return "", ""
-    component = find("topology", name)
+    component = find_component("topology", name)
     graph = component(**component.example).graph(16, 0)
     where = nx.circular_layout(graph) if name in CIRCLES else nx.kamada_kawai_layout(nx.Graph(graph))
     plane = Plane(np.array(list(where.values())))

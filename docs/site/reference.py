@@ -15,12 +15,12 @@ import notation
 from pictures import picture
 
 import dmtl
-from dmtl.cli._docstrings import Page, Setting, read
+from dmtl.cli._docstrings import Page, Setting, read_page
 from dmtl.cli.main import cli
-from dmtl.cli.show import example, properties
-from dmtl.experiment.families import families, is_recommended
-from dmtl.experiment.registry import FOLDERS, kinds, names, where
-from dmtl.network.generators.files import bundled_sources
+from dmtl.cli.show import format_example, list_properties
+from dmtl.experiment.families import is_recommended, list_families
+from dmtl.experiment.registry import FOLDERS, get_import_path, list_component_kinds, list_component_names
+from dmtl.network.generators.files import read_bundled_sources
 
 __all__ = ["pages"]
 
@@ -77,10 +77,10 @@ _cited = set[str]()
 
 def pages() -> Iterator[tuple[str, str]]:
     """Yield the name and text of every page."""
-    kinds_first = [*KINDS, *(kind for kind in kinds() if kind not in KINDS)]
+    kinds_first = [*KINDS, *(kind for kind in list_component_kinds() if kind not in KINDS)]
     yield "reference/index.rst", _index(kinds_first)
     for kind in kinds_first:
-        kind_pages = [read(kind, name) for name in names(kind)]
+        kind_pages = [read_page(kind, name) for name in list_component_names(kind)]
         if kind in SEPARATE:
             yield f"reference/{kind}/index.rst", _listing(kind, kind_pages)
             for page in kind_pages:
@@ -139,10 +139,10 @@ def _listing(kind: str, kind_pages: Sequence[Page]) -> str:
     title, text = _about(kind)
     by_name = {page.name: page for page in kind_pages}
     parts = [_heading(title, "=") + text, ""]
-    ordered = [by_name[name] for family in families(kind) for name in family.members]
+    ordered = [by_name[name] for family in list_families(kind) for name in family.members]
     if first := [f":ref:`{page.name} <{_label(page)}>`" for page in ordered if is_recommended(kind, page.name)]:
         parts.append(f"Recommended: {', '.join(first)}. :doc:`/start` helps to choose.\n")
-    for family in families(kind):
+    for family in list_families(kind):
         parts += [_heading(family.name.capitalize(), "-") + f"{family.about[:1].upper()}{family.about[1:]}.\n"]
         for page in map(by_name.__getitem__, family.members):
             term = f":ref:`{page.name} <{_label(page)}>`" + " **recommended**" * is_recommended(kind, page.name)
@@ -159,7 +159,7 @@ def _link(kind: str) -> Any:
     order = [kind, *KINDS]
 
     def label(name: str) -> str:
-        return next((f"{each}-{name}" for each in order if name in names(each)), "")
+        return next((f"{each}-{name}" for each in order if name in list_component_names(each)), "")
 
     return label
 
@@ -176,7 +176,7 @@ def _describe_component(page: Page, line: str) -> str:
     ]
     if page.settings:
         parts += [".. rubric:: Settings\n", *(_setting(setting, link) for setting in page.settings)]
-    parts += [".. rubric:: Use\n", f".. code-block:: console\n\n   {example(page)}\n", _in_python(page)]
+    parts += [".. rubric:: Use\n", f".. code-block:: console\n\n   {format_example(page)}\n", _in_python(page)]
     parts += [_entry(name.capitalize(), text) for name, text in _facts(page)]
     return "\n".join([*parts, ""])
 
@@ -246,9 +246,9 @@ def _facts(page: Page) -> Iterator[tuple[str, str]]:
     """Yield what is known of a component beside its docstring."""
     if page.kind == "algorithm" and (sizes := _message_sizes(page.name)):
         yield "message size", sizes
-    for name, text in properties(page):
+    for name, text in list_properties(page):
         yield name, notation.inline("; ".join(text.splitlines()), formulas=False)
-    yield "source code", f":code:`{where(page.kind, page.name).replace(':', '.')}`"
+    yield "source code", f":code:`{get_import_path(page.kind, page.name).replace(':', '.')}`"
 
 
 def _message_sizes(name: str) -> str:
@@ -270,7 +270,7 @@ def _files(kind: str) -> str:
     """Return the graphs that come with the package."""
     if kind != "topology":
         return ""
-    sources = bundled_sources().items()
+    sources = read_bundled_sources().items()
     rows = [_entry(f":code:`file:{name}`", notation.inline(text, formulas=False)) for name, text in sources]
     return "\n".join([_heading("Graphs that come with dmtl", "-"), *rows])
 
@@ -298,8 +298,8 @@ def _python() -> str:
 def _packages() -> Iterator[str]:
     """Yield the packages of components with their classes, which lead to the pages of the components."""
     by_package: dict[str, list[str]] = {}
-    for kind in kinds():
-        for name in names(kind):
+    for kind in list_component_kinds():
+        for name in list_component_names(kind):
             package, component = _public_import(kind, name)
             by_package.setdefault(package, []).append(f":ref:`{component} <{kind}-{name}>`")
     for package, components in sorted(by_package.items()):
@@ -308,7 +308,7 @@ def _packages() -> Iterator[str]:
 
 def _public_import(kind: str, name: str) -> tuple[str, str]:
     """Return the public package that offers a component, and the component's name there."""
-    module, _, attribute = where(kind, name).partition(":")
+    module, _, attribute = get_import_path(kind, name).partition(":")
     packages = [f"dmtl.{folder}" for folder in FOLDERS if module.startswith(f"dmtl.{folder}.")]
     return max(packages, key=len, default=module), attribute
 

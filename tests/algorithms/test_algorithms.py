@@ -12,7 +12,7 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.gradient_tracking import GradientTracking
 from dmtl.algorithms.one_model.pdmm import PDMM
 from dmtl.core.errors import ConfigError, DivergedError
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, Quadratic, joint, network, quadratics
@@ -131,6 +131,6 @@ def test_a_diverged_run_ends_in_an_error_with_rank_round_and_settings():
 def test_an_error_about_a_setting_names_it_and_the_method(spec):
     name, _, settings = spec.partition(":")
     with pytest.raises(ConfigError) as caught:
-        make("algorithm", parse(spec, "--algorithm"))
+        make_from_spec("algorithm", parse_spec(spec, "--algorithm"))
     assert f"'{name}'" in str(caught.value)
     assert settings.split(",")[-1].split("=")[0] in str(caught.value)

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest, Least
-from dmtl.algorithms.consensus.graph_info import GraphInfo, graph_info
-from dmtl.algorithms.consensus.roots import averaging_roots
+from dmtl.algorithms.consensus.graph_info import GraphInfo, make_graph_info
+from dmtl.algorithms.consensus.roots import compute_averaging_roots
 from dmtl.algorithms.consensus.tracking import Tracking
 from dmtl.core.errors import CompatibilityError
 from dmtl.network.spectrum import Laplacian
@@ -38,7 +38,7 @@ def exchanged(graph: nx.Graph, states: list, *arguments, field: str = "x", each=
     for k, state in enumerate(states):
         near = sorted(graph[k])
         more = each[k] if each else arguments
-        after.append(state.updated(np.array([sent[j] for j in near]), np.ones(len(near), bool), *more))
+        after.append(state.advance(np.array([sent[j] for j in near]), np.ones(len(near), bool), *more))
     return after
 
 
@@ -48,12 +48,12 @@ def exchanged(graph: nx.Graph, states: list, *arguments, field: str = "x", each=
 )
 def test_the_average_is_exact_after_as_many_rounds_as_the_laplacian_has_nonzero_eigenvalues(graph, rounds):
     graph = nx.convert_node_labels_to_integers(graph)
-    values, roots = np.random.default_rng(0).normal(3, 2, (len(graph), 2)), graph_info(graph).roots
+    values, roots = np.random.default_rng(0).normal(3, 2, (len(graph), 2)), make_graph_info(graph).roots
     states = [Averaging(value) for value in values]
     for _ in range(rounds):
-        assert not states[0].complete(roots)
+        assert not states[0].is_complete(roots)
         states = exchanged(graph, states, roots)
-    assert states[0].complete(roots)
+    assert states[0].is_complete(roots)
     assert np.allclose([state.x for state in states], values.mean(axis=0), rtol=0, atol=1e-12)
 
 
@@ -72,21 +72,21 @@ def test_rounding_does_not_spoil_the_average_on_graphs_with_hubs_and_on_grids(gr
 
 
 def test_an_average_on_an_expander_takes_far_fewer_rounds_than_it_has_eigenvalues():
-    assert len(graph_info(nx.random_regular_graph(4, 500, seed=0)).roots) < 80
+    assert len(make_graph_info(nx.random_regular_graph(4, 500, seed=0)).roots) < 80
 
 
 @pytest.mark.parametrize(("bridge", "reason"), [(0.0, "not connected"), (1e-9, "would take")])
 def test_no_average_is_tried_across_a_missing_or_a_tiny_bridge(bridge, reason):
     path = Laplacian(4, np.array([[0, 1], [1, 2], [2, 3]]), np.array([1, bridge, 2]))
     with pytest.raises(CompatibilityError, match=reason):
-        averaging_roots(path, "float64")
+        compute_averaging_roots(path, "float64")
 
 
 @pytest.mark.parametrize(
     "graph", [nx.cycle_graph(400), nx.complete_graph(310), nx.star_graph(400), connected(400, 0)], ids=str
 )
 def test_the_bounds_for_a_large_graph_are_safe_and_near(graph):
-    info, lowest = graph_info(graph), np.linalg.eigvalsh(metropolis(graph))[0]
+    info, lowest = make_graph_info(graph), np.linalg.eigvalsh(metropolis(graph))[0]
     assert lowest - 0.02 <= info.lowest <= lowest + 1e-12
     assert 1 <= info.diameter / nx.diameter(graph) <= 2
 
@@ -94,19 +94,19 @@ def test_the_bounds_for_a_large_graph_are_safe_and_near(graph):
 def test_the_mixing_weight_of_a_link_is_the_mean_of_both_directions():
     graph = connected(12, 0)
     weights = uniform(graph)
-    info = graph_info(graph, weights)
+    info = make_graph_info(graph, weights)
     assert np.array_equal(info.mixing, (weights + weights.T)[tuple(info.edges.T)] / 2)
 
 
 def test_a_missing_message_counts_as_the_local_vector_in_an_average():
     mean = Averaging(np.array([1.0, 2.0]))
-    assert np.array_equal(mean.updated(np.full((2, 2), np.nan), np.zeros(2, bool), (3.0,)).x, mean.x)
-    after = mean.updated(np.array([[4.0, 2.0], [np.nan, 0.0]]), np.array([True, False]), (3.0, 1.0))
+    assert np.array_equal(mean.advance(np.full((2, 2), np.nan), np.zeros(2, bool), (3.0,)).x, mean.x)
+    after = mean.advance(np.array([[4.0, 2.0], [np.nan, 0.0]]), np.array([True, False]), (3.0, 1.0))
     assert np.allclose(after.x, [2.0, 2.0])
 
 
 def test_on_a_complete_graph_the_average_is_that_of_the_ranks_that_speak():
-    after = Averaging(np.array([1.0, 2.0])).updated(np.array([[4, 2], [np.nan, 0]]), np.array([True, False]), (3.0,))
+    after = Averaging(np.array([1.0, 2.0])).advance(np.array([[4, 2], [np.nan, 0]]), np.array([True, False]), (3.0,))
     assert np.allclose(after.x, [2.5, 2.0])
 
 
@@ -133,13 +133,13 @@ def test_tracking_keeps_the_sum_and_follows_the_mean_within_its_bound(n, seed):
 def test_extremes_are_those_of_all_ranks_after_as_many_rounds_as_the_diameter(n, seed):
     graph = connected(n, seed)
     values = np.random.default_rng(seed).integers(-3, 3, (n, 2)).astype(float)  # with ties
-    diameter, rounds = graph_info(graph).diameter, 0
+    diameter, rounds = make_graph_info(graph).diameter, 0
     most, least = [Largest(value) for value in values], [Least.start(row[0], k, row) for k, row in enumerate(values)]
-    while not most[0].complete(diameter):
-        assert not least[0].complete(diameter)
+    while not most[0].is_complete(diameter):
+        assert not least[0].is_complete(diameter)
         most, least, rounds = exchanged(graph, most), exchanged(graph, least), rounds + 1
     assert rounds == diameter
-    assert least[0].complete(diameter)
+    assert least[0].is_complete(diameter)
     winner = int(np.argmin(values[:, 0]))
     for large, small in zip(most, least, strict=True):
         assert np.array_equal(large.x, values.max(axis=0))
@@ -149,7 +149,7 @@ def test_extremes_are_those_of_all_ranks_after_as_many_rounds_as_the_diameter(n,
 
 def test_a_maximum_ignores_invalid_messages_and_keeps_its_precision():
     local, rows = Largest(np.zeros(3, np.float32)), np.array([[1, -1, np.nan], [-2, 3, 0]], np.float32)
-    after = local.updated(rows, np.array([False, True]))
+    after = local.advance(rows, np.array([False, True]))
     assert np.array_equal(after.x, [0, 3, 0])
     assert after.x.dtype == np.float32
-    assert np.array_equal(local.updated(rows, np.zeros(2, bool)).x, local.x)
+    assert np.array_equal(local.advance(rows, np.zeros(2, bool)).x, local.x)

@@ -7,14 +7,14 @@ import numpy as np
 import pytest
 
 from dmtl import simulate
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.gradient_tracking import GradientTracking
 from dmtl.attacks.gaussian import Gaussian
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.core.growth import Growth
 from dmtl.data import Dataset
-from dmtl.experiment.nodes import common_smoothness
+from dmtl.experiment.nodes import compute_common_smoothness
 from dmtl.network.weights import laplacian, metropolis
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares
@@ -40,8 +40,8 @@ def test_two_ranks_of_different_scale_reach_the_minimiser_of_the_sum(method):
 
 
 def test_without_trust_a_single_rank_hardly_shortens_the_steps_of_the_others():
-    assert common_smoothness([1, 2, 3, 1e12], trusted=True) == 1e12
-    assert common_smoothness([1, 2, 3, 1e12], trusted=False) <= 300
+    assert compute_common_smoothness([1, 2, 3, 1e12], is_trusted=True) == 1e12
+    assert compute_common_smoothness([1, 2, 3, 1e12], is_trusted=False) <= 300
     huge = least_squares([[1e6]], [1e6])
     run = simulate(nx.complete_graph(5), [*TWO[:1] * 4, huge], "diffusion", screen="median", rounds=3000)
     assert np.allclose(run.models, 1, atol=1e-6)
@@ -71,7 +71,7 @@ def test_gradient_tracking_reaches_the_minimiser_on_any_graph_with_any_tasks():
 def test_no_error_grows_under_the_default_step_of_gradient_tracking(graph):
     graph, rng = nx.convert_node_labels_to_integers(graph), np.random.default_rng(0)
     for weights in (metropolis(graph), laplacian(graph)):
-        method, n = GradientTracking().on_graph(graph_info(graph, weights)), len(graph)
+        method, n = GradientTracking().on_graph(make_graph_info(graph, weights)), len(graph)
         for _ in range(3):
             h = np.exp(rng.uniform(0, np.log(1000), n))
             mu = min(0.25, 1 + method.info.lowest) / h.max()

@@ -8,15 +8,15 @@ import pytest
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.core.types import Needs
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import Drawn, joint, network, quadratics
 
 PATIENT = [
     name
-    for name in names("algorithm")
-    if Needs.FRESH not in find("algorithm", name)().needs
-    and not issubclass(find("algorithm", name), CentralMethod)
+    for name in list_component_names("algorithm")
+    if Needs.FRESH not in find_component("algorithm", name)().needs
+    and not issubclass(find_component("algorithm", name), CentralMethod)
     and name != "drom"  # its regret is bounded and it has no limit
     and name not in ("auto", "empirical-bayes")  # its prior is fixed after 60 rounds, by the votes that have arrived
     and name != "mixed-model"  # Its schedule needs the delays declared; mixed_model/test_gossip.py tests that.
@@ -57,7 +57,7 @@ def test_delays_of_20_rounds_and_a_tenth_of_all_messages_lost_change_no_final_mo
     tasks, graph, drawn = quadratics(4), nx.cycle_graph(4), Drawn(seed=11, slow={2: 5.0})
 
     def models(rounds, **conditions):
-        nodes = network(graph, find("algorithm", name)(**STEADY.get(name, {})), tasks, **conditions)
+        nodes = network(graph, find_component("algorithm", name)(**STEADY.get(name, {})), tasks, **conditions)
         return np.array([state.x for state in run_nodes(nodes, rounds)])
 
     prompt, late = models(200), models(350, age=drawn.link(), reach=60)

@@ -6,29 +6,29 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.algorithms.consensus.graph_info import graph_info
-from dmtl.algorithms.lifts.find import lift_of
+from dmtl.algorithms.consensus.graph_info import make_graph_info
+from dmtl.algorithms.lifts.find import make_lift
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.one_model.dadmm import DADMM, ADMMEngine
 from dmtl.algorithms.one_model.nids import NIDS
 from dmtl.algorithms.one_model.proximal_extra import Extra, ProximalExtra
 from dmtl.algorithms.penalties.norms import Entries, Peaks, Rows
-from dmtl.algorithms.penalties.penalty import columns
+from dmtl.algorithms.penalties.penalty import sum_parts
 from dmtl.algorithms.penalties.quadratic import Mean
 from dmtl.algorithms.penalties.spectral import Clustered, LowRank, Relationship, SquaredNuclear
 from dmtl.algorithms.penalties.sums import Dirty, RobustFeatures
 from dmtl.algorithms.regularised._engines import make_lifted
-from dmtl.algorithms.regularised.central import CentralFISTA, problem
+from dmtl.algorithms.regularised.central import CentralFISTA, make_problem
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, network, quadratics
 
 GRAPH = nx.diamond_graph()
-INFO = graph_info(GRAPH)
+INFO = make_graph_info(GRAPH)
 
 
 def minimum(penalty, tasks) -> float:
     """The least objective, by the central method on one rank."""
-    here = problem(tasks, penalty, INFO)
+    here = make_problem(tasks, penalty, INFO)
     states = run_nodes(network(GRAPH, CentralFISTA(penalty), tasks), 200)
     return here.objective(states[0].model.whole.w)
 
@@ -52,14 +52,16 @@ def minimum(penalty, tasks) -> float:
 def test_a_lifted_form_reaches_the_minimum_of_the_original_problem(penalty, engine):
     tasks = quadratics(4)
     method = (
-        make_lifted(penalty, engine, INFO) if isinstance(engine, str) else Lifted(engine, lift_of(penalty, 4), INFO)
+        make_lifted(penalty, engine, INFO) if isinstance(engine, str) else Lifted(engine, make_lift(penalty, 4), INFO)
     )
-    here, least = problem(tasks, penalty, INFO), minimum(penalty, tasks)
+    here, least = make_problem(tasks, penalty, INFO), minimum(penalty, tasks)
     nodes, states = network(GRAPH, method, tasks), None
     for rounds in range(50, 2000, 50):
         states = run_nodes(nodes, rounds, states=states)
-        w = np.stack([method.column(state.model, task) for state, task in zip(states, tasks, strict=True)], axis=1)
-        assert np.allclose(columns(w, penalty.copies).T, [state.x for state in states], rtol=0, atol=1e-12)
+        w = np.stack(
+            [method.extract_column(state.model, task) for state, task in zip(states, tasks, strict=True)], axis=1
+        )
+        assert np.allclose(sum_parts(w, penalty.copies).T, [state.x for state in states], rtol=0, atol=1e-12)
         gap = (here.objective(w) - least) / least
         assert gap >= -1e-10
         if gap <= 1e-6:
@@ -121,7 +123,7 @@ def reference(graph: nx.Graph, nodes, tasks):
 def test_nids_takes_the_steps_of_the_paper():
     """v+ = v - x + W (2 x - x- - a grad s + a grad s-), all ranks at once, against the primal-dual form."""
     graph, tasks, penalty = GRAPHS["random"], quadratics(8), Rows(0.4)
-    lift, nodes = lift_of(penalty, 8), network(graph, NIDS(penalty), tasks)
+    lift, nodes = make_lift(penalty, 8), network(graph, NIDS(penalty), tasks)
     mixing, a, gradient = reference(graph, nodes, tasks)
 
     def near(w, v):
@@ -134,7 +136,7 @@ def test_nids_takes_the_steps_of_the_paper():
         v = v - z + mixing @ (2 * z - before)  # the gradient by z is 0
         before = z
         w, z = near(w - a * gradient(w), v)
-    states = run_nodes(nodes, graph_info(graph).diameter + 15)
+    states = run_nodes(nodes, make_graph_info(graph).diameter + 15)
     assert np.allclose([state.x for state in states], w, rtol=0, atol=1e-12)
     assert np.allclose([state.model.inner.z[0] for state in states], z, rtol=0, atol=1e-12)
 
@@ -149,5 +151,5 @@ def test_extra_takes_the_steps_of_the_paper():
     for _ in range(15):
         both = after + mixing @ after - (x + mixing @ x) / 2 - a * (gradient(after) - gradient(x))
         x, after = after, both
-    states = run_nodes(nodes, graph_info(graph).diameter + 16)
+    states = run_nodes(nodes, make_graph_info(graph).diameter + 16)
     assert np.allclose([state.x for state in states], after, rtol=0, atol=1e-12)

@@ -7,9 +7,9 @@ import math
 import numpy as np
 import pytest
 
-from dmtl.algorithms.lifts.find import check_lift, lift_of
-from dmtl.algorithms.lifts.matrix import clipped, pack, projected, unpack
-from dmtl.algorithms.lifts.vector import Common, perspective
+from dmtl.algorithms.lifts.find import check_lift, make_lift
+from dmtl.algorithms.lifts.matrix import pack_symmetric, project_capped_simplex, project_semidefinite, unpack_symmetric
+from dmtl.algorithms.lifts.vector import Common, prox_perspective
 from dmtl.algorithms.penalties.network import Fused
 from dmtl.algorithms.penalties.norms import Entries, Peaks, Rows
 from dmtl.algorithms.penalties.quadratic import Laplacian, Mean
@@ -29,7 +29,7 @@ PENALTIES = [
     Robust(0.4, 0.5),
     RobustFeatures(0.4, 0.5),
 ]
-LIFTS = [*(lift_of(penalty, 5) for penalty in PENALTIES), Common(Entries(0.3), 5), Common(None, 5)]
+LIFTS = [*(make_lift(penalty, 5) for penalty in PENALTIES), Common(Entries(0.3), 5), Common(None, 5)]
 
 
 def names(component: object) -> str:
@@ -39,7 +39,7 @@ def names(component: object) -> str:
 def pairs(lift, count: int, size: float = 2.0):
     """Random points (u, z)."""
     rng = np.random.default_rng(0)
-    private, shared = lift.sizes(4)
+    private, shared = lift.count_variables(4)
     for _ in range(count):
         yield size * rng.standard_normal(private), size * rng.standard_normal((lift.copies, shared))
 
@@ -49,7 +49,7 @@ def test_the_perspective_map_is_stationary_or_exactly_zero(force):
     rng = np.random.default_rng(1)
     a, b = 3 * rng.standard_normal((2, 4000))
     a[:50], b[50:100], a[100], b[100] = 0, 0, 0, 0
-    w, s = perspective(a, b, force)
+    w, s = prox_perspective(a, b, force)
     out = b > -a * a / (2 * force)
     assert not w[~out].any()
     assert not s[~out].any()
@@ -67,7 +67,7 @@ def test_no_point_of_a_grid_is_below_the_perspective_map(force):
     w, s = np.meshgrid(grid, grid[grid > 0])
     for a, b in 2 * np.random.default_rng(2).standard_normal((40, 2)):
         best = min((a * a + b * b) / 2, float((force * w**2 / (2 * s) + (w - a) ** 2 / 2 + (s - b) ** 2 / 2).min()))
-        ((x,), (y,)) = perspective(np.array([a]), np.array([b]), force)
+        ((x,), (y,)) = prox_perspective(np.array([a]), np.array([b]), force)
         value = (force * x * x / (2 * y) if y > 0 else 0.0) + ((x - a) ** 2 + (y - b) ** 2) / 2
         assert value <= best + 1e-12
 
@@ -75,8 +75,8 @@ def test_no_point_of_a_grid_is_below_the_perspective_map(force):
 def test_packed_matrices_keep_inner_products():
     rng = np.random.default_rng(3)
     one, other = (part + part.T for part in rng.standard_normal((2, 5, 5)))
-    assert math.isclose(float(pack(one) @ pack(other)), float(np.sum(one * other)))
-    assert np.allclose(unpack(pack(one)), one, rtol=1e-15)
+    assert math.isclose(float(pack_symmetric(one) @ pack_symmetric(other)), float(np.sum(one * other)))
+    assert np.allclose(unpack_symmetric(pack_symmetric(one)), one, rtol=1e-15)
 
 
 def test_a_projected_matrix_is_the_nearest_positive_semidefinite_one():
@@ -84,19 +84,19 @@ def test_a_projected_matrix_is_the_nearest_positive_semidefinite_one():
     rng = np.random.default_rng(4)
     for _ in range(50):
         u, z = rng.standard_normal(5), rng.standard_normal(10)
-        w, d = projected(u, z)
+        w, d = project_semidefinite(u, z)
         v, p = np.concatenate((u, z)), np.concatenate((w, d))
         assert abs((v - p) @ p) < 1e-12
         for column in rng.standard_normal((20, 5)):
             inside = np.concatenate((column[:4] * column[4] * math.sqrt(2), [column[4] ** 2]))
-            assert (v - p) @ np.concatenate((inside, pack(np.outer(column[:4], column[:4])))) <= 1e-12
+            assert (v - p) @ np.concatenate((inside, pack_symmetric(np.outer(column[:4], column[:4])))) <= 1e-12
 
 
 @pytest.mark.parametrize("high", [0.8, math.inf])
 def test_clipped_values_are_the_nearest_point_within_the_bounds(high):
     rng = np.random.default_rng(5)
     for values in [*(2 * rng.standard_normal((60, 6)) + 0.5), np.full(6, 1.0), np.full(6, 0.1), np.full(6, -1.0)]:
-        nearest = clipped(values, high, 1.5)
+        nearest = project_capped_simplex(values, high, 1.5)
         assert ((nearest >= 0) & (nearest <= high)).all()
         assert nearest.sum() <= 1.5 + 1e-12
         for _ in range(30):  # an obtuse angle at the nearest point of a convex set
@@ -118,12 +118,12 @@ def test_proximal_maps_are_firmly_nonexpansive(lift):
 @pytest.mark.parametrize("lift", LIFTS, ids=names)
 def test_the_lipschitz_constant_of_the_gradient_is_exact(lift):
     """With the loss 3 |w|^2 / 2 the gradient is linear, and its matrix is known from unit vectors."""
-    private, shared = lift.sizes(4)
+    private, shared = lift.count_variables(4)
     size = private + lift.copies * shared
 
     def grad(x: np.ndarray) -> np.ndarray:
         u, z = x[:private], x[private:].reshape(lift.copies, shared)
-        gu, gz = lift.grad(u, z, 3 * lift.model(u, z))
+        gu, gz = lift.grad(u, z, 3 * lift.extract_model(u, z))
         return np.concatenate((gu, gz.ravel()))
 
     matrix = np.stack([grad(row) for row in np.eye(size)], axis=1)
@@ -136,9 +136,9 @@ def test_the_lipschitz_constant_of_the_gradient_is_exact(lift):
 def test_lifts_start_at_the_model_and_keep_its_precision(lift, dtype):
     x0 = np.array([1.0, 0.0, -2.0, 0.5], dtype)
     u, z = lift.start(x0)
-    assert ((*u.shape, *z.shape)) == (lift.sizes(4)[0], lift.copies, lift.sizes(4)[1])
-    assert np.allclose(lift.model(u, z), x0)
-    column = lift.column(u, z)
+    assert ((*u.shape, *z.shape)) == (lift.count_variables(4)[0], lift.copies, lift.count_variables(4)[1])
+    assert np.allclose(lift.extract_model(u, z), x0)
+    column = lift.extract_column(u, z)
     assert np.allclose(column if len(column) == 4 else column[:4] + column[4:], x0)
     for pair in ((u, z), lift.grad(u, z, x0), lift.prox(u, z, 0.3)):
         assert all(part.dtype == dtype for part in pair)
@@ -164,7 +164,7 @@ def test_the_best_shared_variable_gives_the_penalty():
     d = (vectors * np.sqrt(values)) @ vectors.T / math.sqrt(tasks)
     s = [column @ np.linalg.solve(d, column) for column in w.T]
     assert math.isclose(0.4 / (2 * math.sqrt(tasks)) * (sum(s) + tasks * np.trace(d)), LowRank(0.4).value(w))
-    lift, relations = lift_of(SquaredNuclear(0.4), tasks), d / np.trace(d)
+    lift, relations = make_lift(SquaredNuclear(0.4), tasks), d / np.trace(d)
     s = [column @ np.linalg.solve(relations, column) for column in w.T]
     assert math.isclose(lift.cost * sum(s), SquaredNuclear(0.4).value(w))
 

@@ -7,28 +7,28 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.penalties.penalty import Gauge, Linked, Placed, Summed
 from dmtl.algorithms.penalties.spectral import Clustered, Relationship
 from dmtl.algorithms.penalties.tree import Tree
 from dmtl.core.errors import ConfigError
-from dmtl.core.strengths import absolute
-from dmtl.experiment.registry import find, names
-from dmtl.experiment.specs import make
+from dmtl.core.strengths import resolve_relative_strengths
+from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.experiment.specs import make_from_spec
 from tests.support.networks import GRAPHS
 
 T, D = 8, 5
-GRAPH = graph_info(GRAPHS["random"])
+GRAPH = make_graph_info(GRAPHS["random"])
 
 
 def known(name: str):
     """A penalty with the settings of its example, for gradients of size 1, on the edges of a graph if it needs them."""
-    component = find("penalty", name)
-    penalty = absolute(component(**component.example), np.eye(D, T))
+    component = find_component("penalty", name)
+    penalty = resolve_relative_strengths(component(**component.example), np.eye(D, T))
     return penalty.linked(GRAPH) if isinstance(penalty, Linked) else penalty
 
 
-PENALTIES = {name: known(name) for name in names("penalty")}
+PENALTIES = {name: known(name) for name in list_component_names("penalty")}
 
 
 def of(kind: type) -> list[str]:
@@ -66,7 +66,7 @@ def test_the_dual_norm_is_the_smallest_step_that_shrinks_a_matrix_to_zero(name):
 @pytest.mark.parametrize("d", [D, 12])
 def test_a_task_finds_its_column_from_one_sum(name, d):
     penalty = PENALTIES[name]
-    each = [penalty.placed(rank) if isinstance(penalty, Placed) else penalty for rank in range(T)]
+    each = [penalty.bind_rank(rank) if isinstance(penalty, Placed) else penalty for rank in range(T)]
     v = 2 * np.random.default_rng(d).standard_normal((penalty.copies * d, T))
     total = np.sum([local.summary(column) for local, column in zip(each, v.T, strict=True)], axis=0)
     assert total.shape == (penalty.length(penalty.copies * d),)
@@ -143,5 +143,5 @@ def test_a_group_with_a_rank_beyond_the_last_is_refused():
 )
 def test_an_error_about_a_setting_names_its_value(spec, named):
     with pytest.raises(ConfigError) as caught:
-        make("penalty", spec)
+        make_from_spec("penalty", spec)
     assert named in str(caught.value)

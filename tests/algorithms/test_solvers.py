@@ -12,14 +12,14 @@ from scipy.sparse import csr_array
 
 import dmtl
 from dmtl.algorithms import RMTFL, ClusteredMTL, JointSparse, Laplacian, MeanRegularised, Relationship, RobustMTL
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.wrappers.certified import CertifiedStop
 from dmtl.algorithms.wrappers.swept import Swept
 from dmtl.algorithms.wrappers.voted import Voted
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable, Smooth
 from dmtl.data import Dataset
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks import LeastSquares, Logistic, Softmax
@@ -165,10 +165,12 @@ def test_least_squares_need_one_average_for_their_mean():
 def test_newton_steps_that_overshoot_are_halved():
     # The loss of a row is nearly linear far from its boundary, and the mean starts far from all boundaries.
     tasks, graph = tasks_of("two classes"), nx.complete_graph(T)
-    method = MeanRegularised(solver="fast").on_graph(graph_info(graph))
+    method = MeanRegularised(solver="fast").on_graph(make_graph_info(graph))
     nodes = network(graph, method, tasks)
     states = [node.start() for node in nodes]
-    far = [method._at(state.model, np.full(8, 30.0), task) for state, task in zip(states, tasks, strict=True)]
+    far = [
+        method._begin_average(state.model, np.full(8, 30.0), task) for state, task in zip(states, tasks, strict=True)
+    ]
     states = [state._replace(model=model) for state, model in zip(states, far, strict=True)]
     states = run_nodes(nodes, 40, states=states)
     assert excess("two classes", "mean-regularised", 1.0, np.array([state.x for state in states])) < 1e-4
@@ -176,7 +178,7 @@ def test_newton_steps_that_overshoot_are_halved():
 
 def test_a_missing_message_leaves_the_mean_as_it_was():
     tasks, graph = tasks_of("two classes"), nx.cycle_graph(T)
-    nodes = network(graph, MeanRegularised(solver="fast").on_graph(graph_info(graph)), tasks)
+    nodes = network(graph, MeanRegularised(solver="fast").on_graph(make_graph_info(graph)), tasks)
     before = run_nodes(nodes, 4)
     lone = nodes[0].step(before[0], nodes[0].start().inbox)
     after = run_nodes(nodes, 6, states=[lone._replace(view=before[0].view), *before[1:]])
@@ -212,7 +214,7 @@ def test_a_proximal_map_is_enough_for_admm(method):
 @pytest.mark.parametrize("method", [RobustMTL(0.2, 0.15), RMTFL(0.1, 0.1), ClusteredMTL(2)], ids=repr)
 def test_admm_proves_its_gap_for_the_other_penalties_and_agrees_with_fista(method):
     tasks, graph = tasks_of("numbers", l2=0.1), nx.complete_graph(T)
-    info, runs = graph_info(graph), []
+    info, runs = make_graph_info(graph), []
     for solver in ("fast", "gradient"):
         certified = CertifiedStop(replace(method, solver=solver).on_graph(info), info, 1e-7)
         runs.append(run_nodes(network(graph, certified, tasks), 1000))
@@ -242,7 +244,7 @@ def test_where_any_task_offers_a_gradient_only_all_take_gradient_steps(method, h
     ids=lambda settings: next(iter(settings)),
 )
 def test_runs_whose_messages_or_gradients_are_not_exact_have_no_momentum(settings):
-    planned = plan(load({"algorithm": "laplacian", "ranks": 4, **settings}))
+    planned = plan(parse_config({"algorithm": "laplacian", "ranks": 4, **settings}))
     assert planned.config.algorithm["solver"] == "gradient"
     assert planned.config.stop in ("", "settled=0.01%")
 
@@ -272,7 +274,7 @@ def test_an_unknown_solver_is_refused(method):
 def tuned(method: str, sweep: bool) -> tuple[list, list]:
     """Nodes and last states of --tune on tasks for which the default strength is far too high."""
     planned = plan(
-        load({"data": "synthetic:rows=40", "ranks": 4, "algorithm": method, "tune": "auto", "tune_folds": 1})
+        parse_config({"data": "synthetic:rows=40", "ranks": 4, "algorithm": method, "tune": "auto", "tune_folds": 1})
     )
     nodes = [planned.node(rank) for rank in range(4)]
     assert isinstance(nodes[0].algorithm, Swept)

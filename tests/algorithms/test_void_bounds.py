@@ -11,9 +11,9 @@ import dmtl
 from dmtl.cli.main import cli
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Needs
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.formats.settings import completed
+from dmtl.formats.settings import fill_format_defaults
 from dmtl.runtime.simulated import run_nodes
 from tests.algorithms.test_bounded_duals import ALONE, GRAPH, TASKS
 
@@ -30,25 +30,25 @@ def void(warnings):
 @pytest.mark.parametrize("name", ["pdmm", "dadmm", "mocha"])
 def test_a_screen_brings_a_cap_and_a_stored_run_keeps_its_unbounded_duals(name):
     raw = {**ATTACKED, "data": MANY, "algorithm": {"name": name}, "screen": "median"}
-    planned = plan(load(raw))
+    planned = plan(parse_config(raw))
     assert planned.config.algorithm["cap"] == 0.1
     assert Needs.UNSCREENED not in planned.algorithm.needs
     assert not planned.warnings
-    assert plan(load(completed(raw, 2))).method.cap is None
-    assert plan(load({**raw, "screen": "average"})).method.cap is None
+    assert plan(parse_config(fill_format_defaults(raw, 2))).method.cap is None
+    assert plan(parse_config({**raw, "screen": "average"})).method.cap is None
 
 
 def test_a_certificate_is_refused_with_a_screen():
     with pytest.raises(CompatibilityError, match="leave out cap and screen"):
-        plan(load({"data": MANY, "ranks": 4, "algorithm": "mocha", "screen": "median", "stop": "gap=1"}))
+        plan(parse_config({"data": MANY, "ranks": 4, "algorithm": "mocha", "screen": "median", "stop": "gap=1"}))
 
 
 @pytest.mark.parametrize("method", ["network-lasso", "pdmm:cap=0.1", "dadmm:cap=0.1", "mocha:cap=0.1"])
 def test_the_bound_is_void_with_few_rows_and_only_beside_byzantine_ranks(method):
-    (warning,) = void(plan(load({**ATTACKED, "data": FEW, "algorithm": method})).warnings)
+    (warning,) = void(plan(parse_config({**ATTACKED, "data": FEW, "algorithm": method})).warnings)
     assert "2 of 2 neighbours" in warning
-    assert not void(plan(load({**ATTACKED, "data": MANY, "algorithm": method})).warnings)
-    assert not void(plan(load({**ATTACKED, "data": FEW, "algorithm": method, "byzantine": []})).warnings)
+    assert not void(plan(parse_config({**ATTACKED, "data": MANY, "algorithm": method})).warnings)
+    assert not void(plan(parse_config({**ATTACKED, "data": FEW, "algorithm": method, "byzantine": []})).warnings)
 
 
 def test_the_warning_has_the_numbers_of_the_bound_and_its_advice_works():
@@ -74,7 +74,7 @@ def test_check_reports_a_void_bound(capsys):
 def test_beside_byzantine_ranks_the_network_lasso_is_no_worse_than_alone():
     def error(**more):
         planned = plan(
-            load({"data": "synthetic:rows=110,features=14,tasks=10", "test": 0.9, "topology": "ring", **more})
+            parse_config({"data": "synthetic:rows=110,features=14,tasks=10", "test": 0.9, "topology": "ring", **more})
         )
         nodes = [planned.node(rank) for rank in range(10)]
         metrics = [node.task.evaluate(state.x) for node, state in zip(nodes, run_nodes(nodes, 300), strict=True)]

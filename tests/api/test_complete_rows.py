@@ -10,7 +10,7 @@ from scipy.special import expit
 import dmtl
 from dmtl.data._disclosure import Gate
 from dmtl.experiment._auto import mixed_setup
-from dmtl.experiment._row_subsets import choose_left_out
+from dmtl.experiment._row_subsets import choose_excluded_rows
 from tests.support.commands import dmtl as command
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -50,7 +50,7 @@ def test_the_effects_are_those_of_a_table_of_the_complete_rows(loss, tmp_path):
 def test_predictions_and_their_errors_are_those_of_the_filled_rows(monkeypatch):
     table = confounded()
     model = fit(table, folds=2)
-    monkeypatch.setattr(mixed_setup, "_ask_for_offers", lambda plan, design: [(True, False)] * 8)
+    monkeypatch.setattr(mixed_setup, "_gather_sharing_flags", lambda plan, design: [(True, False)] * 8)
     filled = fit(table, folds=2)
     assert np.array_equal(model.predict(table), filled.predict(table))
     assert model.summary().validation == filled.summary().validation
@@ -58,7 +58,7 @@ def test_predictions_and_their_errors_are_those_of_the_filled_rows(monkeypatch):
 
 
 def test_a_table_without_gaps_has_no_further_summary(monkeypatch):
-    monkeypatch.delattr("dmtl.experiment._row_subsets._make_complete")
+    monkeypatch.delattr("dmtl.experiment._row_subsets._make_complete_subset")
     assert fit(confounded().dropna()).summary().complete_rows is None
 
 
@@ -82,7 +82,7 @@ def test_a_summary_and_its_difference_from_what_else_is_sent_have_enough_rows_or
     counts = np.arange(rows + 2) < rows
     for incomplete in range(rows + 1):
         gaps = np.column_stack((np.arange(rows + 2) < incomplete, np.zeros(rows + 2, bool)))
-        left_out = choose_left_out(gaps, counts, np.arange(rows + 2), Gate(3), 3, np.random.default_rng(0))
+        left_out = choose_excluded_rows(gaps, counts, np.arange(rows + 2), Gate(3), 3, np.random.default_rng(0))
         expected = rows - incomplete - 3 * (0 < incomplete < 3)
         assert (left_out is None) == (expected < 9)
         if left_out:
@@ -106,7 +106,7 @@ def test_a_site_with_one_gap_keeps_that_row_and_three_others_out_of_all_its_summ
     summary = dmtl.fit(data, "y").summary()
     assert (summary.complete_rows, summary.validation.rows) == (len(table) - 4, len(table))
     config = dmtl.Config(data=f"{data},target=y,missing=mean", test=0.0, algorithm="auto:validation_folds=5")
-    whole, complete, *folds = dmtl.plan(config).node(0).algorithm.session.summarise_first(0)
+    whole, complete, *folds = dmtl.plan(config).node(0).algorithm.session.compute_first_summaries(0)
     assert whole.rows == complete.rows == 56
     assert sum(whole.rows - fold.rows for fold in folds) == 56
     assert min(whole.rows - fold.rows for fold in folds) >= 9

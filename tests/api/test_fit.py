@@ -9,7 +9,7 @@ import pytest
 import dmtl
 from dmtl.api._fitting.request import Request
 from dmtl.experiment._folds import assign_folds
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.results._model import validation
 from tests.support.commands import dmtl as command
 from tests.support.sites import draw_sites
@@ -157,7 +157,7 @@ def test_no_fold_of_a_site_has_fewer_rows_than_it_may_disclose(tmp_path):
     for site, size in sizes.items():
         table.loc[table.site == site, ["age", "dose"]][:size].to_csv(f"sites/{site}.csv", index=False)
     data = "sites,target=dose,min_count=6"
-    plan = dmtl.plan(load({"data": data, "test": 0.0, "algorithm": "local"}))
+    plan = dmtl.plan(parse_config({"data": data, "test": 0.0, "algorithm": "local"}))
     folds = assign_folds(plan, 5)
     counts = [sorted(np.unique(folds[rows][folds[rows] >= 0], return_counts=True)[1]) for rows in plan.rows]
     assert counts == [[], [], [6, 7], [6] * 5]

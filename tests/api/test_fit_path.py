@@ -27,8 +27,8 @@ def test_the_table_is_read_once(is_rating, tmp_path, monkeypatch):
         table["dose"] = 1 + np.arange(len(table)) % 5
     table.to_csv(tmp_path / "table.csv", index=False)
     calls = []
-    read = file.pooled
-    monkeypatch.setattr(file, "pooled", lambda *given, **named: calls.append(1) or read(*given, **named))
+    read = file.build_pool
+    monkeypatch.setattr(file, "build_pool", lambda *given, **named: calls.append(1) or read(*given, **named))
     assert dmtl.fit(tmp_path / "table.csv", "dose", "site", folds=2).summary().loss == "least-squares"
     assert len(calls) == 1
 
@@ -57,13 +57,13 @@ def test_the_heading_names_a_sample_of_the_tasks(monkeypatch):
 
 
 def test_too_many_tasks_are_refused_in_terms_of_the_table(monkeypatch):
-    monkeypatch.setattr(request, "MOST_RANKS", 10)
+    monkeypatch.setattr(request, "MAX_RANKS", 10)
     with pytest.raises(dmtl.ConfigError, match="has 11 tasks, and a fit can have at most 10"):
         dmtl.fit(draw_pairs(11), "y", "pair")
 
 
 def test_a_long_stage_is_named_again_and_again_in_a_log(monkeypatch):
-    monkeypatch.setattr(_stages, "SILENCE", 0.01)
+    monkeypatch.setattr(_stages, "LOG_INTERVAL", 0.01)
     lines = []
     repeated = Event()
     with _stages.Stages(True, lambda line: (lines.append(line), line.startswith("fit") and repeated.set())) as stages:

@@ -148,9 +148,9 @@ def summarise_slowly():
     """Run the command, whose summary takes until the other process has waited for longer than ``LONGEST``."""
     from dmtl.__main__ import main
     from dmtl.cli import _fit
-    from dmtl.runtime.mpi.world import world
+    from dmtl.runtime.mpi.world import start_mpi
 
-    rank = world().rank
+    rank = start_mpi().rank
     from dmtl.runtime.mpi import shutdown
 
     read_clock = shutdown.read_waiting_clock
@@ -160,7 +160,7 @@ def summarise_slowly():
         """For the thread that watches the end of rank 1, twice ``LONGEST`` pass after its first reading."""
         if not rank or threading.current_thread() is threading.main_thread():
             return read_clock()
-        readings.append(2 * shutdown.LONGEST if readings else 0.0)
+        readings.append(2 * shutdown.FINALIZE_TIMEOUT if readings else 0.0)
         if len(readings) == 3:  # The second reading has not ended the wait.
             Path("waits-1").touch()
         return readings[-1]

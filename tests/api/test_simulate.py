@@ -7,12 +7,12 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.attacks.alie import ALIE
 from dmtl.attacks.sign_flip import SignFlip
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.median import Median
@@ -49,7 +49,7 @@ def test_objects_and_strings_give_the_bits_of_nodes_made_by_hand():
 def test_the_result_is_that_of_the_same_run_from_a_configuration():
     raw = {"data": "synthetic:rows=20,features=5", "ranks": 6, "topology": "complete", "rounds": 20, "seed": 3}
     raw |= {"screen": "nnm:f=1+median", "byzantine": [{"ranks": [2], "attack": "alie"}], "compressor": "bfloat16"}
-    planned = plan(load({**raw, "link": "age=2,drop=0.1"}))
+    planned = plan(parse_config({**raw, "link": "age=2,drop=0.1"}))
     nodes = [planned.node(rank) for rank in range(6)]
     run = dmtl.simulate(
         *(planned.topology.graph, [node.task for node in nodes], "diffusion"),
@@ -78,7 +78,7 @@ def test_history_has_a_row_per_evaluation_and_a_column_per_rank():
 
 def test_methods_for_one_graph_and_central_ones_work_as_well():
     tasks, graph = quadratics(5), nx.path_graph(5)
-    rounds = 300 * len(graph_info(graph).roots)
+    rounds = 300 * len(make_graph_info(graph).roots)
     ours = dmtl.simulate(graph, tasks, "trace-norm:strength=0.1", rounds=rounds)
     theirs = dmtl.simulate(graph, tasks, "central-fista:penalty=(nuclear:strength=0.1)", rounds=300)
     assert np.allclose(ours.models, theirs.models, rtol=0, atol=1e-6)
@@ -109,7 +109,9 @@ def test_wrong_input_is_refused_and_objections_can_be_overruled():
     ],
 )
 def test_goals_and_the_screen_auto_are_those_of_a_run(method, more, settings):
-    planned = plan(load({"ranks": 4, "topology": "complete", "algorithm": method, "rounds": 100, **more, **settings}))
+    planned = plan(
+        parse_config({"ranks": 4, "topology": "complete", "algorithm": method, "rounds": 100, **more, **settings})
+    )
     nodes = [planned.node(rank) for rank in range(4)]
     states = run_nodes(nodes, 100)
     simulated = dmtl.simulate("complete", [node.task for node in nodes], method, rounds=100, **more)

@@ -25,7 +25,7 @@ POINT_TO_POINT = {"Isend", "Issend", "Irecv", "Iprobe", "Improbe"}
 def fit_and_list_calls():
     """Fit as one process of a job, and return every call on its communicators."""
     calls = []
-    duplicate = backend.duplicate
+    duplicate = backend.get_private_comm
     advance = Runner.advance
 
     def duplicate_with_trace(comm):
@@ -38,7 +38,7 @@ def fit_and_list_calls():
         assert runner.plan.algorithm.session.shares_folds
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(backend, "duplicate", duplicate_with_trace)
+        patch.setattr(backend, "get_private_comm", duplicate_with_trace)
         patch.setattr(Runner, "advance", advance_with_marks)
         dmtl.fit("table.csv", "y", "site", out="many", trace=True)
     return calls

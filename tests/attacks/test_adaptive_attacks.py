@@ -8,16 +8,16 @@ import pytest
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.attacks._neighbourhoods import Neighbourhood
-from dmtl.attacks.alie import z_max
+from dmtl.attacks.alie import compute_z_max
 from dmtl.attacks.drift import Drift
-from dmtl.attacks.line_search import LineSearch, deviation, strongest
+from dmtl.attacks.line_search import LineSearch, find_best_strength, make_deviation_measure
 from dmtl.attacks.loss_hugging import LossHugging
-from dmtl.attacks.minimisers import flattest_direction, minimiser
-from dmtl.attacks.omniscient import Knowledge, informed
+from dmtl.attacks.minimisers import find_flattest_direction, find_minimiser
+from dmtl.attacks.omniscient import Knowledge, bind_knowledge
 from dmtl.core.task import Smooth
 from dmtl.core.types import Mixed, Outbox, Screen
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
@@ -52,7 +52,7 @@ class Round:
 
     def sent(self, attack, absent=(), **changed):
         """target -> message (f, d)"""
-        attack = informed(attack, self.known)
+        attack = bind_knowledge(attack, self.known)
         outbox = np.tile(self.messages[self.view.rank], (len(self.view.targets), 1, 1))
         received = inbox(self.messages[list(self.view.sources)], absent)._replace(**changed)
         malicious, _ = attack(outbox, received, attack.init(None, self.view), None, self.view)
@@ -83,7 +83,7 @@ class Round:
         x, rest = vectors[0], vectors[1:]
         byzantine = set(near) & set(self.byzantine)
         if direction == "alie":
-            return vectors.mean(axis=0), -vectors.std(axis=0), [z_max(1 + len(near), len(byzantine))]
+            return vectors.mean(axis=0), -vectors.std(axis=0), [compute_z_max(1 + len(near), len(byzantine))]
         if direction == "ipm":
             return 0 * x, -vectors.mean(axis=0), [0.1, 0.5, 1.1]
         if direction == "dissensus":
@@ -121,10 +121,10 @@ def test_a_line_search_is_on_its_line_and_beats_the_grid_and_the_usual_strengths
 
 def test_the_golden_section_finds_a_maximum_between_two_points_of_the_grid():
     for peak in (0.0371, 0.9, 41.0, -3.3):
-        best = strongest(lambda c, peak=peak: -abs(c - peak), np.geomspace(0.01, 100, 24), (1.0,))
+        best = find_best_strength(lambda c, peak=peak: -abs(c - peak), np.geomspace(0.01, 100, 24), (1.0,))
         assert best == pytest.approx(peak, rel=1e-3)
-    assert strongest(lambda c: c, np.geomspace(0.01, 100, 16), (1.0,)) == pytest.approx(100.0)
-    assert strongest(lambda c: float(c == 0.5), np.geomspace(0.01, 100, 16), (0.5,)) == 0.5
+    assert find_best_strength(lambda c: c, np.geomspace(0.01, 100, 16), (1.0,)) == pytest.approx(100.0)
+    assert find_best_strength(lambda c: float(c == 0.5), np.geomspace(0.01, 100, 16), (0.5,)) == 0.5
 
 
 def test_against_a_plain_average_the_longest_valid_step_is_the_best():
@@ -182,7 +182,7 @@ def data(m, p, classes=0, dtype=np.float64):
 def hugging(task, attack, dtype=np.float64):
     """The message to rank 0 of three, whose task this is."""
     topology = Topology(nx.complete_graph(3), metropolis(nx.complete_graph(3)))
-    known = informed(attack, Knowledge(2, topology, Diffusion(), Average(), (2,), lambda rank: task))
+    known = bind_knowledge(attack, Knowledge(2, topology, Diffusion(), Average(), (2,), lambda rank: task))
     view = topology.view(2, 1, False, (2,))
     view = view._replace(weights=view.weights.astype(dtype))
     outbox = np.ones((2, 1, task.dim), dtype)
@@ -194,7 +194,7 @@ def test_with_a_null_space_loss_hugging_keeps_the_least_loss_at_any_distance(dty
     task = LeastSquares(l2=0.0).build(data(12, 30, dtype=dtype))
     x, y = task.parts.train
     least = float(np.square(x @ np.linalg.lstsq(x, y, rcond=None)[0] - y).mean()) / 2
-    sent, best = hugging(task, LossHugging(r=10.0), dtype), minimiser(task, dtype)
+    sent, best = hugging(task, LossHugging(r=10.0), dtype), find_minimiser(task, dtype)
     assert task.loss(sent) - least <= (1e-12 if dtype == np.float64 else 1e-3)
     assert np.linalg.norm(sent - best) == pytest.approx(10 * np.linalg.norm(best), rel=1e-3)
 
@@ -203,7 +203,7 @@ def test_with_a_null_space_loss_hugging_keeps_the_least_loss_at_any_distance(dty
     "task", [LeastSquares(l2=1e-3).build(data(12, 30)), Hinge(l2=1e-2).build(data(40, 6, classes=2))]
 )
 def test_elsewhere_loss_hugging_takes_the_longest_step_within_its_slack(task):
-    sent, best = hugging(task, LossHugging(r=1000.0, slack=0.05)), minimiser(task, float)
+    sent, best = hugging(task, LossHugging(r=1000.0, slack=0.05)), find_minimiser(task, float)
     allowed = task.loss(best) + 0.05 * (task.loss(np.zeros(task.dim)) - task.loss(best))
     assert task.loss(sent) <= allowed * (1 + 1e-12)
     assert task.loss(best + 1.01 * (sent - best)) > allowed
@@ -215,13 +215,13 @@ def test_the_minimiser_of_a_targets_loss_is_found(dtype):
     squares = LeastSquares(l2=1e-2).build(data(40, 6, dtype=dtype))
     x, y = (part.astype(float) for part in squares.parts.train)
     exact = np.linalg.solve(x.T @ x / 40 + 1e-2 * np.eye(7), x.T @ y / 40)
-    np.testing.assert_allclose(minimiser(squares, dtype), exact, rtol=1e-9 if dtype == np.float64 else 1e-3)
+    np.testing.assert_allclose(find_minimiser(squares, dtype), exact, rtol=1e-9 if dtype == np.float64 else 1e-3)
     logistic = Logistic().build(data(40, 6, classes=2, dtype=dtype))
-    best = minimiser(logistic, dtype)
+    best = find_minimiser(logistic, dtype)
     assert best.dtype == dtype
     assert np.linalg.norm(logistic.grad(best)) < (1e-8 if dtype == np.float64 else 1e-3)
     hinge = Hinge(l2=1e-2).build(data(40, 6, classes=2))
-    rng, reached = np.random.default_rng(0), minimiser(hinge, float)
+    rng, reached = np.random.default_rng(0), find_minimiser(hinge, float)
     for scale in (1.0, 0.1):
         trials = reached + scale * rng.standard_normal((100, 7))
         assert min(map(hinge.loss, trials)) > hinge.loss(reached) - 2e-3
@@ -240,11 +240,11 @@ def test_gradients_and_proximal_maps_find_the_null_space():
             return task.grad(w)
 
     x = task.parts.train.x
-    start, best = np.random.default_rng(1).standard_normal(task.dim), minimiser(task, float)
+    start, best = np.random.default_rng(1).standard_normal(task.dim), find_minimiser(task, float)
     exact = start - np.linalg.pinv(x) @ (x @ start)
     exact /= np.linalg.norm(exact)
-    np.testing.assert_allclose(flattest_direction(task, best, start), exact, rtol=0, atol=1e-6)
-    rough = flattest_direction(Gradient(), best, start)
+    np.testing.assert_allclose(find_flattest_direction(task, best, start), exact, rtol=0, atol=1e-6)
+    rough = find_flattest_direction(Gradient(), best, start)
     assert np.linalg.norm(x @ rough) < 0.2 * np.linalg.norm(x @ start) / np.linalg.norm(start)
 
 
@@ -262,14 +262,16 @@ SMALL = {"data": "synthetic:rows=20,features=5", "topology": "complete", "ranks"
 )
 def test_omniscient_attacks_work_with_methods_of_every_kind(algorithm, attack, screen, dtype):
     raw = {**SMALL, "algorithm": algorithm, "screen": screen, "dtype": dtype, "force": True}
-    plans = [plan(load({**raw, "byzantine": who})) for who in ([{"ranks": [0, 3], "attack": attack}], [])]
+    plans = [plan(parse_config({**raw, "byzantine": who})) for who in ([{"ranks": [0, 3], "attack": attack}], [])]
     states, honest = (run_nodes([planned.node(rank) for rank in range(6)], 4) for planned in plans)
     assert all(np.isfinite(states[rank].x).all() for rank in (1, 2, 4, 5))
     assert any(not np.array_equal(states[rank].x, honest[rank].x) for rank in (1, 2, 4, 5))
 
 
 def test_an_attack_inside_another_has_its_knowledge_and_all_share_the_tasks():
-    planned = plan(load({**SMALL, "byzantine": [{"ranks": [0], "attack": "sleeper:t0=2,inner=(drift:reach=0.5)"}]}))
+    planned = plan(
+        parse_config({**SMALL, "byzantine": [{"ranks": [0], "attack": "sleeper:t0=2,inner=(drift:reach=0.5)"}]})
+    )
     node = planned.node(0)
     assert node.rushing
     assert node.attack.inner.attack == Drift(reach=0.5)
@@ -304,5 +306,5 @@ def test_the_honest_average_of_a_target_is_that_of_a_node_whose_byzantine_neighb
     node.step(node.start(), box.open())
     byzantine = np.array([rank in round.byzantine for rank in near])
     there = Neighbourhood(target, round.messages[[target, *near], 0], node.view.weights, byzantine)
-    deviation(there, round.view, round.known._replace(screen=screen), 1e100)
+    make_deviation_measure(there, round.view, round.known._replace(screen=screen), 1e100)
     assert screen.calls[0] == screen.calls[1]

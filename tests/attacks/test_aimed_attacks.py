@@ -8,9 +8,9 @@ import pytest
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.attacks import Hug, Mirror, Push
-from dmtl.attacks.omniscient import Knowledge, informed
+from dmtl.attacks.omniscient import Knowledge, bind_knowledge
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
@@ -34,7 +34,7 @@ def task_of(rows: int, scale: float = 1.0):
 def sent(attack, task, honest):
     """(f, d) the message to rank 0."""
     known = Knowledge(2, Topology(GRAPH, metropolis(GRAPH)), Diffusion(), Average(), BYZANTINE, lambda rank: task)
-    return attacked(informed(attack, known), honest)[0]
+    return attacked(bind_knowledge(attack, known), honest)[0]
 
 
 def spread(honest):
@@ -100,7 +100,7 @@ def test_they_change_the_models_of_any_task(attack, task):
         "ranks": 4,
         "algorithm": "diffusion:step_size=0.1",
     }
-    plans = [plan(load({**raw, "byzantine": groups})) for groups in ([], [{"ranks": [3], "attack": attack}])]
+    plans = [plan(parse_config({**raw, "byzantine": groups})) for groups in ([], [{"ranks": [3], "attack": attack}])]
     honest, hit = (run_nodes([planned.node(rank) for rank in range(4)], 3)[0].x for planned in plans)
     assert np.isfinite(hit).all()
     assert not np.allclose(honest, hit)

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
-from dmtl.attacks.alie import ALIE, z_max
+from dmtl.attacks.alie import ALIE, compute_z_max
 from dmtl.attacks.boost import Boost
 from dmtl.attacks.constant import Constant
 from dmtl.attacks.dissensus import Dissensus
@@ -25,13 +25,13 @@ from dmtl.attacks.min_max import MinMax, MinSum
 from dmtl.attacks.omniscient import Knowledge
 from dmtl.attacks.shrink import Shrink
 from dmtl.attacks.sign_flip import SignFlip
-from dmtl.attacks.spectral import Spectral, slowest_mode
+from dmtl.attacks.spectral import Spectral, compute_slowest_mode
 from dmtl.attacks.sybil import Sybil
 from dmtl.attacks.two_faced import TwoFaced
 from dmtl.attacks.uniform_noise import UniformNoise
 from dmtl.attacks.zero_sum import ZeroSum
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
@@ -122,15 +122,15 @@ def test_alie_is_z_standard_deviations_below_the_honest_mean():
     vectors = honest[[2, *HONEST]]
     sent = attacked(ALIE(z=1.3), honest)
     np.testing.assert_allclose(sent, np.tile(vectors.mean(axis=0) - 1.3 * vectors.std(axis=0), (6, 1, 1)), rtol=1e-12)
-    np.testing.assert_array_equal(attacked(ALIE(), honest), attacked(ALIE(z=z_max(7, 2)), honest))
+    np.testing.assert_array_equal(attacked(ALIE(), honest), attacked(ALIE(z=compute_z_max(7, 2)), honest))
 
 
 def test_z_max_leaves_the_papers_share_of_honest_vectors_below_it_within_its_limits():
     for n, b in ((7, 1), (50, 24), (50, 12), (21, 4)):
         share = (n - b - (n // 2 + 1 - b)) / (n - b)
-        below = 0.5 * (1 + math.erf(z_max(n, b) / math.sqrt(2)))
+        below = 0.5 * (1 + math.erf(compute_z_max(n, b) / math.sqrt(2)))
         assert below == pytest.approx(max(share, 0.5 * (1 + math.erf(0.3 / math.sqrt(2)))), abs=1e-12)
-    values = [z_max(n, b) for n in range(1, 30) for b in range(1, n + 1)]
+    values = [compute_z_max(n, b) for n in range(1, 30) for b in range(1, n + 1)]
     assert (min(values), max(values)) == pytest.approx((0.3, 3.0))
 
 
@@ -393,7 +393,7 @@ def bottleneck():
 def test_spectral_makes_the_slowest_mode_grow_and_leaves_the_others():
     graph, byzantine = bottleneck(), (8, 9)
     topology, x = Topology(graph, metropolis(graph)), np.random.default_rng(12).standard_normal((10, 5))
-    mode = slowest_mode(topology, byzantine)
+    mode = compute_slowest_mode(topology, byzantine)
     v, w = mode.vector[:8], topology.matrix[:8, :8]
     laplacian = np.diag((w - np.diag(w.diagonal())).sum(axis=1)) - (w - np.diag(w.diagonal()))
     rest = np.eye(8) - np.outer(v, v)
@@ -406,7 +406,7 @@ def test_spectral_makes_the_slowest_mode_grow_and_leaves_the_others():
 def test_the_slowest_mode_is_the_fiedler_vector_and_separates_the_sides_of_a_bottleneck():
     graph, byzantine = bottleneck(), (8, 9)
     matrix = metropolis(graph)
-    mode = slowest_mode(Topology(graph, matrix), byzantine)
+    mode = compute_slowest_mode(Topology(graph, matrix), byzantine)
     honest = nx.Graph()
     honest.add_weighted_edges_from((u, v, matrix[u, v]) for u, v in graph.edges if u < 8 and v < 8)
     assert mode.value == pytest.approx(np.linalg.eigvalsh(nx.laplacian_matrix(honest).toarray())[1], rel=1e-9)
@@ -421,7 +421,7 @@ def test_the_slowest_mode_is_the_fiedler_vector_and_separates_the_sides_of_a_bot
 
 def test_of_several_slowest_modes_the_one_taken_does_not_depend_on_rounding():
     graph = nx.complete_graph(6)
-    mode = slowest_mode(Topology(graph, metropolis(graph)), (5,))
+    mode = compute_slowest_mode(Topology(graph, metropolis(graph)), (5,))
     np.testing.assert_allclose(mode.vector, np.array([4, -1, -1, -1, -1, 0]) / np.sqrt(20), atol=1e-12)
 
 
@@ -437,7 +437,7 @@ def test_spectral_takes_the_mean_of_the_received_models_for_the_others():
     graph.remove_edges_from([(8, 2), (8, 6), (8, 7)])
     topology, x = Topology(graph, metropolis(graph)), np.random.default_rng(14).standard_normal((9, 5))
     _, rows = one_round(graph, informed(Spectral(2.0), graph, byzantine), x)
-    mode, near = slowest_mode(topology, byzantine), [0, 1, 3, 4, 5]
+    mode, near = compute_slowest_mode(topology, byzantine), [0, 1, 3, 4, 5]
     filled = np.tile(x[near].mean(axis=0), (9, 1))
     filled[near] = x[near]
     for target in near:
@@ -477,7 +477,7 @@ def test_attacks_built_on_honest_messages_are_honest_where_they_receive_none():
 def test_a_wrong_setting_is_refused_with_its_name_and_value(wrong):
     name, _, setting = wrong.partition(":")
     with pytest.raises(ConfigError, match=f"^'{name}' has {setting}"):
-        make("attack", parse(wrong, "attack"))
+        make_from_spec("attack", parse_spec(wrong, "attack"))
 
 
 def test_a_choice_is_refused_in_python_too():

@@ -21,20 +21,20 @@ from dmtl.attacks.malformed.truncate import Truncate
 from dmtl.attacks.malformed.wrong_type import WrongType
 from dmtl.attacks.nan import NaN
 from dmtl.attacks.omit import Omit
-from dmtl.attacks.omniscient import parts
+from dmtl.attacks.omniscient import walk_attacks
 from dmtl.attacks.sign_flip import SignFlip
 from dmtl.attacks.silent import Silent
 from dmtl.attacks.sleeper import Sleeper
 from dmtl.attacks.stale import Stale
 from dmtl.attacks.sybil import Sybil
 from dmtl.core.errors import ConfigError, ResultsError
-from dmtl.core.mailbox import CAP, Mailbox, silence, silent_rows
+from dmtl.core.mailbox import MAX_NORM, Mailbox, list_silent_rows, make_silence_marker
 from dmtl.core.types import Attack, Outbox, ProtocolAttack
-from dmtl.experiment.config import load, to_toml
+from dmtl.experiment.config import parse_config, to_toml
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import describe, make, parse
-from dmtl.results.checkpoints import unflatten
-from dmtl.results.report.reader import spec_text
+from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
+from dmtl.results.checkpoints import unflatten_from_arrays
+from dmtl.results.report.reader import format_spec
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.median import Median
 from tests.support.networks import network, quadratics
@@ -105,10 +105,10 @@ def test_a_stale_message_is_the_honest_one_of_that_many_rounds_before(algorithm,
 
 def test_only_an_axis_of_length_0_takes_any_length_when_a_state_is_restored():
     for shape in ((0, 3), (5, 0), (0, 0), (5, 3)):
-        assert unflatten((np.zeros(shape),), {"0": np.ones((5, 3))})[0].shape == (5, 3)
+        assert unflatten_from_arrays((np.zeros(shape),), {"0": np.ones((5, 3))})[0].shape == (5, 3)
     for shape in ((0, 4), (4, 3), (0,), (0, 0, 0)):
         with pytest.raises(ResultsError):
-            unflatten((np.zeros(shape),), {"0": np.ones((5, 3))})
+            unflatten_from_arrays((np.zeros(shape),), {"0": np.ones((5, 3))})
 
 
 @pytest.mark.parametrize(("row", "index"), [(-1, 1), (0, 0), (7, 1), (-2, 0)])
@@ -154,7 +154,7 @@ def test_extreme_numbers_are_what_their_names_say(dtype):
     assert ((numbers("denormal") > 0) & (numbers("denormal") < info.tiny)).all()
     assert ((numbers("minus-zero") == 0) & np.signbit(numbers("minus-zero"))).all()
     norm = np.linalg.norm(numbers("cap")[0].astype(float))
-    assert 0.98 * CAP[info.dtype.itemsize] < norm < CAP[info.dtype.itemsize]
+    assert 0.98 * MAX_NORM[info.dtype.itemsize] < norm < MAX_NORM[info.dtype.itemsize]
     mixed = numbers("mixed")
     assert not np.array_equal(mixed[0], mixed[1])
     assert len(set(mixed[0, 0].tolist())) == 9
@@ -170,13 +170,13 @@ def test_omission_leaves_out_a_share_of_the_targets_and_is_honest_to_the_others(
     honest = messages()
     for share, count in ((0.0, 0), (0.5, 3), (0.41, 3), (1.0, 6)):
         forged = attacked(Omit(share=share), honest)
-        silent = silent_rows(forged)
+        silent = list_silent_rows(forged)
         assert len(silent) == count
         for index in range(6):
-            expected = np.full((2, 4), silence(float)) if index in silent else honest[2]
+            expected = np.full((2, 4), make_silence_marker(float)) if index in silent else honest[2]
             assert forged[index].tobytes() == expected.tobytes()
     for anew in (False, True):
-        chosen = {tuple(silent_rows(attacked(Omit(anew=anew), honest, view(round=round)))) for round in range(8)}
+        chosen = {tuple(list_silent_rows(attacked(Omit(anew=anew), honest, view(round=round)))) for round in range(8)}
         assert (len(chosen) > 1) == anew
 
 
@@ -196,7 +196,7 @@ def test_omission_leaves_out_a_share_of_the_targets_and_is_honest_to_the_others(
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 def test_a_protocol_attack_is_silent_in_a_simulation_and_transmits_malformed_messages(attack, sizes, dtype):
     forged = attacked(attack, messages(dtype=dtype))
-    assert silent_rows(forged) == list(range(6))
+    assert list_silent_rows(forged) == list(range(6))
     assert [message.nbytes / forged[0].nbytes for message in attack.transmit(forged[0])] == sizes
     assert attack.breaks_off == (len(sizes) != 1 or sizes[0] > 1)
     assert not attack.aside
@@ -204,7 +204,7 @@ def test_a_protocol_attack_is_silent_in_a_simulation_and_transmits_malformed_mes
 
 def test_a_side_channel_attack_forges_notices_and_keeps_its_edges():
     attack = SideChannel(length=9)
-    assert silent_rows(attacked(attack, messages())) == list(range(6))
+    assert list_silent_rows(attacked(attack, messages())) == list(range(6))
     sent = [message.tobytes() for message in attack.transmit(np.ones((2, 4)))]
     assert bytes([1, 15, 0, 0, 0, 0, 0, 0]) in sent  # "SIGTERM stops me before round 0"
     assert {len(message) for message in sent} == {8, 9}
@@ -228,16 +228,16 @@ def test_silence_is_an_absent_message_and_nan_an_invalid_one():
         assert not receiver.open().valid.any()
     assert ages == [-1, 0]
     block = np.zeros((4, 2, 3))
-    block[1], block[2], block[3, 1, 2] = silence(float), np.nan, silence(float)
-    assert silent_rows(block) == [1, 3]
-    assert silent_rows(np.zeros((4, 0, 3))) == silent_rows(np.zeros((0, 2, 3))) == []
+    block[1], block[2], block[3, 1, 2] = make_silence_marker(float), np.nan, make_silence_marker(float)
+    assert list_silent_rows(block) == [1, 3]
+    assert list_silent_rows(np.zeros((4, 0, 3))) == list_silent_rows(np.zeros((0, 2, 3))) == []
 
 
 def test_attacks_among_the_settings_of_others_are_found():
     flood = Flood(messages=5)
-    assert list(parts(Sleeper(inner=Dual(inner=flood))))[-1] == flood
-    assert list(parts(None)) == []
-    assert not any(isinstance(part, ProtocolAttack) for part in parts(Sleeper()))
+    assert list(walk_attacks(Sleeper(inner=Dual(inner=flood))))[-1] == flood
+    assert list(walk_attacks(None)) == []
+    assert not any(isinstance(part, ProtocolAttack) for part in walk_attacks(Sleeper()))
 
 
 @pytest.mark.parametrize(
@@ -252,17 +252,17 @@ def test_attacks_among_the_settings_of_others_are_found():
     ],
 )
 def test_an_attack_may_be_a_setting_of_another(text, attack):
-    made = make("attack", parse(text, "attack"))
+    made = make_from_spec("attack", parse_spec(text, "attack"))
     assert made == attack
-    assert make("attack", describe("attack", made)) == attack
-    assert make("attack", parse(spec_text(describe("attack", made)), "attack")) == attack
+    assert make_from_spec("attack", describe_as_spec("attack", made)) == attack
+    assert make_from_spec("attack", parse_spec(format_spec(describe_as_spec("attack", made)), "attack")) == attack
 
 
 def test_a_composed_attack_is_written_to_a_run_and_read_again():
     byzantine = [{"ranks": [1], "attack": "sleeper:t0=1,inner=(sybil:victim=0,scale=0.5)"}]
     raw = {"data": "synthetic:rows=20,features=4", "topology": "complete", "ranks": 5, "rounds": 3}
-    planned = plan(load({**raw, "byzantine": byzantine}))
-    again = plan(load(tomllib.loads(to_toml(planned.config))))
+    planned = plan(parse_config({**raw, "byzantine": byzantine}))
+    again = plan(parse_config(tomllib.loads(to_toml(planned.config))))
     assert again.config == planned.config
     assert again.byzantine[1].attack == Sleeper(1, Sybil(victim=0, scale=0.5))
 
@@ -278,4 +278,4 @@ def test_a_composed_attack_is_written_to_a_run_and_read_again():
 )
 def test_a_wrong_inner_attack_is_refused_with_its_name(text, named):
     with pytest.raises(ConfigError, match=named):
-        make("attack", parse(text, "attack"))
+        make_from_spec("attack", parse_spec(text, "attack"))

@@ -16,8 +16,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dmtl.cli._schedulers import SCHEDULERS, Job, seconds
-from dmtl.cli._time_limit import RANK as WATCHED
+from dmtl.cli._schedulers import SCHEDULERS, Job, parse_time_limit
+from dmtl.cli._time_limit import RANK_WRAPPER as WATCHED
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.runtime.runner import Runner
 from tests.support.commands import dmtl
@@ -539,12 +539,12 @@ def test_a_run_needs_a_time_where_the_scheduler_does_not_warn_it():
 
 @given(st.integers(0, 9), st.integers(0, 23), st.integers(0, 59), st.integers(0, 59))
 def test_times_mean_what_slurm_says(d, h, m, s):
-    assert seconds(f"{d}-{h}:{m:02}:{s:02}") == ((d * 24 + h) * 60 + m) * 60 + s
-    assert seconds(f"{d}-{h}:{m:02}") == ((d * 24 + h) * 60 + m) * 60
-    assert seconds(f"{d}-{h}") == (d * 24 + h) * 3600
-    assert seconds(f"{h}:{m:02}:{s:02}") == (h * 60 + m) * 60 + s
-    assert seconds(f"{m}:{s:02}") == m * 60 + s
-    assert seconds(f"{m}") == m * 60
+    assert parse_time_limit(f"{d}-{h}:{m:02}:{s:02}") == ((d * 24 + h) * 60 + m) * 60 + s
+    assert parse_time_limit(f"{d}-{h}:{m:02}") == ((d * 24 + h) * 60 + m) * 60
+    assert parse_time_limit(f"{d}-{h}") == (d * 24 + h) * 3600
+    assert parse_time_limit(f"{h}:{m:02}:{s:02}") == (h * 60 + m) * 60 + s
+    assert parse_time_limit(f"{m}:{s:02}") == m * 60 + s
+    assert parse_time_limit(f"{m}") == m * 60
 
 
 @given(st.integers(1, 400), st.integers(1, 40), st.none() | st.integers(1, 200))
@@ -556,6 +556,6 @@ def test_every_rank_has_a_place_and_no_node_is_idle(ranks, nodes, cores):
         assert possible < nodes
         assert Job(ranks, possible, cores).nodes == possible
     else:
-        assert job.each * (nodes - 1) < ranks <= job.each * nodes
-        assert job.slots * job.threads <= (cores or job.each)
-        assert job.slots == job.each or job.threads == 1
+        assert job.ranks_per_node * (nodes - 1) < ranks <= job.ranks_per_node * nodes
+        assert job.slots * job.threads <= (cores or job.ranks_per_node)
+        assert job.slots == job.ranks_per_node or job.threads == 1

@@ -8,23 +8,23 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.cli._conditions import condition_lines
-from dmtl.cli._console import json_of
-from dmtl.cli._costs import measure, start_lines
-from dmtl.cli._resilience import capacity_anywhere, stands, verdict
-from dmtl.cli._rules import consensus_words, make_honest_graph
-from dmtl.cli.check import examine
-from dmtl.cli.topology import graph_lines
+from dmtl.cli._conditions import describe_conditions
+from dmtl.cli._console import to_json_object
+from dmtl.cli._costs import describe_start_up, measure_rank
+from dmtl.cli._resilience import find_worst_case_capacity, judge_influence, list_neighbour_counts
+from dmtl.cli._rules import judge_consensus, make_honest_graph
+from dmtl.cli.check import build_check_sections
+from dmtl.cli.topology import describe_graph
 from dmtl.core.node import Node
 from dmtl.core.types import Outbox
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.generators.lattices import Complete, Grid, Hypercube, Ring, Star
-from dmtl.network.time_varying.changing_graph import coverage
+from dmtl.network.time_varying.changing_graph import measure_coverage
 from dmtl.network.topology import Topology
 from dmtl.network.weights import uniform
-from dmtl.results.report.layouts import layout
+from dmtl.results.report.layouts import lay_out_graph
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from dmtl.screens.cs_plus import CSPlus
@@ -62,34 +62,40 @@ def test_the_capacity_at_any_places_is_that_of_all_placements(screen):
 
         def holds(count, small=small):
             return all(
-                stand.holds for places in combinations(range(6), count) for stand in stands(small, screen, set(places))
+                stand.is_bounded
+                for places in combinations(range(6), count)
+                for stand in list_neighbour_counts(small, screen, set(places))
             )
 
-        most = capacity_anywhere(small, screen)
+        most = find_worst_case_capacity(small, screen)
         assert most is not None
         assert holds(most)
         assert not holds(most + 1)
 
 
 def test_a_constant_clipping_radius_bounds_any_number():
-    assert capacity_anywhere(topology(Ring(), 6), SelfCentredClipping(tau=1.0)) is None
+    assert find_worst_case_capacity(topology(Ring(), 6), SelfCentredClipping(tau=1.0)) is None
 
 
 def test_only_in_neighbours_of_honest_ranks_count():
     directed = nx.DiGraph([(0, 1), (2, 1), (1, 3), (3, 0), (0, 2)])
-    standings = stands(Topology(directed, uniform(directed)), Median(), {0})
+    standings = list_neighbour_counts(Topology(directed, uniform(directed)), Median(), {0})
     assert [tuple(stand)[:3] for stand in standings] == [(1, 2, 1), (2, 1, 1), (3, 1, 0)]
-    assert verdict(standings, linear=False)[0] is False
-    assert verdict([stand for stand in standings if stand.rank != 2], linear=False)[0] is True
+    assert judge_influence(standings, is_linear=False)[0] is False
+    assert judge_influence([stand for stand in standings if stand.rank != 2], is_linear=False)[0] is True
 
 
 def test_consensus_is_guaranteed_below_a_quarter_of_mu_2_and_impossible_from_a_half():
     """The example of Gaucher et al.: two cliques of 13 with 8 links across have mu_2 = 16."""
-    words = [consensus_words(b, 16.0) for b in range(10)]
+    words = [judge_consensus(b, 16.0) for b in range(10)]
     assert words == ["guaranteed"] * 4 + ["possible"] * 4 + ["impossible"] * 2
-    assert make_honest_graph(plan(load({**SMALL, "topology": "file:two-worlds-26"})), 0).mu == pytest.approx(16.0)
+    assert make_honest_graph(plan(parse_config({**SMALL, "topology": "file:two-worlds-26"})), 0).mu == pytest.approx(
+        16.0
+    )
     complete = {**SMALL, "topology": "complete", "ranks": 12, "byzantine": [{"count": 2, "attack": "nan"}]}
-    assert make_honest_graph(plan(load(complete)), None).mu == pytest.approx(10.0)  # the graph of the 10 honest ranks
+    assert make_honest_graph(plan(parse_config(complete)), None).mu == pytest.approx(
+        10.0
+    )  # the graph of the 10 honest ranks
 
 
 def test_honest_ranks_that_byzantine_ones_separate_are_listed():
@@ -122,7 +128,7 @@ def test_a_disconnected_graph_is_shown_with_its_components(tmp_path):
     assert facts["diameter"] is facts["rounds_to_1e6"] is None
     assert "no: 2 components, {0-2}, {3, 4}" in output("topology", f"file:{path}")
     directed = nx.DiGraph([(0, 1), (1, 0), (1, 2)])
-    facts = json_of(graph_lines(Topology(directed, uniform(directed))))
+    facts = to_json_object(describe_graph(Topology(directed, uniform(directed))))
     assert (facts["directed"], facts["components"]) == (True, [[0, 1], [2]])
 
 
@@ -188,21 +194,21 @@ def test_ranks_have_different_positions_and_equal_graphs_equal_layouts():
         "barabasi-albert": 30,
         "file:karate": 34,
     }.items():
-        parsed = parse(spec, "topology")
-        graph = make("topology", parsed).graph(ranks, 0)
-        points = layout(graph, parsed)
+        parsed = parse_spec(spec, "topology")
+        graph = make_from_spec("topology", parsed).graph(ranks, 0)
+        points = lay_out_graph(graph, parsed)
         assert points.shape == (ranks, 2)
         distances = np.linalg.norm(points[:, None] - points, axis=2) + np.eye(ranks) * 9
         assert distances.min() > 0.05, spec
-        assert np.array_equal(points, layout(graph, parsed))
+        assert np.array_equal(points, lay_out_graph(graph, parsed))
 
 
 def test_links_of_lattices_have_one_length_and_direction_per_axis():
     graph, spec = Grid("3x4").graph(None, 0), {"name": "grid", "shape": "3x4"}
-    points = layout(graph, spec)
+    points = lay_out_graph(graph, spec)
     lengths = [np.linalg.norm(points[u] - points[v]) for u, v in graph.edges]
     assert max(lengths) == pytest.approx(min(lengths))
-    cube = layout(Hypercube().graph(8, 0), {"name": "hypercube"})
+    cube = lay_out_graph(Hypercube().graph(8, 0), {"name": "hypercube"})
     for bit in (1, 2, 4):
         for u in (u for u in range(8) if not u & bit):
             assert np.allclose(cube[u | bit] - cube[u], cube[bit] - cube[0])
@@ -214,9 +220,9 @@ def test_links_of_lattices_have_one_length_and_direction_per_axis():
 @pytest.mark.parametrize("method", ["gradient-tracking", "pdmm", "local"])
 def test_the_traffic_is_that_of_the_nodes(method):
     planned = plan(
-        load({**SMALL, "algorithm": method, "topology": "star", "dtype": "float32", "ranks": 5, "rounds": 3})
+        parse_config({**SMALL, "algorithm": method, "topology": "star", "dtype": "float32", "ranks": 5, "rounds": 3})
     )
-    traffic = {title: json_of(lines) for title, lines in examine(planned).items()}["traffic"]
+    traffic = {title: to_json_object(lines) for title, lines in build_check_sections(planned).items()}["traffic"]
     sent = []
     for rank in range(5):
         node = planned.node(rank)
@@ -233,25 +239,27 @@ def _bytes(outbox: Outbox, targets: int) -> int:
 @pytest.mark.parametrize("method", ["empirical-bayes", "laplacian"])
 def test_a_large_experiment_plays_no_round_and_starts_only_its_extreme_ranks(method, monkeypatch):
     planned = plan(
-        load({"data": "synthetic:rows=150,features=200", "algorithm": method, "ranks": 16, "topology": "star"})
+        parse_config({"data": "synthetic:rows=150,features=200", "algorithm": method, "ranks": 16, "topology": "star"})
     )
-    states = [measure(planned, rank).state for rank in (1, 0)]
+    states = [measure_rank(planned, rank).state for rank in (1, 0)]
     start = Node.start
     started = []
     monkeypatch.setattr(Node, "start", lambda node: started.append(node.view.rank) or start(node))
     monkeypatch.setattr(Node, "send", None)
-    sections = examine(planned)
+    sections = build_check_sections(planned)
     assert sorted(started) == [0, 1]
-    assert json_of(sections["memory per rank (estimate, without Python and its libraries)"])["state"] == states
-    fallbacks = json_of(sections["batches of tasks in one process"])["falls_back"]
+    assert to_json_object(sections["memory per rank (estimate, without Python and its libraries)"])["state"] == states
+    fallbacks = to_json_object(sections["batches of tasks in one process"])["falls_back"]
     assert fallbacks, "an empty list would claim that all rounds are batched"
 
 
 def test_memory_is_that_of_the_arrays_of_a_run():
-    planned = plan(load({**SMALL, "algorithm": "network-lasso", "topology": "star", "ranks": 5, "rounds": 3}))
+    planned = plan(parse_config({**SMALL, "algorithm": "network-lasso", "topology": "star", "ranks": 5, "rounds": 3}))
     for rank, state in enumerate(run_nodes([planned.node(rank) for rank in range(5)], 3)):
         arrays = (*state.model, state.view.trust)
-        assert measure(planned, rank).state == sum(np.asarray(array).nbytes for array in arrays) + 8  # 8: the round
+        assert (
+            measure_rank(planned, rank).state == sum(np.asarray(array).nbytes for array in arrays) + 8
+        )  # 8: the round
     memory = report("--dtype", "float32")["memory per rank (estimate, without Python and its libraries)"]
     assert memory["mailbox"] == [(1 + 2 + 2) * 5 * 4] * 2
     parts = [memory[key][0] for key in ("mailbox", "state", "local_data")] + [memory["whole_data_set"]]
@@ -259,8 +267,8 @@ def test_memory_is_that_of_the_arrays_of_a_run():
 
 
 def conditions(**settings):
-    lines = condition_lines(plan(load({**SMALL, "ranks": 6, **settings})))
-    return json_of(lines), "\n".join(line.text for line in lines)
+    lines = describe_conditions(plan(parse_config({**SMALL, "ranks": 6, **settings})))
+    return to_json_object(lines), "\n".join(line.text for line in lines)
 
 
 def test_conditions_are_listed():
@@ -275,8 +283,8 @@ def test_conditions_are_listed():
 
 def test_time_varying_graphs_are_checked_for_connection(tmp_path):
     listed, _ = conditions(time_varying="matching")
-    planned = plan(load({**SMALL, "ranks": 6, "time_varying": "matching"}))
-    assert (listed["connected_after"], listed["rounds_to_1e6"]) == coverage(planned.changing)[1:]
+    planned = plan(parse_config({**SMALL, "ranks": 6, "time_varying": "matching"}))
+    assert (listed["connected_after"], listed["rounds_to_1e6"]) == measure_coverage(planned.changing)[1:]
     (tmp_path / "schedule.txt").write_text("0: 0-1 1-2\n1: 3-4\n2: 2-3\n")
     listed, text = conditions(time_varying=f"file:{tmp_path / 'schedule.txt'}", topology="path")
     assert (listed["connected_after"], listed["rounds_to_1e6"]) == (None, None)
@@ -323,7 +331,7 @@ def test_under_mpi_rank_0_reports_on_as_many_ranks_as_were_started(monkeypatch):
 
 
 def test_ranks_that_share_cores_start_one_after_the_other():
-    alone, crowded = (json_of(start_lines(0.2, 0.1, ranks, 4)) for ranks in (2, 64))
+    alone, crowded = (to_json_object(describe_start_up(0.2, 0.1, ranks, 4)) for ranks in (2, 64))
     assert alone["until_round_0"] == alone["of_a_rank"] > 0.3
     assert crowded["until_round_0"] == pytest.approx(16 * alone["of_a_rank"])
     assert report()["start-up (estimate for machines like this one)"]["of_a_rank"] > 0

@@ -10,36 +10,36 @@ import pytest
 from click.testing import CliRunner
 
 from dmtl.cli import _rules as rules
-from dmtl.cli._resilience import capacity_anywhere
-from dmtl.cli._rules import agreement_sections, judge_screen, make_honest_graph
+from dmtl.cli._resilience import find_worst_case_capacity
+from dmtl.cli._rules import describe_agreement, judge_screen, make_honest_graph
 from dmtl.cli.main import cli
 from dmtl.core.types import Screen
 from dmtl.experiment import registry
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import names
-from dmtl.network.weights import adjacency
+from dmtl.experiment.registry import list_component_names
+from dmtl.network.weights import build_adjacency_matrix
 
 
 def job(**raw):
     return plan(
-        load({"data": "synthetic:rows=20,features=4", "ranks": 9, "topology": "complete", "force": True, **raw})
+        parse_config({"data": "synthetic:rows=20,features=4", "ranks": 9, "topology": "complete", "force": True, **raw})
     )
 
 
 def report(b=None, **raw):
     """The values of both sections."""
-    return [{line.key: line.value for line in lines} for lines in agreement_sections(job(**raw), b).values()]
+    return [{line.key: line.value for line in lines} for lines in describe_agreement(job(**raw), b).values()]
 
 
 def test_every_registered_screen_is_judged():
     _, verdicts = report(b=1)
     bounded, missing = verdicts.pop("influence_bounded"), verdicts.pop("not_judged")
     unproven = verdicts.pop("not_proven")
-    assert sorted(verdicts) == names("screen")
+    assert sorted(verdicts) == list_component_names("screen")
     assert sorted(unproven + missing) == sorted(name for name, one in verdicts.items() if one["word"] == "not proven")
     assert sorted(bounded) == sorted(name for name, one in verdicts.items() if one["bounded"])
-    assert {one["word"] for one in verdicts.values()} <= set(rules.WORDS)
+    assert {one["word"] for one in verdicts.values()} <= set(rules.VERDICT_WORDS)
 
 
 def test_what_is_known_of_the_recommended_screen_depends_on_no_graph():
@@ -48,7 +48,7 @@ def test_what_is_known_of_the_recommended_screen_depends_on_no_graph():
         made = job(topology=topology, screen="gate-cap-anchor")
         known = judge_screen("gate-cap-anchor", make_honest_graph(made, b))
         assert (known.word, known.bounded) == ("not sought", True)
-        assert capacity_anywhere(made.topology, made.screen) is None
+        assert find_worst_case_capacity(made.topology, made.screen) is None
         assert b == 0 or "gate-cap-anchor" in report(b=b, topology=topology)[1]["influence_bounded"]
     unbounded = judge_screen(
         "gate-cap-anchor", make_honest_graph(made, 1), {"name": "gate-cap-anchor", "radius": float("inf")}
@@ -170,7 +170,7 @@ def test_a_directed_graph_that_changes_keeps_its_directions():
     made = job(topology="exponential:directed=true", weights="uniform", time_varying="one-peer-exponential", ranks=8)
     honest = make_honest_graph(made, 1)
     assert not np.array_equal(honest.links, honest.links.T)
-    assert not (honest.links & ~adjacency(made.topology.graph)).any()
+    assert not (honest.links & ~build_adjacency_matrix(made.topology.graph)).any()
     assert honest.links.sum() == 8 * 3
 
 

@@ -14,8 +14,8 @@ import dmtl
 from dmtl._inputs.cells import is_date
 from dmtl.cli import start
 from dmtl.cli.main import cli
-from dmtl.results.report.grid import grid
-from dmtl.results.report.metrics import summarise
+from dmtl.results.report.grid import build_grid
+from dmtl.results.report.metrics import summarise_run
 from dmtl.results.report.reader import read_run
 from tests.support.runs import summary_of
 
@@ -44,7 +44,7 @@ def test_a_long_run_names_its_length_unless_the_user_has(capsys, monkeypatch):
     assert f"plans {plan.config.rounds:,} rounds" in printed
     assert "--rounds" not in begin(capsys, rounds=5000, **attack)[2]
 
-    monkeypatch.setattr(start, "SECONDS", -1)
+    monkeypatch.setattr(start, "PROGRESS_SECONDS", -1)
     _, console, printed = begin(capsys)
     assert "--rounds" not in printed
     for round in (1, 2):
@@ -59,7 +59,7 @@ def test_an_ending_has_the_log_loss_of_the_report_and_the_only_guarantee(tmp_pat
     run_command(f"run --data {tmp_path}/t.csv --target y {options} --out {tmp_path}/run")
     printed = " ".join(capsys.readouterr().err.split())
     assert printed.count("personalising limits") == 1
-    report = summarise(read_run(tmp_path / "run"))
+    report = summarise_run(read_run(tmp_path / "run"))
     ours, alone = map(float, re.search(r"log loss: (\S+); \S+ without personalising; (\S+) alone", printed).groups())
     assert (ours, alone - ours) == pytest.approx((report.classes.log_loss, report.classes.gain), abs=2e-3)
     assert f"before personalising: {report.unpersonalised_error:.3f}".removesuffix(".000") in printed
@@ -111,7 +111,7 @@ def test_a_topology_takes_its_ranks_as_mpirun_does(capsys):
 def test_the_table_of_screens_keeps_personalised_runs_apart_and_omits_shared_settings():
     plain = replace(summary_of([4.0]), algorithm="pdmm:cap=1,screened=True", screen="median", attack="", error=4.0)
     personalised = replace(plain, error=2.0, unpersonalised_error=4.0)
-    table = grid([plain, personalised, replace(plain, algorithm="pdmm:cap=2,screened=True", screen="none")])
+    table = build_grid([plain, personalised, replace(plain, algorithm="pdmm:cap=2,screened=True", screen="none")])
     assert table.rows == ("pdmm:cap=1, median", "pdmm:cap=1, median, personalised", "pdmm:cap=2, none")
     assert [table.format_cell(row, 0) for row in (0, 1)] == ["4.00", "2.00 (4.00)"]
 

@@ -57,8 +57,8 @@ def start(tmp_path, monkeypatch):
     """Launch stand-ins with these names. The launcher's clock runs only while one hangs and nothing else can happen."""
     monkeypatch.chdir(tmp_path)
     Path("host.py").write_text(STAND_IN)
-    monkeypatch.setattr(_host_connections, "HANGING_UP", 0.0)
-    monkeypatch.setattr(_host_connections, "PULSE", 0.04)
+    monkeypatch.setattr(_host_connections, "CLOSE_TIMEOUT", 0.0)
+    monkeypatch.setattr(_host_connections, "HEARTBEAT_SECONDS", 0.04)
     handlers = {number: signal.getsignal(number) for number in SIGNALS}
     lines = set()
 
@@ -80,9 +80,9 @@ def start(tmp_path, monkeypatch):
             inbox.clock = before + (hangs and is_heard)
             for line in lines:
                 if not line.host.name.startswith("silent"):
-                    line.last_heard = inbox.clock
+                    line.last_report_time = inbox.clock
                 elif isinstance(item, tuple) and item[0] is line:
-                    line.last_heard = before
+                    line.last_report_time = before
             return item
 
         monkeypatch.setattr(Inbox, "get", with_virtual_clock)

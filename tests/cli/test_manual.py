@@ -10,18 +10,18 @@ import pytest
 
 from dmtl.cli._commands.runs import run
 from dmtl.cli._console import format_bytes, format_ranks, print_table
-from dmtl.cli._docstrings import kind_of, read
+from dmtl.cli._docstrings import parse_kind, read_page
 from dmtl.cli.main import cli
-from dmtl.cli.options import reader
-from dmtl.cli.show import KNOWLEDGE, NEEDS, example
+from dmtl.cli.options import make_settings_reader
+from dmtl.cli.show import KNOWLEDGE, NEEDS, format_example
 from dmtl.core.types import Needs
 from dmtl.experiment import registry
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.families import RECOMMENDATIONS
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import kinds, names, where
-from dmtl.experiment.specs import settings
-from dmtl.network.generators.files import bundled
+from dmtl.experiment.registry import get_import_path, list_component_kinds, list_component_names
+from dmtl.experiment.specs import get_setting_types
+from dmtl.network.generators.files import find_bundled_graphs
 from tests.support.commands import dmtl
 
 SWITCHES_OF_EARLIER_FORMATS = {
@@ -57,17 +57,21 @@ def foreign(monkeypatch, tmp_path):
     sys.modules.pop("sieve_module", None)
 
 
-@pytest.mark.parametrize("kind", kinds())
+@pytest.mark.parametrize("kind", list_component_kinds())
 def test_every_component_has_a_page_with_a_summary_and_all_settings(kind):
-    for name in names(kind):
-        page, text = read(kind, name), output("show", name, "--kind", kind)
+    for name in list_component_names(kind):
+        page, text = read_page(kind, name), output("show", name, "--kind", kind)
         assert len(page.summary) > 10, name
         assert page.summary.endswith("."), name
-        assert [setting.name for setting in page.settings] == list(settings(kind, name)), name
+        assert [setting.name for setting in page.settings] == list(get_setting_types(kind, name)), name
         assert [setting.name for setting in page.settings if not setting.doc] == [], name
         assert text.startswith(f"{name} ({kind})\n")
         purpose, _, definition = page.doc.partition("\n\n")
-        places = [text.index(part) for part in (purpose, example(page), definition, where(kind, name)) if part]
+        places = [
+            text.index(part)
+            for part in (purpose, format_example(page), definition, get_import_path(kind, name))
+            if part
+        ]
         assert places == sorted(places), name
         rows = text.splitlines()
         for setting in page.settings:
@@ -82,13 +86,19 @@ def test_every_component_has_a_page_with_a_summary_and_all_settings(kind):
 
 @pytest.mark.parametrize("kind", ["algorithm", "attack", "compressor", "penalty", "poison", "pre-screen", "screen"])
 def test_the_example_of_a_page_is_a_command_that_runs(kind):
-    for name in names(kind):
-        page = read(kind, name)
-        command = shlex.split(example(page))
+    for name in list_component_names(kind):
+        page = read_page(kind, name)
+        command = shlex.split(format_example(page))
         assert command[:2] == ["dmtl", "run"]
         if not any(f"{setting.name}={setting.name.upper()}" in command[-1] for setting in page.settings):
             flags = run.make_context("dmtl run", command[2:]).params
-            plan(load(reader({key: value for key, value in flags.items() if key not in ("quiet", "print_config")})()))
+            plan(
+                parse_config(
+                    make_settings_reader(
+                        {key: value for key, value in flags.items() if key not in ("quiet", "print_config")}
+                    )()
+                )
+            )
 
 
 def test_the_list_has_every_component_once_in_one_line():
@@ -100,14 +110,18 @@ def test_the_list_has_every_component_once_in_one_line():
             name, summary = line.split(maxsplit=1)
             listed.append((kind, name))
             assert summary.endswith(".")
-    files = [("topology", f"file:{name}") for name in bundled()]
-    assert sorted(listed) == sorted([*((kind, name) for kind in kinds() for name in names(kind)), *files])
+    files = [("topology", f"file:{name}") for name in find_bundled_graphs()]
+    assert sorted(listed) == sorted(
+        [*((kind, name) for kind in list_component_kinds() for name in list_component_names(kind)), *files]
+    )
 
 
 def test_the_plain_list_counts_every_kind_and_fits_on_a_page():
     listed = output("list")
     counts = dict(re.findall(r"^  (\S+) +(\d+)  ", listed, re.MULTILINE))
-    assert {kind_of(kind): int(count) for kind, count in counts.items()} == {kind: len(names(kind)) for kind in kinds()}
+    assert {parse_kind(kind): int(count) for kind, count in counts.items()} == {
+        kind: len(list_component_names(kind)) for kind in list_component_kinds()
+    }
     assert len(listed.split()) < 500
 
 
@@ -131,13 +145,13 @@ def test_attacks_are_listed_by_the_knowledge_that_they_declare():
     assert "sign-flip" in groups[KNOWLEDGE["own"]]
     for knowledge, members in groups.items():
         for name in members:
-            attack = read("attack", name).component
+            attack = read_page("attack", name).component
             assert KNOWLEDGE[attack(**attack.example).knowledge] == knowledge, name
 
 
 def test_a_switch_that_the_page_omits_still_works_and_is_in_the_json():
     assert "hedged" not in output("show", "empirical-bayes")
-    assert plan(load({"algorithm": "empirical-bayes:hedged=false"})).config.algorithm["hedged"] is False
+    assert plan(parse_config({"algorithm": "empirical-bayes:hedged=false"})).config.algorithm["hedged"] is False
     (graph,) = (
         entry for entry in json.loads(output("list", "graphs", "--json"))["topology"] if entry["name"] == "file"
     )
@@ -160,16 +174,19 @@ def test_help_has_about_twenty_options_and_help_all_has_every_one(command):
 
 def test_one_kind_can_be_listed_in_singular_and_plural():
     assert output("list", "screen") == output("list", "screens")
-    assert [line.split()[0] for line in output("list", "screen").splitlines()] == ["screen", *names("screen")]
+    assert [line.split()[0] for line in output("list", "screen").splitlines()] == [
+        "screen",
+        *list_component_names("screen"),
+    ]
     plurals = {"topology": "topologies", "data": "data", "features": "features", "weights": "weights"}
-    assert [kind_of(plurals.get(kind, f"{kind}s")) for kind in kinds()] == kinds()
+    assert [parse_kind(plurals.get(kind, f"{kind}s")) for kind in list_component_kinds()] == list_component_kinds()
 
 
 def test_the_json_has_types_defaults_and_descriptions_of_settings():
     components = {
         component["name"]: component for component in json.loads(output("list", "screens", "--json"))["screen"]
     }
-    assert list(components) == names("screen")
+    assert list(components) == list_component_names("screen")
     tau, b, _ = components["self-centred-clipping"]["settings"]
     assert (tau["name"], tau["type"], tau["default"], tau["required"]) == ("tau", "float | None", None, False)
     assert (b["name"], b["type"], b["default"], b["required"]) == ("b", "int", 1, False)
@@ -218,7 +235,7 @@ def test_a_component_that_cannot_be_imported_is_listed_and_has_a_page(foreign):
     listed = output("list", "screen")
     assert "A sieve: it keeps small vectors." in listed
     assert "no_module_here" in listed
-    page = read("screen", "sieve")
+    page = read_page("screen", "sieve")
     assert page.component is None
     assert page.settings == (
         ("mesh", "float", True, None, "width of a hole"),
@@ -250,7 +267,7 @@ def test_in_a_pipe_an_entry_is_one_line_unless_it_has_line_breaks(capsys):
 
 def test_ranks_and_sizes_are_short():
     assert format_ranks([0, 1, 2, 3, 5, 7, 8]) == "0-3, 5, 7, 8"
-    assert format_ranks(range(0, 100, 2), most=3) == "0, 2, 4 ..."
+    assert format_ranks(range(0, 100, 2), max_runs=3) == "0, 2, 4 ..."
     assert format_ranks([]) == ""
     sizes = {
         0: "0 bytes",

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import tomli_w
 
-from dmtl.experiment._stored_code import names_code
+from dmtl.experiment._stored_code import has_import_path
 from tests.support.commands import dmtl
 
 CODE = """
@@ -112,4 +112,4 @@ def test_a_settings_file_is_trusted_if_it_belongs_to_the_user(monkeypatch):
     [('name = "own.py:X"', True), ('module = "a.b:Net"', True), ('path = "data/x.csv"', False), ("test = 0.3", False)],
 )
 def test_a_configuration_that_names_code_is_recognised(text, code):
-    assert names_code(text) is code
+    assert has_import_path(text) is code

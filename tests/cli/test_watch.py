@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dmtl.cli import watch
-from dmtl.cli.watch import Watcher, latest, watch_run
+from dmtl.cli.watch import Watcher, read_rank_states, watch_run
 from dmtl.core.errors import ResultsError
 from tests.support.commands import dmtl
 
@@ -37,13 +37,13 @@ def evaluation(number: int, error: float = 0.5, trust: tuple[float, ...] = (1.0,
 
 
 def states(folder: Path) -> list[str]:
-    return [state.state for state in latest(folder)]
+    return [state.state for state in read_rank_states(folder)]
 
 
 def test_the_state_is_that_of_the_last_evaluation(tmp_path: Path) -> None:
     started(tmp_path, 3)
     append(tmp_path, 0, evaluation(2, rejected=1), evaluation(4, 0.25, (0.75, 0.5), rejected=2))
-    state = latest(tmp_path)[0]
+    state = read_rank_states(tmp_path)[0]
     assert state[:8] == (0, "p0", False, 4, 1.5, 0.25, (2, 0.5), 3)
     assert state.state == "running"
 
@@ -68,11 +68,11 @@ def test_each_look_reads_only_appended_events(tmp_path: Path) -> None:
     started(tmp_path, 1)
     append(tmp_path, 0, evaluation(2))
     watcher = Watcher(tmp_path)
-    assert watcher.look()[0].round == 2
+    assert watcher.poll_states()[0].round == 2
     file = tmp_path / "rank-0000.jsonl"
     file.write_bytes(b"x" * file.stat().st_size)  # reading from the start would find no events
     append(tmp_path, 0, evaluation(4))
-    assert watcher.look()[0].round == 4
+    assert watcher.poll_states()[0].round == 4
 
 
 def test_a_line_written_in_parts_is_read_when_it_is_complete(tmp_path: Path) -> None:
@@ -82,7 +82,7 @@ def test_a_line_written_in_parts_is_read_when_it_is_complete(tmp_path: Path) -> 
     for part, expected in ((text[:7], -1), (text[7:40], -1), (text[40:-1], -1), (text[-1:], 2)):
         with (tmp_path / "rank-0000.jsonl").open("a") as file:
             file.write(part)
-        assert watcher.look()[0].round == expected
+        assert watcher.poll_states()[0].round == expected
 
 
 def test_an_interrupted_line_does_not_hide_the_next_one(tmp_path: Path) -> None:
@@ -90,17 +90,17 @@ def test_an_interrupted_line_does_not_hide_the_next_one(tmp_path: Path) -> None:
     with (tmp_path / "rank-0000.jsonl").open("ab") as file:
         file.write(b'{"event": "rou\xff\n[1]\n')
     append(tmp_path, 0, evaluation(8))
-    assert latest(tmp_path)[0].round == 8
+    assert read_rank_states(tmp_path)[0].round == 8
 
 
 def test_a_replaced_file_is_read_from_its_beginning(tmp_path: Path) -> None:
     started(tmp_path, 1)
     append(tmp_path, 0, evaluation(8, rejected=4), evaluation(10), END)
     watcher = Watcher(tmp_path)
-    assert watcher.look()[0].state == "ended"
+    assert watcher.poll_states()[0].state == "ended"
     (tmp_path / "rank-0000.jsonl").unlink()
     append(tmp_path, 0, {**START, "rank": 0, "label": "again"})
-    state = watcher.look()[0]
+    state = watcher.poll_states()[0]
     assert (state.label, state.round, state.state, state.rejected) == ("again", -1, "running", 0)
 
 
@@ -159,7 +159,7 @@ def test_of_many_ranks_the_slowest_worst_and_failed_are_shown(tmp_path: Path) ->
     text = dmtl("watch", "--once", str(tmp_path)).stdout
     shown = {line.split()[0] for line in text.splitlines() if line.startswith("p")}
     assert {"p37", "p50", "p99", "p92"} <= shown
-    assert len(shown) <= 3 * watch.FEW
+    assert len(shown) <= 3 * watch.RANKS_PER_GROUP
     assert "100 ranks, 1 failed, 1 late, 98 running" in " ".join(text.split())
 
 

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from dmtl.cli.main import GROUPS, cli
-from dmtl.experiment.registry import kinds, names
+from dmtl.experiment.registry import list_component_kinds, list_component_names
 from tests.support.commands import dmtl
 
 DATA = ("--data", "synthetic:rows=40", "--ranks", "8", "--rounds", "20")
@@ -89,7 +89,7 @@ def test_an_output_fits(arguments, runs, monkeypatch):
     check(monkeypatch, *arguments.split())
 
 
-@pytest.mark.parametrize("kind", kinds())
+@pytest.mark.parametrize("kind", list_component_kinds())
 def test_a_manual_page_fits(kind, monkeypatch):
-    for name in names(kind):
+    for name in list_component_names(kind):
         check(monkeypatch, "show", name, "--kind", kind)

@@ -11,11 +11,11 @@ import pytest
 
 from dmtl.algorithms.penalties import LowRank
 from dmtl.core.loop import run
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.types import Inbox, Outbox
-from dmtl.experiment.registry import find, names
-from dmtl.experiment.specs import make, parse
-from dmtl.results.checkpoints import checkpoint, flatten, unflatten
+from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.experiment.specs import make_from_spec, parse_spec
+from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint, unflatten_from_arrays
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.median import Median
 from tests.support.networks import GRAPHS, network, quadratics
@@ -35,11 +35,11 @@ VARIANTS = (
 
 
 def made(spec: str):
-    chosen = parse(spec, "--algorithm")
-    return make("algorithm", {**find("algorithm", chosen["name"]).example, **chosen})
+    chosen = parse_spec(spec, "--algorithm")
+    return make_from_spec("algorithm", {**find_component("algorithm", chosen["name"]).example, **chosen})
 
 
-ALGORITHMS = [*names("algorithm"), *VARIANTS]
+ALGORITHMS = [*list_component_names("algorithm"), *VARIANTS]
 
 _BY_STRENGTH = (
     "clustered",
@@ -107,10 +107,10 @@ class ByHand:
     def save_and_restore(self) -> None:
         """Write all states as arrays, as a checkpoint does, and read them back."""
         for rank, state in enumerate(self.states):
-            saved, file = checkpoint(state), BytesIO()
-            np.savez(file, **flatten(saved))
+            saved, file = make_checkpoint(state), BytesIO()
+            np.savez(file, **flatten_to_arrays(saved))
             file.seek(0)
-            back = unflatten(saved, dict(np.load(file, allow_pickle=False)))
+            back = unflatten_from_arrays(saved, dict(np.load(file, allow_pickle=False)))
             assert type(back.model) is type(state.model)
             view = state.view._replace(round=back.round, trust=back.trust)
             self.states[rank] = state._replace(view=view, model=back.model, memory=back.memory)
@@ -134,7 +134,7 @@ def test_a_run_that_is_saved_and_resumed_ends_like_a_whole_one(spec):
 def test_messages_have_the_announced_shape_and_no_function_writes_to_its_input_or_keeps_a_buffer(spec):
     (node, *_) = network(GRAPHS["random"], made(spec), quadratics(8))
     state = node.start()
-    for value in flatten(state.model).values():
+    for value in flatten_to_arrays(state.model).values():
         value.flags.writeable = False
     (f, d), box = node.message_shape, node.mailbox()
     outbox, _ = node.send(state, state.inbox)
@@ -145,10 +145,10 @@ def test_messages_have_the_announced_shape_and_no_function_writes_to_its_input_o
     posted(box, outbox)
     box.received[:] = np.random.default_rng(1).standard_normal(box.received.shape)
     after = node.step(state, box.open())
-    before = {key: value.copy() for key, value in flatten(after.model).items()}
+    before = {key: value.copy() for key, value in flatten_to_arrays(after.model).items()}
     box.received[:] = np.nan
     box.sent[:] = np.nan
-    assert all(np.array_equal(value, before[key]) for key, value in flatten(after.model).items())
+    assert all(np.array_equal(value, before[key]) for key, value in flatten_to_arrays(after.model).items())
 
 
 @pytest.mark.parametrize("spec", [spec for spec in ALGORITHMS if name_of(spec) not in SUBLINEAR])
@@ -175,7 +175,7 @@ def test_renumbering_the_ranks_renumbers_the_models(spec):
 def test_invalid_messages_never_reach_the_model(spec):
     (node, *_) = network(GRAPHS["ring"], made(spec), quadratics(8), Median())
     state, box = node.start(), node.mailbox()
-    for bad in (silence(np.float64), np.nan, np.inf, 1e300):
+    for bad in (make_silence_marker(np.float64), np.nan, np.inf, 1e300):
         for _ in range(3):
             posted(box, node.send(state, state.inbox)[0])
             box.received[0] = bad

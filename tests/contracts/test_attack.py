@@ -9,13 +9,13 @@ import pytest
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.attacks.dual import Dual
-from dmtl.attacks.omniscient import Knowledge, informed, parts
+from dmtl.attacks.omniscient import Knowledge, bind_knowledge, walk_attacks
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.registry import find, names
-from dmtl.experiment.specs import settings
+from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.experiment.specs import get_setting_types
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
-from dmtl.results.checkpoints import flatten, unflatten
+from dmtl.results.checkpoints import flatten_to_arrays, unflatten_from_arrays
 from dmtl.screens.average import Average
 from tests.support.networks import quadratics
 from tests.support.one_round import BYZANTINE, OTHERS, inbox, messages, view
@@ -26,11 +26,11 @@ KNOWN = Knowledge(2, Topology(GRAPH, metropolis(GRAPH)), Diffusion(), Average(),
 
 def cases():
     """Each attack with its example settings, and with every other choice where a setting is one of a few."""
-    for name in names("attack"):
-        component = find("attack", name)
+    for name in list_component_names("attack"):
+        component = find_component("attack", name)
         usual = component(**component.example)
         yield pytest.param(usual, id=name)
-        for setting, hint in settings("attack", name).items():
+        for setting, hint in get_setting_types("attack", name).items():
             for value in typing.get_args(hint) if typing.get_origin(hint) is typing.Literal else ():
                 if value != getattr(usual, setting):
                     yield pytest.param(component(**{**component.example, setting: value}), id=f"{name}-{value}")
@@ -63,7 +63,7 @@ def send(attack, honest, received=None, here=None):
 @every
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 def test_messages_have_the_shape_and_type_of_honest_ones_and_follow_from_the_seed(plain, dtype):
-    attack = informed(plain, KNOWN)
+    attack = bind_knowledge(plain, KNOWN)
     for f, d in ((1, 4), (3, 6)):
         honest = messages(f, d, dtype=dtype)
         for absent in ((), range(6)):
@@ -79,17 +79,17 @@ def test_messages_have_the_shape_and_type_of_honest_ones_and_follow_from_the_see
 
 @every
 def test_within_two_rounds_a_message_differs_from_the_honest_one_and_the_state_can_be_restored(plain):
-    attack, honest = informed(plain, KNOWN), [messages(seed=seed) for seed in range(2)]
+    attack, honest = bind_knowledge(plain, KNOWN), [messages(seed=seed) for seed in range(2)]
     sent, memory = rounds(attack, [each[2] for each in honest], [inbox(each[list(OTHERS)]) for each in honest])
     assert any(not np.array_equal(malicious[0], each[2]) for malicious, each in zip(sent, honest, strict=True))
-    again = unflatten(attack.init(None, view()), flatten(memory))
-    assert flatten(again).keys() == flatten(memory).keys()
+    again = unflatten_from_arrays(attack.init(None, view()), flatten_to_arrays(memory))
+    assert flatten_to_arrays(again).keys() == flatten_to_arrays(memory).keys()
 
 
 @every
 @pytest.mark.parametrize("f", [2, 4])
 def test_every_vector_of_a_message_is_attacked(plain, f):
-    attack, honest = informed(plain, KNOWN), [messages(f, seed=seed) for seed in range(2)]
+    attack, honest = bind_knowledge(plain, KNOWN), [messages(f, seed=seed) for seed in range(2)]
     sent, _ = rounds(attack, [each[2] for each in honest], [inbox(each[list(OTHERS)]) for each in honest])
     changed = np.any([malicious != each[2] for malicious, each in zip(sent, honest, strict=True)], axis=(0, 1, 3))
     assert changed.sum() == (1 if isinstance(plain, Dual) else f)  # one vector is what 'dual' is for
@@ -97,7 +97,7 @@ def test_every_vector_of_a_message_is_attacked(plain, f):
 
 @every
 def test_invalid_messages_count_as_absent_and_those_of_colluders_have_no_effect(plain):
-    attack, honest = informed(plain, KNOWN), messages()
+    attack, honest = bind_knowledge(plain, KNOWN), messages()
     without = send(attack, honest, inbox(honest[list(OTHERS)], absent=[2]))
     for value in (np.nan, np.inf, 1e300):
         received = honest[list(OTHERS)]
@@ -112,8 +112,8 @@ def test_invalid_messages_count_as_absent_and_those_of_colluders_have_no_effect(
 def test_an_attack_uses_no_more_than_the_knowledge_that_it_states(plain):
     assert plain.knowledge in {"own", "neighbours", "rushing", "omniscient"}
     assert plain.rushing == (plain.knowledge in {"rushing", "omniscient"})
-    attack, honest = informed(plain, KNOWN), messages()
-    assert (attack == plain) == all(part.knowledge != "omniscient" for part in parts(plain))
+    attack, honest = bind_knowledge(plain, KNOWN), messages()
+    assert (attack == plain) == all(part.knowledge != "omniscient" for part in walk_attacks(plain))
     if plain.knowledge == "own":
         assert send(plain, honest).tobytes() == send(plain, honest, inbox(honest[list(OTHERS)], range(6))).tobytes()
 

@@ -12,7 +12,7 @@ import pytest
 import dmtl
 from dmtl.core.errors import CompatibilityError
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.registry import BUILTIN, find
+from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.runtime.runner import Runner
 from dmtl.tasks._torch_model import TorchModel
 
@@ -20,7 +20,9 @@ pytest.importorskip("torch")
 datasets = pytest.importorskip("sklearn.datasets")
 
 METHODS = sorted(BUILTIN["algorithm"])
-WITH_MOMENTUM = [name for name in METHODS if "momentum" in getattr(find("algorithm", name), "__dataclass_fields__", ())]
+WITH_MOMENTUM = [
+    name for name in METHODS if "momentum" in getattr(find_component("algorithm", name), "__dataclass_fields__", ())
+]
 MUST_ACCEPT = ("cross-stitch", "dmtc", "mgda", "relationship-network")
 """These methods learn in the usual test run, and the others among the slow tests."""
 MOST_GRADIENTS = 1200

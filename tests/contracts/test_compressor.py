@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.mailbox import silence
-from dmtl.experiment.registry import names
-from dmtl.experiment.specs import make, parse
-from dmtl.network.compressors._numbers import as_float32, bfloat16
+from dmtl.core.mailbox import make_silence_marker
+from dmtl.experiment.registry import list_component_names
+from dmtl.experiment.specs import make_from_spec, parse_spec
+from dmtl.network.compressors._numbers import as_float32, round_to_bfloat16
 
 VARIANTS = {
     "quantise": (":bits=1", ":bits=2", ":bits=5", ":bits=9", ":bits=16"),
@@ -21,7 +21,7 @@ VARIANTS = {
     "top-k": (":share=0.01", ":share=0.4", ":share=1", ":share=0.2,values=bfloat16"),
 }
 """settings that take another path through the code"""
-SPECS = [name + more for name in names("compressor") for more in VARIANTS.get(name, ("",))]
+SPECS = [name + more for name in list_component_names("compressor") for more in VARIANTS.get(name, ("",))]
 ROUNDING = {"float32": 2.0**-24, "bfloat16": 2.0**-8}
 
 NUMBERS = st.one_of(st.just(0.0), st.floats(2**-30, 2**30, width=32), st.floats(-(2**30), -(2**-30), width=32))
@@ -31,7 +31,7 @@ VECTORS = st.tuples(st.sampled_from((np.float64, np.float32)), st.integers(1, 3)
 
 
 def make_compressor(text: str):
-    return make("compressor", parse(text, "compressor"))
+    return make_from_spec("compressor", parse_spec(text, "compressor"))
 
 
 def transmitted(compressor, v, seed: int = 0):
@@ -75,7 +75,7 @@ def test_the_error_is_bounded_and_a_second_compression_changes_nothing(text, v):
     rtol = 1e-6 if v.dtype == np.float32 else 1e-14  # a mean of equal numbers is not always that number
     np.testing.assert_allclose(again, received, rtol=rtol if "quantise" in text else 0, atol=0)
     last = np.frombuffer(raw.tobytes().rjust(4, b"\0")[-4:], np.uint32)[0]
-    assert last != silence(np.uint32)
+    assert last != make_silence_marker(np.uint32)
 
 
 @pytest.mark.parametrize("text", SPECS)
@@ -132,7 +132,7 @@ def test_sparse_loco_sends_the_largest_numbers_of_each_chunk():
 @example(1e-40)
 @example(5e-324)
 def test_bfloat16_rounds_to_nearest_and_ties_to_even(x):
-    bits = int(bfloat16(np.array([[x]]))[0, 0])
+    bits = int(round_to_bfloat16(np.array([[x]]))[0, 0])
     size = bits & 0x7FFF
     assert bits >> 15 == int(np.signbit(x))
     near = range(max(0, size - 1), min(0x7F80, size + 1) + 1)

@@ -10,11 +10,11 @@ import numpy as np
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.data._published import SETS
+from dmtl.data._published import PUBLISHED_SETS
 from dmtl.data.pool import Data, Pool
 from dmtl.data.scale import standardise
-from dmtl.data.split import share
-from dmtl.experiment.registry import find, names
+from dmtl.data.split import draw_dataset
+from dmtl.experiment.registry import find_component, list_component_names
 from tests.support.published import fill_cache
 
 
@@ -23,7 +23,7 @@ def rows() -> list[tuple[list[int], int]]:
     return [([number, -number], number % 2) for number in range(20)]
 
 
-@pytest.fixture(scope="module", params=names("data"))
+@pytest.fixture(scope="module", params=list_component_names("data"))
 def loaded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Data, Pool]]:
     """A data set and its pool for four ranks and the seed 7."""
     name, settings = request.param, {}
@@ -37,9 +37,9 @@ def loaded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         np.savez(Path(settings["path"]), x=np.random.default_rng(0).random((40, *shape)), y=np.arange(40) % 4)
     if name == "samples":
         settings["source"] = f"{__name__}:rows"
-    source = find("data", name)(**settings)
+    source = find_component("data", name)(**settings)
     with pytest.MonkeyPatch.context() as patch:
-        if name in SETS:
+        if name in PUBLISHED_SETS:
             fill_cache(patch, tmp_path_factory.mktemp("cache"), name)
         try:
             pool = source.load(4, 7)
@@ -77,7 +77,7 @@ def test_every_task_can_be_split_and_standardised(loaded: tuple[Data, Pool]) -> 
     pool = replace(pool, x=np.nan_to_num(pool.x)) if pool.missing else pool
     for task in range(min(8, pool.task_count)):
         rows = np.flatnonzero(pool.task == task)
-        data = standardise(share(pool, rows, 0.5, 0.2, 0, task))
+        data = standardise(draw_dataset(pool, rows, 0.5, 0.2, 0, task))
         assert len(data.y) + len(data.held_y) + len(data.test_y) == len(rows)
         assert np.isfinite(data.test_x).all()
         np.testing.assert_allclose(data.x.mean(axis=0), 0, atol=1e-9)

@@ -14,14 +14,18 @@ import pytest
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.core.types import Recovery
-from dmtl.experiment.accepted import recovery_of
-from dmtl.experiment.config import load
+from dmtl.experiment.accepted import find_recovery
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from tests.contracts.test_algorithm import VARIANTS
 from tests.support.deaths import Death, Ended, with_deaths
 
-METHODS = [name for name in names("algorithm") if not issubclass(find("algorithm", name), CentralMethod)]
+METHODS = [
+    name
+    for name in list_component_names("algorithm")
+    if not issubclass(find_component("algorithm", name), CentralMethod)
+]
 RANKS, TESTED, SLACK = 6, 100, 1.1
 ROWS = {"few": 9, "many": 40}
 """training rows of a rank: with few cooperation gains much, with many a small bias is worse than alone"""
@@ -50,7 +54,7 @@ def planned(tmp_path_factory):
     @cache
     def made(method: str, rows: str, graph: str, **settings) -> tuple[Plan, Callable[[], Ended]]:
         data = {"data": str(folder / f"{rows}.npz"), "test": TESTED / (TESTED + ROWS[rows])}
-        run_plan = plan(load({**data, "algorithm": method, "topology": graph, **settings}))
+        run_plan = plan(parse_config({**data, "algorithm": method, "topology": graph, **settings}))
         return run_plan, cache(lambda: with_deaths(run_plan))
 
     return made
@@ -62,7 +66,7 @@ def check(planned, method: str, rows: str, fate: str, **settings) -> None:
         settings.pop("stop", None)
     run_plan, run_undisturbed = planned(method, rows, graph, **settings)
     ended, recovery = with_deaths(run_plan, deaths), run_plan.algorithm.recovery
-    assert method not in METHODS or recovery_of(method) in (recovery, None)  # what ``dmtl show`` says
+    assert method not in METHODS or find_recovery(method) in (recovery, None)  # what ``dmtl show`` says
     references = [planned("local", rows, "ring", rounds=200)[1]()]
     if ended.halted:  # the run says so, and the ranks have the models that they had reached
         change = max(death.back if death.rank in ended.alive else death.round for death in deaths)

@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 from dmtl import load
-from dmtl.experiment.accepted import accepted
-from dmtl.experiment.families import DEFENDED_RELATIVES, family_of
+from dmtl.experiment.accepted import list_supported_options
+from dmtl.experiment.families import DEFENDED_RELATIVES, get_family_name
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.registry import BUILTIN, find
+from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.runtime.runner import Runner
 
 NETWORK = {"data": "synthetic:clusters=1,spread=0.2,rows=60,features=4", "ranks": 6, "topology": "complete"}
@@ -23,7 +23,7 @@ METHODS = sorted(set(BUILTIN["algorithm"]) - {"local"})
 
 def plan_run(method, attack="", **settings):
     faults = {"byzantine": [2], "attack": attack} if attack else {}
-    rounds = 0 if find("algorithm", method)().self_contained else 40  # Such a method knows its own length.
+    rounds = 0 if find_component("algorithm", method)().self_contained else 40  # Such a method knows its own length.
     return plan_for_runner(load({**NETWORK, "algorithm": method, "rounds": rounds, **faults, **settings}))
 
 
@@ -43,16 +43,16 @@ def test_a_silent_rank_costs_no_more_than_its_help(method):
 
 @pytest.mark.parametrize("method", [name for name in METHODS if name not in DEFENDED_RELATIVES])
 def test_a_defended_method_has_its_letter_and_withstands_a_huge_message(method):
-    assert "screen" in accepted(method)
+    assert "screen" in list_supported_options(method)
     assert plan_run(method, HUGE, screen="auto").weakness == ""
     assert measure_error(method, HUGE, "auto") <= 1.1 * max(measure_error(method), measure_error("local"))
 
 
 @pytest.mark.parametrize(("method", "relative"), DEFENDED_RELATIVES.items())
 def test_any_other_method_warns_and_names_a_defended_one_of_its_family(method, relative):
-    assert "screen" not in accepted(method)
+    assert "screen" not in list_supported_options(method)
     assert relative not in DEFENDED_RELATIVES
-    assert family_of("algorithm", relative) == family_of("algorithm", method)
+    assert get_family_name("algorithm", relative) == get_family_name("algorithm", method)
     for attack, screen in (("", "auto"), (HUGE, "auto"), (HUGE, "average")):
         plan = plan_run(method, attack, screen=screen)
         plan.node(0)

@@ -7,13 +7,13 @@ from dataclasses import fields
 import numpy as np
 import pytest
 
-from dmtl.data.features import mapped
+from dmtl.data.features import map_features
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 
 COLUMNS = 3
 
-each = pytest.mark.parametrize("name", names("features"))
+each = pytest.mark.parametrize("name", list_component_names("features"))
 
 
 def dataset(dtype: type = np.float64) -> Dataset:
@@ -28,14 +28,14 @@ def dataset(dtype: type = np.float64) -> Dataset:
 
 @each
 def test_the_map_depends_on_the_columns_and_the_seed_only(name: str) -> None:
-    component, x = find("features", name)(), dataset().x
+    component, x = find_component("features", name)(), dataset().x
     assert np.array_equal(component.drawn(COLUMNS, 7)(x), component.drawn(COLUMNS, 7)(x))
     assert len(component.drawn(COLUMNS + 1, 7)(np.ones((2, COLUMNS + 1)))) == 2
 
 
 @each
 def test_rows_are_mapped_one_by_one_in_double_precision(name: str) -> None:
-    rows, x = find("features", name)().drawn(COLUMNS, 7), dataset().x
+    rows, x = find_component("features", name)().drawn(COLUMNS, 7), dataset().x
     separately = np.concatenate([rows(x[i : i + 1]) for i in range(len(x))])
     np.testing.assert_allclose(rows(x), separately, rtol=0, atol=1e-14)
     single = dataset(np.float32).x
@@ -45,8 +45,8 @@ def test_rows_are_mapped_one_by_one_in_double_precision(name: str) -> None:
 
 @each
 def test_all_rows_of_a_rank_are_mapped_and_targets_stay(name: str) -> None:
-    data, rows = dataset(), find("features", name)().drawn(COLUMNS, 7)
-    new = mapped(data, rows)
+    data, rows = dataset(), find_component("features", name)().drawn(COLUMNS, 7)
+    new = map_features(data, rows)
     for part in ("x", "held_x", "test_x"):
         assert np.array_equal(getattr(new, part), rows(getattr(data, part)))
     assert new.held_x.shape == (0, new.x.shape[1])

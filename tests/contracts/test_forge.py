@@ -6,7 +6,7 @@ import pytest
 
 from dmtl import Needs
 from dmtl.algorithms.coupled.local import is_plain_local
-from dmtl.experiment.registry import names
+from dmtl.experiment.registry import list_component_names
 from dmtl.results._defence import read_defence
 from tests.contracts.test_algorithm import made
 from tests.support.commands import dmtl
@@ -31,7 +31,7 @@ def run(folder, name, data, attack):
     return done.stderr, float(re.search(r"honest ranks: ([\d.]+)", done.stderr)[1])
 
 
-@pytest.mark.parametrize("name", [name for name in names("algorithm") if claims_a_defence(name)])
+@pytest.mark.parametrize("name", [name for name in list_component_names("algorithm") if claims_a_defence(name)])
 def test_forge_does_harm_or_the_run_says_that_it_could_not(name, tmp_path):
     for index, data in enumerate(DATA):
         printed, error = run(tmp_path / f"forged-{index}", name, data, "forge")

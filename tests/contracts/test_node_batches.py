@@ -8,8 +8,8 @@ import pytest
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.core.node import Node
 from dmtl.experiment._batching import collect_fallbacks
-from dmtl.experiment.registry import find, names
-from dmtl.experiment.specs import make
+from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.experiment.specs import make_from_spec
 from dmtl.tasks import Hinge, LeastSquares, Logistic, Softmax
 from tests.contracts.test_algorithm import ALGORITHMS, made
 from tests.support.networks import network
@@ -39,7 +39,7 @@ TASKS = linear_tasks(N, p=3)
 
 
 def screen_of(name: str):
-    return make("screen", {**find("screen", name).example, "name": name})
+    return make_from_spec("screen", {**find_component("screen", name).example, "name": name})
 
 
 def in_float32(nodes):
@@ -56,7 +56,7 @@ def test_a_method_has_the_bits_of_single_nodes(spec):
     assert batch.rounds == 10 or spec not in BATCHED, batch.failure
 
 
-@pytest.mark.parametrize("name", names("screen"))
+@pytest.mark.parametrize("name", list_component_names("screen"))
 def test_a_screen_has_the_bits_of_single_nodes(name):
     with collect_fallbacks() as fallbacks:
         (batch,) = compare(network(lattice(N), made("diffusion"), TASKS, screen_of(name)), 3)

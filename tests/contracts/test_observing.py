@@ -9,9 +9,9 @@ from dmtl import load
 from dmtl.algorithms.wrappers import until
 from dmtl.core.errors import CompatibilityError
 from dmtl.experiment import nodes
-from dmtl.experiment._defence.twin_plan import needs_twin
+from dmtl.experiment._defence.twin_plan import is_twin_needed
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
@@ -25,7 +25,7 @@ RUN = {
     "baseline": False,
     "force": True,
 }
-STOPPABLE = [name for name in names("algorithm") if name not in ("auto", "mixed-model")]
+STOPPABLE = [name for name in list_component_names("algorithm") if name not in ("auto", "mixed-model")]
 """The mixed model has a fixed number of rounds, and 'auto' may choose another method for a stopping rule."""
 FAULTS = {
     "none": {},
@@ -53,7 +53,7 @@ def cross_with_screens(first, second):
 
 def run_with_suitable_screen(name, is_screened, fault):
     """Return the settings of a method's run, and the models that it reaches unobserved."""
-    settings = {"algorithm": {"name": name, **find("algorithm", name).example}, **FAULTS[fault]}
+    settings = {"algorithm": {"name": name, **find_component("algorithm", name).example}, **FAULTS[fault]}
     settings["screen"] = "loss-weighted" if is_screened else "average"
     try:
         return settings, stack_models(run(settings))
@@ -67,13 +67,13 @@ def run_with_suitable_screen(name, is_screened, fault):
 
 
 @pytest.mark.parametrize(("is_screened", "fault"), cross_with_screens("attack", "lost messages"))
-@pytest.mark.parametrize("name", names("algorithm"))
+@pytest.mark.parametrize("name", list_component_names("algorithm"))
 def test_evaluations_checkpoints_and_the_twin_change_no_model(name, is_screened, fault, tmp_path):
     settings, expected = run_with_suitable_screen(name, is_screened, fault)
     observers = {"eval_every": 1, "checkpoint_every": 3, "baseline": True, "out": str(tmp_path / "run")}
     outcome = run(settings | observers, writes=True)
     np.testing.assert_array_equal(stack_models(outcome), expected)
-    assert bool(outcome.influences) == needs_twin(plan_for_runner(load(RUN | settings)))
+    assert bool(outcome.influences) == is_twin_needed(plan_for_runner(load(RUN | settings)))
 
 
 @pytest.mark.parametrize(("is_screened", "fault"), cross_with_screens("silent rank", "none"))
@@ -104,7 +104,7 @@ def test_observers_and_an_idle_stopping_rule_change_no_model_under_screen_auto(n
 def check_pauses(settings, monkeypatch):
     """Compare a run that often tests a goal in vain with one of as many rounds as its method has had."""
     for module in (nodes, until):
-        monkeypatch.setattr(module, "FIRST", 2)
+        monkeypatch.setattr(module, "MIN_STEPS_BEFORE_CHECK", 2)
     outcome = run(settings | {"stop": "test_rmse=1e-30", "rounds": 2 * ROUNDS})
     rounds = outcome.states[0].model.round
     np.testing.assert_array_equal(stack_models(outcome), stack_models(run(settings | {"rounds": rounds})))
@@ -117,8 +117,8 @@ def test_the_pauses_of_a_stopping_rule_change_no_method(name, monkeypatch):
     check_pauses(settings, monkeypatch)
 
 
-@pytest.mark.parametrize("name", names("screen"))
+@pytest.mark.parametrize("name", list_component_names("screen"))
 def test_the_pauses_of_a_stopping_rule_change_no_screen(name, monkeypatch):
-    screen = {"name": name, **find("screen", name).example}
+    screen = {"name": name, **find_component("screen", name).example}
     settings = {"algorithm": "diffusion", "screen": [screen], "task": "least-squares:batch=4", "ranks": 8}
     assert 2 < check_pauses(settings, monkeypatch) < 2 * ROUNDS

@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 from dmtl.data.pool import Dataset
-from dmtl.data.split import with_training_rows
-from dmtl.experiment.registry import find, names
+from dmtl.data.split import replace_training_rows
+from dmtl.experiment.registry import find_component, list_component_names
 
 
 def dataset(classes: int, seed: int = 0) -> Dataset:
@@ -24,13 +24,13 @@ def dataset(classes: int, seed: int = 0) -> Dataset:
 
 def poisoned(name: str, data: Dataset, seed: int = 1) -> Dataset:
     """The data of rank 0 of 4 as its task sees them."""
-    poison = find("poison", name)()
-    other = data if poison.source(0, 4) == 0 else with_training_rows(data, dataset(data.classes, seed=2))
+    poison = find_component("poison", name)()
+    other = data if poison.source(0, 4) == 0 else replace_training_rows(data, dataset(data.classes, seed=2))
     return poison(other, np.random.default_rng(seed))
 
 
 @pytest.mark.parametrize("classes", [0, 2, 5])
-@pytest.mark.parametrize("name", names("poison"))
+@pytest.mark.parametrize("name", list_component_names("poison"))
 def test_only_training_rows_change_and_keep_their_form(name: str, classes: int) -> None:
     data = dataset(classes)
     new = poisoned(name, data)

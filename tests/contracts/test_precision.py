@@ -5,17 +5,17 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.runtime.simulated import run_nodes
 
 
-@pytest.mark.parametrize("name", names("algorithm"))
+@pytest.mark.parametrize("name", list_component_names("algorithm"))
 def test_models_and_messages_stay_in_single_precision(name):
     raw = {"data": "synthetic:rows=12,features=3", "topology": "ring", "ranks": 4, "held_out": 0.25}
-    algorithm = {"name": name, **find("algorithm", name).example}
-    made = plan(load({**raw, "algorithm": algorithm, "dtype": "float32"}))
+    algorithm = {"name": name, **find_component("algorithm", name).example}
+    made = plan(parse_config({**raw, "algorithm": algorithm, "dtype": "float32"}))
     nodes = [made.node(rank) for rank in range(4)]
     for node, state in zip(nodes, run_nodes(nodes, 6), strict=True):
         outbox, _ = node.send(state, state.inbox)

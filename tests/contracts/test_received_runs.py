@@ -103,7 +103,7 @@ def forge_models(folder, **facts):
 
 def has_run():
     """Whether the code has run since the last question. The process then forgets it."""
-    places._file.cache_clear()
+    places._load_file.cache_clear()
     for name in [name for name in sys.modules if "theirs" in name]:
         del sys.modules[name]
     marker = Path("ran")

@@ -12,17 +12,17 @@ import numpy as np
 import pytest
 
 from dmtl.algorithms.coupled.laplacian import Laplacian
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.message_status import Status
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Bound, Inbox, Mixed, Screen, View
-from dmtl.experiment.registry import find, names
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.guarantees import HonestGraph
-from dmtl.network.weights import adjacency
+from dmtl.network.weights import build_adjacency_matrix
 from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import clipped_average, distances, neighbour_weight
+from dmtl.screens._distances import average_clipped_rows, compute_distances, sum_neighbour_weights
 from dmtl.screens.piped import Piped
 from tests.support.networks import mixer
 
@@ -39,8 +39,8 @@ PIPES = (
 
 def screens():
     """Yield each registered screen with its example, with a budget of 2, and with every switch turned; then others."""
-    for name in names("screen"):
-        component = find("screen", name)
+    for name in list_component_names("screen"):
+        component = find_component("screen", name)
         example = component(**component.example)
         yield example
         for field in fields(example):
@@ -48,11 +48,12 @@ def screens():
             if isinstance(value, bool) or (isinstance(example, Budgeted) and field.name == example.letter):
                 yield replace(example, **{field.name: not value if isinstance(value, bool) else 2})
     for text in MORE:
-        yield make("screen", parse(text, "screen"))
+        yield make_from_spec("screen", parse_spec(text, "screen"))
     for text in PIPES:
         *pre, last = text.split("+")
         yield Piped(
-            tuple(make("pre-screen", parse(part, "pre-screen")) for part in pre), make("screen", parse(last, "screen"))
+            tuple(make_from_spec("pre-screen", parse_spec(part, "pre-screen")) for part in pre),
+            make_from_spec("screen", parse_spec(last, "screen")),
         )
 
 
@@ -234,7 +235,7 @@ def two_groups(b, across):
     """Two complete graphs of seven honest ranks, each rank with so many links to the other group."""
     graph = nx.disjoint_union(nx.complete_graph(7), nx.complete_graph(7))
     graph.add_edges_from((i, 7 + (i + shift) % 7) for i in range(7) for shift in range(across))
-    links, n = adjacency(graph), 14
+    links, n = build_adjacency_matrix(graph), 14
     weights = np.where(links | np.eye(n, dtype=bool), 1 / (7 + across + b), 0.0)
     return HonestGraph(b, True, True, links, np.full(n, 6 + across + b), weights, weights.max(axis=1), True)
 
@@ -264,7 +265,7 @@ def shows_a_bad_row_if_it_is_linear(screen):
 
 def inbox(rows, age):
     block = rows[:, None].copy()
-    block[1:][np.array(age) < 0] = silence(float)
+    block[1:][np.array(age) < 0] = make_silence_marker(float)
     return Inbox(block[1:], np.array(age), (block[:, 0],), block.reshape(len(block), -1), 1e100)
 
 
@@ -342,10 +343,10 @@ class Soft(Screen):
         return neighbours
 
     def bound(self, weights, byzantine, d):
-        return Bound(0.0, self.h * np.exp(-0.5) * neighbour_weight(weights))
+        return Bound(0.0, self.h * np.exp(-0.5) * sum_neighbour_weights(weights))
 
     def __call__(self, rows, weights, memory, task, view):
-        return clipped_average(rows, weights, np.exp(-((distances(rows) / self.h) ** 2) / 2))
+        return average_clipped_rows(rows, weights, np.exp(-((compute_distances(rows) / self.h) ** 2) / 2))
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 
 
 def dataset(held: int) -> Dataset:
@@ -21,10 +21,10 @@ def dataset(held: int) -> Dataset:
     return Dataset(*arrays, label="a", truth=np.ones(10), half=np.arange(12) < 6)
 
 
-@pytest.mark.parametrize("name", names("shift"))
+@pytest.mark.parametrize("name", list_component_names("shift"))
 @pytest.mark.parametrize("held", [0, 4])
 def test_all_features_of_a_rank_change_and_targets_stay(name: str, held: int) -> None:
-    data, component = dataset(held), find("shift", name)()
+    data, component = dataset(held), find_component("shift", name)()
     new, again, next_rank = (component.shifted(data, rank, 4, 7) for rank in (1, 1, 2))
     for field in fields(data):
         before, after = getattr(data, field.name), getattr(new, field.name)

@@ -11,7 +11,7 @@ import pytest
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Clipping, Curved, Dual, Proximable, Reweighting, Smooth, Weighted
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.tasks._poisson import PoissonTask
 from dmtl.tasks.rows import RidgeTask
 
@@ -37,12 +37,12 @@ def dataset(classes: int, dtype: type = np.float64, rows: int = 12) -> Dataset:
 
 def known(name):
     """The settings of a task."""
-    return {field.name for field in dataclasses.fields(find("task", name))}
+    return {field.name for field in dataclasses.fields(find_component("task", name))}
 
 
 def build(name, data, **settings):
     """The task with its example settings, and those of these that it has."""
-    component = find("task", name)
+    component = find_component("task", name)
     if name in ("poisson", "negative-binomial") and not data.classes:
         counts = {field: frozen(np.abs(getattr(data, field)).round()) for field in ("y", "held_y", "test_y")}
         data = dataclasses.replace(data, **counts)
@@ -62,12 +62,12 @@ def kinds(name):
 
 def needs_more(name):
     """Whether a setting has neither a default nor an example, such as the user's own module."""
-    component = find("task", name)
+    component = find_component("task", name)
     fields = [field.name for field in dataclasses.fields(component) if field.default is dataclasses.MISSING]
     return not set(fields) <= set(component.example)
 
 
-BUILT = [name for name in names("task") if not needs_more(name) and name != "cnn"]
+BUILT = [name for name in list_component_names("task") if not needs_more(name) and name != "cnn"]
 """PyTorch is optional and computes in single precision, so its tasks have tests of their own."""
 CASES = [(name, classes) for name in BUILT for classes in kinds(name)]
 
@@ -109,9 +109,9 @@ def test_a_task_accepts_some_data_and_names_another_task_for_others(name):
             build(name, dataset(classes))
 
 
-@pytest.mark.parametrize("name", names("task"))
+@pytest.mark.parametrize("name", list_component_names("task"))
 def test_a_wrong_ridge_or_batch_is_refused_with_its_value(name):
-    component = find("task", name)
+    component = find_component("task", name)
     required = {field.name: "" for field in dataclasses.fields(component) if field.default is dataclasses.MISSING}
     for key, value in (("l2", -0.1), ("l2", math.nan), ("l2", math.inf), ("batch", -1)):
         if key in known(name):

@@ -7,7 +7,7 @@ import math
 import numpy as np
 import pytest
 
-from dmtl.network.time_varying.changing_graph import coverage
+from dmtl.network.time_varying.changing_graph import measure_coverage
 from tests.support.changing_graphs import (
     CASES,
     SEED,
@@ -78,7 +78,7 @@ def test_both_ranks_of_a_link_agree_on_it_and_each_row_of_weights_sums_to_one(na
 @each
 def test_gossip_reaches_consensus_in_the_rounds_that_coverage_counts(name, directed, tmp_path):
     ways = changing(name, "uniform" if directed else "metropolis", directed, tmp_path)
-    reach = coverage(ways, 300)
+    reach = measure_coverage(ways, 300)
     assert reach.connected_after is not None
     assert reach.rounds_to_1e6 is not None
     assert reach.rounds_to_1e6 < 300

@@ -6,7 +6,7 @@ from scipy.stats import ttest_rel
 
 from dmtl import load
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.results._defence import judge_run
 from dmtl.runtime.observers import Observer, TrustLog
 from dmtl.runtime.runner import Runner
@@ -75,15 +75,15 @@ def check_verdicts(settings, faults):
     return verdicts
 
 
-@pytest.mark.parametrize("name", names("screen"))
+@pytest.mark.parametrize("name", list_component_names("screen"))
 def test_a_screen_has_stopped_an_attack_exactly_if_the_models_are_those_of_silence(name):
-    screen = {"name": name, **find("screen", name).example}
+    screen = {"name": name, **find_component("screen", name).example}
     settings = {"algorithm": "laplacian", "screen": [screen], "rounds": 6}
     verdicts = check_verdicts(settings, [{"attack": attack} for attack in ATTACKS])
     assert verdicts[0] == ("no way to act" if name == "average" else "stopped")
 
 
-@pytest.mark.parametrize("name", [*filter(claims_a_defence, names("algorithm"))])
+@pytest.mark.parametrize("name", [*filter(claims_a_defence, list_component_names("algorithm"))])
 def test_a_method_has_stopped_an_attack_exactly_if_the_models_are_those_of_silence(name):
     settings = {"algorithm": name, "rounds": 0 if name in ("auto", "mixed-model") else 10}
     faults = [*({"attack": attack} for attack in (*ATTACKS, "forge")), {"poison": "noise-features"}]

@@ -12,7 +12,7 @@ from dmtl.core._batched.values import (
     Batched,
     BatchError,
     SplitError,
-    compared,
+    apply_batched_if_exact,
     each,
     either,
     from_batch,
@@ -102,7 +102,7 @@ def test_each_node_gets_what_it_would_alone(name, dtype):
 def test_nodes_that_take_other_branches_are_told_apart():
     with pytest.raises(SplitError) as error:
         bool(to_batch([1.0, -1.0, 2.0]) > 0)
-    assert sorted(group.tolist() for group in error.value.groups()) == [[0, 2], [1]]
+    assert sorted(group.tolist() for group in error.value.list_groups()) == [[0, 2], [1]]
     with pytest.raises(SplitError):
         float(to_batch([0.0, -0.0]))
     with pytest.raises(SplitError):
@@ -131,11 +131,11 @@ def test_a_sum_in_another_order_is_noticed_although_the_first_values_are_zeros()
     def forwards(row):
         return row.cumsum()[-1]
 
-    compared(forwards, backwards, backwards, Batched(np.zeros((40, 3))))
+    apply_batched_if_exact(forwards, backwards, backwards, Batched(np.zeros((40, 3))))
     rows = np.random.default_rng(1).normal(size=(40, 3))
     expected = [forwards(row) for row in rows]
     assert backwards(rows).tolist() != expected
-    assert compared(forwards, backwards, backwards, Batched(rows)).rows.tolist() == expected
+    assert apply_batched_if_exact(forwards, backwards, backwards, Batched(rows)).rows.tolist() == expected
 
 
 @pytest.mark.parametrize("lines", range(2, 13))

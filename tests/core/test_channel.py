@@ -18,7 +18,7 @@ from dmtl.attacks.dissensus import Dissensus
 from dmtl.attacks.silent import Silent
 from dmtl.core.channel import Channel
 from dmtl.core.loop import Stop
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.node import Node
 from dmtl.core.types import Attack, Outbox
 from dmtl.network.conditions import Conditions, Link, parse_split
@@ -29,7 +29,7 @@ from dmtl.network.time_varying.matching import Matching
 from dmtl.network.time_varying.one_peer_exponential import OnePeerExponential
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis, uniform
-from dmtl.results.checkpoints import checkpoint, flatten
+from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from dmtl.screens.median import Median
@@ -46,11 +46,13 @@ def xs(states) -> np.ndarray:
 
 
 def bits(states) -> list[dict[str, bytes]]:
-    return [{key: value.tobytes() for key, value in flatten(checkpoint(state)).items()} for state in states]
+    return [
+        {key: value.tobytes() for key, value in flatten_to_arrays(make_checkpoint(state)).items()} for state in states
+    ]
 
 
 def under(conditions: Conditions, algorithm, graph="ring", **more):
-    ages = {"age": conditions.age, "reach": conditions.reach, "joins": conditions.joins}
+    ages = {"age": conditions.find_age, "reach": conditions.max_lookback, "joins": conditions.joins}
     return network(GRAPHS[graph], algorithm, TASKS, **ages, **more)
 
 
@@ -85,7 +87,7 @@ def test_each_row_has_the_message_of_its_age_or_silence(ages, late):
         for row, age in enumerate(ages):
             if age < 0 or age > round or late[row] < 0:
                 assert inbox.age[row] == -1
-                assert inbox.messages[row, 0, -1].tobytes() == silence(np.float64).tobytes()
+                assert inbox.messages[row, 0, -1].tobytes() == make_silence_marker(np.float64).tobytes()
             else:
                 assert inbox.age[row] == age + late[row]
                 assert inbox.messages[row, 0].tolist() == [10.0 * (round - age) + row] * 4

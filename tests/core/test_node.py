@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
-from dmtl.core.mailbox import CAP, Mailbox, silence, weighted_sum
+from dmtl.core.mailbox import MAX_NORM, Mailbox, compute_weighted_sum, make_silence_marker
 from dmtl.core.mixing import Damped
 from dmtl.core.node import Node
 from dmtl.core.types import Mixed, Outbox, Screen
@@ -16,7 +16,7 @@ from dmtl.screens.average import Average
 from dmtl.screens.median import Median
 from tests.support.networks import GRAPHS, mixer, network, quadratics
 
-BAD = (np.nan, np.inf, -np.inf, 0.6e100, 1e300, silence(np.float64))
+BAD = (np.nan, np.inf, -np.inf, 0.6e100, 1e300, make_silence_marker(np.float64))
 
 
 def prepared(node: Node, rows: list[float]):
@@ -139,7 +139,7 @@ def test_an_invalid_message_is_rejected_and_its_weight_goes_to_the_local_vector(
 
 
 def test_nothing_said_is_age_minus_one_and_garbage_is_not():
-    _, inbox = prepared(hub(Average()), [2.0, silence(np.float64), np.nan, 2.0, 2.0, 2.0, 2.0])
+    _, inbox = prepared(hub(Average()), [2.0, make_silence_marker(np.float64), np.nan, 2.0, 2.0, 2.0, 2.0])
     assert inbox.age.tolist() == [0, -1, 0, 0, 0, 0, 0]
 
 
@@ -170,7 +170,7 @@ def test_a_mark_survives_every_copy_and_is_no_other_nan(dtype):
     box = Mailbox(view, (2, 3), dtype)
     box.clear()
     assert box.missing() == list(range(7))
-    box.received[:] = np.full((7, 2, 3), silence(dtype)).copy()
+    box.received[:] = np.full((7, 2, 3), make_silence_marker(dtype)).copy()
     assert box.missing() == list(range(7))
     box.received[3] = np.nan
     box.received[5] = 0.0
@@ -196,9 +196,9 @@ def test_the_weighted_sum_is_the_sum_and_its_square_shows_every_bad_row(k, d, se
     if fault:
         rows[fault[0] % (1 + k), int(fault[1] * (d - 1))] = fault[2]
     with np.errstate(all="ignore"):
-        value, square = weighted_sum(weights, rows)
+        value, square = compute_weighted_sum(weights, rows)
     if fault:
-        assert not square <= (CAP[8] * 0.01) ** 2
+        assert not square <= (MAX_NORM[8] * 0.01) ** 2
     else:
         assert np.allclose(value, (weights[:, None] * rows).sum(axis=0), atol=1e-12)
         assert square == pytest.approx(value @ value)

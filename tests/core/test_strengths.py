@@ -10,20 +10,20 @@ from hypothesis import strategies as st
 
 import dmtl
 from dmtl.algorithms import RMTFL, CentralFISTA, DirtyModel, JointSparse, RobustMTL, TraceNorm
-from dmtl.algorithms.common.slopes import slope, slopes
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.common.slopes import compute_null_gradient, compute_null_gradients
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.one_model.nids import NIDS
 from dmtl.algorithms.penalties.norms import Columns, Entries, Peaks, Rows
 from dmtl.algorithms.penalties.spectral import LowRank
 from dmtl.algorithms.penalties.sums import Dirty, Robust, RobustFeatures, SparseLowRank
-from dmtl.algorithms.regularised.central import problem
+from dmtl.algorithms.regularised.central import make_problem
 from dmtl.core.errors import ConfigError
-from dmtl.core.strengths import absolute, amount, is_relative
+from dmtl.core.strengths import get_numeric_strength, is_relative, resolve_relative_strengths
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import digest, load, to_toml
+from dmtl.experiment.config import hash_config, parse_config, to_toml
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import describe, make, parse
-from dmtl.results.files import list_ranks, read_events
+from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
+from dmtl.results.files import read_events, read_rank_logs
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support.commands import dmtl as command
 from tests.support.runs import unpacked
@@ -46,7 +46,11 @@ def tasks(truth, rows, seed=0, kind=LeastSquares, noise=0.3, scale=1.0, **given)
 
 def minimiser(penalty, task_list, steps=300):
     """W (D, T) after some steps of central FISTA from 0."""
-    ours = problem(task_list, absolute(penalty, slopes(task_list)), graph_info(nx.complete_graph(len(task_list))))
+    ours = make_problem(
+        task_list,
+        resolve_relative_strengths(penalty, compute_null_gradients(task_list)),
+        make_graph_info(nx.complete_graph(len(task_list))),
+    )
     solver = CentralFISTA(ours.penalty)
     state = solver.begin(ours, np.zeros((ours.penalty.copies * task_list[0].dim, len(task_list))))
     for _ in range(steps):
@@ -113,7 +117,7 @@ def test_slopes_are_taken_where_the_intercepts_alone_fit_the_data():
         expected = x[:, :-1].T @ (y.mean(axis=0) - y) / len(y)
         if kind is Logistic:  # labels of -1 and 1: the slope is that of probabilities
             expected = expected / 2
-        assert np.allclose(slope(task), expected.ravel(), rtol=0, atol=1e-9)
+        assert np.allclose(compute_null_gradient(task), expected.ravel(), rtol=0, atol=1e-9)
 
 
 def test_one_common_model_is_0_from_the_whole_strength_of_the_sum_on():
@@ -125,20 +129,20 @@ def test_one_common_model_is_0_from_the_whole_strength_of_the_sum_on():
 
 def test_a_strength_is_0_where_no_task_has_a_gradient():
     task_list = tasks(np.zeros((3, 4)), 10, scale=0.0)
-    assert absolute(TraceNorm("10%"), slopes(task_list)) == TraceNorm(0.0)
+    assert resolve_relative_strengths(TraceNorm("10%"), compute_null_gradients(task_list)) == TraceNorm(0.0)
     assert not dmtl.simulate("ring", task_list, TraceNorm("10%"), rounds=10).models.any()
 
 
 def test_only_relative_strengths_are_replaced_and_they_stay_text_until_there_are_data():
     gradients = np.diag([3.0, 4.0])
-    assert absolute(Robust("50%", 0.3), gradients) == Robust(2.0, 0.3)
-    assert absolute(CentralFISTA(SparseLowRank("10%")), gradients) == CentralFISTA(SparseLowRank(0.4))
+    assert resolve_relative_strengths(Robust("50%", 0.3), gradients) == Robust(2.0, 0.3)
+    assert resolve_relative_strengths(CentralFISTA(SparseLowRank("10%")), gradients) == CentralFISTA(SparseLowRank(0.4))
     plain = TraceNorm(0.1)
-    assert absolute(plain, gradients) is plain
+    assert resolve_relative_strengths(plain, gradients) is plain
     assert is_relative(CentralFISTA(Rows("1%")))
     assert not is_relative(CentralFISTA(Rows(0.1)))
     with pytest.raises(ConfigError, match="10%"):
-        amount("10%")
+        get_numeric_strength("10%")
     for wrong in ("10", "x%", "-1%", "1%%", "nan%", -0.1):
         with pytest.raises(ConfigError, match="percentage"):
             TraceNorm(wrong)
@@ -147,18 +151,20 @@ def test_only_relative_strengths_are_replaced_and_they_stay_text_until_there_are
 def test_a_configuration_keeps_the_text_and_the_run_folder_tells_the_number(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     raw = {"data": "synthetic:rows=20,features=4", "ranks": 4, "algorithm": "trace-norm:strength=10%"}
-    planned = plan(load(raw))
+    planned = plan(parse_config(raw))
     assert planned.config.algorithm["strength"] == "10%"
     (tmp_path / "again.toml").write_text(to_toml(planned.config))
-    assert make("algorithm", describe("algorithm", TraceNorm("10%"))) == TraceNorm("10%")
-    assert digest(planned.config) != digest(plan(load({**raw, "algorithm": "trace-norm:strength=11%"})).config)
+    assert make_from_spec("algorithm", describe_as_spec("algorithm", TraceNorm("10%"))) == TraceNorm("10%")
+    assert hash_config(planned.config) != hash_config(
+        plan(parse_config({**raw, "algorithm": "trace-norm:strength=11%"})).config
+    )
     flags = ("--config", "again.toml", "--rounds", "9", "--out", "whole")
     assert command("run", "-q", *flags).code == 0
-    ((start, *_), _) = read_events(list_ranks(tmp_path / "whole")[2])
+    ((start, *_), _) = read_events(read_rank_logs(tmp_path / "whole")[2])
     unpacked(tmp_path / "whole")
-    number = 0.1 * np.linalg.norm(slopes(planned.node(rank).task for rank in range(4)), 2)
-    assert start["algorithm"] == describe("algorithm", TraceNorm(float(number), solver="fast"))
-    assert make("algorithm", parse("trace-norm:strength=10%", "")) == TraceNorm("10%")
+    number = 0.1 * np.linalg.norm(compute_null_gradients(planned.node(rank).task for rank in range(4)), 2)
+    assert start["algorithm"] == describe_as_spec("algorithm", TraceNorm(float(number), solver="fast"))
+    assert make_from_spec("algorithm", parse_spec("trace-norm:strength=10%", "")) == TraceNorm("10%")
     # In Python the same data give the same numbers, bit for bit.
     models = dmtl.simulate("ring", [planned.node(rank).task for rank in range(4)], TraceNorm("10%"), rounds=9).models
     for rank, model in enumerate(models):

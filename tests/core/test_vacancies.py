@@ -8,8 +8,8 @@ import pytest
 
 import dmtl
 from dmtl.algorithms import Diffusion
-from dmtl.core.mailbox import inbox_of
-from dmtl.core.message_status import describe
+from dmtl.core.mailbox import make_inbox
+from dmtl.core.message_status import describe_messages
 from dmtl.core.mixing import Mixer, Rule
 from dmtl.experiment.specs import make_screen
 from tests.support.node_batches import compare, linear_tasks
@@ -36,7 +36,7 @@ def parse_screen(text):
 def make_mixer(screen, rows, has_arrived, is_drawn=None):
     rule = Rule(screen, Diffusion(), TASK, view(), 1, rows.dtype, follows_draws=is_drawn is not None)
     of_round = view() if is_drawn is None else view()._replace(weights=np.append(1, is_drawn) / (1 + is_drawn.sum()))
-    inbox = inbox_of(rows[:, None], np.where(has_arrived, 0, -1))
+    inbox = make_inbox(rows[:, None], np.where(has_arrived, 0, -1))
     return Mixer(rule, of_round, None, (screen.init(TASK, view()),), inbox)
 
 
@@ -58,7 +58,7 @@ def test_only_the_places_that_the_budget_needs_are_filled_and_the_others_keep_th
     has_arrived = np.array([1, 1, 1, 0, 1, 1], bool)
     mixer = make_mixer(parse_screen("trimmed-mean:b=2"), rows, has_arrived)
     assert mixer() == (0 + 2) / 2  # The middle one of 0, 1, 2, 3 and 4 is kept.
-    reasons = describe(mixer.inbox.age, mixer.inbox.valid, mixer.trusted, mixer.status)
+    reasons = describe_messages(mixer.inbox.age, mixer.inbox.valid, mixer.trusted, mixer.status)
     assert [reason.split()[-1] for reason in reasons] == ["invalid", "extreme", "kept", "absent", "extreme", "extreme"]
     assert mixer(own=np.array([10.0])) == (10 + 3) / 2
 

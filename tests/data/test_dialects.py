@@ -141,8 +141,8 @@ def test_one_process_and_many_read_the_clean_table(seed, tmp_path, monkeypatch):
     codes = ("code=01", "code=02", "code=9X", "ward=None", "ward=Süd, alt", "ward=inner")
     assert expected.features == ("weight", "cost", "dose", *codes, "smoker")
     if seed % 3 == 0:  # so that a column has another type in each part of the file
-        monkeypatch.setattr(delimited, "CHUNK", 0)
-        monkeypatch.setattr(delimited, "FEWEST", 7)
+        monkeypatch.setattr(delimited, "CHUNK_CELLS", 0)
+        monkeypatch.setattr(delimited, "MIN_CHUNK_ROWS", 7)
     processes = [0, 1, 2] if seed % 4 < 2 else [0, 1, 0]
     for path in odd:
         source = File(str(path), **SETTINGS)

@@ -12,7 +12,7 @@ import pytest
 from dmtl.core.errors import ConfigError
 from dmtl.data.collective import Collective
 from dmtl.data.file import File
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from tests.support.commands import dmtl
 from tests.support.planted import DATA, NUMBERS, TEXTS, find_planted, write_sites
@@ -47,7 +47,9 @@ def plan_apart(size=4, **settings):
 
     def work(rank):
         try:
-            planned = plan(load({"data": DATA, "topology": "complete", **settings}), seat=ThreadCollective(rank, size))
+            planned = plan(
+                parse_config({"data": DATA, "topology": "complete", **settings}), seat=ThreadCollective(rank, size)
+            )
             planned.agree()
             planned.node(rank)
         except Exception as error:
@@ -76,7 +78,7 @@ def test_no_planted_value_is_sent_and_every_rank_has_the_data_of_the_simulation(
     plans, sent = plan_apart(algorithm=algorithm)
     assert find_planted(sent) == []
     assert find_planted(repr([planned.pool.notes for planned in plans]).encode()) == []
-    whole = plan(load({"data": DATA, "topology": "complete", "algorithm": algorithm, "ranks": 4}))
+    whole = plan(parse_config({"data": DATA, "topology": "complete", "algorithm": algorithm, "ranks": 4}))
     for rank, planned in enumerate(plans):
         assert (planned.data_identity, planned.absolute_method) == (whole.data_identity, whole.absolute_method)
         assert np.array_equal(planned.dataset(rank).x, whole.dataset(rank).x)
@@ -92,7 +94,7 @@ def test_without_the_gate_the_planted_values_are_sent():
 
 def test_a_small_site_is_told_has_no_say_and_uses_the_scale_of_the_others():
     plans, _ = plan_apart()
-    three = plan(load({"data": DATA, "ranks": 3}))
+    three = plan(parse_config({"data": DATA, "ranks": 3}))
     assert np.array_equal(plans[3].scaling(3)[0], three.scaling(0)[0])
     assert plans[3].units(3) == three.units(0)
     assert "fewer than min_count=3 training rows" in " ".join(plans[3].private_notes([3]))
@@ -101,14 +103,14 @@ def test_a_small_site_is_told_has_no_say_and_uses_the_scale_of_the_others():
 
 
 def test_a_summary_needs_three_rows_for_each_parameter():
-    data = plan(load({"data": DATA, "ranks": 4, "test": 0}))._data
-    assert [data.may_disclose(0, parameters) for parameters in (8, 9)] == [True, False]
-    assert any("each of 9 parameters" in note for note in data.private_notes([0]))
-    assert plan(load({"data": f"{DATA},min_count=1", "ranks": 4}))._data.may_disclose(3, 100)
+    data = plan(parse_config({"data": DATA, "ranks": 4, "test": 0}))._data
+    assert [data.can_disclose(0, parameters) for parameters in (8, 9)] == [True, False]
+    assert any("each of 9 parameters" in note for note in data.list_private_notes([0]))
+    assert plan(parse_config({"data": f"{DATA},min_count=1", "ranks": 4}))._data.can_disclose(3, 100)
 
 
 def test_rare_texts_are_pooled_and_a_column_of_them_is_refused():
-    pool = plan(load({"data": DATA, "ranks": 4})).pool
+    pool = plan(parse_config({"data": DATA, "ranks": 4})).pool
     assert pool.features == ("age", "weight", "ward=A", "ward=B")
     assert np.count_nonzero(pool.x[:, 2:].sum(axis=1) == 0) == 4
     for rank in range(4):

@@ -9,7 +9,7 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.specs import make_from_spec, parse_spec
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 
@@ -22,7 +22,7 @@ def write(path, separator=",", **columns):
 
 
 def load(path, settings=""):
-    return make("data", parse(f"file:{path},categories=onehot{settings}", "data")).load(0, 0)
+    return make_from_spec("data", parse_spec(f"file:{path},categories=onehot{settings}", "data")).load(0, 0)
 
 
 def among(cell, cells):

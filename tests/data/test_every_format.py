@@ -156,7 +156,7 @@ def test_limits_hold_before_a_row_is_read_and_only_used_columns_are(name, tmp_pa
         with pytest.raises(ConfigError, match=variable):
             load(path)
         monkeypatch.delenv(variable)
-    monkeypatch.setattr(_contents, "_measure_memory", lambda: 60 * 3 * 8)
+    monkeypatch.setattr(_contents, "_measure_memory_limit", lambda: 60 * 3 * 8)
     with pytest.raises(ConfigError, match="does not fit into memory: its 60 rows of 7 columns"):
         load(path)
     assert not spy.called

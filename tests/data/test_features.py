@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from dmtl.cli.main import cli
 from dmtl.core.errors import ConfigError
-from dmtl.data.features import MOST, RBF, Polynomial
-from dmtl.experiment.config import load
+from dmtl.data.features import MAX_MAPPED_FEATURES, RBF, Polynomial
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan
 from dmtl.runtime.simulated import run_nodes
 
@@ -93,7 +93,7 @@ def test_every_product_is_one_feature_and_their_number_is_limited() -> None:
             assert phi.shape == (50, count)
             assert np.linalg.matrix_rank(phi) == count
     assert Polynomial().drawn(198, 0)(np.ones((1, 198))).shape == (1, comb(200, 2))
-    with pytest.raises(ConfigError, match=f"degree=2 makes 20100 features of 199, more than {MOST}"):
+    with pytest.raises(ConfigError, match=f"degree=2 makes 20100 features of 199, more than {MAX_MAPPED_FEATURES}"):
         Polynomial().drawn(199, 0)
 
 
@@ -113,7 +113,7 @@ def curved(folder: Path) -> str:
 def job(data: str, features: str | None, l2: float = 0.0, bias: bool = False) -> Plan:
     task = f"least-squares:l2={l2},bias={str(bias).lower()}"
     raw = {"data": data, "algorithm": "dinuzzo:strength=0.01,share=0.6", "task": task, "test": 0.3, "targets": "none"}
-    return plan(load({**raw, "features": features} if features else raw))
+    return plan(parse_config({**raw, "features": features} if features else raw))
 
 
 def predicted(run: Plan) -> np.ndarray:
@@ -161,8 +161,8 @@ def test_features_are_mapped_after_standardisation_and_poison_and_before_roundin
         "ranks": 4,
         "byzantine": [{"ranks": [2], "poison": "noise-features"}],
     }
-    plain = plan(load(raw))
-    run = plan(load({**raw, "features": "rbf:count=6", "dtype": "float32"}))
+    plain = plan(parse_config(raw))
+    run = plan(parse_config({**raw, "features": "rbf:count=6", "dtype": "float32"}))
     for rank in (0, 2):
         x = run.dataset(rank).x
         assert x.dtype == np.float32

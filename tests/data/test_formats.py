@@ -16,9 +16,9 @@ from dmtl._inputs import files
 from dmtl.core.errors import ConfigError
 from dmtl.data import optional
 from dmtl.data.file import File
-from dmtl.data.sparse import dense
-from dmtl.experiment.config import load as load_settings
-from dmtl.experiment.settings import read_file as read_settings
+from dmtl.data.sparse import to_dense
+from dmtl.experiment.config import parse_config as load_settings
+from dmtl.experiment.settings import read_settings_file as read_settings
 from dmtl.network.generators.files import File as GraphFile
 from tests.data.test_dialects import own_pools
 from tests.support.commands import dmtl
@@ -110,7 +110,7 @@ def test_a_format_is_read_as_written_and_predicts(write, tmp_path):
     for task, name in enumerate(X):
         for pool in (whole, own[min(task, 1)]):
             assert pool.labels == (*X,)
-            assert np.array_equal(dense(pool.x, "")[pool.task == task], X[name])
+            assert np.array_equal(to_dense(pool.x, "")[pool.task == task], X[name])
             assert np.array_equal(pool.y[pool.task == task], Y[name])
     spec, run = f"file:{path},target={target}", str(tmp_path / "run")
     assert dmtl("run", "-q", "--data", spec, "--algorithm", "local", "--rounds", "2", "--out", run).code == 0

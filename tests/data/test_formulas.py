@@ -50,7 +50,7 @@ def draw_rows():
 
 def read(formula, rows=None, **settings):
     source = Frame("rows", task="site", formula=formula, categories="onehot", missing="shrunk", **settings)
-    return source.holding(draw_rows() if rows is None else rows).load(0, 0)
+    return source.attach_frame(draw_rows() if rows is None else rows).load(0, 0)
 
 
 @pytest.mark.parametrize("terms", R_COLUMNS)

@@ -14,7 +14,7 @@ import pytest
 import dmtl
 from dmtl.core.errors import ConfigError
 from dmtl.data._images.cifar import read_batch
-from dmtl.experiment.specs import make
+from dmtl.experiment.specs import make_from_spec
 from dmtl.study.published import _mnist
 
 RNG = np.random.default_rng(0)
@@ -68,7 +68,7 @@ def write_cifar_100(folder: Path) -> None:
 
 
 def load(data: object):
-    return make("data", dmtl.Config(data=data).data).load(1, 0)
+    return make_from_spec("data", dmtl.Config(data=data).data).load(1, 0)
 
 
 @pytest.fixture(autouse=True)

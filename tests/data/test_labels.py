@@ -6,8 +6,8 @@ import pytest
 import dmtl
 from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
-from dmtl.data.file import File, continue_schema, read_for_loss
-from dmtl.experiment.config import load as load_config
+from dmtl.data.file import File, adapt_file_to_loss, adapt_file_to_schema
+from dmtl.experiment.config import parse_config as load_config
 from tests.data.test_dialects import own_pools
 from tests.data.test_meanings import load, predict
 from tests.support.commands import dmtl as run_command
@@ -119,9 +119,9 @@ def test_labels_name_tasks_levels_and_classes_in_the_order_of_their_codes(tmp_pa
     np.testing.assert_array_equal(load(path, formula="y ~ I(arm == 'high')").x[:, 0], table.arm == 10)
     with pytest.raises(ConfigError, match="compares 'arm' with 'hihg'"):
         load(path, formula="y ~ I(arm == 'hihg')")
-    frames = [Frame("frame", **SETTINGS).holding(rows) for rows in (table, pandas.read_stata(path))]
+    frames = [Frame("frame", **SETTINGS).attach_frame(rows) for rows in (table, pandas.read_stata(path))]
     for source in (File(str(path), **SETTINGS), *frames):
-        continued = continue_schema(source, pool.schema, pool.kinds).load(0, 0)
+        continued = adapt_file_to_schema(source, pool.schema, pool.kinds).load(0, 0)
         assert (continued.labels, list_numbers(continued)) == (pool.labels, list_numbers(pool))
 
 
@@ -175,7 +175,7 @@ def test_a_fully_labelled_target_has_classes_unless_numbers_are_asked_for(tmp_pa
     path = write(draw_table(0).assign(y=np.arange(150) % 12 + 1), tmp_path / "t.dta", {"y": kinds})
     source = File(str(path), target_kind="scales", **SETTINGS)
     assert source.load(0, 0).kinds == tuple(kinds.values())
-    assert read_for_loss(source, "least-squares").load(0, 0).classes == 0
+    assert adapt_file_to_loss(source, "least-squares").load(0, 0).classes == 0
     assert load(path, target_kind="numbers").classes == 0
 
 

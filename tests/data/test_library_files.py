@@ -7,9 +7,9 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
-from dmtl.experiment.config import load
-from dmtl.experiment.settings import combine, read_file
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.settings import combine_settings, read_settings_file
+from dmtl.experiment.specs import make_from_spec, parse_spec
 from tests.data.test_dialects import own_pools
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -189,13 +189,13 @@ def test_settings_that_are_nested_too_deeply_are_refused_in_every_spelling(tmp_p
     (tmp_path / "brackets.toml").write_text("data = " + "[" * 2000 + "]" * 2000)
     (tmp_path / "keys.toml").write_text("data" + ".inner" * 2000 + " = 1")
     for read in (
-        lambda: make("attack", parse("sleeper:inner=(" * 400 + "alie" + ")" * 400, "attack")),
-        lambda: make("attack", parse("sleeper:inner=" * 400 + "alie", "attack")),
-        lambda: load({"byzantine": 1, "attack": table}),
-        lambda: combine({}, {}, ["algorithm" + ".inner" * 2000 + "=1"]),
-        lambda: combine({}, {}, ["rounds=" + "[" * 2000 + "]" * 2000]),
-        lambda: read_file(str(tmp_path / "brackets.toml")),
-        lambda: load(read_file(str(tmp_path / "keys.toml"))),
+        lambda: make_from_spec("attack", parse_spec("sleeper:inner=(" * 400 + "alie" + ")" * 400, "attack")),
+        lambda: make_from_spec("attack", parse_spec("sleeper:inner=" * 400 + "alie", "attack")),
+        lambda: parse_config({"byzantine": 1, "attack": table}),
+        lambda: combine_settings({}, {}, ["algorithm" + ".inner" * 2000 + "=1"]),
+        lambda: combine_settings({}, {}, ["rounds=" + "[" * 2000 + "]" * 2000]),
+        lambda: read_settings_file(str(tmp_path / "brackets.toml")),
+        lambda: parse_config(read_settings_file(str(tmp_path / "keys.toml"))),
     ):
         with pytest.raises(ConfigError, match=r"^'[^']*' is beyond the limit of 100 levels .* DMTL_MAX_NESTING\.$"):
             read()

@@ -10,10 +10,10 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.localisation import CORNERS, Localisation
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import standardise
-from dmtl.data.split import share
-from dmtl.experiment.config import load
+from dmtl.data.split import draw_dataset
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.network.generators.near import Near, place
+from dmtl.network.generators.near import Near, draw_position
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.bearing import Bearing
 
@@ -21,14 +21,14 @@ from dmtl.tasks.bearing import Bearing
 def rows(ranks=12, seed=3, rank=0, **settings):
     """One rank's data."""
     pool = Localisation(**settings).load(ranks, seed)
-    return share(pool, np.flatnonzero(pool.task == rank), 0.3, 0.2, seed, rank)
+    return draw_dataset(pool, np.flatnonzero(pool.task == rank), 0.3, 0.2, seed, rank)
 
 
 # the graph
 
 
 def test_ranks_within_the_radius_are_neighbours_of_whom_each_receives_from_a_few():
-    places = np.array([place(rank, 3.0, 5) for rank in range(60)])
+    places = np.array([draw_position(rank, 3.0, 5) for rank in range(60)])
     whole, graph = Near(1.5).graph(60, 5), Near(1.5, 9).graph(60, 5)
     assert not whole.is_directed()
     assert graph.is_directed()
@@ -169,7 +169,7 @@ def error(rule, byzantine, rounds=160, ranks=16):
         "rounds": rounds,
         "seed": 2,
     }
-    planned = plan(load(raw), ranks)
+    planned = plan(parse_config(raw), ranks)
     states = run_nodes([planned.node(rank) for rank in range(ranks)], rounds)
     honest = [rank for rank in range(ranks) if rank not in planned.byzantine]
     models = np.array([states[rank].x for rank in honest])

@@ -30,7 +30,7 @@ def table():
 
 def load(data, **settings):
     settings = {"task": "site", "categories": "onehot", "missing": "shrunk", **settings}
-    source = Frame("frame", **settings).holding(data) if hasattr(data, "columns") else File(str(data), **settings)
+    source = Frame("frame", **settings).attach_frame(data) if hasattr(data, "columns") else File(str(data), **settings)
     return source.load(0, 0)
 
 

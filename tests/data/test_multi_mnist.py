@@ -11,7 +11,7 @@ import pytest
 from dmtl.core.errors import ConfigError
 from dmtl.data.multi_mnist import MultiMNIST
 from dmtl.data.pool import Pool
-from dmtl.data.split import share
+from dmtl.data.split import draw_dataset
 
 
 def drawings(count: int = 60, seed: int = 0) -> tuple[np.ndarray, np.ndarray]:
@@ -83,7 +83,7 @@ def test_pairs_of_tasks_have_separate_images_and_none_is_lost(images: str, tasks
 
 def test_the_two_tasks_of_a_pair_have_the_same_test_images(images: str) -> None:
     pool = MultiMNIST(images).load(4, 1)
-    data = [share(pool, np.flatnonzero(pool.task == task), 0.5, 0.0, 0, task) for task in range(4)]
+    data = [draw_dataset(pool, np.flatnonzero(pool.task == task), 0.5, 0.0, 0, task) for task in range(4)]
     assert np.array_equal(data[2].test_x, data[3].test_x)
     assert not np.array_equal(data[2].test_y, data[3].test_y)
     assert data[2].label == "left 1"

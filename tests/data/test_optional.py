@@ -10,8 +10,8 @@ import pytest
 
 import dmtl.data.optional as optional
 from dmtl.core.errors import ConfigError
-from dmtl.data._published import SETS
-from dmtl.experiment.registry import find, names
+from dmtl.data._published import PUBLISHED_SETS
+from dmtl.experiment.registry import find_component, list_component_names
 
 
 def refuse(name: str) -> Any:
@@ -26,8 +26,12 @@ def test_a_missing_package_is_named_with_the_command_that_installs_it(
     (tmp_path / "own.csv").write_text("a,y,task\n1,2,3\n")
     errors = []
     images = {"images", "mnist", "fashion-mnist", "cifar10", "cifar100"}  # They need files, and no package.
-    for name in set(names("data")) - {"samples", *images, *SETS}:  # the user's own code needs what it needs
-        source = find("data", name)(*[str(tmp_path / "own.csv")] * (name == "file"))
+    for name in set(list_component_names("data")) - {
+        "samples",
+        *images,
+        *PUBLISHED_SETS,
+    }:  # the user's own code needs what it needs
+        source = find_component("data", name)(*[str(tmp_path / "own.csv")] * (name == "file"))
         try:
             source.load(2, 0)
         except ConfigError as error:
@@ -42,4 +46,4 @@ def test_a_missing_package_is_named_with_the_command_that_installs_it(
 
 def test_an_installed_package_without_the_file_is_named() -> None:
     with pytest.raises(ConfigError, match="data 'x': the installed numpy has no file 'no/such'"):
-        optional.installed_file("x", "numpy", "numpy", "no/such")
+        optional.find_installed_file("x", "numpy", "numpy", "no/such")

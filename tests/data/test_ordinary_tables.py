@@ -5,9 +5,9 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
-from dmtl.data._gaps import describe_known, estimate_population
+from dmtl.data._gaps import describe_observed_values, estimate_population
 from dmtl.data.file import File
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from tests.data.test_dialects import own_pools
 
@@ -25,7 +25,7 @@ def rows(tmp_path, monkeypatch):
 
 def plan_of(table, settings="", **more):
     table.to_csv("t.csv", index=False)
-    return plan(load({"data": f"t.csv{settings}", "algorithm": "laplacian", **more}))
+    return plan(parse_config({"data": f"t.csv{settings}", "algorithm": "laplacian", **more}))
 
 
 def test_a_site_with_one_row_is_trained_and_named(rows):
@@ -93,15 +93,17 @@ def test_complete_rows_leave_a_filling_for_new_ones(rows):
 def test_shrunk_means_are_about_as_near_to_the_truth_as_the_best_weights_allow(between):
     rng = np.random.default_rng(0)
     truth = 50 + between * rng.standard_normal(300)
-    sites = [describe_known(rng.normal(mean, 1, (2, 1))) for mean in truth]
+    sites = [describe_observed_values(rng.normal(mean, 1, (2, 1))) for mean in truth]
     population = estimate_population(sites)
-    error = np.mean((np.concatenate([population.filling(site, shrink=True) for site in sites]) - truth) ** 2)
+    error = np.mean(
+        (np.concatenate([population.compute_fill_values(site, shrink=True) for site in sites]) - truth) ** 2
+    )
     assert error <= 1.25 * 0.5 * between**2 / (0.5 + between**2) + 0.02  # the own mean has 0.5
 
 
 def test_false_means_do_not_reach_the_gaps_of_others():
     rng = np.random.default_rng(0)
-    honest = [describe_known(rng.normal(5, 1, (20, 1))) for _ in range(7)]
+    honest = [describe_observed_values(rng.normal(5, 1, (20, 1))) for _ in range(7)]
     liars = [honest[0]._replace(mean=np.array([claim]), count=np.array([1e9])) for claim in (1e6, np.inf, np.nan)]
     assert estimate_population(honest + liars).mean == pytest.approx(np.mean([site.mean for site in honest]))
 
@@ -171,7 +173,7 @@ def test_a_frame_is_read_as_its_file(rows, library):
     table.to_csv("t.csv", index=False)
     settings = {"categories": "onehot", "missing": "shrunk"}
     frame = pytest.importorskip(library).read_csv("t.csv")
-    ours = Frame("the frame", **settings).holding(frame).load(0, 0)
+    ours = Frame("the frame", **settings).attach_frame(frame).load(0, 0)
     theirs = File("t.csv", **settings).load(0, 0)
     np.testing.assert_array_equal(ours.x, theirs.x)
     assert (ours.features, ours.labels, ours.notes) == (theirs.features, theirs.labels, theirs.notes)

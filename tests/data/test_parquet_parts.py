@@ -8,7 +8,7 @@ import pytest
 import dmtl
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
-from dmtl.data.tables.formats import read
+from dmtl.data.tables.formats import read_file_tables
 from dmtl.data.tables.table import Text
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -33,7 +33,7 @@ def write_parts(folder, parts, name=SPARK):
 
 
 def list_cells(column):
-    return [*map(Text.of(column).cell, range(len(column)))]
+    return [*map(Text.from_column(column).get_cell, range(len(column)))]
 
 
 def load(path):
@@ -99,7 +99,7 @@ def test_only_the_row_groups_of_the_wanted_tasks_are_read(table, tmp_path, monke
     table.assign(**change).to_parquet(path, row_group_size=30)
     how = File(str(path), task="site").reading
     wanted = how._replace(keep=set(tasks).__contains__)
-    expected = read(path, how)[0].kept(wanted)
+    expected = read_file_tables(path, how)[0].select_tasks(wanted)
     read_groups = []
     iterate = parquet.ParquetFile.iter_batches
 
@@ -108,8 +108,8 @@ def test_only_the_row_groups_of_the_wanted_tasks_are_read(table, tmp_path, monke
         return iterate(file, size, row_groups=row_groups, columns=columns)
 
     monkeypatch.setattr(parquet.ParquetFile, "iter_batches", note)
-    assert [*read(path, wanted._replace(only=("site",)))[0].columns] == ["site"]
-    (own,) = read(path, wanted)
+    assert [*read_file_tables(path, wanted._replace(only=("site",)))[0].columns] == ["site"]
+    (own,) = read_file_tables(path, wanted)
     assert read_groups == groups
     assert own.lines.tolist() == expected.lines.tolist()
     assert own.orders.get("code") == expected.orders.get("code")

@@ -11,11 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.data.partition import IID, Dirichlet, DirichletGroups, Natural, QuantitySkew, Shards
 from dmtl.data.pool import Partition, Pool
-from dmtl.experiment.config import load
-from dmtl.experiment.specs import make
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.specs import make_from_spec
 
 
 def pool_of(classes: int = 10, each: int = 100, group: int = 1, tasks: int = 1) -> Pool:
@@ -113,9 +113,9 @@ def test_shards_of_a_regression_give_test_rows_to_the_rank_with_the_nearest_targ
 
 def test_shards_of_a_stored_run_keep_their_division() -> None:
     pool = replace(pool_of(), test=np.arange(1000) >= 800)
-    stored = make("partition", load({"format": 8, "partition": "shards"}).partition)
+    stored = make_from_spec("partition", parse_config({"format": 8, "partition": "shards"}).partition)
     shards = np.array_split(np.argsort(pool.y, kind="stable"), 14)
-    drawn = stream(5, Purpose.PARTITION).permutation(14).reshape(7, 2)
+    drawn = make_rng(5, Purpose.PARTITION).permutation(14).reshape(7, 2)
     expected = [sorted([*shards[first], *shards[second]]) for first, second in drawn]
     assert [rows.tolist() for rows in stored.assign(pool, 7, 5)] == expected
 
@@ -173,7 +173,7 @@ def test_sizes_are_met_to_within_the_largest_group(largest: int, ranks: int, alp
     counts = np.random.default_rng(seed).integers(1, largest + 1, 150)
     m = int(counts.sum())
     pool = Pool(np.zeros((m, 1)), np.zeros(m), np.zeros(m, dtype=np.int64), np.repeat(np.arange(150), counts))
-    rng = stream(seed, Purpose.PARTITION)
+    rng = make_rng(seed, Purpose.PARTITION)
     rng.permutation(150)
     part = rng.dirichlet(np.full(ranks, alpha))
     first = np.array([5, 5 + largest])[:, None]  # what each rank has before the parts are assigned, between these two

@@ -31,7 +31,7 @@ def recorded(function):
     return wrapper
 
 collective.MpiCollective.exchange = recorded(collective.MpiCollective.exchange)
-handshake._gather = recorded(handshake._gather)
+handshake._gather_reports = recorded(handshake._gather_reports)
 main()
 """
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dmtl.core.errors import ConfigError
 from dmtl.data.poison import LabelFlip, NoiseFeatures, RandomLabels, RotateLabels, WrongTask
 from dmtl.data.pool import Dataset, Poison
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 
 
@@ -66,7 +66,7 @@ def test_noise_has_the_size_of_each_column_and_is_independent_of_it() -> None:
 def test_a_wrong_task_has_the_true_training_rows_of_another_rank(whose: int | None, source: int) -> None:
     poison = {"name": "wrong-task"} if whose is None else {"name": "wrong-task", "whose": whose}
     groups = [{"ranks": [1], "poison": poison}, {"ranks": [source], "poison": "label-flip"}]
-    run, honest = (plan(load({"ranks": 5, "byzantine": byzantine})) for byzantine in (groups, []))
+    run, honest = (plan(parse_config({"ranks": 5, "byzantine": byzantine})) for byzantine in (groups, []))
     wrong, other, local = run.dataset(1), honest.dataset(source), honest.dataset(1)
     for part in ("x", "y", "half"):
         assert np.array_equal(getattr(wrong, part), getattr(other, part))

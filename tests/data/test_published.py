@@ -10,8 +10,8 @@ import pytest
 
 import dmtl
 import dmtl.data
-from dmtl.data._published import SETS
-from dmtl.experiment.config import load
+from dmtl.data._published import PUBLISHED_SETS
+from dmtl.experiment.config import parse_config
 from tests.support.commands import dmtl as command
 from tests.support.published import TASK, draw_set, expect_file, fill_cache
 
@@ -58,7 +58,7 @@ def publish(server, monkeypatch, name):
     return source, x, y
 
 
-@pytest.mark.parametrize("name", SETS)
+@pytest.mark.parametrize("name", PUBLISHED_SETS)
 def test_a_fetched_set_has_the_rows_of_its_file_and_a_rank_for_each_task(name, server, monkeypatch):
     source, x, y = publish(server, monkeypatch, name)
     for _ in range(2):
@@ -66,7 +66,7 @@ def test_a_fetched_set_has_the_rows_of_its_file_and_a_rank_for_each_task(name, s
         assert done.code == 0, done.stderr
         assert all(part in done.stdout for part in (str(source.path), source.authors, source.terms))
     assert len(server.requests) == 1
-    run = dmtl.plan(load({"data": name}))
+    run = dmtl.plan(parse_config({"data": name}))
     for found, expected in zip((run.pool.x, run.pool.y, run.pool.task), (x, y, TASK), strict=True):
         np.testing.assert_array_equal(found, expected)
     assert run.config.task["name"] == LOSSES.get(name, "least-squares")
@@ -117,7 +117,7 @@ def test_a_folder_of_the_users_keeps_its_meaning_although_it_has_the_name_of_a_s
     (tmp_path / "school").mkdir()
     for task in "ab":
         (tmp_path / "school" / f"{task}.csv").write_text("x,y\n1,0.5\n2,1.5\n3,2.5\n4,3\n")
-    assert dmtl.plan(load({"data": "school"})).pool.labels == ("a", "b")
+    assert dmtl.plan(parse_config({"data": "school"})).pool.labels == ("a", "b")
 
 
 def test_results_under_the_name_of_a_set_do_not_hide_it(tmp_path, monkeypatch):
@@ -133,7 +133,7 @@ def test_a_benchmark_without_a_name_says_how_to_read_it(name):
 
 
 def test_no_test_has_the_real_address():
-    assert all(kind._source.url.startswith("none:") for kind in SETS.values())
+    assert all(kind._source.url.startswith("none:") for kind in PUBLISHED_SETS.values())
 
 
 def test_a_rank_loads_the_readers_only_for_these_sets_and_never_pooch():

@@ -12,9 +12,9 @@ import pytest
 import dmtl
 from dmtl.cli.main import cli
 from dmtl.data.split import TEST, is_training
-from dmtl.experiment._checked_run import datasets_of
+from dmtl.experiment._checked_run import get_datasets
 from dmtl.experiment._folds import assign_folds
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.results.report.reader import read_run
 
 TARGETS = "file:table.csv,target=y0+y1+y2,missing=mean"
@@ -35,7 +35,7 @@ def _write_tables(tmp_path, monkeypatch):
 
 def list_parts(plan) -> pd.DataFrame:
     rows = np.concatenate(plan.rows)
-    parts = np.concatenate([datasets_of(plan).parts(rank) for rank in range(len(plan.rows))])
+    parts = np.concatenate([get_datasets(plan).parts(rank) for rank in range(len(plan.rows))])
     pool = plan.pool
     return pd.DataFrame({"group": pool.group[rows], "task": pool.task[rows], "y": pool.y[rows], "part": parts})
 
@@ -50,7 +50,7 @@ def list_parts(plan) -> pd.DataFrame:
     ],
 )
 def test_a_row_has_one_part_and_one_fold_in_all_tasks(settings):
-    plan = dmtl.plan(load({**settings, "held_out": 0.25, "rounds": 1}))
+    plan = dmtl.plan(parse_config({**settings, "held_out": 0.25, "rounds": 1}))
     rows = list_parts(plan).assign(fold=assign_folds(plan, 5)[np.concatenate(plan.rows)])
     assert rows.groupby("group").size().max() > 1
     assert (rows.groupby("group")[["part", "fold"]].nunique() == 1).all(axis=None)
@@ -62,7 +62,7 @@ def test_a_row_has_one_part_and_one_fold_in_all_tasks(settings):
 
 @pytest.mark.parametrize("seed", range(5))
 def test_the_rare_class_of_every_target_is_divided_in_proportion(seed):
-    rows = list_parts(dmtl.plan(load({"data": TARGETS.replace("table", "rare"), "rounds": 1, "seed": seed})))
+    rows = list_parts(dmtl.plan(parse_config({"data": TARGETS.replace("table", "rare"), "rounds": 1, "seed": seed})))
     positive = rows[rows.y == 1]
     assert is_training(positive.part).groupby(positive.task).sum().tolist() == [2, 2, 2]
 
@@ -70,7 +70,7 @@ def test_the_rare_class_of_every_target_is_divided_in_proportion(seed):
 def test_no_fold_of_a_site_is_smaller_than_a_summary_may_be():
     for name, site in pd.read_csv("gaps.csv").groupby("task"):
         site.drop(columns=["task", "group"]).to_csv(f"site-{name}.csv", index=False)
-    plan = dmtl.plan(load({"data": TARGETS.replace("table", "site-{task}"), "test": 0, "rounds": 1}))
+    plan = dmtl.plan(parse_config({"data": TARGETS.replace("table", "site-{task}"), "test": 0, "rounds": 1}))
     folds = assign_folds(plan, 5)
     sizes = np.concatenate([np.unique(folds[rows][folds[rows] >= 0], return_counts=True)[1] for rows in plan.rows])
     assert sizes.min() >= 9

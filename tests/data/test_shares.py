@@ -33,12 +33,12 @@ class Delivering(Threads):
 
 @pytest.fixture(autouse=True)
 def divide_small_tables(monkeypatch):
-    monkeypatch.setattr(_shares, "_SMALLEST_BYTES", 1)
+    monkeypatch.setattr(_shares, "_MIN_TABLE_BYTES", 1)
 
 
 @pytest.fixture
 def forbid_whole_reading(monkeypatch):
-    monkeypatch.delattr(own, "read")
+    monkeypatch.delattr(own, "read_file_tables")
 
 
 @pytest.fixture
@@ -201,7 +201,7 @@ def test_a_rank_that_returns_reads_its_rows_alone(table, tmp_path):
 
 def run_without_reading_whole_files(*arguments):
     with pytest.MonkeyPatch.context() as patch:
-        patch.delattr(own, "read")
+        patch.delattr(own, "read_file_tables")
         return commands.dmtl(*arguments)
 
 

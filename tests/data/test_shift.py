@@ -17,8 +17,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import standardise
 from dmtl.data.shift import Noise, Rotation
-from dmtl.data.split import share
-from dmtl.experiment.config import load
+from dmtl.data.split import draw_dataset
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan
 
 
@@ -102,13 +102,13 @@ def test_noise_grows_with_the_rank_and_differs_between_parts_seeds_and_ranks() -
 
 
 def job(**more: Any) -> Plan:
-    return plan(load({"data": "synthetic:rows=20,features=9", "ranks": 4, "standardise": "own", **more}))
+    return plan(parse_config({"data": "synthetic:rows=20,features=9", "ranks": 4, "standardise": "own", **more}))
 
 
 def test_features_are_shifted_before_standardisation_and_poison() -> None:
     run = job(shift="rotation", byzantine=[{"ranks": [1], "poison": "label-flip"}])
     for rank in range(4):
-        raw = share(run.pool, run.rows[rank], 0.3, 0.0, 0, rank)
+        raw = draw_dataset(run.pool, run.rows[rank], 0.3, 0.0, 0, rank)
         expected = standardise(Rotation().shifted(raw, rank, 4, 0))
         data = run.dataset(rank)
         assert np.array_equal(data.x, expected.x)

@@ -7,12 +7,12 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Clipping, Curved, Proximable, Reweighting, Weighted
-from dmtl.data._gaps import describe_known
+from dmtl.data._gaps import describe_observed_values
 from dmtl.data.file import File
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import standardise
-from dmtl.data.split import filled
-from dmtl.experiment.config import load
+from dmtl.data.split import fill_missing_features
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.results._model.trained import Trained
 from dmtl.runtime.simulated import run_nodes
@@ -71,9 +71,9 @@ def test_gaps_and_scales_are_those_of_the_dense_rows_without_their_shift():
     holes = data.x.copy()
     holes.data[::7] = np.nan
     data, twin = replace(data, x=holes), replace(twin, x=holes.toarray())
-    row = describe_known(data.x).mean
-    np.testing.assert_allclose(describe_known(data.x), describe_known(twin.x), rtol=1e-12)
-    data, twin = filled(data, row), filled(twin, row)
+    row = describe_observed_values(data.x).mean
+    np.testing.assert_allclose(describe_observed_values(data.x), describe_observed_values(twin.x), rtol=1e-12)
+    data, twin = fill_missing_features(data, row), fill_missing_features(twin, row)
     assert np.array_equal(data.x.toarray(), twin.x)
     scaled, thick = standardise(data).x, standardise(twin).x
     np.testing.assert_allclose(scaled.toarray() - scaled.toarray().mean(axis=0), thick, atol=1e-12)
@@ -88,7 +88,7 @@ def test_a_run_and_its_predictions_are_those_of_the_dense_table(tmp_path):
     for algorithm in ("local", "trace-norm", "laplacian:solver=gradient", "mocha"):  # mocha reads single rows
         models = []
         for kind in ("svm", "npz"):
-            config = load({"data": f"{tmp_path}/rows.{kind}", "algorithm": algorithm, "standardise": "none"})
+            config = parse_config({"data": f"{tmp_path}/rows.{kind}", "algorithm": algorithm, "standardise": "none"})
             assert isinstance(plan(config).pool.x, np.ndarray) == (kind == "npz" or algorithm == "mocha")
             planned = plan(config)
             models.append([state.model.x for state in run_nodes([planned.node(rank) for rank in range(4)], 40)])
@@ -114,8 +114,8 @@ def test_many_categories_stay_sparse_and_come_back_in_predictions(tmp_path):
     )
     assert done.exit_code == 0, done.output
     run = Trained(folder)
-    planned = plan(load({"data": spec, "algorithm": "local", "rounds": 5}))
-    test = planned._data.unscaled(1)
+    planned = plan(parse_config({"data": spec, "algorithm": "local", "rounds": 5}))
+    test = planned._data.get_unscaled_data(1)
     node = planned.node(1)
     expected = node.task.predictions(run.model("1").models[0])
     np.testing.assert_allclose(run.predict(test.test_x, "1"), expected, atol=1e-12)
@@ -125,4 +125,4 @@ def test_rows_that_no_array_could_hold_are_refused_in_one_sentence_where_one_is_
     rows = [f"{row % 2} qid:{row // 10 + 1} {row}000000:1.5" for row in range(40)]
     (tmp_path / "rows.svm").write_text("\n".join(rows))
     with pytest.raises(ConfigError, match=r"40 rows and 39,000,001 features, too many .* task 'mlp' needs"):
-        plan(load({"data": str(tmp_path / "rows.svm"), "task": "mlp"}))
+        plan(parse_config({"data": str(tmp_path / "rows.svm"), "task": "mlp"}))

@@ -11,8 +11,8 @@ from dmtl.api.simulate import simulate
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset, Pool
 from dmtl.data.scale import standardise
-from dmtl.data.split import choose_tasks, share, spread_out
-from dmtl.experiment.registry import find
+from dmtl.data.split import choose_tasks, draw_dataset, draw_stratified_order
+from dmtl.experiment.registry import find_component
 
 
 def pool_of(label: np.ndarray, sizes: np.ndarray | int = 1, classes: int = 0, test: np.ndarray | None = None) -> Pool:
@@ -24,7 +24,7 @@ def pool_of(label: np.ndarray, sizes: np.ndarray | int = 1, classes: int = 0, te
 
 
 def split(pool: Pool, test: float, held_out: float, seed: int = 0, rank: int = 0) -> Dataset:
-    return share(pool, np.arange(len(pool.y)), test, held_out, seed, rank)
+    return draw_dataset(pool, np.arange(len(pool.y)), test, held_out, seed, rank)
 
 
 @settings(max_examples=50)
@@ -104,9 +104,9 @@ def test_a_rank_with_one_class_of_two_learns_the_other_from_its_neighbours(task:
     y = (x.sum(axis=1) > 0).astype(np.float64)
     kept = np.flatnonzero(test | (of > 0) | (y == 0))  # rank 0 trains on one class and is tested on both
     pool = Pool(x[kept], y[kept], of[kept], np.arange(len(kept)), 2, test=test[kept])
-    data = [share(pool, np.flatnonzero(pool.task == rank), 0.5, 0, 0, rank) for rank in range(3)]
+    data = [draw_dataset(pool, np.flatnonzero(pool.task == rank), 0.5, 0, 0, rank) for rank in range(3)]
     assert set(data[0].y) == {0.0}
-    tasks = [find("task", task)().build(rows) for rows in data]
+    tasks = [find_component("task", task)().build(rows) for rows in data]
     errors = {
         name: simulate("complete", tasks, f"{name}:step_size=0.3", rounds=200).history["test_error"][-1, 0]
         for name in ("local", "diffusion")
@@ -125,7 +125,7 @@ def test_a_rank_with_rows_of_one_task_has_its_label_and_parameters() -> None:
     base = pool_of(np.zeros(10))
     labels, truth = ("Ann", "Bob"), np.arange(6.0).reshape(2, 3)
     pool = Pool(base.x, base.y, np.arange(10) % 2, base.group, labels=labels, truth=truth)
-    mixed, bob = split(pool, 0.5, 0), share(pool, np.arange(1, 10, 2), 0.5, 0, 0, 0)
+    mixed, bob = split(pool, 0.5, 0), draw_dataset(pool, np.arange(1, 10, 2), 0.5, 0, 0, 0)
     assert (mixed.label, mixed.truth) == ("", None)
     assert bob.label == "Bob"
     assert np.array_equal(bob.truth, [3, 4, 5])
@@ -135,7 +135,7 @@ def test_a_rank_with_rows_of_one_task_has_its_label_and_parameters() -> None:
 @given(counts=st.lists(st.integers(1, 30), min_size=1, max_size=5), seed=st.integers(0, 2**32))
 def test_every_prefix_of_a_spread_out_order_has_the_labels_in_proportion(counts: list[int], seed: int) -> None:
     labels = np.repeat(np.arange(float(len(counts))), counts)
-    order = spread_out(labels, np.random.default_rng(seed))
+    order = draw_stratified_order(labels, np.random.default_rng(seed))
     assert np.array_equal(np.sort(order), np.arange(len(labels)))
     running = np.cumsum(labels[order][:, None] == np.arange(len(counts)), axis=0)
     ideal = np.arange(1, len(labels) + 1)[:, None] * np.array(counts) / len(labels)

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from tests.data.test_disclosure import cache_without_lock, plan_apart
 from tests.support.commands import dmtl
@@ -28,7 +28,7 @@ def first(request, tmp_path_factory):
     def next_month(table, **more):
         table.to_csv(folder / "next.csv", index=False)
         settings = {"data": str(folder / "next.csv"), "start_from": str(folder / "first"), "algorithm": "laplacian"}
-        return plan(load({**settings, "test": 0, **more}))
+        return plan(parse_config({**settings, "test": 0, **more}))
 
     return rows, next_month
 

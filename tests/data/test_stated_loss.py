@@ -8,7 +8,7 @@ import pytest
 from scipy.io import savemat
 
 import dmtl
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from tests.support.commands import dmtl as command
 
 FORMS = ("csv", "parquet", "feather", "dta", "xlsx", "sav", "npz", "mat", "h5", "svm", "json", "folder")
@@ -58,7 +58,7 @@ def write(table, form):
 
 
 def read_pool(data, loss, **settings):
-    return dmtl.plan(load({"data": data, "task": loss, "algorithm": "local:step_size=0.1", **settings})).pool
+    return dmtl.plan(parse_config({"data": data, "task": loss, "algorithm": "local:step_size=0.1", **settings})).pool
 
 
 @pytest.mark.parametrize("form", FORMS)

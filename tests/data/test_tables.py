@@ -7,7 +7,7 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 
 pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -84,7 +84,7 @@ def test_a_path_may_name_the_task_or_the_rank(pattern, tmp_path):
 
 def test_a_path_with_a_comma_is_quoted(tmp_path):
     (tmp_path / "a, b.csv").write_text(table())
-    assert plan(load({"data": f'file:"{tmp_path}/a, b.csv",task=task'})).pool.labels == ("north", "south")
+    assert plan(parse_config({"data": f'file:"{tmp_path}/a, b.csv",task=task'})).pool.labels == ("north", "south")
 
 
 def test_gaps_and_categories_are_refused_with_their_place_or_read_as_asked(tmp_path):
@@ -106,7 +106,7 @@ def test_the_mean_of_the_training_rows_fills_gaps(tmp_path):
         + "".join(f"{task},{a},{test},0.5\n" for task in "st" for a, test in ((1, 0), (3, 0), ("", 1)))
     )
     settings = {"data": {"name": "file", "path": str(tmp_path / "gaps.csv"), "missing": "mean"}, "standardise": "none"}
-    planned = plan(load(settings))
+    planned = plan(parse_config(settings))
     assert planned.dataset(0).test_x.tolist() == [[2.0]]
 
 
@@ -133,14 +133,14 @@ def test_a_file_without_tasks_needs_a_partition_and_one_without_y_a_target(tmp_p
     path = tmp_path / "houses.csv"
     path.write_text("area,town,price\n" + "".join(f"{n},{'uv'[n % 2]},{n}.5\n" for n in range(12)))
     with pytest.raises(ConfigError, match=r"no column 'y'\. It has: area, town, price.*target=NAME"):
-        plan(load({"data": str(path)}))
+        plan(parse_config({"data": str(path)}))
     with pytest.raises(ConfigError, match=r"'town'.*holds text.*task=town"):
-        plan(load({"data": f"{path},target=price"}))
+        plan(parse_config({"data": f"{path},target=price"}))
     with pytest.raises(ConfigError, match=r"no column 'task'.*repeat in: town.*task=NAME.*--partition iid"):
-        plan(load({"data": f"{path},target=price,categories=onehot"}))
-    planned = plan(load({"data": f"{path},target=price,drop=town", "partition": "iid", "ranks": 3}))
+        plan(parse_config({"data": f"{path},target=price,categories=onehot"}))
+    planned = plan(parse_config({"data": f"{path},target=price,drop=town", "partition": "iid", "ranks": 3}))
     assert planned.topology.size == 3
-    assert plan(load({"data": f"{path},target=price,task=town"})).pool.labels == ("u", "v")
+    assert plan(parse_config({"data": f"{path},target=price,task=town"})).pool.labels == ("u", "v")
 
 
 def test_small_tasks_are_left_out_and_tasks_are_chosen_by_name(tmp_path):
@@ -148,7 +148,7 @@ def test_small_tasks_are_left_out_and_tasks_are_chosen_by_name(tmp_path):
     pool = read(tmp_path / "own.csv", least=3)
     assert pool.labels == ("north", "south")
     assert any("1 of 3 tasks" in note for note in pool.notes)
-    planned = plan(load({"data": f"{tmp_path / 'own.csv'},least=3", "tasks": "south,north"}))
+    planned = plan(parse_config({"data": f"{tmp_path / 'own.csv'},least=3", "tasks": "south,north"}))
     assert planned.pool.labels == ("south", "north")
 
 
@@ -159,17 +159,17 @@ def test_tasks_sit_on_the_nodes_of_their_names(tmp_path):
     )
     (tmp_path / "own.edges").write_text("west north\nnorth south\nsouth east\n")
     settings = {"data": str(tmp_path / "own.csv"), "topology": f"file:{tmp_path / 'own.edges'}"}
-    planned = plan(load({**settings, "targets": "none"}))
+    planned = plan(parse_config({**settings, "targets": "none"}))
     assert [planned.label(rank) for rank in range(4)] == names
     assert [planned.topology.sources(rank) for rank in range(4)] == [(2,), (2, 3), (0, 1), (1,)]
     assert [planned.dataset(rank).y[0] for rank in range(4)] == [0.5, 1.5, 2.5, 3.5]
     (tmp_path / "own.edges").write_text("west north\nnorth south\nsouth center\n")
     with pytest.raises(ConfigError, match="only the graph has 'center', and only the data have 'east'"):
-        plan(load(settings))
+        plan(parse_config(settings))
 
 
 def test_a_class_that_nobody_trains_on_is_a_warning(tmp_path):
     rows = [(task, a, test, "high" if test else "lm"[a % 2]) for task in "st" for a, test in ((1, 0), (2, 0), (3, 1))]
     (tmp_path / "own.csv").write_text(table(rows, ("task", "a", "test", "y")))
-    warnings = plan(load({"data": str(tmp_path / "own.csv")})).warnings
+    warnings = plan(parse_config({"data": str(tmp_path / "own.csv")})).warnings
     assert any("class 'high' is in the test rows of 2 ranks and in nobody's training rows" in text for text in warnings)

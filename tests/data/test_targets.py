@@ -8,7 +8,7 @@ import pytest
 import dmtl
 from dmtl.api.estimators import MultiTaskRegressor
 from dmtl.core.errors import CompatibilityError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from tests.support import commands
@@ -26,7 +26,7 @@ def table(folder, level=0.0, unit=1.0):
 
 
 def errors(data, **settings):
-    planned = plan(load({"data": data, "rounds": 15, **settings}))
+    planned = plan(parse_config({"data": data, "rounds": 15, **settings}))
     nodes = [planned.node(rank) for rank in range(4)]
     pairs = zip(nodes, run_nodes(nodes, 15), strict=True)
     return np.array([node.algorithm.evaluate(state.model, node.task)["test_rmse"] for node, state in pairs])
@@ -51,20 +51,20 @@ def test_errors_follow_the_units_of_the_targets(tmp_path, settings):
 
 
 def test_a_task_without_intercept_gets_none_by_its_targets(tmp_path):
-    planned = plan(load({"data": table(tmp_path, LEVEL), "task": "least-squares:bias=false"}))
+    planned = plan(parse_config({"data": table(tmp_path, LEVEL), "task": "least-squares:bias=false"}))
     assert planned.units(0) == (0, pytest.approx(LEVEL, rel=1e-3))
 
 
 def test_a_rank_with_wild_targets_leaves_the_scale_among_those_of_the_others(tmp_path):
     np.savez(tmp_path / "wild.npz", x=X, y=np.where(TASK == 2, 1e9 * Y, Y), task=TASK)
-    level, unit = plan(load({"data": str(tmp_path / "wild.npz")})).units(0)
+    level, unit = plan(parse_config({"data": str(tmp_path / "wild.npz")})).units(0)
     assert abs(level) < 2
     assert 1 < unit < 3
 
 
 def test_a_task_that_knows_nothing_of_units_is_refused():
     with pytest.raises(CompatibilityError, match="Leave it out"):
-        plan(load({"data": "localisation", "task": "bearing", "standardise": "none", "targets": "common"}))
+        plan(parse_config({"data": "localisation", "task": "bearing", "standardise": "none", "targets": "common"}))
 
 
 @pytest.mark.parametrize("algorithm", ["laplacian", "local"])

@@ -11,8 +11,8 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Pool
-from dmtl.data.split import share
-from dmtl.data.watch import Watch, _features
+from dmtl.data.split import draw_dataset
+from dmtl.data.watch import Watch, _compute_window_features
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +37,7 @@ def test_ten_people_have_two_recordings_of_each_exercise(pool: Pool) -> None:
 def test_exercises_can_be_told_apart_and_none_is_missing_in_training_or_test(pool: Pool) -> None:
     errors = []
     for person in range(10):
-        data = share(pool, np.flatnonzero(pool.task == person), 0.5, 0.0, 0, person)
+        data = draw_dataset(pool, np.flatnonzero(pool.task == person), 0.5, 0.0, 0, person)
         assert set(data.y) == set(data.test_y) == set(range(7))
         scale = data.x.std(axis=0) + 1e-12
         centres = np.stack([data.x[data.y == c].mean(axis=0) for c in range(7)]) / scale
@@ -48,7 +48,7 @@ def test_exercises_can_be_told_apart_and_none_is_missing_in_training_or_test(poo
 
 def test_the_features_of_a_window_are_as_documented() -> None:
     windows = np.random.default_rng(0).standard_normal((4, 8, 100)) + 2
-    f = _features(windows)
+    f = _compute_window_features(windows)
     assert f.shape == (4, 111)
     np.testing.assert_allclose(f[:, 0], windows[:, 0].mean(axis=1))
     np.testing.assert_allclose(f[:, 8:16], windows.std(axis=2))
@@ -57,9 +57,9 @@ def test_the_features_of_a_window_are_as_documented() -> None:
     np.testing.assert_allclose(f[3, 110], np.corrcoef(windows[3])[4, 5])
     moved = windows.copy()
     moved[:, 0] += 10
-    changed = np.flatnonzero(~np.isclose(f, _features(moved), atol=1e-9).all(axis=0))
+    changed = np.flatnonzero(~np.isclose(f, _compute_window_features(moved), atol=1e-9).all(axis=0))
     assert changed.tolist() == [0, 16, 24, 32, 40, 48, 64]  # mean, five quantiles, root mean square
-    assert np.isfinite(_features(np.zeros((2, 8, 100)))).all()  # a sensor without signal
+    assert np.isfinite(_compute_window_features(np.zeros((2, 8, 100)))).all()  # a sensor without signal
 
 
 @pytest.mark.parametrize(("window", "step"), [(0, 1), (float("nan"), 1), (2, 0)])
@@ -88,11 +88,11 @@ def test_loading_imports_neither_seglearn_nor_scikit_learn(pool: Pool) -> None:
 def test_the_quartiles_have_the_bits_with_which_stored_runs_were_hashed(size: int) -> None:
     windows = np.random.default_rng(0).standard_normal((30, 8, size))
     quartiles = np.concatenate(np.quantile(windows, (0.0, 0.25, 0.5, 0.75, 1.0), axis=-1), axis=1)
-    np.testing.assert_array_equal(_features(windows)[:, 16:56], quartiles)
+    np.testing.assert_array_equal(_compute_window_features(windows)[:, 16:56], quartiles)
 
 
 def test_a_second_load_computes_no_features_and_shares_no_array(pool: Pool, monkeypatch) -> None:
     Watch(step=3.0).load(10, 0).x[:] = 0
-    monkeypatch.setattr("dmtl.data.watch._features", None)
+    monkeypatch.setattr("dmtl.data.watch._compute_window_features", None)
     np.testing.assert_array_equal(Watch(step=3.0).load(10, 0).x, pool.x)
     assert pool.x.any()

@@ -5,12 +5,12 @@ import pytest
 
 import dmtl
 from benchmarks.suites.demonstration import SETTINGS, STEPS, describe_steps
-from dmtl.experiment.settings import gathered
+from dmtl.experiment.settings import merge_options
 
 
 def test_each_person_trains_on_one_recording_of_every_exercise():
     pytest.importorskip("seglearn")
-    plan = dmtl.plan(dmtl.load(gathered({"config": str(SETTINGS)})))
+    plan = dmtl.plan(dmtl.load(merge_options({"config": str(SETTINGS)})))
     pool = plan.pool
     for rank, rows in enumerate(plan.rows):
         training_rows = np.bincount(plan.node(rank).task.parts.train.y.argmax(axis=1), minlength=7)
@@ -34,5 +34,5 @@ def test_the_screened_step_keeps_the_method_of_the_attacked_one():
     methods = {}
     for step in STEPS[1:4]:
         options |= step.change
-        methods[step.name] = dmtl.plan(dmtl.load(gathered(options))).config.algorithm
+        methods[step.name] = dmtl.plan(dmtl.load(merge_options(options))).config.algorithm
     assert methods["4-screened"] == methods["3-attacked"]

@@ -16,7 +16,7 @@ from scipy.optimize import approx_fprime
 import dmtl
 from dmtl.cli.main import cli
 from dmtl.data import Dataset
-from dmtl.results.report.metrics import summarise
+from dmtl.results.report.metrics import summarise_run
 from dmtl.results.report.reader import read_run
 from dmtl.tasks import LeastSquares
 from tests.support.pages import blocks, differences, typed
@@ -105,7 +105,7 @@ def test_the_documented_attacks_act_and_lose_weight(attack, tmp_path):
     assert (ROOT / "examples" / "attacks.py").read_text("utf-8") in python("docs/python.md")
     arguments = [*command(f"attacks.py:{attack}"), "--rounds", "20", "--out", str(tmp_path), "--quiet"]
     assert not cli.main(arguments, standalone_mode=False)
-    summary = summarise(read_run(tmp_path))
+    summary = summarise_run(read_run(tmp_path))
     assert summary.trust_byzantine < summary.trust_honest
 
 

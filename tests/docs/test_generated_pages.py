@@ -3,16 +3,18 @@
 import re
 import runpy
 
-from dmtl.cli._docstrings import read
-from dmtl.experiment.registry import names
+from dmtl.cli._docstrings import read_page
+from dmtl.experiment.registry import list_component_names
 from tests.support.pages import ROOT
 
 
 def test_the_index_of_papers_is_current_and_has_every_method_that_is_not_ours():
     page = (ROOT / "docs/papers.md").read_text("utf-8")
     assert page == runpy.run_path(str(ROOT / "docs/site/papers.py"))["write_page"]()
-    without_paper = set(names("algorithm")) - set(re.findall(r"\|`(.+?)`\|", page.partition("## Other names")[0]))
-    ours = {name for name in names("algorithm") if "\nOurs." in read("algorithm", name).doc}
+    without_paper = set(list_component_names("algorithm")) - set(
+        re.findall(r"\|`(.+?)`\|", page.partition("## Other names")[0])
+    )
+    ours = {name for name in list_component_names("algorithm") if "\nOurs." in read_page("algorithm", name).doc}
     assert without_paper == {"local", *ours}, "cite a paper after the line 'Message: ...', or write 'Ours.'"
 
 

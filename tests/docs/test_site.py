@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dmtl.experiment.registry import find, kinds, names
+from dmtl.experiment.registry import find_component, list_component_kinds, list_component_names
 
 ROOT = Path(__file__).parents[2]
 SITE = ROOT / "docs/site"
@@ -87,15 +87,15 @@ def test_words_names_and_code_in_a_docstring_are_told_from_formulas(script):
     ]
 
 
-@pytest.mark.parametrize("kind", [kind for kind in kinds() if kind != "weights"])
+@pytest.mark.parametrize("kind", [kind for kind in list_component_kinds() if kind != "weights"])
 def test_the_python_lines_on_the_page_of_each_component_create_that_component(script, kind):
     reference = script("docs/site/reference.py")
-    for name in names(kind):
+    for name in list_component_names(kind):
         block = reference._in_python(reference.read(kind, name))
         *imports, call = textwrap.dedent(block.partition("\n\n")[2]).strip().splitlines()
         scope = {}
         exec("\n".join(imports), scope)
-        assert type(eval(call, scope)) is find(kind, name), block
+        assert type(eval(call, scope)) is find_component(kind, name), block
 
 
 @pytest.mark.slow
@@ -111,8 +111,8 @@ def test_the_site_builds_without_a_warning_and_loads_nothing_from_a_network(tmp_
     assert (built.returncode, built.stderr) == (0, "")
     site = tmp_path / "site"
     reference = "".join(page.read_text("utf-8") for page in (site / "reference").rglob("*.html"))
-    for kind in kinds():
-        for name in names(kind):
+    for kind in list_component_kinds():
+        for name in list_component_names(kind):
             assert f'id="{kind}-{name}"' in reference, f"{kind} {name} has no page"
     for member in ("simulate", "Algorithm.step", "Algorithm.needs", "Screen.capacity", "core.task.Proximable.prox"):
         assert f'id="dmtl.{member}"' in reference, f"{member} is not in the reference"

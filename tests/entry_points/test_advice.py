@@ -11,7 +11,7 @@ import pandas as pd
 import pytest
 
 import dmtl
-from dmtl._inputs.advice import command_line, entry_point, spell
+from dmtl._inputs.advice import format_stored_text, use_command_line, use_entry_point
 from dmtl.cli.main import cli
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -64,11 +64,11 @@ def by_settings(path, advice=""):
 
 
 def spelt(advice, way):
-    with entry_point("run" if way is by_settings else "fit"):
+    with use_entry_point("run" if way is by_settings else "fit"):
         if way is by_keywords:
-            return spell((advice,))
-        with command_line():
-            return spell((advice,))
+            return format_stored_text((advice,))
+        with use_command_line():
+            return format_stored_text((advice,))
 
 
 @pytest.mark.parametrize("way", [by_keywords, by_flags, by_settings])
@@ -108,7 +108,7 @@ def test_a_stored_note_is_spelt_by_the_entry_point_that_shows_it(way, tmp_path, 
 def test_the_advice_on_summaries_keeps_them_back(way, tmp_path):
     clinics().to_csv(tmp_path / "t.csv", index=False)
     way(tmp_path / "t.csv", out=tmp_path / "shared")
-    with command_line() if way is by_flags else nullcontext():
+    with use_command_line() if way is by_flags else nullcontext():
         (advice,) = re.findall(r"\((.*) keeps them back", dmtl.load(tmp_path / "shared").summary().notes[-1])
     way(tmp_path / "t.csv", advice, out=tmp_path / "kept")
     assert dmtl.load(tmp_path / "kept").summary().method == "empirical-bayes"

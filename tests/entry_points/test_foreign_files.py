@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import array_shapes, arrays, floating_dtypes, integer_dtypes, unicode_string_dtypes
 
-from dmtl.formats.host_files import Place, host
+from dmtl.formats.host_files import Place, get_host_prefix
 from dmtl.results.files import read_arrays
 from tests.support.commands import dmtl
 from tests.support.runs import unpacked
@@ -96,7 +96,7 @@ def test_the_state_of_another_run_or_rank_is_refused(runs, marked):
 def test_no_file_outside_the_folder_is_written(runs):
     victim = runs / "victim"
     victim.write_text("mine")
-    for name in ("report.html", "errors.png", f"{host()}.2.jsonl"):
+    for name in ("report.html", "errors.png", f"{get_host_prefix()}.2.jsonl"):
         (runs / "run0" / name).unlink(missing_ok=True)
         os.symlink(victim, runs / "run0" / name)
     assert dmtl("report", "--html", "run0").code == 0

@@ -10,10 +10,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dmtl.experiment.config import Config, identity
+from dmtl.experiment.config import Config, select_result_settings
 from dmtl.results.checkpoints import Saved
-from dmtl.results.files import list_ranks, read_events
-from dmtl.runtime.abilities import COLUMNS, Feature, has, table
+from dmtl.results.files import read_events, read_rank_logs
+from dmtl.runtime.abilities import RESTRICTIONS_BY_ENTRY_POINT, Feature, format_feature_table, is_feature_supported
 from tests.entry_points import ways
 from tests.entry_points.ways import BY_ITSELF, CASES, FEATURES, NETWORK, RANKS, Happened
 from tests.support.commands import dmtl
@@ -58,16 +58,16 @@ def check_same(seen: Happened, known: Happened) -> None:
 
 def check_cell(column: str, feature: Feature, seen: Happened, out: Path) -> None:
     """A feature is refused before anything is written, or has its effect."""
-    if not has(COLUMNS[column], feature):
+    if not is_feature_supported(RESTRICTIONS_BY_ENTRY_POINT[column], feature):
         assert (seen.code, [*out.glob("*.*.jsonl")]) == (2, [])
         assert len(seen.lines) <= 1
         return
     assert seen.code == 0, seen.lines
     if (out / "config.toml").exists():
-        events = read_events(list_ranks(out)[0])[0]
+        events = read_events(read_rank_logs(out)[0])[0]
         assert any(event["event"] == "timeline" for event in events) == (feature is Feature.TIMELINE)
         assert (out / "rank-0000.trace.jsonl").exists() == (feature is Feature.TRACE)
-        assert (len(Saved(out).rounds(0)) > 1) == (feature is Feature.CHECKPOINTS)
+        assert (len(Saved(out).list_rounds(0)) > 1) == (feature is Feature.CHECKPOINTS)
 
 
 def test_the_cases_are_what_their_names_say(folder):
@@ -178,7 +178,14 @@ def test_launch_refuses_to_abort_and_prints_its_configuration():
 def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
     """A new setting that changes no result is for a backend or the files, and has to be placed here."""
     everything = {"compressor": {}, "features": {}, "shift": {}}
-    planned = {*identity(Config(transport="async")), *everything, "private", "start_from", "stream", "tune"}
+    planned = {
+        *select_result_settings(Config(transport="async")),
+        *everything,
+        "private",
+        "start_from",
+        "stream",
+        "tune",
+    }
     planned |= {
         "targets",
         "agreement",
@@ -207,4 +214,4 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
 
 
 def test_the_manual_has_the_table_of_the_declarations():
-    assert table() in (Path(__file__).parents[2] / "docs" / "reference.md").read_text()
+    assert format_feature_table() in (Path(__file__).parents[2] / "docs" / "reference.md").read_text()

@@ -7,9 +7,9 @@ import numpy as np
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make_screen, parse_chain
+from dmtl.experiment.specs import make_screen, parse_screen_chain
 from dmtl.runtime.simulated import run_nodes
 from tests.support.commands import dmtl
 
@@ -29,12 +29,12 @@ def test_no_random_configuration_ends_with_a_traceback():
 @pytest.mark.parametrize("screen", ["gate-cap-anchor", "loss-weighted", "self-centred-clipping:oracle=true"])
 def test_neighbours_that_are_judged_one_by_one_are_not_merged(screen):
     with pytest.raises(ConfigError, match="merges neighbours"):
-        plan(load({"screen": f"bucketing+{screen}", "data": "synthetic:rows=20", "ranks": 6}))
+        plan(parse_config({"screen": f"bucketing+{screen}", "data": "synthetic:rows=20", "ranks": 6}))
 
 
 def test_auto_chooses_a_screen_that_takes_merged_neighbours():
     settings = {"screen": "bucketing+auto", "data": "synthetic:rows=20", "ranks": 8, "topology": "complete"}
-    assert [spec["name"] for spec in plan(load(settings)).config.screen] == ["bucketing", "anchored-median"]
+    assert [spec["name"] for spec in plan(parse_config(settings)).config.screen] == ["bucketing", "anchored-median"]
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_a_wrong_value_is_refused_in_one_line(setting, tmp_path, monkeypatch):
 @pytest.mark.parametrize("attack", ["hidden", "loss-hugging", "drift", "line-search", "hug", "mirror", "push"])
 def test_attacks_on_messages_change_nothing_where_none_are_sent(attack):
     common = {"data": "synthetic:rows=20,features=4", "algorithm": "central-fista", "ranks": 6, "standardise": "own"}
-    runs = [plan(load({**common, "byzantine": groups})) for groups in ([], [{"count": 2, "attack": attack}])]
+    runs = [plan(parse_config({**common, "byzantine": groups})) for groups in ([], [{"count": 2, "attack": attack}])]
     honest, attacked = (run_nodes([planned.node(rank) for rank in range(6)], 3) for planned in runs)
     for one, other in zip(honest, attacked, strict=True):
         np.testing.assert_array_equal(one.x, other.x)
@@ -75,12 +75,15 @@ def test_attacks_on_messages_change_nothing_where_none_are_sent(attack):
 @pytest.mark.parametrize("attack", ["drift", "loss-hugging", "hug", "push"])
 def test_attacks_know_messages_that_are_shorter_than_the_model(attack):
     raw = {"data": "synthetic:rows=20,features=4", "algorithm": "dirty", "ranks": 4, "rounds": 3}
-    planned = plan(load({**raw, "byzantine": [{"ranks": [3], "attack": attack}]}))
+    planned = plan(parse_config({**raw, "byzantine": [{"ranks": [3], "attack": attack}]}))
     run_nodes([planned.node(rank) for rank in range(4)], 3)
 
 
 def test_a_pre_screen_with_huge_groups_is_judged_at_once():
-    assert make_screen(parse_chain("bucketing:s=999999999+krum:f=1", "screen")).least_neighbours() == 999999999 * 3 + 1
+    assert (
+        make_screen(parse_screen_chain("bucketing:s=999999999+krum:f=1", "screen")).least_neighbours()
+        == 999999999 * 3 + 1
+    )
 
 
 @pytest.mark.parametrize(
@@ -98,12 +101,12 @@ def test_extreme_settings_run_or_diverge(algorithm, tmp_path, monkeypatch):
 def test_a_screen_that_judges_models_refuses_other_vectors():
     settings = {"algorithm": "clustered:form=lifted", "screen": "ubar:held_out=false", "ranks": 4, "force": True}
     with pytest.raises(ConfigError, match="sends other vectors"):
-        plan(load({**settings, "data": "synthetic:rows=20"})).node(0)
+        plan(parse_config({**settings, "data": "synthetic:rows=20"})).node(0)
 
 
 @pytest.mark.parametrize("algorithm", ["collaborative", "mocha"])
 def test_a_byzantine_rank_needs_a_task_for_its_method_too(algorithm):
     settings = {"algorithm": algorithm, "task": "mlp", "ranks": 2, "byzantine": [{"ranks": [0], "attack": "gaussian"}]}
-    planned = plan(load({**settings, "data": "synthetic:rows=20", "force": True}))
+    planned = plan(parse_config({**settings, "data": "synthetic:rows=20", "force": True}))
     with pytest.raises(ConfigError, match="does not support"):
         planned.node(0)

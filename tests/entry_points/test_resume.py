@@ -13,11 +13,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dmtl.formats.host_files import host, members
+from dmtl.formats.host_files import find_run_members, get_host_prefix
 from dmtl.results import files
-from dmtl.results._sites import site_warnings
+from dmtl.results._sites import list_site_warnings
 from dmtl.results.checkpoints import Saved
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.report.reader import read_run
 from tests.support.commands import dmtl
 from tests.support.runs import unpacked
@@ -44,7 +44,7 @@ def contents(folder: Path) -> dict[str, bytes]:
 
 def finals(folder: Path) -> list[dict[str, bytes]]:
     states = []
-    for name, member in sorted(members(folder).items()):
+    for name, member in sorted(find_run_members(folder).items()):
         if re.fullmatch(r"rank-\d+\.npz", name):
             with np.load(BytesIO(member.read())) as arrays:
                 states.append({key: value.tobytes() for key, value in arrays.items()})
@@ -70,12 +70,12 @@ def killed() -> Path:
 
 
 def test_a_resumed_run_has_the_results_and_the_report_of_an_uninterrupted_one(killed, uninterrupted):
-    before = [log.lines for log in list_ranks(killed).values()]
+    before = [log.lines for log in read_rank_logs(killed).values()]
     done = dmtl("run", "--resume", "killed", "--checkpoint-every", "3", "--patience", "5", "--name", "other")
     assert done.code == 0, done.stderr
     assert "from round 10\n" in done.stderr
     assert finals(killed) == finals(uninterrupted)
-    for rank, log in list_ranks(killed).items():
+    for rank, log in read_rank_logs(killed).items():
         assert log.lines[: len(before[rank])] == before[rank]
         events, _ = read_events(log)
         assert [event["resumed"] for event in events if "resumed" in event] == [10]
@@ -92,15 +92,15 @@ def test_a_resumed_run_has_the_results_and_the_report_of_an_uninterrupted_one(ki
 
 def test_resuming_reads_one_event_whatever_the_number_of_ranks_and_rounds(killed, monkeypatch):
     """MPI ranks resume one by one: if each read the events of all, the work would grow with their square."""
-    seen, lines = list[bytes](), files._lines
+    seen, lines = list[bytes](), files._read_lines
 
     def counted(path: Path) -> Iterator[bytes]:
         for line in lines(path):
             seen.append(line)
             yield line
 
-    assert sum(len(log.lines) for log in list_ranks(killed).values()) > 4 * 4
-    monkeypatch.setattr(files, "_lines", counted)
+    assert sum(len(log.lines) for log in read_rank_logs(killed).values()) > 4 * 4
+    monkeypatch.setattr(files, "_read_lines", counted)
     assert dmtl("run", "--resume", "killed", "-q") == (0, "", "")
     assert len(seen) == 1
 
@@ -204,11 +204,11 @@ def test_a_run_whose_rounds_are_done_is_not_finished_before_its_models_are_writt
 
     flags = ("--data", "synthetic:rows=20", "--ranks", "3", "--rounds", "10", "--checkpoint-every", "5")
     with monkeypatch.context() as patch:
-        patch.setattr("dmtl.results.recorder.final_members", full_disk)
+        patch.setattr("dmtl.results.recorder.pack_final_files", full_disk)
         assert dmtl("run", *flags, "--out", "full").code == 5
-    assert site_warnings(Path("full")) == ["ranks 0, 1, 2 could not write their models."]
+    assert list_site_warnings(Path("full")) == ["ranks 0, 1, 2 could not write their models."]
     done = dmtl("run", "--resume", "full")
-    assert (done.code, "finished already" in done.stderr, site_warnings(Path("full"))) == (0, False, [])
+    assert (done.code, "finished already" in done.stderr, list_site_warnings(Path("full"))) == (0, False, [])
     assert dmtl("run", *flags, "--out", "sound").code == 0
     assert finals(Path("full")) == finals(Path("sound"))
 
@@ -229,15 +229,15 @@ def test_a_signal_stops_a_simulation_with_a_checkpoint_from_which_it_resumes():
     flags = ("--out", "out", "--rounds", "9999999", "--eval-every", "20")
     command = [sys.executable, "-m", "dmtl", "run", *SMALL, *METHOD, *flags]
     process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
-    log = Path("out") / f"{host()}.1.jsonl"
+    log = Path("out") / f"{get_host_prefix()}.1.jsonl"
     wait_until(lambda: log.exists() and log.read_text().count('"event": "round"') > 12, process)
     process.send_signal(signal.SIGTERM)
     _, printed = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 128 + signal.SIGTERM, printed
-    (round,) = Saved(Path("out")).rounds(2)
+    (round,) = Saved(Path("out")).list_rounds(2)
     assert f"stopped by SIGTERM after {round} rounds" in printed
     assert "dmtl run --resume out\n" in printed
-    events, invalid = read_events(list_ranks(Path("out"))[3])
+    events, invalid = read_events(read_rank_logs(Path("out"))[3])
     assert (events[-1]["event"], invalid) == ("stopped", 0)
     config = Path("out") / "config.toml"
     config.write_text(config.read_text().replace("rounds = 9999999", f"rounds = {round + 7}"))

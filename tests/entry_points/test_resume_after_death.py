@@ -7,11 +7,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dmtl.formats.host_files import last_run
-from dmtl.results.checkpoints import Saved, loss_marker
+from dmtl.formats.host_files import find_last_run_number
+from dmtl.results.checkpoints import Saved, format_loss_marker_name
 from dmtl.results.ending import read_ending
-from dmtl.results.files import list_ranks, read_events
-from dmtl.results.report.formatting import number
+from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.report.formatting import format_number
 from tests.support.commands import dmtl
 from tests.support.runs import final, unpacked
 
@@ -46,7 +46,7 @@ def test_a_survivor_whose_only_state_is_later_than_that_of_most_keeps_it(tmp_pat
 def test_survivors_do_not_go_back_to_the_last_checkpoint_of_the_dead(tmp_path, lost, first):
     folder = saved_in(tmp_path / "out", [[10, 90], [10], [10, 90], [10, 90]], "--algorithm", "nids")
     if lost:
-        (folder / loss_marker(0)).touch()
+        (folder / format_loss_marker_name(0)).touch()
     done = dmtl("run", "--resume", str(folder))
     assert done.code == 0, done.stderr
     assert f"goes on from round {first}\n" in done.stderr
@@ -62,13 +62,13 @@ def test_states_of_different_rounds_are_refused_where_ranks_cannot_start_again(t
     done = dmtl("run", "--resume", str(folder))
     assert done.code == 5
     assert "no round was saved by all ranks, and 'gradient-tracking' needs" in done.stderr
-    assert [Saved(folder).rounds(rank) for rank in range(4)] == [[30], [10], [30], [30]]
+    assert [Saved(folder).list_rounds(rank) for rank in range(4)] == [[30], [10], [30], [30]]
     assert dmtl("run", "--resume", str(folder), "--force").code == 0
 
 
 def test_the_closing_line_leaves_out_the_last_evaluation_of_a_dead_rank(tmp_path):
     assert dmtl(*RUN, "--rounds", "20", "--out", str(tmp_path)).code == 0
     (unpacked(tmp_path) / "rank-0002.npz").unlink()
-    (tmp_path / loss_marker(last_run(tmp_path))).touch()
-    errors = [read_events(log)[0][-2]["test_rmse"] for rank, log in list_ranks(tmp_path).items() if rank != 2]
-    assert read_ending(tmp_path, 4, ()).error == f"mean test RMSE of 3 of 4 ranks: {number(sum(errors) / 3)}"
+    (tmp_path / format_loss_marker_name(find_last_run_number(tmp_path))).touch()
+    errors = [read_events(log)[0][-2]["test_rmse"] for rank, log in read_rank_logs(tmp_path).items() if rank != 2]
+    assert read_ending(tmp_path, 4, ()).error == f"mean test RMSE of 3 of 4 ranks: {format_number(sum(errors) / 3)}"

@@ -22,8 +22,8 @@ import tomli_w
 
 import dmtl
 from dmtl.cli import start
-from dmtl.formats.host_files import members
-from dmtl.results.files import list_ranks, read_arrays, read_events
+from dmtl.formats.host_files import find_run_members
+from dmtl.results.files import read_arrays, read_events, read_rank_logs
 from dmtl.runtime.abilities import Feature
 from tests.support import commands
 from tests.support.waiting import TIMEOUT
@@ -90,8 +90,8 @@ def of_folder(code: int, printed: str, out: Path) -> Happened:
     warned = [line.removeprefix("warning: ") for line in lines if line.startswith(("warning: ", "did not terminate"))]
     if code:
         return Happened(code, lines=tuple(lines))
-    states = {rank: read_arrays(members(out)[f"rank-{rank:04d}.npz"]) for rank in range(RANKS)}
-    events = {rank: read_events(log)[0] for rank, log in list_ranks(out).items()}
+    states = {rank: read_arrays(find_run_members(out)[f"rank-{rank:04d}.npz"]) for rank in range(RANKS)}
+    events = {rank: read_events(log)[0] for rank, log in read_rank_logs(out).items()}
     losses = {rank: event["loss"] for rank, own in events.items() for event in own if event["event"] == "round"}
     models = {rank: state["model.x"].tobytes() for rank, state in states.items()}
     shown = [line.replace(str(out), "OUT") for line in lines if not line.startswith(("round ", f"{RANKS} ranks in"))]
@@ -113,7 +113,7 @@ def run(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
 
 
 def forked(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
-    with patch("dmtl.runtime.local.forked.processes_for", lambda _: 2):
+    with patch("dmtl.runtime.local.forked.choose_process_count", lambda _: 2):
         return run(settings, folder, out)
 
 
@@ -199,14 +199,14 @@ BY_ITSELF = (Feature.SIMULATED, Feature.VIRTUAL_TIME)
 def _in_a_job(folder: Path) -> None:
     """Play all cases, and write what has happened in this process after each."""
     from dmtl.runtime.mpi.backend import MpiBackend
-    from dmtl.runtime.mpi.world import world
+    from dmtl.runtime.mpi.world import start_mpi
 
-    comm, outcomes = world(), {}
+    comm, outcomes = start_mpi(), {}
     out = folder / f"mpirun-{comm.size}"
 
     def command(name: str, settings: dict[str, Any]) -> None:
         with redirect_stderr(io.StringIO()) as printed, patch.object(MpiBackend, "exit"):
-            code = start.start(lambda: {**whole(settings, folder), "out": str(out / name)})
+            code = start.start_run(lambda: {**whole(settings, folder), "out": str(out / name)})
         outcomes["run", name] = code, printed.getvalue()
 
     *cases, last = CASES
@@ -222,7 +222,7 @@ def _in_a_job(folder: Path) -> None:
             outcomes["estimator", name] = estimator(CASES[name], folder, out, "abc"[comm.rank])
     (folder / f"mpirun-{comm.size}-{comm.rank}.pickle").write_bytes(pickle.dumps(outcomes))
     comm.Barrier()
-    start.start(lambda: {**whole(CASES[last], folder), "out": str(out / last)})
+    start.start_run(lambda: {**whole(CASES[last], folder), "out": str(out / last)})
 
 
 if __name__ == "__main__":

@@ -6,39 +6,39 @@ import pytest
 
 import dmtl
 from dmtl.experiment import registry
-from dmtl.experiment._aliases import ABSENT, ALIASES, simplify
+from dmtl.experiment._aliases import ALIASES, MISSING_COMPONENTS, normalise_alias
 from dmtl.experiment._planner.inferences import list_explanations
-from dmtl.experiment._translation import translate
-from dmtl.experiment.registry import BUILTIN, find
-from dmtl.experiment.settings import gathered
-from dmtl.experiment.specs import make
+from dmtl.experiment._translation import translate_alias
+from dmtl.experiment.registry import BUILTIN, find_component
+from dmtl.experiment.settings import merge_options
+from dmtl.experiment.specs import make_from_spec
 from tests.support import commands
 
 
 def test_no_name_has_two_meanings():
-    meanings = {(kind, simplify(name)): name for kind in BUILTIN for name in BUILTIN[kind]}
+    meanings = {(kind, normalise_alias(name)): name for kind in BUILTIN for name in BUILTIN[kind]}
     assert len(meanings) == sum(map(len, BUILTIN.values()))
-    for row in (*ALIASES, *ABSENT):
+    for row in (*ALIASES, *MISSING_COMPONENTS):
         for name in row.names.split():
-            assert meanings.setdefault((row.kind, simplify(name)), row.component) == row.component
+            assert meanings.setdefault((row.kind, normalise_alias(name)), row.component) == row.component
 
 
 def test_every_alias_makes_its_component_and_states_the_difference():
     for row in ALIASES:
-        component = find(row.kind, row.component.partition(":")[0])
+        component = find_component(row.kind, row.component.partition(":")[0])
         for name in row.names.split():
-            spec = translate(row.kind, {"name": name, **component.example})
-            assert type(make(row.kind, spec)) is component
+            spec = translate_alias(row.kind, {"name": name, **component.example})
+            assert type(make_from_spec(row.kind, spec)) is component
             assert spec.sentence.startswith(f"{name!r} runs as")
             assert spec.sentence.endswith(row.difference)
 
 
 def test_what_dmtl_lacks_is_refused():
-    for row in ABSENT:
+    for row in MISSING_COMPONENTS:
         assert row.component in BUILTIN[row.kind]
         for name in row.names.split():
             with pytest.raises(dmtl.ConfigError, match=f"does not have the {row.kind} '{name}'"):
-                make(row.kind, translate(row.kind, {"name": name}))
+                make_from_spec(row.kind, translate_alias(row.kind, {"name": name}))
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,7 @@ def test_what_dmtl_lacks_is_refused():
     ],
 )
 def test_an_alias_gives_the_configuration_of_the_component(written, meant):
-    config = dmtl.load(gathered({"byzantine": 1, **written}))
+    config = dmtl.load(merge_options({"byzantine": 1, **written}))
     assert config == dmtl.load({"byzantine": 1, **meant})
     assert list_explanations(pickle.loads(pickle.dumps(config)))
 
@@ -78,7 +78,7 @@ def test_a_name_that_cannot_be_taken_leads_to_the_right_one(settings, text):
 
 
 def test_the_component_of_another_package_keeps_its_name(monkeypatch):
-    monkeypatch.setattr(registry, "_discover", lambda kind: {"dsgd": None})
+    monkeypatch.setattr(registry, "_discover_plugins", lambda kind: {"dsgd": None})
     assert dmtl.Config(algorithm="dsgd").algorithm == {"name": "dsgd"}
 
 

@@ -10,7 +10,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data._auto_features import coarsen_report
 from dmtl.data._dictionary import GRID, agree_on_marginals, describe_marginals
 from dmtl.data.collective import Recalled
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from tests.data.test_disclosure import plan_apart, sites  # noqa: F401  # a fixture
 from tests.support.commands import dmtl as command
@@ -47,7 +47,7 @@ def test_sites_apart_agree_with_the_simulation_and_a_rank_that_returns_with_both
     settings = {"features": "auto", "algorithm": "auto"}
     plans, sent = plan_apart(**settings)
     assert find_planted(sent) == []
-    config = load({"data": DATA, "topology": "complete", **settings})
+    config = parse_config({"data": DATA, "topology": "complete", **settings})
     whole = plan(config, 4)
     for rank, planned in enumerate(plans):
         assert np.array_equal(planned.dataset(rank).x, whole.dataset(rank).x)
@@ -62,17 +62,17 @@ def test_sites_apart_agree_with_the_simulation_and_a_rank_that_returns_with_both
 def test_an_attacker_has_no_say_and_blocks_nobody():
     attack = {"features": "auto", "algorithm": "auto", "byzantine": [{"ranks": [0], "attack": "sign-flip"}]}
     plans, _ = plan_apart(**attack)
-    data = plan(load({"data": DATA, "topology": "complete", **attack}), 4)._data
+    data = plan(parse_config({"data": DATA, "topology": "complete", **attack}), 4)._data
     expected = agree_on_marginals([data._report_marginals(rank) for rank in (1, 2)])
     assert all(np.array_equal(planned._data.agree_on_dictionary().marginals, expected) for planned in plans)
 
 
 def test_sites_that_withhold_their_summaries_are_told_how_to_share_them():
-    guarded = plan(load({**SMALL, "data": DATA}))
+    guarded = plan(parse_config({**SMALL, "data": DATA}))
     assert guarded.config.algorithm["name"] == "empirical-bayes"
     assert "too few rows" in guarded.notes[0]
     assert "min_count=1" in guarded.notes[0]
-    planned = plan(load({**SMALL, "data": OPEN_SITES}))
+    planned = plan(parse_config({**SMALL, "data": OPEN_SITES}))
     assert planned.config.algorithm["name"] == "mixed-model"
     assert planned.algorithm.session.design.groups == planned._data.agree_on_dictionary().groups
 
@@ -81,15 +81,15 @@ def test_auto_counts_the_free_parameters_of_softmax():
     table = np.random.default_rng(0).normal(size=(80, 9))
     rows = [",".join([*map(str, row), "ab"[index % 2], "pqrs"[index // 20]]) for index, row in enumerate(table)]
     Path("wide.csv").write_text("\n".join([",".join([*"abcdefghi", "y", "task"]), *rows]))
-    planned = plan(load({**SMALL, "data": "file:wide.csv,target=y", "task": "softmax"}))
+    planned = plan(parse_config({**SMALL, "data": "file:wide.csv,target=y", "task": "softmax"}))
     assert planned.node(0).task.dim > 400
     assert planned.config.algorithm["name"] == "mixed-model"
 
 
 def test_columns_must_be_standardised():
     with pytest.raises(CompatibilityError, match="Leave out --standardise none"):
-        plan(load({**SMALL, "standardise": "none"}))
-    own = plan(load({**SMALL, "standardise": "own"}))
+        plan(parse_config({**SMALL, "standardise": "none"}))
+    own = plan(parse_config({**SMALL, "standardise": "own"}))
     assert len({own.dataset(rank).x.shape[1] for rank in range(4)}) == 1
 
 
@@ -102,7 +102,7 @@ def test_a_run_that_starts_from_another_keeps_its_dictionary():
     assert np.array_equal(earlier(rows), later(rows))
     run("linear")
     with pytest.raises(ConfigError, match="did not have --features auto"):
-        plan(load({**SMALL, "start_from": "linear"}))
+        plan(parse_config({**SMALL, "start_from": "linear"}))
 
 
 def test_curves_of_a_method_without_a_population_have_no_band():

@@ -5,8 +5,8 @@ import pytest
 
 import dmtl
 from dmtl.algorithms.mixtures._division import Division
-from dmtl.algorithms.mixtures.mixture import responsibilities
-from dmtl.experiment.config import identity
+from dmtl.algorithms.mixtures.mixture import compute_responsibilities
+from dmtl.experiment.config import select_result_settings
 from dmtl.study.runs import run_once
 from tests.algorithms.test_bounded_duals import TASKS
 
@@ -60,7 +60,7 @@ def test_the_choice_suits_method_graph_and_tasks_and_is_stored(settings, screen,
 @pytest.mark.parametrize("method", ["mocha", "drom", "mgda", "resilient-mtl"])
 def test_settings_of_an_earlier_format_keep_their_choice(method):
     earlier = plan(algorithm=method, format=6).config
-    assert identity(earlier) == identity(
+    assert select_result_settings(earlier) == select_result_settings(
         plan(algorithm=method, format=6, screen="gate-cap-anchor", held_out=0.3).config
     )
 
@@ -108,7 +108,7 @@ def test_no_gradient_of_a_neighbour_stops_mgda_with_a_clip():
 
 def test_the_halves_of_a_component_add_up_to_it():
     models = np.random.default_rng(0).standard_normal((2, 3))
-    division = Division(TASKS[0], models, lambda losses: responsibilities(losses, np.array([0.3, 0.7])))
-    (part,) = division.parts([1], halves=True)
+    division = Division(TASKS[0], models, lambda losses: compute_responsibilities(losses, np.array([0.3, 0.7])))
+    (part,) = division.make_weighted_tasks([1], halves=True)
     np.testing.assert_allclose(part.half_grads(models[[0, 0]]).mean(axis=0), part.grad(models[0]))
     assert np.mean([part.half_losses(models[:1], half) for half in (0, 1)]) == pytest.approx(part.loss(models[0]))

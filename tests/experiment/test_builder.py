@@ -10,15 +10,15 @@ import pytest
 
 from dmtl.core import random
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream, streams
+from dmtl.core.random import Purpose, make_rng, make_rngs
 from dmtl.data.pool import Pool
-from dmtl.data.split import division, divisions
+from dmtl.data.split import draw_parts, draw_parts_of_ranks
 from dmtl.experiment._caches import BatchedCache
 from dmtl.experiment.builder import Builder
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.datasets import Datasets
 from dmtl.experiment.plan import plan
-from dmtl.results.checkpoints import flatten
+from dmtl.results.checkpoints import flatten_to_arrays
 from dmtl.tasks import LeastSquares, least_squares
 
 RANKS = 20
@@ -34,21 +34,21 @@ SETTINGS = {
 
 
 def job_of(settings):
-    return plan(load({"ranks": RANKS, "algorithm": "diffusion", "topology": "complete", **settings}))
+    return plan(parse_config({"ranks": RANKS, "algorithm": "diffusion", "topology": "complete", **settings}))
 
 
 def bits(task) -> dict:
-    own = flatten(tuple(getattr(task, field.name) for field in fields(task) if field.name != "settings"))
+    own = flatten_to_arrays(tuple(getattr(task, field.name) for field in fields(task) if field.name != "settings"))
     return {"": task.settings} | {name: (a.dtype, a.shape, a.flags.fnc, a.tobytes("A")) for name, a in own.items()}
 
 
 @pytest.mark.parametrize("seed", [0, 7, 2**40, 2**130])
 def test_streams_that_are_hashed_together_are_those_of_numpy(seed, monkeypatch):
     ranks = [0, 1, 5, 99_999, 2**32 - 2]
-    expected = [stream(seed, Purpose.DATA, rank).random(3).tolist() for rank in ranks]
+    expected = [make_rng(seed, Purpose.DATA, rank).random(3).tolist() for rank in ranks]
     if seed < 2**128:
-        monkeypatch.setattr(random, "stream", None)
-    assert [rng.random(3).tolist() for rng in streams(seed, Purpose.DATA, ranks)] == expected
+        monkeypatch.setattr(random, "make_rng", None)
+    assert [rng.random(3).tolist() for rng in make_rngs(seed, Purpose.DATA, ranks)] == expected
 
 
 @pytest.mark.parametrize(("classes", "fixed"), [(0, False), (3, False), (3, True)])
@@ -57,8 +57,8 @@ def test_ranks_are_divided_together_as_each_is_alone(classes, fixed):
     group = rng.integers(40, size=600)  # neighbouring ranks share groups
     pool = Pool(np.zeros((600, 1)), group % 3.0, 0 * group, group, classes, test=group % 4 == 0 if fixed else None)
     rows = np.split(rng.permutation(600), [25, 90, 110, 400])
-    together = divisions(pool, rows, 0.3, 0.25, 1, range(3, 8))
-    alone = [division(pool, own, 0.3, 0.25, 1, rank) for rank, own in enumerate(rows, 3)]
+    together = draw_parts_of_ranks(pool, rows, 0.3, 0.25, 1, range(3, 8))
+    alone = [draw_parts(pool, own, 0.3, 0.25, 1, rank) for rank, own in enumerate(rows, 3)]
     assert [*map(list, together)] == [*map(list, alone)]
 
 
@@ -68,24 +68,30 @@ def test_tasks_that_are_built_in_batches_have_the_bits_of_single_ones(name, tune
     planned, builder, single = job_of(SETTINGS[name]), Builder(tuned), []
     ridges = [replace(planned.task, l2=l2) for l2 in (0.5, 1e-3)[: 1 + tuned]]
     with monkeypatch.context() as patch:
-        original = Datasets.dataset
-        patch.setattr(Datasets, "dataset", lambda self, rank: single.append(rank) or original(self, rank))
+        original = Datasets.prepare_dataset
+        patch.setattr(Datasets, "prepare_dataset", lambda self, rank: single.append(rank) or original(self, rank))
         batched = [bits(builder.task(planned._data, settings, rank)) for settings in ridges for rank in range(RANKS)]
     assert single == [0, *planned.byzantine]  # the one that is compared, and those with rows of their own
-    monkeypatch.setattr(Datasets, "block", 1)
+    monkeypatch.setattr(Datasets, "block_size", 1)
     alone = job_of(SETTINGS[name])
-    assert batched == [bits(settings.build(alone.dataset(rank))) for settings in ridges for rank in range(RANKS)]
+    assert batched == [
+        bits(settings.build(alone.prepare_dataset(rank))) for settings in ridges for rank in range(RANKS)
+    ]
 
 
 def test_a_batch_of_tasks_with_other_bits_is_not_used(monkeypatch):
-    planned, exact = job_of(SETTINGS["more rows than features"]), least_squares.second_moment
-    monkeypatch.setattr(least_squares, "second_moment", lambda x: exact(x) * (1 + 1e-15 * (type(x) is not np.ndarray)))
-    assert bits(Builder(False).task(planned._data, LeastSquares(), 5)) == bits(LeastSquares().build(planned.dataset(5)))
+    planned, exact = job_of(SETTINGS["more rows than features"]), least_squares.compute_second_moment
+    monkeypatch.setattr(
+        least_squares, "compute_second_moment", lambda x: exact(x) * (1 + 1e-15 * (type(x) is not np.ndarray))
+    )
+    assert bits(Builder(False).task(planned._data, LeastSquares(), 5)) == bits(
+        LeastSquares().build(planned.prepare_dataset(5))
+    )
 
 
 def test_the_digest_of_a_rank_is_that_of_its_own_rows():
     planned = job_of({"data": "digits", "partition": "dirichlet"})
-    for rows, digest in zip(planned.rows, planned._data.digests(), strict=True):
+    for rows, digest in zip(planned.rows, planned._data.gather_row_hashes(), strict=True):
         pool, groups = planned.pool, np.unique(planned.pool.group[rows], return_inverse=True)[1]
         parts = pool.x[rows], pool.y[rows], pool.task[rows], groups
         assert digest == hashlib.sha256(b"".join(part.tobytes() for part in parts)).hexdigest()
@@ -113,5 +119,7 @@ def test_the_common_scale_has_the_bits_of_single_ranks_however_the_rows_are_stor
     pool = replace(planned.pool, x=np.array(planned.pool.x + 3, dtype, order=order))
     together, alone = replace(planned._data, pool=pool), replace(planned._data, pool=pool)
     vars(alone)["block"] = 1
-    ours, theirs = (np.concatenate([*data.scaling(0)[0], data.units(0)]) for data in (together, alone))
+    ours, theirs = (
+        np.concatenate([*data.get_feature_scaling(0)[0], data.get_target_units(0)]) for data in (together, alone)
+    )
     assert ours.tobytes() == theirs.tobytes()

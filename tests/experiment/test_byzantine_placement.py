@@ -6,12 +6,14 @@ import networkx as nx
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import digest, load
-from dmtl.experiment.stages.network import network_of
+from dmtl.experiment.config import hash_config, parse_config
+from dmtl.experiment.stages.network import build_network
 
 
 def make_network(byzantine, ranks=20, topology="ring", seed=0):
-    return network_of(load({"byzantine": byzantine, "attack": "silent", "topology": topology, "seed": seed}), ranks)
+    return build_network(
+        parse_config({"byzantine": byzantine, "attack": "silent", "topology": topology, "seed": seed}), ranks
+    )
 
 
 def measure_largest_part(graph, removed):
@@ -20,7 +22,7 @@ def measure_largest_part(graph, removed):
 
 @pytest.mark.parametrize("share", ["20%", " 20 % ", "20%@random", 0.2, "0.2", "4@random", [{"count": "20%"}]])
 def test_a_share_is_the_same_run_as_its_number(share):
-    assert digest(make_network(share).config) == digest(make_network(4).config)
+    assert hash_config(make_network(share).config) == hash_config(make_network(4).config)
 
 
 @pytest.mark.parametrize(

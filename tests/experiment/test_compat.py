@@ -9,9 +9,9 @@ import pytest
 
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Needs, Screen
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import names
+from dmtl.experiment.registry import list_component_names
 from dmtl.runtime.simulated import run_nodes
 
 BASE = {"data": "synthetic:rows=12,features=3", "ranks": 6, "topology": "complete"}
@@ -20,7 +20,7 @@ LABELS = {"data": "synthetic:classes=2,features=3,rows=12"}
 
 
 def job(**settings):
-    return plan(load({**BASE, **settings}))
+    return plan(parse_config({**BASE, **settings}))
 
 
 REFUSED = [
@@ -121,7 +121,7 @@ class Counting:
         return self.screen(rows, weights, memory, task, view)
 
 
-@pytest.mark.parametrize("name", names("algorithm"))
+@pytest.mark.parametrize("name", list_component_names("algorithm"))
 def test_with_a_byzantine_rank_every_method_uses_its_screen_or_states_its_exposure(name):
     settings = {"algorithm": name, "screen": "median", "byzantine": [{"ranks": [1], "attack": "sign-flip"}]}
     try:

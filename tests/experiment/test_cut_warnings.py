@@ -10,15 +10,17 @@ import pytest
 
 import dmtl
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.network._cuts import find_small_cut
-from dmtl.network.weights import links_of
+from dmtl.network.weights import to_links
 
 ONE_WAY = nx.cycle_graph(12, nx.DiGraph)
 
 
 def make_plan(ranks=12, **settings):
-    return dmtl.plan(load({"data": "synthetic:rows=10,features=2", "algorithm": "laplacian", **settings}), ranks)
+    return dmtl.plan(
+        parse_config({"data": "synthetic:rows=10,features=2", "algorithm": "laplacian", **settings}), ranks
+    )
 
 
 def test_the_warning_names_the_ranks_that_are_cut_off_and_a_graph_of_the_same_degree_that_holds():
@@ -55,12 +57,12 @@ def test_only_a_run_that_expects_an_attack_hears_of_cuts(settings, expected):
 def test_a_small_cut_is_found_exactly_where_there_is_one(seed):
     graph = nx.connected_watts_strogatz_graph(14, 4, 0.4, seed=seed)
     connectivity = nx.node_connectivity(graph)
-    assert len(find_small_cut(links_of(graph))) == (connectivity if connectivity <= 2 else 0)
+    assert len(find_small_cut(to_links(graph))) == (connectivity if connectivity <= 2 else 0)
 
 
 @pytest.mark.parametrize(("graph", "size"), [(nx.ladder_graph(100), 2), (nx.barbell_graph(50, 1), 1)])
 def test_a_small_cut_of_a_large_graph_is_found(graph, size):
-    cut = find_small_cut(links_of(graph))
+    cut = find_small_cut(to_links(graph))
     assert len(cut) == size
     assert not nx.is_connected(graph.subgraph(set(graph) - set(cut)))
 

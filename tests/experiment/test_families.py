@@ -8,8 +8,8 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.experiment import registry
-from dmtl.experiment.accepted import OWN_LOOP, accepted
-from dmtl.experiment.families import FAMILIES, RECOMMENDED, families
+from dmtl.experiment.accepted import OWN_LOOP, list_supported_options
+from dmtl.experiment.families import FAMILIES, RECOMMENDED, list_families
 from dmtl.experiment.registry import BUILTIN
 from dmtl.peer.join import resolve_method
 from tests.support.commands import dmtl
@@ -34,7 +34,7 @@ def test_every_built_in_component_is_in_one_family(kind):
 def test_a_component_of_another_package_comes_last(monkeypatch):
     extended = {**BUILTIN["algorithm"], "added": BUILTIN["algorithm"]["diffusion"]}
     monkeypatch.setattr(registry, "BUILTIN", MappingProxyType({**BUILTIN, "algorithm": extended}))
-    assert families("algorithm")[-1][::2] == ("others", ("added",))
+    assert list_families("algorithm")[-1][::2] == ("others", ("added",))
 
 
 def test_the_list_and_its_json_agree_and_recommended_methods_lead_their_families(methods):
@@ -80,4 +80,4 @@ def test_the_methods_for_an_own_loop_are_those_that_join_takes(methods):
 
 
 def test_a_method_without_messages_accepts_no_option():
-    assert accepted("local") == accepted("central-fista") == []
+    assert list_supported_options("local") == list_supported_options("central-fista") == []

@@ -7,10 +7,10 @@ import pytest
 
 import dmtl
 from dmtl._inputs.kinds import BEYOND_GUARANTEE, find_kind
-from dmtl.cli._resilience import screen_lines
+from dmtl.cli._resilience import describe_resilience
 from dmtl.results._verdict import Threat, _describe_guarantee
 from dmtl.runtime.simulated import run_nodes
-from dmtl.study.runs import name_weakness, run_once
+from dmtl.study.runs import describe_weakness, run_once
 
 SETTINGS = {
     "data": "synthetic:clusters=1,spread=0.1,rows=30,features=5",
@@ -59,7 +59,7 @@ def test_the_plan_its_warnings_and_the_check_agree_on_the_guarantee(settings, is
     plan = make_plan(**settings)
     assert (bool(plan.guarantee), bool(plan.weakness)) == (is_bounded, not is_bounded)
     assert sum(warning.startswith("beyond the guarantee") for warning in plan.warnings) == (not is_bounded)
-    assert next(line[1] for line in screen_lines(plan) if line[0] == "bounded") == is_bounded
+    assert next(line[1] for line in describe_resilience(plan) if line[0] == "bounded") == is_bounded
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_a_vacuous_or_undeclared_bound_is_no_guarantee_in_plan_warning_and_study
     assert not plan.guarantee
     (warning,) = [warning for warning in plan.warnings if find_kind(warning) in BEYOND_GUARANTEE]
     assert plan.weakness in warning
-    assert name_weakness(plan) == plan.weakness != ""
+    assert describe_weakness(plan) == plan.weakness != ""
 
 
 def test_a_method_whose_rounds_are_bounded_can_still_be_led_far_away():

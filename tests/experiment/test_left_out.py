@@ -2,8 +2,8 @@
 
 import pytest
 
-from dmtl.experiment.config import load
-from dmtl.experiment.settings import combine
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.settings import combine_settings
 
 
 @pytest.mark.parametrize(
@@ -11,4 +11,8 @@ from dmtl.experiment.settings import combine
     [("features", "auto"), ("compressor", "bfloat16"), ("private", "head"), ("byzantine", {1: "alie"})],
 )
 def test_none_leaves_out_a_setting_even_if_a_file_has_it(setting, value):
-    assert load(combine({setting: value}, {setting: "none"})) == load({}) != load({setting: value})
+    assert (
+        parse_config(combine_settings({setting: value}, {setting: "none"}))
+        == parse_config({})
+        != parse_config({setting: value})
+    )

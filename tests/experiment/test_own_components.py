@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.stages.network import network_of
-from dmtl.study._references import set_open_bounds
+from dmtl.experiment.stages.network import build_network
+from dmtl.study._references import fill_screen_budgets
 
 CODE = """
 from dataclasses import dataclass
@@ -101,7 +101,9 @@ def test_plan_warns_exactly_where_the_batch_size_changes_nothing(method):
     from dmtl.runtime.runner import Runner
 
     algorithm = f"mine.py:{method}" + ":step_size=0.1" * (method == "ByParent")
-    plans = [plan(load({**RUN, "algorithm": algorithm, "task": f"least-squares:batch={size}"})) for size in (0, 1)]
+    plans = [
+        plan(parse_config({**RUN, "algorithm": algorithm, "task": f"least-squares:batch={size}"})) for size in (0, 1)
+    ]
     all_rows, one_row = (Runner(one, progress=False).run().states[0].x for one in plans)
     warned = [any("batch size has no effect" in warning for warning in one.warnings) for one in plans]
     assert warned == [False, bool((all_rows == one_row).all())]
@@ -114,15 +116,15 @@ def test_plan_warns_exactly_where_the_batch_size_changes_nothing(method):
 )
 def test_own_screen_gets_the_budget(screen, byzantine, in_run, in_study):
     raw = {**RUN, "screen": f"mine.py:{screen}", "byzantine": byzantine, "attack": "gaussian"}
-    assert plan(load(raw)).screen.b == in_run
-    assert plan(load(set_open_bounds(raw, network_of(load(raw), 10)))).screen.b == in_study
+    assert plan(parse_config(raw)).screen.b == in_run
+    assert plan(parse_config(fill_screen_budgets(raw, build_network(parse_config(raw), 10)))).screen.b == in_study
 
 
 @pytest.mark.parametrize(
     "attack", ["mine.py:Blind", "mine.py:Late", "mine.py:Rushing", "mine.py:LateOnPurpose", "alie"]
 )
 def test_plan_says_that_own_attack_reads_old_messages(attack):
-    sentences = plan(load({**RUN, "byzantine": 2, "attack": attack})).inferences
+    sentences = plan(parse_config({**RUN, "byzantine": 2, "attack": attack})).inferences
     assert ["previous round" in sentence for sentence in sentences] == [True] * (attack == "mine.py:Late")
 
 
@@ -140,6 +142,6 @@ def test_plan_says_that_own_attack_reads_old_messages(attack):
     ],
 )
 def test_plan_says_when_messages_decide_the_solver(settings, is_said):
-    run = plan(load({**RUN, "algorithm": "laplacian", **settings}))
+    run = plan(parse_config({**RUN, "algorithm": "laplacian", **settings}))
     assert any("takes solver=gradient" in sentence for sentence in (*run.inferences, *run.warnings)) == is_said
     assert (run.config.algorithm["solver"] == "gradient") == bool(settings)

@@ -9,8 +9,8 @@ import pytest
 import dmtl
 from dmtl.core._needs import Payload
 from dmtl.experiment._defence.payload import find_payload
-from dmtl.experiment.registry import find, names
-from dmtl.results.earlier.corrections import describe_stopped_wrapper
+from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.results.earlier.corrections import describe_wrapper_correction
 from dmtl.runtime.runner import Runner
 from dmtl.study.runs import run_once
 
@@ -20,7 +20,7 @@ SETTINGS = {"data": "synthetic:rows=20,features=11,clusters=1", "ranks": 6, "top
 OWN = f"{__name__}:Sharing:content="
 PERSONALISABLE = [
     name
-    for name in names("algorithm")
+    for name in list_component_names("algorithm")
     if name not in ("auto", "empirical-bayes", "mixed-model", "local") and not name.startswith("central-")
 ]
 VARIANTS = [
@@ -87,7 +87,7 @@ def test_what_a_method_declares_as_models_is_near_the_common_optimum_of_equal_ta
     features = np.tile(np.sqrt(6) * np.eye(6), (3, 1))
     optimum = 5 * rng.normal(size=6)
     task = dmtl.tasks.LeastSquares(bias=False).build(dmtl.data.Dataset(*(features, features @ optimum) * 3))
-    algorithm = method if method in VARIANTS else {"name": method, **find("algorithm", method).example}
+    algorithm = method if method in VARIANTS else {"name": method, **find_component("algorithm", method).example}
     config = dmtl.load({"algorithm": algorithm, "topology": "complete", "rounds": 12, "personalise": True})
     run = dmtl.plan(config, tasks=[task] * 4)
     if find_payload(run.algorithm, run.topology) is not Payload.OTHER:
@@ -122,4 +122,4 @@ def test_screened_gradients_have_no_guarantee_without_the_last_step(screen):
 def test_format_9_keeps_its_screen_and_names_a_corrected_last_step(algorithm, is_corrected):
     run = plan(algorithm, format=9)
     assert run.config.screen[-1]["name"] == "anchored-median"
-    assert ("not models" in describe_stopped_wrapper(run)) == is_corrected
+    assert ("not models" in describe_wrapper_correction(run)) == is_corrected

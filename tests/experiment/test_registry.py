@@ -17,9 +17,9 @@ import dmtl
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mixed
 from dmtl.experiment import registry
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import FOLDERS, find, kinds, names
+from dmtl.experiment.registry import FOLDERS, find_component, list_component_kinds, list_component_names
 from dmtl.screens import Median
 from tests import test_layers
 
@@ -71,9 +71,9 @@ def test_importing_the_folders_loads_neither_numpy_nor_a_component():
 
 def test_wrong_names_are_refused_with_the_nearest_right_one():
     with pytest.raises(ConfigError, match=r"'trimed-mean'\. Did you mean 'trimmed-mean'"):
-        find("screen", "trimed-mean")
+        find_component("screen", "trimed-mean")
     with pytest.raises(ConfigError, match="'skreen'"):
-        names("skreen")
+        list_component_names("skreen")
 
 
 @dataclass(frozen=True)
@@ -87,20 +87,20 @@ class Keep:
 @pytest.fixture
 def installed(monkeypatch):
     """``installed(name)`` adds ``Keep`` as another package would."""
-    registry._discover.cache_clear()
+    registry._discover_plugins.cache_clear()
 
     def install(name):
         points = {"dmtl.screens": (EntryPoint(name, f"{__name__}:Keep", "dmtl.screens"),)}
-        monkeypatch.setattr(registry, "entry_points", lambda group: points.get(group, ()))
+        monkeypatch.setattr(registry, "select_entry_points", lambda group: points.get(group, ()))
 
     yield install
-    registry._discover.cache_clear()
+    registry._discover_plugins.cache_clear()
 
 
 def test_an_installed_package_adds_a_screen(installed):
     installed("keep")
-    assert "keep" in names("screen")
-    run = plan(load({"data": "synthetic", "ranks": 4, "screen": "nnm:f=0+keep"}))
+    assert "keep" in list_component_names("screen")
+    run = plan(parse_config({"data": "synthetic", "ranks": 4, "screen": "nnm:f=0+keep"}))
     assert run.config.screen[-1] == {"name": "keep"}
     assert not run.screen.linear
     rows = np.eye(3)
@@ -111,15 +111,15 @@ def test_an_installed_package_adds_a_screen(installed):
 
 def test_an_installed_package_cannot_take_a_name_that_is_taken(installed):
     installed("median")
-    assert find("screen", "median") is Median
+    assert find_component("screen", "median") is Median
     with pytest.raises(ConfigError, match=r"'median' of .*:Keep"):
-        names("screen")
+        list_component_names("screen")
 
 
 def test_each_kind_has_a_group_of_entry_points(monkeypatch):
     groups = []
-    monkeypatch.setattr(registry, "entry_points", lambda group: groups.append(group) or ())
-    for kind in kinds():
-        assert registry._discover.__wrapped__(kind) == {}
+    monkeypatch.setattr(registry, "select_entry_points", lambda group: groups.append(group) or ())
+    for kind in list_component_kinds():
+        assert registry._discover_plugins.__wrapped__(kind) == {}
     assert {"dmtl.features", "dmtl.weights", "dmtl.screens", "dmtl.pre_screens", "dmtl.algorithms"} <= set(groups)
-    assert len(set(groups)) == len(kinds())
+    assert len(set(groups)) == len(list_component_kinds())

@@ -9,8 +9,8 @@ import pytest
 
 from dmtl import load, plan
 from dmtl.data.pool import Pool
-from dmtl.experiment.rough import rough_rows, rough_text
-from dmtl.results.earlier.digests import has_data
+from dmtl.experiment.rough import hash_rows_roughly, round_decimals
+from dmtl.results.earlier.digests import has_same_data
 
 ROWS = [np.arange(2000), np.arange(2000, 4000)]
 
@@ -25,7 +25,7 @@ def test_the_last_bits_of_all_numbers_do_not_count(seed):
     pool = pool_of(seed)
     errors = 1e-15 * np.random.default_rng(seed + 100).normal(size=pool.x.shape)
     other = replace(pool, x=pool.x + errors, y=np.nextafter(pool.y, 9))
-    assert rough_rows(other, ROWS) == rough_rows(pool, ROWS)
+    assert hash_rows_roughly(other, ROWS) == hash_rows_roughly(pool, ROWS)
 
 
 def test_one_other_number_sign_gap_place_or_row_counts():
@@ -36,15 +36,15 @@ def test_one_other_number_sign_gap_place_or_row_counts():
     changed[2][0, 0] = np.nan
     changed[3][[10, 11]] = pool.x[[11, 10]]
     pools = [pool, replace(pool, y=pool.y[::-1]), *(replace(pool, x=x) for x in changed)]
-    assert len({rough_rows(pool, ROWS[::-1]), *(rough_rows(one, ROWS) for one in pools)}) == 7
+    assert len({hash_rows_roughly(pool, ROWS[::-1]), *(hash_rows_roughly(one, ROWS) for one in pools)}) == 7
 
 
 def test_weights_of_links_count_without_their_last_bits():
-    texts = [rough_text(f"(0, 1, {{'weight': {weight!r}}})") for weight in (0.3, 0.1 + 0.2, 0.3000001)]
+    texts = [round_decimals(f"(0, 1, {{'weight': {weight!r}}})") for weight in (0.3, 0.1 + 0.2, 0.3000001)]
     assert texts[0] == texts[1] != texts[2]
 
 
 def test_a_stored_digest_of_all_bits_still_names_its_data():
     planned, other = (plan(load({"data": "synthetic:rows=20", "seed": seed}), 3) for seed in (0, 1))
-    assert [has_data(planned, one) for one in (planned.exact_identity, planned.data_identity)] == [True, True]
-    assert [has_data(planned, one) for one in (other.exact_identity, other.data_identity)] == [False, False]
+    assert [has_same_data(planned, one) for one in (planned.exact_identity, planned.data_identity)] == [True, True]
+    assert [has_same_data(planned, one) for one in (other.exact_identity, other.data_identity)] == [False, False]

@@ -10,7 +10,7 @@ from scipy.sparse import csr_array
 
 import dmtl
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 
 NUMBERS = [104, 9, 101, 23]
@@ -37,7 +37,7 @@ def make_chain(request, tmp_path):
 def make_plan(tmp_path):
     def make(sites, topology, **settings):
         make_table(sites).to_csv(tmp_path / "rows.csv", index=False)
-        return plan(load({"data": str(tmp_path / "rows.csv"), "topology": topology, **settings}))
+        return plan(parse_config({"data": str(tmp_path / "rows.csv"), "topology": topology, **settings}))
 
     return make
 
@@ -121,7 +121,7 @@ def test_labelled_tasks_sit_on_the_nodes_of_their_codes(tmp_path, make_chain):
     labels = {"task": dict(zip(NUMBERS, NAMES, strict=True))}
     make_table(NUMBERS).to_stata(tmp_path / "rows.dta", write_index=False, value_labels=labels)
     settings = {"data": str(tmp_path / "rows.dta"), "topology": make_chain(NUMBERS), "tasks": "west,north,east,south"}
-    assert list_links(plan(load(settings))) == chain_of(NAMES)
+    assert list_links(plan(parse_config(settings))) == chain_of(NAMES)
 
 
 def test_a_run_of_format_8_keeps_its_places(tmp_path, make_plan):
@@ -131,7 +131,7 @@ def test_a_run_of_format_8_keeps_its_places(tmp_path, make_plan):
 
 def test_generated_tasks_take_any_numbered_file(tmp_path):
     planned = plan(
-        load({"topology": write_chain([1, 70, 2, 30], tmp_path), "data": "synthetic:tasks=5", "tasks": "0-3"})
+        parse_config({"topology": write_chain([1, 70, 2, 30], tmp_path), "data": "synthetic:tasks=5", "tasks": "0-3"})
     )
     assert list_links(planned) == chain_of([0, 3, 1, 2])
 
@@ -206,7 +206,7 @@ def test_a_matrix_is_read_like_its_file(tmp_path, make_plan):
 )
 def test_a_wrong_matrix_is_refused(matrix, message):
     with pytest.raises(ConfigError, match=message):
-        load({"topology": matrix})
+        parse_config({"topology": matrix})
 
 
 @pytest.mark.parametrize("convert", [nx.to_numpy_array, nx.to_pandas_adjacency, lambda _: nx.grid_2d_graph(1, 4)])

@@ -12,9 +12,9 @@ from dmtl.algorithms import Diffusion
 from dmtl.attacks import SignFlip
 from dmtl.core.errors import ConfigError
 from dmtl.data import LabelFlip
-from dmtl.experiment.config import ByzantineGroup, Config, digest, load, to_toml
+from dmtl.experiment.config import ByzantineGroup, Config, hash_config, parse_config, to_toml
 from dmtl.experiment.plan import plan
-from dmtl.experiment.settings import combine, gathered
+from dmtl.experiment.settings import combine_settings, merge_options
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens import NNM, Median
 
@@ -33,12 +33,12 @@ SPELLINGS = [{**COMPONENTS[number % 2], **ranks} for number, ranks in enumerate(
 
 
 def from_load(given):
-    planned = plan(load({**SMALL, **given}))
+    planned = plan(parse_config({**SMALL, **given}))
     return [state.x for state in run_nodes([planned.node(rank) for rank in planned.held], 3)]
 
 
 def from_simulate(given):
-    planned, given = plan(load(SMALL)), dict(given)
+    planned, given = plan(parse_config(SMALL)), dict(given)
     tasks = [planned.node(rank).task for rank in planned.held]
     return dmtl.simulate(given.pop("topology"), tasks, Diffusion(), rounds=3, **given).models
 
@@ -78,8 +78,10 @@ def test_every_spelling_gives_the_same_models(models):
 def test_a_configuration_reads_its_own_arguments_and_stores_objects_as_their_settings():
     texts = Config(algorithm="diffusion:step_size=0.1", screen="nnm:f=1+median", byzantine={1: "sign-flip"}, ranks=8)
     objects = Config(algorithm=Diffusion(0.1), screen=[NNM(f=1), Median()], byzantine={1: SignFlip()}, ranks=8)
-    first, second = (plan(load({**vars_of(config), "topology": "complete"})).config for config in (texts, objects))
-    assert (digest(first), to_toml(first)) == (digest(second), to_toml(second))
+    first, second = (
+        plan(parse_config({**vars_of(config), "topology": "complete"})).config for config in (texts, objects)
+    )
+    assert (hash_config(first), to_toml(first)) == (hash_config(second), to_toml(second))
     assert Config(byzantine={2: LabelFlip()}).byzantine[0].poison["name"] == "label-flip"
     assert Config(screen=NNM(f=1)).screen[-1] == {"name": "average"}
 
@@ -98,7 +100,7 @@ def test_an_object_needs_no_name_and_a_plain_dataclass_gets_the_defaults_of_its_
             return outbox
 
     screen = Counted()
-    planned = plan(load({**SMALL, "screen": screen, "byzantine": {0: Zeros()}}))
+    planned = plan(parse_config({**SMALL, "screen": screen, "byzantine": {0: Zeros()}}))
     assert planned.screen is screen
     assert isinstance(planned.byzantine[0].attack, dmtl.Attack)
 
@@ -106,7 +108,7 @@ def test_an_object_needs_no_name_and_a_plain_dataclass_gets_the_defaults_of_its_
 def test_layers_override_each_other_in_any_spelling(tmp_path):
     (tmp_path / "run.toml").write_text('byzantine = 2\nattack = "alie"\ncompress = "bfloat16"\n')
     flags = {"config": tmp_path / "run.toml", "attack": "silent", "out": Path("here"), "split": "0|1@1-2"}
-    config = load(gathered({**flags, "seed": np.int64(4), "screen": None}))
+    config = parse_config(merge_options({**flags, "seed": np.int64(4), "screen": None}))
     assert config.byzantine == [ByzantineGroup(2, (), {"name": "silent"})]
     assert (config.compressor, config.out, config.splits, config.seed) == (
         {"name": "bfloat16"},
@@ -114,8 +116,8 @@ def test_layers_override_each_other_in_any_spelling(tmp_path):
         ("0|1@1-2",),
         4,
     )
-    changed = combine({"algorithm": Diffusion(0.1)}, {}, ["algorithm.step_size=0.5"])
-    assert plan(load({**SMALL, **changed})).method.step_size == 0.5
+    changed = combine_settings({"algorithm": Diffusion(0.1)}, {}, ["algorithm.step_size=0.5"])
+    assert plan(parse_config({**SMALL, **changed})).method.step_size == 0.5
 
 
 @pytest.mark.parametrize(
@@ -138,7 +140,7 @@ def test_layers_override_each_other_in_any_spelling(tmp_path):
 )
 def test_what_is_no_spelling_gets_a_sentence(given, message):
     with pytest.raises(ConfigError, match=message):
-        plan(load({**SMALL, **given}))
+        plan(parse_config({**SMALL, **given}))
 
 
 def test_ranks_that_each_build_the_graph_join_one_network():

@@ -8,13 +8,13 @@ import msgspec
 import numpy as np
 import pytest
 
-from dmtl.cli.start import start
+from dmtl.cli.start import start_run
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Algorithm
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import describe, make, parse
-from dmtl.experiment.user_code import files, import_component
+from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
+from dmtl.experiment.user_code import import_component, list_source_files
 from dmtl.runtime.simulated import run_nodes
 
 TASK = '''
@@ -72,27 +72,29 @@ def write_code(tmp_path, monkeypatch):
 
 def test_a_plain_class_is_a_task_and_the_parameters_of_its_constructor_are_settings(write_code):
     name = f"{write_code(TASK)}:Mean"
-    spec = parse(f"{name}:pull=2,batch=3", "task")
+    spec = parse_spec(f"{name}:pull=2,batch=3", "task")
     assert spec == {"name": name, "pull": "2", "batch": "3"}
-    settings = make("task", spec)
+    settings = make_from_spec("task", spec)
     assert (settings.pull, settings.batch) == (2.0, 3)
-    assert settings == make("task", describe("task", settings))
-    planned = plan(load({"data": "synthetic", "task": f"{name}:pull=2", "algorithm": "local:step_size=1", "ranks": 3}))
+    assert settings == make_from_spec("task", describe_as_spec("task", settings))
+    planned = plan(
+        parse_config({"data": "synthetic", "task": f"{name}:pull=2", "algorithm": "local:step_size=1", "ranks": 3})
+    )
     assert planned.config.task == {"name": name, "pull": 2.0, "batch": 0}
     nodes = [planned.node(rank) for rank in range(3)]
     for node, state in zip(nodes, run_nodes(nodes, 1), strict=True):
         assert state.x == pytest.approx(node.task.task.data.y.mean())
-    assert plan(load(msgspec.to_builtins(planned.config))).config == planned.config
+    assert plan(parse_config(msgspec.to_builtins(planned.config))).config == planned.config
 
 
 @pytest.mark.parametrize("base", ["", "(Algorithm[State])"])
 def test_a_dataclass_is_an_algorithm_with_and_without_the_base_class(write_code, base):
     name = f"{write_code(ALGORITHM.replace('class Halfway', f'class Halfway{base}'))}:Halfway"
-    planned = plan(load({"data": "synthetic", "algorithm": f"{name}:share=0.5", "ranks": 4}))
+    planned = plan(parse_config({"data": "synthetic", "algorithm": f"{name}:share=0.5", "ranks": 4}))
     assert planned.config.algorithm == {"name": name, "share": 0.5, "parts": 3}
     assert isinstance(planned.algorithm, Algorithm)
-    assert planned.algorithm == make("algorithm", planned.config.algorithm)
-    assert make("algorithm", parse(name, "algorithm")).share == 0.25
+    assert planned.algorithm == make_from_spec("algorithm", planned.config.algorithm)
+    assert make_from_spec("algorithm", parse_spec(name, "algorithm")).share == 0.25
     nodes = [planned.node(rank) for rank in range(4)]
     start, end = (np.array([state.x for state in run_nodes(nodes, rounds)]) for rounds in (0, 20))
     losses = [[node.task.loss(x) for node, x in zip(nodes, models, strict=True)] for models in (start, end)]
@@ -108,22 +110,25 @@ def test_a_setting_may_not_hide_a_method_of_the_base_class(write_code):
 
 
 def test_a_place_may_be_a_module_or_name_a_function_for_weights():
-    assert describe("task", make("task", parse("dmtl.tasks.mlp:MLP:hidden=3", "task")))["name"] == "mlp"
+    assert (
+        describe_as_spec("task", make_from_spec("task", parse_spec("dmtl.tasks.mlp:MLP:hidden=3", "task")))["name"]
+        == "mlp"
+    )
     assert import_component("weights", "dmtl.network.weights:uniform")
 
 
 def test_the_code_is_part_of_the_identity_of_a_run(write_code):
     raw = {"data": "synthetic", "task": f"{write_code(TASK)}:Mean", "algorithm": "local:step_size=1", "ranks": 2}
-    before = plan(load(raw)).data_identity
-    assert plan(load(raw)).data_identity == before
+    before = plan(parse_config(raw)).data_identity
+    assert plan(parse_config(raw)).data_identity == before
     write_code(TASK + "\n# another comment\n")
-    assert plan(load(raw)).data_identity != before
+    assert plan(parse_config(raw)).data_identity != before
 
 
 def test_files_of_code_are_found_anywhere_in_a_configuration():
     raw = {"task": {"name": "torch", "module": "b/net.py:Net"}, "screen": [{"name": "a.py:Own"}], "data": "file:x.csv"}
-    assert files(raw) == ["a.py", "b/net.py"]
-    assert files({"data": {"name": "synthetic"}, "seed": 3}) == []
+    assert list_source_files(raw) == ["a.py", "b/net.py"]
+    assert list_source_files({"data": {"name": "synthetic"}, "seed": 3}) == []
 
 
 @pytest.mark.parametrize(
@@ -153,7 +158,7 @@ def test_faults_in_a_task_are_named(write_code, tmp_path, text, name, named):
     name = name if name.startswith("no.") else str(tmp_path / name)
     raw = {"data": "synthetic", "task": name, "algorithm": "local:step_size=1", "ranks": 2}
     with pytest.raises(ConfigError, match=named):
-        plan(load(raw)).node(0)
+        plan(parse_config(raw)).node(0)
 
 
 def test_a_missing_method_is_named(write_code):
@@ -166,9 +171,9 @@ def test_ranks_with_different_numbers_of_parameters_are_refused_before_round_0(w
     uneven = TASK.replace("self.data, self.pull,", "self.dim = 1 + (abs(data.y[0]) < 0.5); self.data, self.pull,")
     uneven = uneven.replace("w - self.data.y.mean(keepdims=True)", "0 * w").replace("self.data.y - w)", "w[0])")
     raw = {"data": "synthetic", "task": f"{write_code(uneven)}:Mean", "algorithm": "diffusion:step_size=1", "ranks": 8}
-    planned = plan(load(raw))
+    planned = plan(parse_config(raw))
     dims = [planned.node(rank).task.dim for rank in range(8)]
     odd = next(rank for rank in range(8) if dims[rank] != dims[0])
     with pytest.raises(CompatibilityError, match=f"rank {odd} .*{dims[odd]} .* rank 0"):
-        start(lambda: {**raw, "out": str(tmp_path / "out")}, quiet=True)
+        start_run(lambda: {**raw, "out": str(tmp_path / "out")}, quiet=True)
     assert not (tmp_path / "out").exists()

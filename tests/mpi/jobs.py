@@ -13,10 +13,10 @@ import numpy as np
 
 from dmtl.core.channel import Channel
 from dmtl.core.node import Node, NodeState
-from dmtl.experiment.config import load, read_file
+from dmtl.experiment.config import parse_config, read_settings_file
 from dmtl.experiment.plan import Plan, plan
-from dmtl.results.checkpoints import checkpoint, flatten
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
+from dmtl.results.files import read_events, read_rank_logs
 from dmtl.runtime.signals import SIGNALS
 from dmtl.runtime.simulated import run_nodes
 from tests.support.runs import final
@@ -28,7 +28,7 @@ DATA = ("-m", "dmtl", "run", "--data", "synthetic:rows=20,features=4")
 
 def events(folder: Path, rank: int) -> list[dict[str, Any]]:
     """The whole lines of a rank's file."""
-    log = list_ranks(folder).get(rank) if folder.exists() else None
+    log = read_rank_logs(folder).get(rank) if folder.exists() else None
     return read_events(log)[0] if log else []
 
 
@@ -52,7 +52,7 @@ def send(folder: Path, number: signal.Signals, *ranks: int) -> None:
 
 def plan_of(folder: Path, **changes: Any) -> Plan:
     """The experiment in a folder."""
-    return plan(load({**read_file(str(folder / "config.toml")), **changes}))
+    return plan(parse_config({**read_settings_file(str(folder / "config.toml")), **changes}))
 
 
 def shorten(folder: Path, rounds: int) -> None:
@@ -71,7 +71,9 @@ def check_as_if_never_stopped(folder: Path) -> None:
             for key, value in final(folder, rank).items()
             if not key.startswith(("origin", "format"))
         }
-        assert ours == {key: value.tobytes() for key, value in flatten(checkpoint(state)).items()}, f"rank {rank}"
+        assert ours == {key: value.tobytes() for key, value in flatten_to_arrays(make_checkpoint(state)).items()}, (
+            f"rank {rank}"
+        )
 
 
 def check_survivors(folder: Path, dead: set[int]) -> dict[int, set[int]]:

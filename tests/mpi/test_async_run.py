@@ -59,7 +59,7 @@ def test_a_signal_stops_it_and_each_rank_resumes_from_its_own_checkpoint(mpirun,
     _, printed = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 128 + signal.SIGUSR1, printed
     announced = re.findall(r"stopped by SIGUSR1 after (\d+) rounds; go on with: mpirun -n 3 dmtl run --resume", printed)
-    ends = [Saved(out).rounds(rank)[0] for rank in range(3)]
+    ends = [Saved(out).list_rounds(rank)[0] for rank in range(3)]
     assert [int(round) in ends for round in announced] == [True], printed
     shorten(out, max(ends) + 100)
     done = mpirun(3, "-m", "dmtl", "run", "--resume", str(out))

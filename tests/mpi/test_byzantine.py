@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from dmtl.algorithms.coupled.laplacian import Laplacian
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.types import Attack
 from dmtl.runtime.simulated import run_nodes
 from tests.mpi.worker_byzantine import GRAPH, HONEST_ROUNDS, INTEGERS, Quadratic, honest_message
@@ -45,7 +45,7 @@ class Malicious(Attack):
         elif self.mode == "twice" or self.mode.startswith("flood"):
             message = np.ones(d)
         else:
-            message = np.full(d, silence(float))
+            message = np.full(d, make_silence_marker(float))
         return np.broadcast_to(message, outbox.shape), ()
 
 

@@ -12,9 +12,9 @@ WORKER = str(Path(__file__).with_name("worker_collectives.py"))
 COUNTING = """
 import os
 from dmtl.__main__ import main
-from dmtl.runtime.mpi.world import world
+from dmtl.runtime.mpi.world import start_mpi
 
-everybody = world()
+everybody = start_mpi()
 from mpi4py import MPI
 
 def note(call, content):

@@ -62,7 +62,7 @@ def test_a_rank_that_alone_gets_a_signal_saves_its_state_and_leaves(mpirun, ulfm
     _, printed = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 0, printed
     missed = check_survivors(out, {2})
-    (saved,) = Saved(out).rounds(2)
+    (saved,) = Saved(out).list_rounds(2)
     assert events(out, 2)[-1]["round"] == saved
     assert missed[2] == {saved}
     leaving = f"rank 2 leaves after {saved} rounds: it got SIGTERM"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.results.files import list_ranks
+from dmtl.results.files import read_rank_logs
 from dmtl.runtime.observers import RunWarning
 
 pytestmark = pytest.mark.mpi
@@ -29,7 +29,7 @@ def test_a_script_becomes_a_network_by_five_changed_lines(mpirun, tmp_path, name
     done = mpirun(3, script, *options, *settings)
     assert done.returncode == 0, done.stderr
     assert done.stdout.count("test error") == 3
-    assert len(list_ranks(tmp_path / "run")) == 3
+    assert len(read_rank_logs(tmp_path / "run")) == 3
 
 
 @pytest.mark.slow

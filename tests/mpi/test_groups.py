@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 
 from dmtl.results._defence import read_defence
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.files import read_events, read_rank_logs
 from tests.mpi.jobs import events, send, wait_for_round
 from tests.runtime.test_silent_twin import FRAGILE, GOSSIP, RUNS, SMALL, read_influences
 from tests.support.commands import dmtl
@@ -56,7 +56,7 @@ def test_the_times_of_all_phases_fill_the_run_without_overlap(shared_job, tmp_pa
         assert {event["name"] for event in mine} == {"learn", "screen", "send", "wait", "write"}
         outer = sorted((event["ts"], event["dur"]) for event in mine if event["name"] != "screen")
         assert all(start + length <= after + 1 for (start, length), (after, _) in pairwise(outer))
-        (end,) = (event for event in read_events(list_ranks(tmp_path)[rank])[0] if event["event"] == "timeline")
+        (end,) = (event for event in read_events(read_rank_logs(tmp_path)[rank])[0] if event["event"] == "timeline")
         assert sum(length for _, length in outer) <= 1e6 * sum(end["sums"].values()) + 1
 
 
@@ -117,7 +117,7 @@ def run_with_a_small_budget(*arguments):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dmtl.algorithms._relay.selection.SUMMARY_BYTES", 1024)
         patch.setattr("dmtl.algorithms._relay.selection.FEWEST_KEPT", 1)
-        patch.setattr("dmtl.experiment._auto.mixed_setup.FEW_RANKS", 2)
+        patch.setattr("dmtl.experiment._auto.mixed_setup.MAX_SEPARATE_RANKS", 2)
         return dmtl(*arguments)
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.files import read_events, read_rank_logs
 from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
@@ -50,7 +50,7 @@ def test_a_run_that_diverges_exits_3_and_names_rank_round_and_step_size_and_keep
     assert re.search(r"rank \d diverged in round \d+: Diffusion\(step_size=1000000000.0", done.stderr), done.stderr
     assert "RuntimeWarning" not in done.stderr
     for rank in range(2):
-        lines, _ = read_events(list_ranks(tmp_path)[rank])
+        lines, _ = read_events(read_rank_logs(tmp_path)[rank])
         assert [line["round"] for line in lines if line["event"] == "round"][:3] == [0, 1, 2]
 
 
@@ -89,9 +89,9 @@ def test_the_launcher_of_another_mpi_is_named_by_rank_0(tmp_path):
 def test_a_message_longer_than_mpi_can_count_is_refused(mpirun):
     code = (
         "from types import SimpleNamespace\n"
-        "from dmtl.runtime.mpi.world import world\n"
+        "from dmtl.runtime.mpi.world import start_mpi\n"
         "from dmtl.runtime.mpi.sync import connect\n"
-        "connect(world(), SimpleNamespace(message_format=((2, 2**30), None)))\n"
+        "connect(start_mpi(), SimpleNamespace(message_format=((2, 2**30), None)))\n"
     )
     done = mpirun(1, "-c", code)
     assert "TransportError: a message of 2 x 1073741824 numbers is too long: MPI carries 2147483647" in done.stderr

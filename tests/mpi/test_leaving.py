@@ -50,7 +50,7 @@ class Frozen:
         self.dim = 1
         if rank == 1:
             os.kill(os.getpid(), signal.SIGSTOP)
-        stalls.LEAST_PATIENCE = 0.0
+        stalls.MIN_PATIENCE = 0.0
         stalls.Event = InStep
         stalls.read_waiting_clock = lambda: InStep.looks * stalls.PAUSE
     def loss(self, w, rng=None): return float(w @ w)
@@ -72,7 +72,7 @@ main()
 SLOW_LAUNCHER = """
 import fcntl, os, signal, subprocess, sys
 from mpi4py import MPI
-from dmtl.runtime.mpi.shutdown import bring_down
+from dmtl.runtime.mpi.shutdown import terminate_job
 
 MPI.COMM_WORLD.Barrier()
 if MPI.COMM_WORLD.rank == 1:
@@ -81,7 +81,7 @@ if MPI.COMM_WORLD.rank == 1:
     subprocess.Popen(["sh", "-c", f"sleep 0.5; kill -CONT {launcher}"], start_new_session=True)
     os.kill(launcher, signal.SIGSTOP)
     sys.stderr.write("more than the launcher reads at once\\n" * 10_000 + "the reason\\n")
-    bring_down(4)
+    terminate_job(4)
 signal.pause()
 """
 FUNNELED = """

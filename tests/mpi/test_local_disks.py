@@ -28,7 +28,11 @@ def run_on_host(hosts, arguments):
     from mpi4py import MPI
 
     host = hosts[MPI.COMM_WORLD.rank]
-    with chdir(host), patch("socket.gethostname", lambda: host), patch("dmtl.formats.host_files.host", lambda: host):
+    with (
+        chdir(host),
+        patch("socket.gethostname", lambda: host),
+        patch("dmtl.formats.host_files.get_host_prefix", lambda: host),
+    ):
         return tuple(dmtl(*arguments))
 
 

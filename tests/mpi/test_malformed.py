@@ -7,9 +7,9 @@ import re
 import numpy as np
 import pytest
 
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.files import read_events, read_rank_logs
 from dmtl.runtime.simulated import run_nodes
 from tests.support.runs import final
 
@@ -41,18 +41,18 @@ def test_an_attack_on_the_protocol_costs_its_neighbours_one_edge_at_most(mpirun,
         "out": str(tmp_path / "out"),
     }
     code = (
-        "from dmtl.cli.start import start\n"
-        "from dmtl.runtime.mpi.world import world\n"
+        "from dmtl.cli.start import start_run\n"
+        "from dmtl.runtime.mpi.world import start_mpi\n"
         "from tests.support.fair_clock import FairClock\n"
-        f"FairClock().start({str(tmp_path)!r}, world())\n"
-        f"raise SystemExit(start(lambda: {settings!r}))"
+        f"FairClock().start({str(tmp_path)!r}, start_mpi())\n"
+        f"raise SystemExit(start_run(lambda: {settings!r}))"
     )
     done = mpirun(6, "-c", code)
     assert done.returncode == 0, done.stdout + done.stderr
-    planned = plan(load({**settings, "ranks": 6}))
+    planned = plan(parse_config({**settings, "ranks": 6}))
     states = run_nodes([planned.node(rank) for rank in range(6)], 300)
     for rank in set(range(6)) - {3 * index for index in range(len(attacks))}:
-        lines, _ = read_events(list_ranks(tmp_path / "out")[rank])
+        lines, _ = read_events(read_rank_logs(tmp_path / "out")[rank])
         lost = {line["neighbour"]: line["why"] for line in lines if line["event"] == "lost"}
         expected = {
             3 * index: REASONS[attack]

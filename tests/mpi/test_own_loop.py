@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.results.files import list_ranks, read_events
-from dmtl.runtime.mpi.world import launcher
+from dmtl.results.files import read_events, read_rank_logs
+from dmtl.runtime.mpi.world import detect_launcher
 from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
@@ -40,7 +40,7 @@ def training(folder, **settings):
 
 def written(folder):
     """Return the evaluations of all ranks, without their times."""
-    logs = sorted(list_ranks(folder).items())
+    logs = sorted(read_rank_logs(folder).items())
     return [
         [event | dict.fromkeys(("seconds", "time")) for event in read_events(log)[0] if event["event"] == "round"]
         for _, log in logs
@@ -157,7 +157,7 @@ def test_a_mistake_on_one_rank_is_named_and_leaves_none_waiting(mpirun, ulfm, tm
 
 def fit_own_half(estimator, tables, y):
     """Fit 20 rows of each table, and predict them. Rank 1 has its columns in reverse order."""
-    rank = launcher().rank
+    rank = detect_launcher().rank
     rows = slice(20 * rank, 20 * rank + 20)
     own = [table.iloc[rows, :: -1 if rank else 1] for table in tables]
     return [estimator.fit(table, y[rows]).predict(table).tolist() for table in own]
@@ -186,7 +186,7 @@ def test_an_estimator_learns_from_the_rows_that_each_rank_passes(mpirun):
     labels = np.where(y > 0, np.array([["c"], ["b"], ["c"]]), np.array([["a"], ["a"], ["c"]]))  # no rank has all
 
     def fit():
-        rank = launcher().rank
+        rank = detect_launcher().rank
         for _ in range(2):  # as often as one likes
             model = dmtl.MultiTaskRegressor("laplacian", topology="complete").fit(
                 x[rank], y[rank], [f"site {rank}"] * 20

@@ -37,7 +37,7 @@ def stopped(mpirun, out: Path, stop, *flags: str, launcher=()) -> tuple[int, str
 
 def check_stopped_together(out: Path, printed: str, name: str) -> int:
     """All ranks have saved the same round, and one has printed how to resume; return the round."""
-    (round,) = {Saved(out).rounds(rank)[0] for rank in RANKS}
+    (round,) = {Saved(out).list_rounds(rank)[0] for rank in RANKS}
     last = [events(out, rank)[-1] for rank in RANKS]
     assert {(line["event"], line["round"], line["signal"]) for line in last} == {("stopped", round, name)}
     (done,) = re.findall(r"after (\d+) rounds; go on with", printed)
@@ -49,12 +49,12 @@ def check_stopped_together(out: Path, printed: str, name: str) -> int:
 def find_common_rounds(out: Path) -> set[int]:
     """Return the rounds that all ranks have saved."""
     saved = Saved(out)
-    return set.intersection(*({*saved.rounds(rank)} for rank in RANKS))
+    return set.intersection(*({*saved.list_rounds(rank)} for rank in RANKS))
 
 
 def resume_in_one_process(out: Path) -> None:
     """Let the simulator take over, a few rounds further."""
-    rounds = max(round for rank in RANKS for round in Saved(out).rounds(rank)[:1]) + 9
+    rounds = max(round for rank in RANKS for round in Saved(out).list_rounds(rank)[:1]) + 9
     shorten(out, rounds)
     cli(["run", "-q", "--resume", str(out), "--rounds", str(rounds)], standalone_mode=False)
     check_as_if_never_stopped(out)
@@ -135,14 +135,14 @@ def test_ranks_save_and_tell_how_to_resume_without_the_vote_of_one_that_does_not
         try:
             send(out, signal.SIGTERM, 0, 1, 3)
             assert any(advice in line for line in job.stderr)
-            wait_until(lambda: all(Saved(out).rounds(rank) for rank in (0, 1, 3)), job)
+            wait_until(lambda: all(Saved(out).list_rounds(rank) for rank in (0, 1, 3)), job)
         finally:
             send(out, signal.SIGKILL, 2)
 
     code, printed = stopped(mpirun, out, stop_the_others)
     assert code != 0
     assert advice not in printed
-    assert all(Saved(out).rounds(rank)[0] >= 40 for rank in (0, 1, 3))
+    assert all(Saved(out).list_rounds(rank)[0] >= 40 for rank in (0, 1, 3))
 
 
 def test_a_job_that_lost_a_rank_while_it_wrote_resumes_from_its_checkpoints(mpirun, tmp_path):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.results.files import list_ranks
+from dmtl.results.files import read_rank_logs
 
 pytestmark = pytest.mark.mpi
 ROOT = Path(__file__).parents[2]
@@ -59,4 +59,4 @@ def test_the_job_decides_its_ranks_and_gets_a_new_folder_when_it_is_repeated(scr
     assert done.returncode == 0, done.stderr
     assert "starting 8 processes for 8 ranks" in done.stderr
     assert done.stderr.count("the attack is 'sign-flip'") == 1
-    assert [len(list_ranks(folder)) for folder in (tmp_path / "runs").iterdir()] == [8, 8]
+    assert [len(read_rank_logs(folder)) for folder in (tmp_path / "runs").iterdir()] == [8, 8]

@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from dmtl.formats.host_files import members
+from dmtl.formats.host_files import find_run_members
 
 MEMORY = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi, pytest.mark.slow]
@@ -15,8 +15,8 @@ pytestmark += [pytest.mark.skipif(MEMORY < 12 * 2**30, reason="needs 12 GiB of m
 
 EDGE = """
 import sys, networkx as nx, numpy as np
-from dmtl.runtime.mpi.world import world
-comm = world()
+from dmtl.runtime.mpi.world import start_mpi
+comm = start_mpi()
 from dmtl.core.mailbox import Mailbox
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
@@ -84,7 +84,7 @@ def test_two_ranks_save_more_than_2_gib_each_at_once(mpirun, tmp_path):
     try:
         done = mpirun(2, "-c", SAVE, str(tmp_path))
         assert done.returncode == 0, done.stderr
-        stored = [member for _, member in sorted(members(tmp_path).items())]
+        stored = [member for _, member in sorted(find_run_members(tmp_path).items())]
         ends = [member._replace(start=member.start + member.size - 8, size=8).read() for member in stored]
         assert ends == [b"end of 0", b"end of 1"]
     finally:

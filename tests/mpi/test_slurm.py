@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import dmtl
-from dmtl.results.files import list_ranks
+from dmtl.results.files import read_rank_logs
 from tests.api.test_complete_rows import confounded
 from tests.api.test_every_way import check_same
 from tests.mpi.jobs import events
@@ -243,8 +243,8 @@ def test_run_mpi_in_an_allocation_starts_one_rank_per_task_and_oversubscribes_on
     size = ("--nodes=3", "--ntasks-per-node=2")
     number = cluster.ask("sbatch", "--parsable", *size, f"--output={tmp_path}/printed", f"--wrap={job}")
     assert ended(cluster, number)["ExitCode"] == "0:0", (tmp_path / "printed").read_text()
-    assert len(list_ranks(tmp_path / "plain")) == 6
-    assert len(list_ranks(tmp_path / "crowded")) == 8
+    assert len(read_rank_logs(tmp_path / "plain")) == 6
+    assert len(read_rank_logs(tmp_path / "crowded")) == 8
     started = [line for line in (tmp_path / "called").read_text().splitlines() if "/dmtl run " in line]
     assert ["--oversubscribe" in line for line in started] == [False, True]
 

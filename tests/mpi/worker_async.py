@@ -28,7 +28,7 @@ from dmtl.core.types import Outbox
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.runtime.mpi.asynchronous import connect_async
-from dmtl.runtime.mpi.world import world
+from dmtl.runtime.mpi.world import start_mpi
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from tests.support.networks import network, quadratics
@@ -244,7 +244,7 @@ def phase(comm, node, exchange, state):
 
 
 if __name__ == "__main__":
-    comm = world()
+    comm = start_mpi()
     for mode in sys.argv[2:]:
         name, *arguments = mode.split(",")
         globals()[name](comm, sys.argv[1], *arguments)

@@ -226,17 +226,17 @@ def be_honest(name: str, connect, rounds: int) -> None:
 
 def leave() -> None:
     """Without fault tolerance all finalise; with it a finalize might wait for ever."""
-    from dmtl.runtime.mpi.shutdown import finalize, leave_at_once
+    from dmtl.runtime.mpi.shutdown import exit_at_once, finalize
 
     clock.stop()
-    leave_at_once(0) if FAULT_TOLERANT else finalize(0, LIMIT)
+    exit_at_once(0) if FAULT_TOLERANT else finalize(0, LIMIT)
 
 
 def main() -> None:
     from dmtl.runtime.mpi.sync import connect
-    from dmtl.runtime.mpi.world import world
+    from dmtl.runtime.mpi.world import start_mpi
 
-    comm = world()
+    comm = start_mpi()
     clock.start(sys.argv[1], comm)
     for network in sys.argv[2:]:
         mode, d, rounds = network.split(",")

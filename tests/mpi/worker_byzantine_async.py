@@ -134,9 +134,9 @@ def be_byzantine(mode: str, d: int, way: str) -> None:
 
 def main() -> None:
     from dmtl.runtime.mpi.asynchronous import connect_async
-    from dmtl.runtime.mpi.world import world
+    from dmtl.runtime.mpi.world import start_mpi
 
-    comm = world()
+    comm = start_mpi()
     folder, way, *networks = sys.argv[1:]
     clock.start(folder, comm)
     for network in networks:

@@ -22,11 +22,11 @@ from mpi4py import MPI
 from dmtl.core.errors import ConfigError, DivergedError, TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.runtime.mpi import collective, requests
-from dmtl.runtime.mpi.handshake import agree, gather_rounds
+from dmtl.runtime.mpi.handshake import compare_ranks, gather_rounds
 from dmtl.runtime.mpi.notices import Notice, Notices, Status
-from dmtl.runtime.mpi.requests import LONG, Connections, Discard, bounded_receive
-from dmtl.runtime.mpi.shutdown import farewell, majority_signal, stop_round
-from dmtl.runtime.mpi.world import world
+from dmtl.runtime.mpi.requests import LONG_MESSAGE_BYTES, Connections, Discard, make_bounded_receive
+from dmtl.runtime.mpi.shutdown import agree_on_stop_round, find_majority_signal, wait_for_finish
+from dmtl.runtime.mpi.world import start_mpi
 
 unfinished: list[Any] = []
 """what MPI may still read from or write to"""
@@ -34,11 +34,11 @@ unfinished: list[Any] = []
 
 def compare_what_ranks_run(comm) -> None:
     rank, same = comm.rank, "a" * 64
-    assert agree(comm, same, None, (1, 5)) == (0, "", "")
-    code, message, _ = agree(comm, "b" * 64 if rank > 1 else same, None, (1, 5))
+    assert compare_ranks(comm, same, None, (1, 5)) == (0, "", "")
+    code, message, _ = compare_ranks(comm, "b" * 64 if rank > 1 else same, None, (1, 5))
     assert code == 2
     assert ("ranks 2, 3 are about to run something else than rank 0" in message) == (rank == 0)
-    code, message, _ = agree(comm, str(rank) * 64, None, (1 + rank // 3, 5))
+    code, message, _ = compare_ranks(comm, str(rank) * 64, None, (1 + rank // 3, 5))
     assert code == 2
     assert ("rank 3 would send messages of 2 x 5 numbers and rank 0 of 1 x 5" in message) == (rank == 0)
     assert bool(message) == (rank == 0)
@@ -46,20 +46,20 @@ def compare_what_ranks_run(comm) -> None:
 
 def report_each_error_once(comm) -> None:
     errors = [None, ConfigError("wrong input"), DivergedError("ä" * 1000), ConfigError("wrong input")]
-    code, message, _ = agree(comm, "", errors[comm.rank])
+    code, message, _ = compare_ranks(comm, "", errors[comm.rank])
     assert code == ConfigError.exit_code
     assert message[:18] == ["", "error: wrong input", "error: rank 2: äää", ""][comm.rank]
 
 
 def refuse_a_large_exchange_with_its_size(comm) -> None:
-    limit, collective.LONGEST = collective.LONGEST, 2**21
+    limit, collective.MAX_TOTAL_BYTES = collective.MAX_TOTAL_BYTES, 2**21
     processes = collective.MpiCollective(comm)
     assert [len(fact) for fact in processes.exchange("scales", bytes(2**19))] == [2**19] * 4
     try:
         processes.exchange("scales, 0.3", bytes(2**20))
     except ConfigError as error:
         text = str(error)
-    collective.LONGEST = limit
+    collective.MAX_TOTAL_BYTES = limit
     assert "exchange 4 MiB before round 0, for 'scales', and the limit is 2 MiB. Lower the number of features" in text
 
 
@@ -95,26 +95,26 @@ def refuse_claimed_lengths_before_allocating(comm) -> None:
 def agree_on_a_stop_round(comm) -> None:
     """Rank 1 gets no signal and joins; nobody believes rank 3 that it is a million rounds ahead."""
     notices = Notices(comm)
-    assert majority_signal(notices) == 0
+    assert find_majority_signal(notices) == 0
     if comm.rank == 1:
-        while not (number := majority_signal(notices)):
+        while not (number := find_majority_signal(notices)):
             notices.read()
         assert number == 15
-    notices.say(Notice(Status.STOPS, 10 + comm.rank if comm.rank < 3 else 10**6, 15), notices.others)
-    assert stop_round(notices, 8, 60) == (12 if comm.rank < 3 else 10**6, True)
+    notices.publish_notice(Notice(Status.STOPS, 10 + comm.rank if comm.rank < 3 else 10**6, 15), notices.other_ranks)
+    assert agree_on_stop_round(notices, 8, 60) == (12 if comm.rank < 3 else 10**6, True)
 
 
 def leave_where_only_a_few_stop(comm) -> None:
     notices = Notices(comm)
     if comm.rank == 2:
-        notices.say(Notice(Status.STOPS, 7, 10), notices.others)
-        assert stop_round(notices, 8, 60) == (7, False)
+        notices.publish_notice(Notice(Status.STOPS, 7, 10), notices.other_ranks)
+        assert agree_on_stop_round(notices, 8, 60) == (7, False)
         over = comm.Ibarrier()
     else:
         over = comm.Ibarrier()
         while not over.Test():
             notices.read()
-            assert majority_signal(notices) == 0
+            assert find_majority_signal(notices) == 0
     over.Wait()
 
 
@@ -122,13 +122,13 @@ def wait_for_ranks_that_finish(comm) -> None:
     """Rank 0 says nothing, rank 3 answers for ever that it runs; the others wait no longer than allowed."""
     notices, edges = Notices(comm), SimpleNamespace(lost={}, drain=None)
     if comm.rank in (1, 2):
-        notices.say(Notice(Status.FINISHED), notices.others)
-        assert farewell(notices, {3 - comm.rank}, 0, edges)
-        assert not farewell(notices, {0}, 0.05, edges)
-        while 3 not in notices.heard:
+        notices.publish_notice(Notice(Status.FINISHED), notices.other_ranks)
+        assert wait_for_finish(notices, {3 - comm.rank}, 0, edges)
+        assert not wait_for_finish(notices, {0}, 0.05, edges)
+        while 3 not in notices.peer_notices:
             notices.read()
-        assert not farewell(notices, {3}, 0.5, edges)
-        assert notices.heard[3].status == Status.RUNS
+        assert not wait_for_finish(notices, {3}, 0.5, edges)
+        assert notices.peer_notices[3].status == Status.RUNS
     over = comm.Ibarrier()
     while not over.Test():
         if comm.rank:
@@ -145,7 +145,7 @@ def take_no_garbage_for_a_notice(comm) -> None:
     comm.Barrier()
     if comm.rank == 0:
         notices.read()
-        assert notices.heard == {}
+        assert notices.peer_notices == {}
         assert not comm.Iprobe()
     unfinished.append(notices)
 
@@ -204,7 +204,7 @@ def give_up_a_neighbour_that_does_not_answer(comm) -> None:
 def receive_within_bounds(comm) -> None:
     """Rank 1 sends messages of all lengths, rank 0 receives them in the midst of memory that it watches."""
     around, before, content = 2_000_000, 7, 3
-    for expected in (8, 4000, LONG):
+    for expected in (8, 4000, LONG_MESSAGE_BYTES):
         for sent in (0, expected - 1, expected, expected + 1, expected + 2, 70_000, 1_000_000):
             comm.Barrier()
             if comm.rank == 1:
@@ -218,7 +218,7 @@ def receive_within_bounds(comm) -> None:
                 continue
             memory = np.full(around + expected, before, np.uint8)
             row = memory[1000 : 1000 + expected]
-            request = bounded_receive(comm, row, 1, 0)
+            request = make_bounded_receive(comm, row, 1, 0)
             request.Start()
             try:
                 request.Wait()
@@ -235,7 +235,7 @@ def receive_within_bounds(comm) -> None:
 
 
 def main() -> None:
-    comm = world()
+    comm = start_mpi()
     for check in (
         compare_what_ranks_run,
         report_each_error_once,

@@ -18,11 +18,11 @@ import numpy as np
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.core.loop import run
 from dmtl.core.task import Smooth
-from dmtl.results.checkpoints import checkpoint, flatten
+from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.runtime.mpi.notices import Notice, Notices, Status
-from dmtl.runtime.mpi.shutdown import farewell, leave_at_once
+from dmtl.runtime.mpi.shutdown import exit_at_once, wait_for_finish
 from dmtl.runtime.mpi.sync import connect
-from dmtl.runtime.mpi.world import world
+from dmtl.runtime.mpi.world import start_mpi
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import network
 
@@ -53,25 +53,29 @@ class Mortal(Smooth):
 def main() -> None:
     d, *deaths = sys.argv[1:]
     last = {int(rank): int(round) for rank, round in (text.split("@") for text in deaths)}
-    comm = world()
+    comm = start_mpi()
     graph = nx.cycle_graph(comm.size)
     tasks = [Mortal(rank, int(d), last.get(rank, -1)) for rank in range(comm.size)]
     node = network(graph, Laplacian(), tasks)[comm.rank]
     notices = Notices(comm)
     exchange = connect(comm, node, poll=notices.read)
     ours = run(node, exchange, ROUNDS)
-    notices.say(Notice(Status.FINISHED), node.view.targets)
-    assert farewell(notices, node.view.targets, 0, exchange)
+    notices.publish_notice(Notice(Status.FINISHED), node.view.targets)
+    assert wait_for_finish(notices, node.view.targets, 0, exchange)
 
     def age(round: int, source: int, target: int) -> int:
         return -1 if round > last.get(source, ROUNDS) else 0
 
     immortal = [Mortal(rank, int(d)) for rank in range(comm.size)]
     theirs = run_nodes(network(graph, Laplacian(), immortal, age=age), ROUNDS)[comm.rank]
-    pairs = zip(flatten(checkpoint(ours)).items(), flatten(checkpoint(theirs)).items(), strict=True)
+    pairs = zip(
+        flatten_to_arrays(make_checkpoint(ours)).items(),
+        flatten_to_arrays(make_checkpoint(theirs)).items(),
+        strict=True,
+    )
     equal = all(one == two and np.array_equal(a, b) for (one, a), (two, b) in pairs)
     print(f"rank {comm.rank}: {'equal' if equal else 'different'}; lost {sorted(exchange.lost)}", flush=True)
-    leave_at_once(0)
+    exit_at_once(0)
 
 
 if __name__ == "__main__":

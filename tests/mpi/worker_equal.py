@@ -16,11 +16,11 @@ import numpy as np
 
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.loop import run
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan
-from dmtl.results.checkpoints import checkpoint, flatten
+from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.runtime.mpi.sync import connect
-from dmtl.runtime.mpi.world import world
+from dmtl.runtime.mpi.world import start_mpi
 from dmtl.runtime.simulated import run_nodes
 
 ROUNDS = 8
@@ -77,7 +77,7 @@ def experiments(n: int) -> Iterator[dict[str, Any]]:
 def digest(state: Any) -> str:
     """Of every number that the state carries to the next round."""
     hasher = hashlib.sha256()
-    for key, value in sorted(flatten(checkpoint(state)).items()):
+    for key, value in sorted(flatten_to_arrays(make_checkpoint(state)).items()):
         hasher.update(f"{key} {value.dtype} {value.shape} ".encode() + value.tobytes())
     return hasher.hexdigest()
 
@@ -94,7 +94,7 @@ def compare(comm: Any) -> tuple[int, int]:
     jobs, ours = [], []
     for settings in experiments(comm.size):
         try:
-            planned = plan(load({**BASE, **settings}), comm.size)
+            planned = plan(parse_config({**BASE, **settings}), comm.size)
         except CompatibilityError:  # a method that needs every message, or too few neighbours
             continue
         node = planned.node(comm.rank)
@@ -112,7 +112,7 @@ def compare(comm: Any) -> tuple[int, int]:
 
 def main() -> None:
     """All six ranks together, then networks of one, two and three ranks beside each other."""
-    comm = world()
+    comm = start_mpi()
     together = compare(comm)
     apart = compare(comm.Split((0, 1, 1, 2, 2, 2)[comm.rank]))
     print(f"rank {comm.rank}: {together[0] + apart[0]} of {together[1] + apart[1]} equal", flush=True)

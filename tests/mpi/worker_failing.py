@@ -14,7 +14,7 @@ import dmtl.tasks.least_squares as module
 from dmtl.__main__ import main
 from dmtl.runtime.mpi import shutdown
 from dmtl.runtime.mpi.backend import MpiBackend
-from dmtl.runtime.mpi.world import launcher
+from dmtl.runtime.mpi.world import detect_launcher
 
 out, rank, policy = sys.argv[1:]
 gradient, build = module.LeastSquaresTask.grad, module.LeastSquares.build
@@ -35,10 +35,10 @@ def dying(self, *_):
 
 def report_finalize(code):
     print("a survivor would wait in MPI_Finalize", file=sys.stderr)
-    shutdown.leave_at_once(code)
+    shutdown.exit_at_once(code)
 
 
-if launcher().rank == int(rank):
+if detect_launcher().rank == int(rank):
     if policy == "early":
         module.LeastSquares.build = dying
     elif policy == "late":

@@ -11,7 +11,7 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.loop import run
 from dmtl.core.task import Smooth
 from dmtl.runtime.mpi.sync import connect
-from dmtl.runtime.mpi.world import world
+from dmtl.runtime.mpi.world import start_mpi
 from tests.support.networks import network
 
 
@@ -37,7 +37,7 @@ class Sound(Faulty):
 
 
 if __name__ == "__main__":
-    comm = world()
+    comm = start_mpi()
     tasks = [Faulty() if rank == 2 else Sound() for rank in range(comm.size)]
     node = network(nx.cycle_graph(comm.size), Diffusion(0.5), tasks)[comm.rank]
     run(node, connect(comm, node, stall_warning=0.2), 8)

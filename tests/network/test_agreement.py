@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from dmtl.core.types import Screen
 from dmtl.network.guarantees import Finding, HonestGraph
-from dmtl.network.robustness import robustness
-from dmtl.network.weights import adjacency, max_degree, metropolis, uniform
+from dmtl.network.robustness import compute_robustness
+from dmtl.network.weights import build_adjacency_matrix, max_degree, metropolis, uniform
 from dmtl.screens.average import Average
 from dmtl.screens.cs_plus import CSPlus
 from dmtl.screens.krum import Krum
@@ -26,7 +26,7 @@ seeds = st.integers(0, 2**32 - 1)
 
 def honest_graph(graph, b, byzantine=(), rule=metropolis):
     """The graph between ranks of which ``byzantine`` are placed, or any b neighbours of a rank may be Byzantine."""
-    links, matrix = adjacency(graph), rule(graph)
+    links, matrix = build_adjacency_matrix(graph), rule(graph)
     honest = [rank for rank in range(len(graph)) if rank not in byzantine]
     used = np.where(links, matrix, 0.0)[honest]
     return HonestGraph(
@@ -104,7 +104,7 @@ def test_trimming_reaches_consensus_on_a_robust_graph_inside_the_honest_range(gr
 
 def stuck_start(graph, moves):
     """A start with two groups at 0 and 1 whose members have fewer than ``moves`` outsiders, and the rest between."""
-    links, n = adjacency(graph), len(graph)
+    links, n = build_adjacency_matrix(graph), len(graph)
     for code in range(3**n):
         side = np.array([code // 3**rank % 3 for rank in range(n)])  # 0, 1: the groups; 2: the rest
         groups = [np.flatnonzero(side == group) for group in (0, 1)]
@@ -163,7 +163,7 @@ def test_every_round_reduces_the_disagreement_where_consensus_is_guaranteed(kind
 def test_both_halves_of_the_theorem_on_cs_plus_meet_in_two_groups_with_equal_weights():
     """mu_2 = 2 q for q links across: guaranteed with steps of 1 / mu_max if 4b - 2 < 2q, stuck if q <= 2b - 1."""
     for across in range(1, 7):
-        links = adjacency(two_groups(7, across))
+        links = build_adjacency_matrix(two_groups(7, across))
         laplacian = np.diag(links.sum(axis=1)) - links
         equal = links / np.linalg.eigvalsh(laplacian.astype(float))[-1]
         for b in range(1, 5):
@@ -202,7 +202,7 @@ def test_byzantine_ranks_at_any_places_cost_no_more_than_is_allowed_for(seed, b)
     """mu_2, with weights or without, and the robustness of the honest ranks that any b-local set leaves."""
     rng = np.random.default_rng(seed)
     graph = nx.gnp_random_graph(int(rng.integers(6, 10)), 0.8, seed=int(seed))
-    links, byzantine = adjacency(graph), []
+    links, byzantine = build_adjacency_matrix(graph), []
     for rank in rng.permutation(len(graph)):
         honest = [other for other in graph if other not in (*byzantine, rank)]
         if len(honest) > 1 and links[np.ix_(honest, [*byzantine, rank])].sum(axis=1).max() <= b:
@@ -210,7 +210,7 @@ def test_byzantine_ranks_at_any_places_cost_no_more_than_is_allowed_for(seed, b)
     anywhere, here = honest_graph(graph, b), honest_graph(graph, b, byzantine)
     assert here.mu >= anywhere.mu - 1e-9
     assert here.allowance >= anywhere.allowance - 1e-9
-    assert robustness(here.links).least >= anywhere.robust.least - b
+    assert compute_robustness(here.links).least >= anywhere.robust.least - b
 
 
 def test_nearest_neighbour_averaging_has_no_guarantee_where_ranks_have_unequal_degrees():

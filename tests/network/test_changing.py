@@ -14,10 +14,10 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import TimeVarying
 from dmtl.network.generators.lattices import Exponential, Ring, Star
 from dmtl.network.time_varying.activation import Activation
-from dmtl.network.time_varying.changing_graph import ChangingGraph, Coverage, coverage
+from dmtl.network.time_varying.changing_graph import ChangingGraph, Coverage, measure_coverage
 from dmtl.network.time_varying.matching import Matching
 from dmtl.network.time_varying.one_peer_exponential import OnePeerExponential
-from dmtl.network.topology import Topology, facts
+from dmtl.network.topology import Topology, compute_topology_facts
 from dmtl.network.weights import max_degree, metropolis, uniform
 from dmtl.runtime.simulated import run_nodes
 from tests.support.changing_graphs import base
@@ -73,9 +73,9 @@ def test_with_all_links_active_the_weights_and_their_rate_are_those_of_the_base_
     for rank in graph:
         np.testing.assert_array_equal(ways.row(rank, 2).weights, topology.view(rank).weights)
     if weights != "uniform":
-        rounds = facts(topology).rounds_to_1e6
+        rounds = compute_topology_facts(topology).rounds_to_1e6
         for examined in (rounds + 5, max(1, rounds // 3)):  # counted, and extrapolated
-            assert coverage(ways, examined) == Coverage(examined, 0 if len(graph) == 1 else 1, rounds)
+            assert measure_coverage(ways, examined) == Coverage(examined, 0 if len(graph) == 1 else 1, rounds)
 
 
 def test_a_directed_graph_with_all_links_active_has_its_uniform_weights():
@@ -164,30 +164,30 @@ def test_nodes_average_over_the_active_links():
 @pytest.mark.parametrize("links", [1, 5])
 def test_a_star_is_connected_once_each_of_its_links_has_been_active(links):
     ways = ChangingGraph(Star().graph(links + 1, 0), "metropolis", Turns())
-    assert coverage(ways, 3 * links).connected_after == coverage(ways, links).connected_after == links
-    assert coverage(ways, links - 1) == Coverage(links - 1, None, None)
+    assert measure_coverage(ways, 3 * links).connected_after == measure_coverage(ways, links).connected_after == links
+    assert measure_coverage(ways, links - 1) == Coverage(links - 1, None, None)
 
 
 def test_a_ring_is_connected_without_its_last_link_unless_it_is_directed():
-    assert coverage(ChangingGraph(Ring().graph(7, 0), "metropolis", Turns())).connected_after == 6
+    assert measure_coverage(ChangingGraph(Ring().graph(7, 0), "metropolis", Turns())).connected_after == 6
     cycle = nx.DiGraph([(i, (i + 1) % 7) for i in range(7)])
-    assert coverage(ChangingGraph(cycle, "uniform", Turns())).connected_after == 7
+    assert measure_coverage(ChangingGraph(cycle, "uniform", Turns())).connected_after == 7
 
 
 def test_a_rank_without_active_links_is_never_connected():
-    assert coverage(ChangingGraph(base(), "metropolis", WithoutRank0()), 50) == Coverage(50, None, None)
+    assert measure_coverage(ChangingGraph(base(), "metropolis", WithoutRank0()), 50) == Coverage(50, None, None)
 
 
 def test_the_counted_rounds_shrink_every_disagreement_a_millionfold_and_one_less_does_not():
     ways = ChangingGraph(base(), "metropolis", Matching(), seed=4)
     product, second = np.eye(10), [1.0]
-    for round in range(coverage(ways, 500).rounds_to_1e6):
+    for round in range(measure_coverage(ways, 500).rounds_to_1e6):
         product = ways.matrix(round) @ product
         second.append(np.linalg.svd(product, compute_uv=False)[1])
     assert second[-1] <= 1e-6 < second[-2]
 
 
 def test_the_rate_is_not_computed_above_200_ranks():
-    reach = coverage(ChangingGraph(Ring().graph(201, 0), "metropolis", Activation(0.5)), 30)
+    reach = measure_coverage(ChangingGraph(Ring().graph(201, 0), "metropolis", Activation(0.5)), 30)
     assert reach.rounds_to_1e6 is None
     assert reach.connected_after is not None

@@ -16,12 +16,12 @@ from dmtl.attacks.alie import ALIE
 from dmtl.attacks.nan import NaN
 from dmtl.attacks.silent import Silent
 from dmtl.attacks.sleeper import Sleeper
-from dmtl.cli.start import start
+from dmtl.cli.start import start_run
 from dmtl.core.errors import CompatibilityError, ResultsError
-from dmtl.core.mailbox import silent_rows
-from dmtl.core.random import Purpose, stream
+from dmtl.core.mailbox import list_silent_rows
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Attack, Mixed, Screen
-from dmtl.experiment.config import identity, load
+from dmtl.experiment.config import parse_config, select_result_settings
 from dmtl.experiment.plan import plan
 from dmtl.formats.host_files import HostFiles
 from dmtl.network.compressors.quantise import Quantise
@@ -61,8 +61,8 @@ def choco(one, tasks, weights, step, rounds):
     for round in range(rounds):
         psi = x - step * np.array([task.grad(row) for task, row in zip(tasks, x, strict=True)])
         for rank, row in enumerate(psi - copies):
-            rng = stream(0, Purpose.COMPRESSION, rank, round) if one.draws else None
-            again = stream(0, Purpose.COMPRESSION, rank, round) if one.draws else None
+            rng = make_rng(0, Purpose.COMPRESSION, rank, round) if one.draws else None
+            again = make_rng(0, Purpose.COMPRESSION, rank, round) if one.draws else None
             copies[rank] += one.unpack(one.pack(row[None], rng), len(row), row.dtype, again)[0]
         x = psi + one.step * (weights - np.eye(len(x))) @ copies
     return x
@@ -90,7 +90,7 @@ def test_float32_in_a_run_with_float32_changes_no_bit():
     raw = {"data": "synthetic:rows=20,features=4", "ranks": 5, "dtype": "float32", "algorithm": "gradient-tracking"}
     runs = []
     for compressor in (None, "float32"):
-        planned = plan(load({**raw, "compressor": compressor}))
+        planned = plan(parse_config({**raw, "compressor": compressor}))
         runs.append(models([planned.node(rank) for rank in range(5)], 20))
     assert runs[0].tobytes() == runs[1].tobytes()
 
@@ -209,7 +209,7 @@ def test_a_neighbour_is_used_again_as_soon_as_its_messages_are_valid():
 def test_a_run_stopped_before_every_round_is_the_whole_run(tmp_path, compressor, algorithm, attack):
     raw = {"data": "synthetic:rows=20,features=4", "topology": "ring", "seed": 3, "rounds": 4}
     byzantine = [{"ranks": [2, 3], "attack": attack}] if attack else []
-    planned = plan(load({**raw, "algorithm": algorithm, "compressor": compressor, "byzantine": byzantine}), 5)
+    planned = plan(parse_config({**raw, "algorithm": algorithm, "compressor": compressor, "byzantine": byzantine}), 5)
     make = lambda: [planned.node(rank) for rank in range(5)]  # noqa: E731
     assert bits(interrupted(make, tmp_path, 4)) == bits(run_nodes(make(), 4))
 
@@ -217,7 +217,7 @@ def test_a_run_stopped_before_every_round_is_the_whole_run(tmp_path, compressor,
 def test_with_feedback_a_run_resumes_only_from_a_round_that_this_rank_has(tmp_path):
     raw = {"data": "synthetic:rows=20,features=4", "seed": 3, "rounds": 4, "ranks": 5}
     for compressor, refused in (("top-k", True), ("bfloat16", False)):
-        planned = plan(load({**raw, "compressor": compressor}))
+        planned = plan(parse_config({**raw, "compressor": compressor}))
         folder = tmp_path / compressor
         folder.mkdir()
         nodes = [planned.node(rank) for rank in range(5)]
@@ -237,9 +237,9 @@ def test_the_bytes_of_a_rank_are_those_of_what_it_packed(tmp_path, compressor):
     out = tmp_path / "run"
     raw = {"data": "synthetic:rows=20,features=30", "rounds": 6, "ranks": 4, "out": str(out), "topology": "path"}
     raw |= {"algorithm": "gradient-tracking", "compressor": compressor}
-    assert start(lambda: raw, quiet=True) == 0
+    assert start_run(lambda: raw, quiet=True) == 0
     unpacked(out)
-    planned = plan(load({**raw, "out": ""}))
+    planned = plan(parse_config({**raw, "out": ""}))
     for rank in range(4):
         node = planned.node(rank)
         box, state = node.mailbox(), node.start()
@@ -254,9 +254,9 @@ def test_the_bytes_of_a_rank_are_those_of_what_it_packed(tmp_path, compressor):
 def test_gamma_is_for_consensus_methods():
     for algorithm, gamma in (("diffusion", 0.15), ("gradient-tracking", 0.15), ("laplacian", None), ("pdmm", None)):
         raw = {"data": "synthetic:rows=20,features=4", "ranks": 3, "algorithm": algorithm, "compressor": "top-k"}
-        assert plan(load(raw)).node(0).channel.gamma == pytest.approx(gamma)
+        assert plan(parse_config(raw)).node(0).channel.gamma == pytest.approx(gamma)
     layered = {"data": "digits", "task": "mlp:hidden=4", "ranks": 3, "compressor": "top-k", "private": "head"}
-    node = plan(load({**layered, "algorithm": "diffusion:step_size=0.1"})).node(0)
+    node = plan(parse_config({**layered, "algorithm": "diffusion:step_size=0.1"})).node(0)
     assert node.channel.gamma == pytest.approx(0.15)
     assert node.message_shape[1] < node.task.dim
 
@@ -279,7 +279,7 @@ def test_gamma_is_for_consensus_methods():
 def test_combinations_that_cannot_work_are_refused(more, words):
     raw = {"data": "synthetic:rows=20,features=4", "ranks": 3, "compressor": "top-k", **more}
     with pytest.raises(CompatibilityError, match=words):
-        plan(load(raw)).node(0)
+        plan(parse_config(raw)).node(0)
 
 
 @pytest.mark.parametrize("compressor", ["quantise:bits=8,feedback=false"])
@@ -292,7 +292,7 @@ def test_without_feedback_messages_may_be_late_or_lost(compressor, more):
     raw = {"data": "synthetic:rows=20,features=4", "ranks": 3, "rounds": 20, **more}
     runs = []
     for each in (None, compressor):
-        planned = plan(load({**raw, "compressor": each}))
+        planned = plan(parse_config({**raw, "compressor": each}))
         runs.append(models([planned.node(rank) for rank in range(3)], 20))
     np.testing.assert_allclose(runs[1], runs[0], rtol=0, atol={"float32": 1e-6}.get(compressor, 2e-2))
     assert runs[0].tobytes() != runs[1].tobytes()
@@ -308,7 +308,7 @@ def test_a_neighbour_without_a_message_is_silent_among_compressed_ones(missing):
         if row not in missing:
             box.received[row] = leaf.send(leaf.start(np.full(4, 1.0 + row)))[0].common[0]
     inbox, _ = hub.channel.receive(box.open(), state.channel, state.view)
-    assert silent_rows(inbox.messages) == np.flatnonzero(inbox.age < 0).tolist() == list(missing)
+    assert list_silent_rows(inbox.messages) == np.flatnonzero(inbox.age < 0).tolist() == list(missing)
     for row in set(range(7)).difference(missing):
         assert inbox.messages[row, 0].tolist() == [1.0 + row] * 4
 
@@ -316,18 +316,18 @@ def test_a_neighbour_without_a_message_is_silent_among_compressed_ones(missing):
 def test_without_feedback_ranks_need_not_wait(tmp_path):
     raw = {"data": "synthetic:rows=20,features=4", "ranks": 3, "rounds": 20, "transport": "simulated-async"}
     raw |= {"compressor": "bfloat16", "out": str(tmp_path / "a")}
-    assert start(lambda: raw, quiet=True) == 0
+    assert start_run(lambda: raw, quiet=True) == 0
 
 
 def test_a_method_without_messages_gets_a_warning():
-    planned = plan(load({"data": "synthetic", "ranks": 2, "algorithm": "local", "compressor": "top-k"}))
+    planned = plan(parse_config({"data": "synthetic", "ranks": 2, "algorithm": "local", "compressor": "top-k"}))
     assert planned.warnings == ("'local' sends nothing, so --compress has no effect.",)
     assert planned.node(0).channel.compressor is None
 
 
 def test_without_a_compressor_the_identity_of_a_run_has_no_such_key():
-    assert "compressor" not in identity(load({}))
-    assert identity(load({"compressor": "top-k"}))["compressor"] == {"name": "top-k"}
+    assert "compressor" not in select_result_settings(parse_config({}))
+    assert select_result_settings(parse_config({"compressor": "top-k"}))["compressor"] == {"name": "top-k"}
 
 
 def test_few_bits_cost_a_network_of_rare_exchanges_little():
@@ -336,7 +336,7 @@ def test_few_bits_cost_a_network_of_rare_exchanges_little():
     settings |= {"algorithm": "local-gossip:steps=20", "rounds": 12}
 
     def error(more):
-        planned = plan(load(settings | more))
+        planned = plan(parse_config(settings | more))
         nodes = [planned.node(rank) for rank in range(6)]
         return np.mean([n.task.evaluate(s.x)["test_error"] for n, s in zip(nodes, run_nodes(nodes, 12), strict=True)])
 

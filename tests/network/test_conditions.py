@@ -14,16 +14,16 @@ from click.testing import CliRunner
 from dmtl.cli.main import cli
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Needs
-from dmtl.experiment.config import digest, load, to_toml
+from dmtl.experiment.config import hash_config, parse_config, to_toml
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.runtime.local.simulated_async import simulate_async
 from dmtl.runtime.simulated import run_nodes
 from tests.support.runs import unpacked
 
 DATA = ("--data", "synthetic:rows=20,features=4", "--ranks", "6", "--rounds", "30")
 BASE = {"data": "synthetic:rows=20,features=4", "ranks": 6, "rounds": 30}
-FRESH = [name for name in names("algorithm") if Needs.FRESH in find("algorithm", name)().needs]
+FRESH = [name for name in list_component_names("algorithm") if Needs.FRESH in find_component("algorithm", name)().needs]
 FLAGS = {
     "lossy": ("--link", "drop=0.2"),
     "slow": ("--slow", "3:10x"),
@@ -64,15 +64,15 @@ def report(*arguments: str) -> dict:
 @every
 def test_a_run_is_what_its_own_config_toml_and_its_printed_one_give_again(tmp_path, flags):
     run(tmp_path / "out", *flags)
-    config = load(tomllib.loads((tmp_path / "out" / "config.toml").read_text()))
+    config = parse_config(tomllib.loads((tmp_path / "out" / "config.toml").read_text()))
     planned = plan(config)
     nodes = [planned.node(rank) for rank in range(6)]
     late = config.asynchronous
     states = simulate_async(nodes, 30, planned.conditions, config.max_age) if late else run_nodes(nodes, 30)
     assert np.array_equal(models(tmp_path / "out"), [state.x for state in states])
     printed = dmtl("run", *DATA, *flags, "--print-config").stdout
-    again = plan(load(tomllib.loads(printed))).config
-    assert (to_toml(again), digest(again)) == (printed, digest(config))
+    again = plan(parse_config(tomllib.loads(printed))).config
+    assert (to_toml(again), hash_config(again)) == (printed, hash_config(config))
 
 
 @every
@@ -126,7 +126,7 @@ def test_a_run_under_every_counted_condition_that_is_resumed_ends_as_if_it_had_g
 
 
 def identity(**settings) -> str:
-    return digest(plan(load({**BASE, **settings})).config)
+    return hash_config(plan(parse_config({**BASE, **settings})).config)
 
 
 def test_the_identity_is_that_of_the_numbers():
@@ -169,7 +169,7 @@ REFUSED = [
 @pytest.mark.parametrize(("settings", "named"), REFUSED, ids=str)
 def test_combinations_that_cannot_work_are_refused_with_the_way_out(settings, named):
     with pytest.raises(CompatibilityError) as caught:
-        plan(load({**BASE, **settings}))
+        plan(parse_config({**BASE, **settings}))
     sentence = str(caught.value)
     assert named in sentence
     assert "\n" not in sentence
@@ -179,7 +179,7 @@ def test_combinations_that_cannot_work_are_refused_with_the_way_out(settings, na
 def test_every_method_that_needs_fresh_messages_refuses_late_ones():
     for name in FRESH:
         with pytest.raises(CompatibilityError, match=name):
-            plan(load({**BASE, "algorithm": name, "link": "age=5"}))
+            plan(parse_config({**BASE, "algorithm": name, "link": "age=5"}))
 
 
 def test_there_are_methods_that_need_fresh_messages():
@@ -204,7 +204,7 @@ def test_bad_conditions_are_refused_before_anything_is_written(flags, named, tmp
 
 
 def warnings(**settings) -> tuple[str, ...]:
-    return plan(load({**BASE, **settings})).warnings
+    return plan(parse_config({**BASE, **settings})).warnings
 
 
 def test_methods_that_lost_messages_change_for_good_get_a_warning():

@@ -101,7 +101,7 @@ def test_tasks_are_seated_by_whichever_attribute_has_their_names(tmp_path):
     file = File(str(tmp_path / "g.json"))
     seating = Seating(file, lambda ranks: file.graph(ranks, 0), 0, has_own_tasks=True)
     for tasks in ("a b c", "A B C", "aa bb cc"):
-        assert seating.seat(tasks.split(), 3, ()).order == [1, 2, 0]
+        assert seating.assign_tasks(tasks.split(), 3, ()).order == [1, 2, 0]
 
 
 def test_runs_of_format_7_keep_their_graph(tmp_path):

@@ -4,7 +4,7 @@ import networkx as nx
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.network.generators.files import File
 
@@ -33,13 +33,15 @@ def test_another_third_column_is_no_weight_and_is_named(name, read, tmp_path):
     text = f"source,target,{name}\na,b,0\nb,c,300\n"
     assert not nx.get_edge_attributes(read(text), "weight")
     topology = f"file:{tmp_path / 'links.csv'}"
-    assert any(repr(name) in warning for warning in plan(load({"topology": topology})).warnings)
-    assert not any(name in warning for warning in plan(load({"topology": f"{topology},weighted=false"})).warnings)
+    assert any(repr(name) in warning for warning in plan(parse_config({"topology": topology})).warnings)
+    assert not any(
+        name in warning for warning in plan(parse_config({"topology": f"{topology},weighted=false"})).warnings
+    )
 
 
 def test_a_run_of_format_8_keeps_its_weights(read, tmp_path):
     read("source,target,distance_km\na,b,12\nb,c,300\n")
-    planned = plan(load({"topology": f"file:{tmp_path / 'links.csv'}", "format": 8}))
+    planned = plan(parse_config({"topology": f"file:{tmp_path / 'links.csv'}", "format": 8}))
     assert planned.topology.view(1).couplings.tolist() == [12, 300]
 
 

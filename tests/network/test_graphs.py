@@ -12,12 +12,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import load
-from dmtl.experiment.specs import make
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.specs import make_from_spec
 from dmtl.network.generators.cliques import Barbell, Dumbbell, Octopus, TwoCastles
 from dmtl.network.generators.common import check_connected
 from dmtl.network.generators.drawn import BarabasiAlbert, ErdosRenyi, RandomRegular, SmallWorld
-from dmtl.network.generators.files import READERS, File, bundled, bundled_sources
+from dmtl.network.generators.files import READERS, File, find_bundled_graphs, read_bundled_sources
 from dmtl.network.generators.lattices import Complete, Exponential, Grid, Hypercube, Path, Ring, Star, Torus
 
 ANY_SIZE = [Ring(), Path(), Star(), Complete(), Grid(), Torus(), Exponential(), ErdosRenyi(1.0)]
@@ -204,9 +204,9 @@ COUNTS = {
 
 
 def test_every_bundled_graph_is_connected_and_has_its_known_size_and_a_source():
-    assert set(bundled()) == set(COUNTS)
-    assert {path.suffix for path in bundled().values()} >= {".graphml", ".gml", ".edges", ".adj", ".json"}
-    for name, source in bundled_sources().items():
+    assert set(find_bundled_graphs()) == set(COUNTS)
+    assert {path.suffix for path in find_bundled_graphs().values()} >= {".graphml", ".gml", ".edges", ".adj", ".json"}
+    for name, source in read_bundled_sources().items():
         graph = File(name).graph(None, 0)
         assert (len(graph), graph.size()) == COUNTS[name]
         assert list(graph) == list(range(len(graph)))
@@ -217,15 +217,15 @@ def test_every_bundled_graph_is_connected_and_has_its_known_size_and_a_source():
 
 
 def test_the_folder_of_graphs_lists_each_with_its_size_and_a_path_gives_the_graph_of_the_name():
-    folder = bundled()["geant"].parent
+    folder = find_bundled_graphs()["geant"].parent
     rows = re.findall(r"^\| `(\S+)` \| (\d+) \| (\d+) \|", (folder / "README.md").read_text("utf-8"), re.MULTILINE)
     assert {file: (int(n), int(m)) for file, n, m in rows} == {
-        path.name: COUNTS[path.stem] for path in bundled().values()
+        path.name: COUNTS[path.stem] for path in find_bundled_graphs().values()
     }
-    for name, path in bundled().items():
-        assert list(make("topology", load({"topology": str(path)}).topology).graph(None, 0).edges) == list(
-            File(name).graph(None, 0).edges
-        )
+    for name, path in find_bundled_graphs().items():
+        assert list(
+            make_from_spec("topology", parse_config({"topology": str(path)}).topology).graph(None, 0).edges
+        ) == list(File(name).graph(None, 0).edges)
 
 
 def test_bundled_graphs_are_those_of_networkx_and_of_the_generators():

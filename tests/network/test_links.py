@@ -12,25 +12,25 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.collective import Collective
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.network.generators.common import RuleGraph
 from dmtl.network.topology import Topology
-from dmtl.network.weights import as_text, eccentricity, links_of, uniform
+from dmtl.network.weights import as_text, compute_eccentricity, to_links, uniform
 
-RULES = [name for name in names("topology") if issubclass(find("topology", name), RuleGraph)]
+RULES = [name for name in list_component_names("topology") if issubclass(find_component("topology", name), RuleGraph)]
 
 
 @pytest.mark.parametrize("name", RULES)
 def test_the_links_of_a_rule_are_those_of_its_graph_and_connected(name):
-    generator = find("topology", name)()
+    generator = find_component("topology", name)()
     for ranks in (2, 16, 32):
         links, graph = generator.links(ranks), generator.graph(ranks, 0)
-        assert all(np.array_equal(*pair) for pair in zip(links, links_of(graph), strict=True))
+        assert all(np.array_equal(*pair) for pair in zip(links, to_links(graph), strict=True))
         assert as_text(links) == as_text(graph) == repr(sorted(map(repr, graph.edges(data=True))))
         assert nx.is_strongly_connected(graph.to_directed())
-        assert eccentricity(links, range(ranks)) == nx.diameter(graph)
+        assert compute_eccentricity(links, range(ranks)) == nx.diameter(graph)
         light, full = (Topology(given, uniform.on(given)) for given in (links, graph))
         assert nx.utils.graphs_equal(nx.node_link_graph(light.node_links, edges="edges"), light.graph)
         assert nx.utils.graphs_equal(light.graph, full.graph)
@@ -50,7 +50,7 @@ class Answered(Collective):
 
 @pytest.mark.parametrize("topology", ["ring", "small-world", "base-k", "barabasi-albert:m=2,seed=3"])
 def test_only_two_ranks_load_networkx_and_all_have_the_bits_of_a_run_without_it(topology, monkeypatch):
-    config = load({"data": "synthetic:rows=4,features=2", "topology": topology, "algorithm": "laplacian"})
+    config = parse_config({"data": "synthetic:rows=4,features=2", "topology": topology, "algorithm": "laplacian"})
     alone, answers = plan(config, 12), dict[str, bytes]()
     first = plan(config, 12, Answered(0, answers))
     monkeypatch.setitem(sys.modules, "networkx", None)  # any import of it fails
@@ -66,9 +66,9 @@ def test_a_rank_on_a_ring_loads_neither_networkx_nor_scipy():
     """Each would read hundreds of files, and a thousand ranks read them from one file system."""
     code = """
 import sys
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.cli import start
-start.plan_for_runner(load({"data": "synthetic", "algorithm": "gradient-tracking"}), 4).node(1)
+start.plan_for_runner(parse_config({"data": "synthetic", "algorithm": "gradient-tracking"}), 4).node(1)
 print(sorted({"networkx", "scipy", "rich", "pandas", "torch"} & set(sys.modules)))
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
@@ -76,7 +76,7 @@ print(sorted({"networkx", "scipy", "rich", "pandas", "torch"} & set(sys.modules)
 
 
 def test_a_graph_that_cannot_be_is_refused_on_each_rank_with_the_same_words():
-    config, answers = load({"data": "synthetic", "topology": "erdos-renyi:p=0.01"}), dict[str, bytes]()
+    config, answers = parse_config({"data": "synthetic", "topology": "erdos-renyi:p=0.01"}), dict[str, bytes]()
     texts = set()
     for rank in (0, 1, 2):
         with pytest.raises(ConfigError, match="not connected") as error:
@@ -86,14 +86,14 @@ def test_a_graph_that_cannot_be_is_refused_on_each_rank_with_the_same_words():
 
 
 def test_links_that_no_graph_can_have_are_refused():
-    config = load({"data": "synthetic", "topology": "small-world"})
+    config = parse_config({"data": "synthetic", "topology": "small-world"})
     answer = msgspec.msgpack.encode((False, np.array([0, 12], np.int32).tobytes()))
     with pytest.raises(ConfigError, match="rank 0 says nothing intelligible"):
         plan(config, 12, Answered(1, {"graph of 12 ranks": answer}))
 
 
 def test_a_rank_that_invents_a_graph_is_found_out():
-    config, answers = load({"data": "synthetic", "topology": "small-world"}), dict[str, bytes]()
+    config, answers = parse_config({"data": "synthetic", "topology": "small-world"}), dict[str, bytes]()
     plan(config, 12, Answered(0, answers))
     invented = msgspec.msgpack.encode((False, np.array([[0, 1], [1, 2]], np.int32).tobytes()))
     with pytest.raises(ConfigError, match="ranks 0 and 6 have different graphs"):
@@ -101,7 +101,7 @@ def test_a_rank_that_invents_a_graph_is_found_out():
 
 
 def test_one_process_places_the_ranks_for_all(monkeypatch):
-    config, answers = load({"data": "synthetic:rows=4", "topology": "small-world:p=0.5"}), dict[str, bytes]()
+    config, answers = parse_config({"data": "synthetic:rows=4", "topology": "small-world:p=0.5"}), dict[str, bytes]()
     expected = plan(config, 40).divided(12)
     first = plan(config, 40, Answered(0, answers)).process
     monkeypatch.setitem(sys.modules, "scipy.sparse", None)  # any import of it fails

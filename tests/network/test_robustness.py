@@ -9,19 +9,19 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dmtl.network.robustness import (
-    EXACT,
+    MAX_EXACT_RANKS,
     Bounds,
-    algebraic_connectivity,
-    connectivity,
-    joint_robustness,
-    margin,
-    robustness,
+    compute_algebraic_connectivity,
+    compute_connectivity,
+    compute_joint_robustness,
+    compute_margin,
+    compute_robustness,
 )
-from dmtl.network.weights import adjacency
+from dmtl.network.weights import build_adjacency_matrix
 
 
 def exact(graph):
-    bounds = robustness(adjacency(graph))
+    bounds = compute_robustness(build_adjacency_matrix(graph))
     assert bounds.exact
     return bounds.least
 
@@ -78,13 +78,13 @@ def graphs(draw, least=2, most=6, directed=None):
 @settings(max_examples=30, deadline=None)
 @given(graphs(most=5))
 def test_the_robustness_is_its_definition(links):
-    assert robustness(links) == Bounds(by_definition(links), by_definition(links))
+    assert compute_robustness(links) == Bounds(by_definition(links), by_definition(links))
 
 
 @settings(max_examples=40, deadline=None)
 @given(graphs(most=5), st.integers(1, 3))
 def test_the_joint_robustness_is_its_definition(links, r):
-    assert joint_robustness(links, r) == jointly_by_definition(links, r)
+    assert compute_joint_robustness(links, r) == jointly_by_definition(links, r)
 
 
 @settings(max_examples=40, deadline=None)
@@ -95,7 +95,7 @@ def test_the_margin_is_the_minimum_over_all_pairs_of_sets(links, needs):
         max(outsiders(links, rank, group) - need[rank] for group in pair for rank in group)
         for pair in pairs(len(links))
     )
-    assert margin(links, need) == Bounds(worst, worst)
+    assert compute_margin(links, need) == Bounds(worst, worst)
 
 
 @pytest.mark.parametrize("n", [2, 3, 8, 11])
@@ -142,7 +142,7 @@ def test_two_cliques_with_q_links_across_have_robustness_q():
         graph = nx.disjoint_union(nx.complete_graph(n), nx.complete_graph(n))
         graph.add_edges_from((i, n + (i + shift) % n) for i in range(n) for shift in range(q))
         assert exact(graph) == q
-        assert algebraic_connectivity(adjacency(graph)) == pytest.approx(2 * q)
+        assert compute_algebraic_connectivity(build_adjacency_matrix(graph)) == pytest.approx(2 * q)
 
 
 @settings(max_examples=30, deadline=None)
@@ -151,16 +151,16 @@ def test_one_more_link_never_reduces_the_robustness(links, data):
     i, j = data.draw(st.sampled_from([(i, j) for i in range(len(links)) for j in range(len(links)) if i != j]))
     more = links.copy()
     more[i, j] = True
-    assert robustness(more).least >= robustness(links).least
-    assert joint_robustness(more, 2) >= joint_robustness(links, 2)
+    assert compute_robustness(more).least >= compute_robustness(links).least
+    assert compute_joint_robustness(more, 2) >= compute_joint_robustness(links, 2)
 
 
 @settings(max_examples=30, deadline=None)
 @given(graphs(least=2, most=9))
 def test_joint_robustness_with_one_member_is_robustness(links):
-    r = robustness(links).least
-    assert joint_robustness(links, max(r, 1)) >= min(r, 1)
-    assert joint_robustness(links, r + 1) == 0
+    r = compute_robustness(links).least
+    assert compute_joint_robustness(links, max(r, 1)) >= min(r, 1)
+    assert compute_joint_robustness(links, r + 1) == 0
 
 
 @settings(max_examples=30, deadline=None)
@@ -170,7 +170,7 @@ def test_the_loss_of_b_links_at_every_rank_costs_at_most_b(links, data):
     for row in fewer:
         senders = np.flatnonzero(row)
         row[data.draw(st.permutations(list(senders)))[:b] if len(senders) else senders] = False
-    assert robustness(fewer).least >= robustness(links).least - b
+    assert compute_robustness(fewer).least >= compute_robustness(links).least - b
 
 
 @settings(max_examples=40, deadline=None)
@@ -180,37 +180,37 @@ def test_the_bounds_of_large_graphs_hold_for_small_ones(links, data):
 
     n = len(links)
     need = np.array(data.draw(st.lists(st.integers(0, 4), min_size=n, max_size=n)))
-    true = margin(links, need).least
+    true = compute_margin(links, need).least
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(module, "EXACT", 1)
-        bounds = margin(links, need)
-        plain = robustness(links)
+        patch.setattr(module, "MAX_EXACT_RANKS", 1)
+        bounds = compute_margin(links, need)
+        plain = compute_robustness(links)
     assert bounds.least <= true <= bounds.most
-    assert plain.least <= robustness(links).least <= plain.most
+    assert plain.least <= compute_robustness(links).least <= plain.most
     if np.array_equal(links, links.T):
-        assert plain.least >= min(plain.most, int(np.ceil(algebraic_connectivity(links) / 2 - 1e-9)))
+        assert plain.least >= min(plain.most, int(np.ceil(compute_algebraic_connectivity(links) / 2 - 1e-9)))
 
 
 def test_the_bounds_of_larger_graphs_meet_on_regular_ones():
-    assert robustness(adjacency(nx.complete_graph(40))) == Bounds(20, 20)
-    assert robustness(adjacency(nx.cycle_graph(100))) == Bounds(1, 1)
+    assert compute_robustness(build_adjacency_matrix(nx.complete_graph(40))) == Bounds(20, 20)
+    assert compute_robustness(build_adjacency_matrix(nx.cycle_graph(100))) == Bounds(1, 1)
     worlds = nx.disjoint_union(nx.complete_graph(13), nx.complete_graph(13))
     worlds.add_edges_from((i, 13 + (i + shift) % 13) for i in range(13) for shift in range(8))
-    assert robustness(adjacency(worlds)) == Bounds(8, 8)
-    assert joint_robustness(adjacency(worlds), 2) is None
+    assert compute_robustness(build_adjacency_matrix(worlds)) == Bounds(8, 8)
+    assert compute_joint_robustness(build_adjacency_matrix(worlds), 2) is None
     directed = nx.DiGraph(nx.path_graph(30, create_using=nx.DiGraph))
-    assert robustness(adjacency(directed)) == Bounds(1, 1)
-    assert robustness(adjacency(nx.compose(directed, nx.DiGraph([(31, 30), (29, 30)])))).least == 0
+    assert compute_robustness(build_adjacency_matrix(directed)) == Bounds(1, 1)
+    assert compute_robustness(build_adjacency_matrix(nx.compose(directed, nx.DiGraph([(31, 30), (29, 30)])))).least == 0
 
 
 def test_the_largest_graph_with_an_exact_robustness_is_within_its_bounds():
-    graph = nx.random_regular_graph(5, EXACT, seed=1)
-    links = adjacency(graph)
-    bounds = robustness(links)
+    graph = nx.random_regular_graph(5, MAX_EXACT_RANKS, seed=1)
+    links = build_adjacency_matrix(graph)
+    bounds = compute_robustness(links)
     assert bounds.exact
     half = nx.algorithms.community.kernighan_lin_bisection(graph, seed=0)
     assert bounds.least <= max(outsiders(links, rank, group) for group in half for rank in group)
-    assert bounds.least >= algebraic_connectivity(links) / 2 - 1e-9
+    assert bounds.least >= compute_algebraic_connectivity(links) / 2 - 1e-9
 
 
 ROWS = ("010100", "001110", "100001", "010000", "001000", "100000")
@@ -225,22 +225,23 @@ def test_each_lost_rank_costs_at_most_one_of_the_connectivity(links, lost):
     n = len(links)
     lost = min(lost, n - 1)
     kept = ([rank for rank in range(n) if rank not in gone] for gone in combinations(range(n), lost))
-    assert connectivity(links, lost) == min(connectivity(links[np.ix_(rest, rest)]) for rest in kept)
+    assert compute_connectivity(links, lost) == min(compute_connectivity(links[np.ix_(rest, rest)]) for rest in kept)
 
 
 def test_connectivity_is_that_of_the_closed_forms():
     assert [
-        connectivity(adjacency(graph)) for graph in (nx.complete_graph(5), nx.cycle_graph(6), nx.star_graph(4))
+        compute_connectivity(build_adjacency_matrix(graph))
+        for graph in (nx.complete_graph(5), nx.cycle_graph(6), nx.star_graph(4))
     ] == [*(4, 2, 1)]
-    assert connectivity(adjacency(nx.petersen_graph()), 1) == 2
-    assert connectivity(adjacency(nx.empty_graph(1))) == 0
-    assert connectivity(np.zeros((201, 201), bool)) is None
+    assert compute_connectivity(build_adjacency_matrix(nx.petersen_graph()), 1) == 2
+    assert compute_connectivity(build_adjacency_matrix(nx.empty_graph(1))) == 0
+    assert compute_connectivity(np.zeros((201, 201), bool)) is None
 
 
 @settings(max_examples=40, deadline=None)
 @given(graphs(least=2, most=8, directed=False))
 def test_mu_2_and_robustness_are_lower_bounds(links):
     """mu_2 / 2 <= r, and an r-robust graph loses r - 1 ranks and stays connected."""
-    r = robustness(links).least
-    assert algebraic_connectivity(links) / 2 <= r + 1e-9
-    assert connectivity(links) >= r
+    r = compute_robustness(links).least
+    assert compute_algebraic_connectivity(links) / 2 <= r + 1e-9
+    assert compute_connectivity(links) >= r

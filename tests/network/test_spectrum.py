@@ -9,15 +9,15 @@ import numpy as np
 import pytest
 
 from dmtl.algorithms.consensus import roots
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.network import spectrum, topology
 from dmtl.network.generators.changing import Epidemic, Pull
 from dmtl.network.spectrum import Laplacian
-from dmtl.network.topology import Topology, facts
-from dmtl.network.weights import links_of, metropolis, uniform
+from dmtl.network.topology import Topology, compute_topology_facts
+from dmtl.network.weights import metropolis, to_links, uniform
 
 GRAPHS = {
     "ring": nx.cycle_graph(500),
@@ -35,7 +35,7 @@ GRAPHS = {name: nx.convert_node_labels_to_integers(graph) for name, graph in GRA
 def large(monkeypatch):
     """Let graphs count as large whose matrices are still cheap, and let the ring need its inverse."""
     for module in (spectrum, topology):
-        monkeypatch.setattr(module, "DENSE", 100)
+        monkeypatch.setattr(module, "MAX_DENSE_RANKS", 100)
     monkeypatch.setattr(spectrum, "_MOST", 200)
 
 
@@ -47,13 +47,13 @@ def matrix(graph: nx.Graph) -> np.ndarray:
 @pytest.mark.parametrize("name", GRAPHS)
 def test_the_ends_of_the_spectrum_and_the_slowest_mode_are_those_of_the_matrix(name):
     graph = GRAPHS[name]
-    edges = links_of(graph).pairs
+    edges = to_links(graph).pairs
     laplacian = Laplacian(len(graph), edges, np.ones(len(edges)))
     second, largest = np.linalg.eigvalsh(matrix(graph))[[1, -1]]
-    assert laplacian.ends == (pytest.approx(second, rel=1e-4, abs=1e-12), pytest.approx(largest, rel=1e-3))
+    assert laplacian.extreme_values == (pytest.approx(second, rel=1e-4, abs=1e-12), pytest.approx(largest, rel=1e-3))
     assert 0.98 * second - 1e-12 <= laplacian.bounds[0] <= max(second, 0.0)
     assert largest < laplacian.bounds[1] < 1.03 * largest
-    value, vector = laplacian.slowest
+    value, vector = laplacian.slowest_mode
     assert (vector.sum(), vector @ vector) == pytest.approx((0, 1), abs=1e-9)
     assert np.linalg.norm(matrix(graph) @ vector - value * vector) <= 2e-4 * second + 1e-12
 
@@ -62,7 +62,7 @@ def test_the_ends_of_the_spectrum_and_the_slowest_mode_are_those_of_the_matrix(n
 @pytest.mark.parametrize("name", [name for name in GRAPHS if name != "apart"])
 def test_averages_are_exact_without_the_eigenvalues(name, monkeypatch):
     monkeypatch.setattr(roots, "_ORDERED", 1000)  # ring and tree get doubled roots
-    laplacian, chosen_roots = matrix(GRAPHS[name]).astype(float), graph_info(GRAPHS[name]).roots
+    laplacian, chosen_roots = matrix(GRAPHS[name]).astype(float), make_graph_info(GRAPHS[name]).roots
     x = start = np.random.default_rng(0).normal(3, 2, len(laplacian))
     for root in chosen_roots:
         x = x - laplacian @ x / root
@@ -73,18 +73,18 @@ def test_averages_are_exact_without_the_eigenvalues(name, monkeypatch):
 @pytest.mark.usefixtures("large")
 def test_no_average_is_tried_on_a_large_graph_in_two_parts():
     with pytest.raises(CompatibilityError, match="not connected"):
-        _ = graph_info(GRAPHS["apart"]).roots
+        _ = make_graph_info(GRAPHS["apart"]).roots
 
 
 @pytest.mark.parametrize("name", ["grid", "tree", "apart"])
 def test_the_facts_of_a_large_graph_are_those_of_its_matrix(name, request):
     graph = GRAPHS[name]
-    exact = facts(Topology(graph, metropolis(graph)))
+    exact = compute_topology_facts(Topology(graph, metropolis(graph)))
     request.getfixturevalue("large")
-    estimated = facts(Topology(graph, metropolis(graph)))
+    estimated = compute_topology_facts(Topology(graph, metropolis(graph)))
     assert estimated.diameter == exact.diameter  # the bound is exact on grids and trees
     assert estimated.spectral_gap == pytest.approx(exact.spectral_gap, rel=1e-3, abs=1e-12)
-    assert facts(Topology(graph, uniform(graph))).spectral_gap is None
+    assert compute_topology_facts(Topology(graph, uniform(graph))).spectral_gap is None
 
 
 LARGE_RUNS = {
@@ -102,7 +102,9 @@ def test_nothing_before_round_0_takes_a_number_for_each_pair_of_ranks(name):
     ranks, data = 4000, {"data": "synthetic:rows=3,features=1", "standardise": "none", "rounds": 1}
     tracemalloc.start()
     try:
-        planned = plan(load({"algorithm": "diffusion:step_size=0.1", "ranks": ranks, **data, **LARGE_RUNS[name]}))
+        planned = plan(
+            parse_config({"algorithm": "diffusion:step_size=0.1", "ranks": ranks, **data, **LARGE_RUNS[name]})
+        )
         planned.node(next(iter(planned.byzantine), 0)).start()
         peak = tracemalloc.get_traced_memory()[1]
     finally:

@@ -13,15 +13,15 @@ from hypothesis import strategies as st
 
 from dmtl.api.simulate import simulate
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import NETWORK, Purpose, stream
-from dmtl.experiment.config import load
+from dmtl.core.random import NETWORK, Purpose, make_rng
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import find
-from dmtl.experiment.specs import describe
+from dmtl.experiment.registry import find_component
+from dmtl.experiment.specs import describe_as_spec
 from dmtl.network.generators.changing import BaseK
 from dmtl.network.generators.lattices import Complete, Exponential, Path, Ring
 from dmtl.network.time_varying.activation import Activation
-from dmtl.network.time_varying.base_k import sequence
+from dmtl.network.time_varying.base_k import build_round_sequence
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.time_varying.file import File
 from dmtl.network.time_varying.matching import Matching
@@ -72,7 +72,7 @@ def check_matching(graph, round, seed):
     links = links_of(graph)
     active = Matching().active(links, len(graph), round, seed)
     busy, expected = set(), np.zeros(len(links), bool)
-    for number in np.argsort(stream(seed, Purpose.GRAPH, NETWORK, round).permutation(len(links))):
+    for number in np.argsort(make_rng(seed, Purpose.GRAPH, NETWORK, round).permutation(len(links))):
         if busy.isdisjoint(links[number].tolist()):
             busy.update(links[number].tolist())
             expected[number] = True
@@ -126,7 +126,7 @@ def test_the_rounds_of_a_base_k_graph_multiply_to_the_exact_average(k):
         ways, product, rounds = (
             ChangingGraph(graph, "metropolis", BaseK(k).time_varying),
             np.eye(n),
-            len(sequence(n, k)),
+            len(build_round_sequence(n, k)),
         )
         assert rounds <= 2 * math.log(n, k + 1) + 2
         for round in range(rounds, 2 * rounds):  # the second time, so that they are seen to begin again
@@ -150,7 +150,7 @@ def test_a_base_k_graph_needs_its_links_and_has_weights_of_its_own():
 
 @pytest.mark.parametrize(("name", "end"), [("epidemic", 0), ("pull", 1)])
 def test_each_rank_draws_s_others_in_each_round_all_sets_being_equally_likely(name, end):
-    topology, n, rounds = find("topology", name)(s=2), 5, 2000
+    topology, n, rounds = find_component("topology", name)(s=2), 5, 2000
     links = links_of(topology.graph(n, 0))
     masks = np.array([topology.time_varying.active(links, n, round, 1) for round in range(rounds)])
     assert all((np.bincount(links[mask, end], minlength=n) == 2).all() for mask in masks)
@@ -165,11 +165,11 @@ def test_each_rank_draws_s_others_in_each_round_all_sets_being_equally_likely(na
 
 @pytest.mark.parametrize("name", ["base-k", "epidemic", "pull"])
 def test_a_graph_that_changes_by_itself_needs_nothing_but_its_name(name):
-    planned = plan(load({"topology": name, "ranks": 6, "rounds": 10}))
+    planned = plan(parse_config({"topology": name, "ranks": 6, "rounds": 10}))
     again = plan(planned.config)
-    given = find("topology", name)().time_varying
-    assert planned.config.time_varying == describe("time-varying", given) == again.config.time_varying
-    graph, tasks = find("topology", name)().graph(6, 0), quadratics(6)
+    given = find_component("topology", name)().time_varying
+    assert planned.config.time_varying == describe_as_spec("time-varying", given) == again.config.time_varying
+    graph, tasks = find_component("topology", name)().graph(6, 0), quadratics(6)
     by_name = simulate(name, tasks, "diffusion", rounds=10).models
     in_parts = simulate(graph, tasks, "diffusion", rounds=10, time_varying=given).models
     assert by_name.tobytes() == in_parts.tobytes()

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
 from dmtl.network.generators.lattices import Complete, Exponential, Hypercube, Path, Ring, Star, Torus
-from dmtl.network.topology import Topology, facts
-from dmtl.network.weights import adjacency, laplacian, max_degree, metropolis, uniform
+from dmtl.network.topology import Topology, compute_topology_facts
+from dmtl.network.weights import build_adjacency_matrix, laplacian, max_degree, metropolis, uniform
 
 SYMMETRIC = [metropolis, max_degree, laplacian]
 ALL = [*SYMMETRIC, uniform]
@@ -50,7 +50,7 @@ def directed(draw):
 @settings(max_examples=40)
 @given(connected())
 def test_weights_are_positive_on_links_sum_to_one_exactly_and_contract(graph):
-    links = adjacency(graph) | np.eye(len(graph), dtype=bool)
+    links = build_adjacency_matrix(graph) | np.eye(len(graph), dtype=bool)
     for weights in ALL:
         matrix = weights(graph)
         np.testing.assert_array_equal(matrix > 0, links)
@@ -70,14 +70,16 @@ def test_weights_are_those_of_their_formulas(graph):
             assert uniform(graph)[u, v] == 1 / (1 + degree[u])
             assert max_degree(graph)[u, v] == 1 / (1 + max(degree.values()))
     if len(graph) > 1:
-        mu = np.linalg.eigvalsh(np.diag([float(degree[i]) for i in graph]) - adjacency(graph))
+        mu = np.linalg.eigvalsh(np.diag([float(degree[i]) for i in graph]) - build_adjacency_matrix(graph))
         best, cap = 2 / (mu[1] + mu[-1]), (1 - 1 / len(graph)) / max(degree.values())
-        np.testing.assert_allclose(laplacian(graph)[adjacency(graph)], min(best, cap), rtol=0, atol=1e-11)
+        np.testing.assert_allclose(laplacian(graph)[build_adjacency_matrix(graph)], min(best, cap), rtol=0, atol=1e-11)
 
 
 def test_the_best_constant_weights_have_the_known_rate():
     petersen = nx.petersen_graph()  # mu: 0, 2 five times, 5 four times; eps = 2/7, rate = 3/7
-    assert facts(Topology(petersen, laplacian(petersen))).second_eigenvalue == pytest.approx(3 / 7, abs=1e-11)
+    assert compute_topology_facts(Topology(petersen, laplacian(petersen))).second_eigenvalue == pytest.approx(
+        3 / 7, abs=1e-11
+    )
 
 
 @pytest.mark.parametrize("weights", ALL, ids=by_name)
@@ -179,7 +181,7 @@ def test_a_view_has_the_settings_of_the_run_and_is_read_only():
 @pytest.mark.parametrize("n", [3, 8])
 def test_the_properties_of_a_ring_are_its_closed_forms(n):
     graph = Ring().graph(n, 0)
-    ring = facts(Topology(graph, metropolis(graph)))
+    ring = compute_topology_facts(Topology(graph, metropolis(graph)))
     spectrum = np.sort(np.abs((1 + 2 * np.cos(2 * np.pi * np.arange(1, n) / n)) / 3))
     assert (ring.ranks, ring.edges, ring.least_degree, ring.greatest_degree, ring.mean_degree) == (n, n, 2, 2, 2.0)
     assert (ring.diameter, ring.vertex_connectivity, ring.directed) == (n // 2, 2, False)
@@ -198,17 +200,17 @@ def test_the_properties_of_a_ring_are_its_closed_forms(n):
     ],
 )
 def test_known_graphs_have_their_known_properties(graph, mu, second, diameter, connectivity):
-    known = facts(Topology(graph, max_degree(graph)))
+    known = compute_topology_facts(Topology(graph, max_degree(graph)))
     assert known.algebraic_connectivity == pytest.approx(mu, abs=1e-12)
     assert known.second_eigenvalue == pytest.approx(second, abs=1e-12)
     assert (known.diameter, known.vertex_connectivity) == (diameter, connectivity)
-    assert not facts(Topology(Star().graph(6, 0), uniform(Star().graph(6, 0)))).doubly_stochastic
+    assert not compute_topology_facts(Topology(Star().graph(6, 0), uniform(Star().graph(6, 0)))).doubly_stochastic
 
 
 @pytest.mark.parametrize("graph", [Path().graph(9, 0), Torus("3x5").graph(15, 0), Complete().graph(4, 0)])
 def test_disagreement_shrinks_a_millionfold_in_the_rounds_given_and_not_in_one_less(graph):
     topology = Topology(graph, metropolis(graph))
-    rounds = facts(topology).rounds_to_1e6
+    rounds = compute_topology_facts(topology).rounds_to_1e6
     centred = np.eye(topology.size) - 1 / topology.size
     for count, enough in ((rounds, True), (rounds - 1, False)):
         rest = np.linalg.norm(np.linalg.matrix_power(topology.matrix, count) @ centred, 2)
@@ -218,31 +220,33 @@ def test_disagreement_shrinks_a_millionfold_in_the_rounds_given_and_not_in_one_l
 def test_a_bipartite_graph_without_self_weights_oscillates():
     graph = nx.cycle_graph(4)
     swap = nx.to_numpy_array(graph) / 2
-    known = facts(Topology(graph, swap))
+    known = compute_topology_facts(Topology(graph, swap))
     assert known.bipartite_without_self_weight
     assert known.rounds_to_1e6 is None
-    assert not facts(Topology(graph, metropolis(graph))).bipartite_without_self_weight
-    assert facts(Topology(nx.Graph([*graph.edges, (0, 0), (2, 2)]), swap)) == known  # self-loops change nothing
+    assert not compute_topology_facts(Topology(graph, metropolis(graph))).bipartite_without_self_weight
+    assert (
+        compute_topology_facts(Topology(nx.Graph([*graph.edges, (0, 0), (2, 2)]), swap)) == known
+    )  # self-loops change nothing
     odd = nx.cycle_graph(5)
-    assert not facts(Topology(odd, nx.to_numpy_array(odd) / 2)).bipartite_without_self_weight
+    assert not compute_topology_facts(Topology(odd, nx.to_numpy_array(odd) / 2)).bipartite_without_self_weight
 
 
 def test_properties_of_directed_disconnected_and_tiny_graphs():
     ring = nx.DiGraph([(i, (i + 1) % 5) for i in range(5)])
-    one_way = facts(Topology(ring, uniform(ring)))
+    one_way = compute_topology_facts(Topology(ring, uniform(ring)))
     assert (one_way.edges, one_way.diameter, one_way.vertex_connectivity) == (5, 4, 1)
     assert one_way.directed
     assert one_way.doubly_stochastic
     assert one_way.second_eigenvalue == pytest.approx(math.cos(math.pi / 5), abs=1e-12)
     assert one_way.algebraic_connectivity == pytest.approx(2 - 2 * math.cos(2 * math.pi / 5), abs=1e-12)
-    disconnected = facts(Topology(nx.empty_graph(3), np.eye(3)))
+    disconnected = compute_topology_facts(Topology(nx.empty_graph(3), np.eye(3)))
     figures = (disconnected.diameter, disconnected.rounds_to_1e6, disconnected.vertex_connectivity)
     assert figures == (None, None, 0)
-    single = facts(Topology(nx.empty_graph(1), np.eye(1)))
+    single = compute_topology_facts(Topology(nx.empty_graph(1), np.eye(1)))
     assert (single.edges, single.diameter, single.rounds_to_1e6, single.second_eigenvalue) == (0, 0, 1, 0.0)
     assert (single.algebraic_connectivity, single.vertex_connectivity) == (0.0, 0)
 
 
 def test_the_vertex_connectivity_is_not_computed_above_200_ranks():
     graph = Exponential().graph(201, 0)
-    assert facts(Topology(graph, metropolis(graph))).vertex_connectivity is None
+    assert compute_topology_facts(Topology(graph, metropolis(graph))).vertex_connectivity is None

@@ -52,8 +52,8 @@ VALUES = [
 
 @pytest.mark.parametrize("value", VALUES, ids=lambda value: type(value).__name__)
 def test_a_value_comes_back_with_its_type(tmp_path, value):
-    archive.write(tmp_path / "file", {"value": value})
-    restored = archive.read(tmp_path / "file")["value"]
+    archive.write_archive(tmp_path / "file", {"value": value})
+    restored = archive.read_archive(tmp_path / "file")["value"]
     assert (type(restored), repr(restored)) == (type(value), repr(value))
     assert not isinstance(restored, np.ndarray) or restored.flags.writeable
 
@@ -64,20 +64,20 @@ def test_tensors_come_back_with_their_bits(tmp_path):
     tensors = [x.T, x[:, 0], x[0, 0], x[:0], x.bfloat16(), x > 0, x.cfloat().conj(), torch.nn.Parameter(x)]
     others = [torch.float16, torch.device("cpu"), x.shape]
     state = torch.nn.BatchNorm1d(2).state_dict()
-    archive.write(tmp_path / "file", {"tensors": tensors, "others": others, "state": state})
-    restored = archive.read(tmp_path / "file")
+    archive.write_archive(tmp_path / "file", {"tensors": tensors, "others": others, "state": state})
+    restored = archive.read_archive(tmp_path / "file")
     assert all(a.dtype == b.dtype and torch.equal(a, b) for a, b in zip(restored["tensors"], tensors, strict=True))
     assert (restored["others"], restored["state"]._metadata) == (others, state._metadata)
 
 
 def test_what_could_not_come_back_is_refused_and_the_earlier_file_stays(tmp_path):
-    archive.write(tmp_path / "file", {"a": 1})
+    archive.write_archive(tmp_path / "file", {"a": 1})
     circle: list = []
     circle.append(circle)
     for value, said in (({"f": [len]}, r"a\['f'\]\[0\] is a builtin"), (object(), "a is a object"), (circle, "itself")):
         with pytest.raises(ConfigError, match=said):
-            archive.write(tmp_path / "file", {"a": value})
-    assert [archive.read(path) for path in tmp_path.iterdir()] == [{"a": 1}]
+            archive.write_archive(tmp_path / "file", {"a": value})
+    assert [archive.read_archive(path) for path in tmp_path.iterdir()] == [{"a": 1}]
 
 
 def test_no_changed_byte_and_no_cut_gives_other_values(tmp_path):
@@ -116,7 +116,7 @@ def test_a_file_runs_no_code(tmp_path, stored):
         file.writestr("contents.json", json.dumps({"a": stored}))
         file.writestr("head.json", '{"format": 3}')
     with pytest.raises((ResultsError, ConfigError)):
-        archive.read(tmp_path / "file")
+        archive.read_archive(tmp_path / "file")
     assert not (tmp_path / "ran").exists()
 
 
@@ -127,8 +127,8 @@ def test_generators_and_containers_are_loaded_in_place(tmp_path):
 
     saved, other = parts(3), parts(1)
     w, generators = other["w"][0], [*other["generators"]]
-    archive.write(tmp_path / "file", extract_state(saved))
-    assert load_state(other, archive.read(tmp_path / "file"), "part")
+    archive.write_archive(tmp_path / "file", extract_state(saved))
+    assert load_state(other, archive.read_archive(tmp_path / "file"), "part")
     assert (w.tolist(), other["history"]) == ([3, 3], [0.5] * 3)
     assert [one.random() for one in generators] == [one.random() for one in saved["generators"]]
     with pytest.raises(

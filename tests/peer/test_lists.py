@@ -8,11 +8,11 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.core._donation import donated
+from dmtl.core._donation import donate_rows
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.specs import make_screen, parse_chain
+from dmtl.experiment.specs import make_screen, parse_screen_chain
 from dmtl.network.topology import Topology
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.files import read_events, read_rank_logs
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
 nn = torch.nn
@@ -43,7 +43,9 @@ def test_only_trainable_tensors_and_running_statistics_travel_in_their_own_preci
     for rank, values in enumerate(dmtl.spawn(train, ranks=2)):
         own = ("base.weight", "base.bias", "positions", "norm.num_batches_tracked")
         assert values == {name: 1 + 2 * rank if name in own else 2 for name in values}
-    assert [event["bytes"] for event in read_events(list_ranks(tmp_path)[0])[0] if "bytes" in event][-1] == 12 * size
+    assert [event["bytes"] for event in read_events(read_rank_logs(tmp_path)[0])[0] if "bytes" in event][
+        -1
+    ] == 12 * size
     assert sum(file.stat().st_size for file in tmp_path.iterdir()) < 50_000
 
 
@@ -179,9 +181,9 @@ def test_a_screen_has_the_same_answer_in_donated_rows(text):
     rows[3] *= 10
     view = Topology(nx.complete_graph(7), np.full((7, 7), 1 / 7)).view(0)
     view = view._replace(weights=view.weights.astype(np.float32))
-    screen, task = make_screen(parse_chain(text, "screen")), type("Long", (), {"dim": rows.shape[1]})
+    screen, task = make_screen(parse_screen_chain(text, "screen")), type("Long", (), {"dim": rows.shape[1]})
     expected = screen(rows, view.weights, screen.init(task, view), task, view)
-    with donated(rows):
+    with donate_rows(rows):
         mixed = screen(rows, view.weights, memory := screen.init(task, view), task, view)
     np.testing.assert_allclose(mixed.value, expected.value, atol=1e-5)
     np.testing.assert_allclose(mixed.trust, expected.trust, atol=1e-5)

@@ -6,7 +6,7 @@ import pytest
 
 import dmtl
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from tests.peer.test_own_loop import regression, tasks_of_loop
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
@@ -143,11 +143,13 @@ def test_the_state_of_a_peer_has_all_that_its_next_bits_depend_on(method, settin
 
 
 def example(kind, name):
-    return {"name": name, **getattr(find(kind, name), "example", {})}
+    return {"name": name, **getattr(find_component(kind, name), "example", {})}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "name"), [(kind, name) for kind in ("screen", "attack") for name in names(kind)])
+@pytest.mark.parametrize(
+    ("kind", "name"), [(kind, name) for kind in ("screen", "attack") for name in list_component_names(kind)]
+)
 @pytest.mark.filterwarnings("ignore::UserWarning")
 def test_every_screen_and_attack_runs(kind, name):
     spec = example(kind, name) | ({"step_size": 1.0} if name == "gate-cap-anchor" else {})

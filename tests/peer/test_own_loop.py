@@ -12,7 +12,7 @@ from dmtl.algorithms import FedAvgGossip
 from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError
 from dmtl.data import Dataset, Samples
 from dmtl.peer._tensors.arrays import flatten_model
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.report.reader import read_run
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares
@@ -218,7 +218,7 @@ def test_arrays_that_cannot_be_changed_are_returned_anew():
     frozen.flags.writeable = False
     made = flatten_model([frozen, frozen])
     made.write(made.to_vector() + 1)
-    one, two = made.result()
+    one, two = made.get_updated_source()
     assert (one.tolist(), two.tolist(), frozen.tolist()) == ([1, 2, 3], [1, 2, 3], [0, 1, 2])
 
 
@@ -393,7 +393,7 @@ def test_what_is_logged_is_in_the_files_of_the_run(tmp_path, monkeypatch, named)
 
     dmtl.spawn(train, ranks=3)
     (folder,) = (tmp_path / "runs").iterdir()
-    for log in list_ranks(folder).values():
+    for log in read_rank_logs(folder).values():
         rounds = [event for event in read_events(log)[0] if event["event"] == "round"]
         # News are written after the next average, as the last ones at the end.
         known = [(event["round"], event["loss"], event.get("test_error")) for event in rounds]
@@ -408,7 +408,7 @@ def test_logged_names_cannot_overwrite_the_fields_of_an_event(tmp_path):
                 peer.average(np.zeros(2))
 
         dmtl.spawn(train, ranks=2)
-        return [event for event in read_events(list_ranks(folder)[1])[0] if event["event"] == "round"][-1]
+        return [event for event in read_events(read_rank_logs(folder)[1])[0] if event["event"] == "round"][-1]
 
     plain = run(tmp_path / "plain", ())
     fields = plain.keys() - {"loss"}

@@ -65,8 +65,8 @@ def test_ranks_far_from_the_last_one_that_trains_go_on_averaging():
 
 
 def test_a_rank_that_never_ends_keeps_nobody_for_ever(monkeypatch):
-    monkeypatch.setattr("dmtl.peer._exchange.scheduler.MIN_SERVED", 5)
-    monkeypatch.setattr("dmtl.peer._exchange.scheduler.SERVED_PER_OWN", 1)
+    monkeypatch.setattr("dmtl.peer._exchange.scheduler.MIN_SERVING_LIMIT", 5)
+    monkeypatch.setattr("dmtl.peer._exchange.scheduler.MAX_SERVED_PER_OWN", 1)
 
     def train():
         with dmtl.join() as peer:

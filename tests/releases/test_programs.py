@@ -16,7 +16,7 @@ import dmtl
 from dmtl.core.loop import Stop
 from dmtl.core.task import PlainTask, Proximable, Smooth
 from dmtl.core.types import ProtocolAttack
-from dmtl.experiment.specs import describe, make, parse
+from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens import Average, Balance
 from tests.releases import former_components
@@ -102,7 +102,9 @@ def test_nodes_are_made_by_hand_of_plain_components_with_the_former_arguments():
     parts = [(plan.topology.view(rank), former_components.Able(plan.dataset(rank))) for rank in range(4)]
     with warned("channel=", "dmtl.core.types.Algorithm", "Smooth"):
         made = [
-            dmtl.Node(*part, former_components.Descent(), Average(), None, "float64", (), ageing=plan.conditions.age)
+            dmtl.Node(
+                *part, former_components.Descent(), Average(), None, "float64", (), ageing=plan.conditions.find_age
+            )
             for part in parts
         ]
     assert isinstance(made[0].task, Smooth)
@@ -180,7 +182,7 @@ def test_a_method_ends_and_reports_by_its_former_members():
     method, state = network[0].algorithm, run_nodes(network, 8)[0]
     assert (state.view.round, method.optimality_gap(state.model), method.consensus) == (3, 0.25, True)
     assert method.metrics(state.model, state.view) == {"counted": 3}
-    assert describe("algorithm", method) == {"name": f"{FORMER}:Short"}
+    assert describe_as_spec("algorithm", method) == {"name": f"{FORMER}:Short"}
     assert run_nodes(charted, 8)[0].view.round == 2
 
 
@@ -194,7 +196,7 @@ def test_a_screen_gives_reasons_and_it_and_an_attack_are_told_the_byzantine_rank
 
 def test_an_attack_on_the_protocol():
     with warned("transmit", "ProtocolAttack"):
-        attack = make("attack", parse(f"{FORMER}:Twice", "attack"))
+        attack = make_from_spec("attack", parse_spec(f"{FORMER}:Twice", "attack"))
     assert isinstance(attack, ProtocolAttack)
     assert (attack.breaks_off, list(attack.transmit("message"))) == (True, ["message"] * 2)
 
@@ -203,9 +205,9 @@ def test_horizon_is_stop():
     with warned("'stop'"):
         assert Balance(1.0, horizon=5) == Balance(1.0, stop=5)
         for name in ("balance", "sketch-guard"):
-            assert make("screen", parse(f"{name}:1,horizon=5", "screen")).stop == 5
+            assert make_from_spec("screen", parse_spec(f"{name}:1,horizon=5", "screen")).stop == 5
     with pytest.raises(dmtl.ConfigError, match="horizon"):
-        make("screen", parse("balance:1,horizon=5,stop=6", "screen"))
+        make_from_spec("screen", parse_spec("balance:1,horizon=5,stop=6", "screen"))
 
 
 def test_fedspd_merges_its_clusters_and_then_descends_alone():

@@ -17,10 +17,10 @@ import pytest
 
 import dmtl as package
 from dmtl.data.synthetic import Synthetic
-from dmtl.experiment.config import Config, digest, load, to_toml
+from dmtl.experiment.config import Config, hash_config, parse_config, to_toml
 from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.specs import make
-from dmtl.formats.settings import format_of
+from dmtl.experiment.specs import make_from_spec
+from dmtl.formats.settings import detect_format
 from dmtl.formats.table import FORMAT, SETTINGS
 from tests.releases.store import (
     FITS,
@@ -153,7 +153,7 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
         tolerance = 0.01 if (release, name) == ("0.8.0", "learned-relations") else 1e-8
         for folder in ("again", name):
             assert_models(folder, wanted, tolerance)
-    if format_of(tomllib.loads(before[Path(name, "config.toml")].decode())) < FORMAT:
+    if detect_format(tomllib.loads(before[Path(name, "config.toml")].decode())) < FORMAT:
         for path, content in before.items():  # checkpoints are deleted when they are outdated, and events appended
             assert path.read_bytes().startswith(content) if path.exists() else path.suffix == ".tar"
 
@@ -175,7 +175,7 @@ def test_a_method_that_starts_anew_does_so_at_the_stored_models(enter):
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_run_resumes_twice_and_keeps_its_format(enter, release):
     enter(release, "own-file")
-    number = format_of(tomllib.loads(Path("own-file/config.toml").read_text()))
+    number = detect_format(tomllib.loads(Path("own-file/config.toml").read_text()))
     ran("run", "-q", "--config", "own-file/config.toml", "--out", "again", "--rounds", "40")
     at_once = resume_copy("own-file", "40")
     ran("run", "-q", "--resume", "own-file", "--rounds", "30", "--no-timeline")
@@ -337,15 +337,17 @@ def test_stored_runs_resume_when_a_component_gains_settings(enter, monkeypatch, 
 def test_a_new_default_reaches_new_runs_only(enter, monkeypatch, release):
     enter(release, "own-file")
     stored = tomllib.loads(Path("own-file/config.toml").read_text())
-    before, plain = digest(load(stored)), type(make("algorithm", {"name": "laplacian"})).step
+    before, plain = hash_config(parse_config(stored)), type(make_from_spec("algorithm", {"name": "laplacian"})).step
 
     def step(self, state, *rest):
         return plain(self, state._replace(x=self.decay * state.x), *rest)
 
     add_setting(monkeypatch, "algorithm", "laplacian", "decay", 0.5, step=step)
     monkeypatch.setitem(SETTINGS[3], "algorithm laplacian", {**SETTINGS[3]["algorithm laplacian"], "decay": 1.0})
-    assert digest(load(stored)) == before
-    assert digest(load({"algorithm": "laplacian"})) != digest(load({"algorithm": {"name": "laplacian", "decay": 1.0}}))
+    assert hash_config(parse_config(stored)) == before
+    assert hash_config(parse_config({"algorithm": "laplacian"})) != hash_config(
+        parse_config({"algorithm": {"name": "laplacian", "decay": 1.0}})
+    )
     ran("run", "-q", "--config", "own-file/config.toml", "--out", "again")
     ran("run", "-q", "--config", "own-file/config.toml", "--out", "new", "--set", "algorithm.decay=0.5")
     ran("run", "-q", "--resume", "own-file")
@@ -369,8 +371,8 @@ def test_the_table_has_every_new_setting_of_a_run_and_only_settings_that_exist(u
 
 def test_stored_settings_are_told_from_those_written_by_hand(unpacked):
     first, second = (tomllib.loads((unpacked / one / "mgda/config.toml").read_text()) for one in (FIRST, "71b63e5"))
-    assert (format_of(first), format_of(second)) == (1, 2)
-    assert format_of({key: value for key, value in first.items() if key not in ("out", "name")}) == 1
-    assert format_of({"algorithm": "mgda", "standardise": True, "rounds": 10, "seed": 1}) == FORMAT
-    assert tomllib.loads(to_toml(load(first)))["format"] == FORMAT
-    assert digest(load(tomllib.loads(to_toml(load(first))))) == digest(load(first))
+    assert (detect_format(first), detect_format(second)) == (1, 2)
+    assert detect_format({key: value for key, value in first.items() if key not in ("out", "name")}) == 1
+    assert detect_format({"algorithm": "mgda", "standardise": True, "rounds": 10, "seed": 1}) == FORMAT
+    assert tomllib.loads(to_toml(parse_config(first)))["format"] == FORMAT
+    assert hash_config(parse_config(tomllib.loads(to_toml(parse_config(first))))) == hash_config(parse_config(first))

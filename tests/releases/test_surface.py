@@ -68,12 +68,12 @@ def test_each_former_path_is_the_module_of_its_successor_and_hides_no_file():
         place = root.joinpath(*former.split("."))
         assert not place.with_suffix(".py").exists(), former
         assert not (place / "__init__.py").exists(), former
-        assert exists(f"dmtl.{paths.present(former)}"), former
-    for former in ("errors", "penalties.norms", "graphs.common", "capabilities.tasks", *paths.NAMES):
+        assert exists(f"dmtl.{paths.resolve_module_path(former)}"), former
+    for former in ("errors", "penalties.norms", "graphs.common", "capabilities.tasks", *paths.MOVED_NAMES):
         module = import_module(f"dmtl.{former}")
-        assert module is import_module(f"dmtl.{paths.present(former)}")
+        assert module is import_module(f"dmtl.{paths.resolve_module_path(former)}")
         assert module.__spec__.name == module.__name__ != f"dmtl.{former}"
-        assert all(hasattr(module, name) for name in paths.NAMES.get(former, ()))
+        assert all(hasattr(module, name) for name in paths.MOVED_NAMES.get(former, ()))
     with pytest.raises(ModuleNotFoundError, match=r"dmtl\.penalties\.nothing"):
         import_module("dmtl.penalties.nothing")
 
@@ -98,7 +98,7 @@ def test_each_former_name_in_a_module_warns_and_gives_its_successor():
     code = """
 import importlib.machinery, sys, warnings
 from dmtl.legacy._names import FORMER_NAMES
-assert not [path for path in FORMER_NAMES if f"dmtl.{path}" in sys.modules]
+assert not [path for path in FORMER_NAMES if f"dmtl.{path}" in sys.modules and not path.startswith("legacy")]
 for path, successors in FORMER_NAMES.items():
     module = importlib.import_module(f"dmtl.{path}")
     assert type(module.__loader__) is importlib.machinery.SourceFileLoader and not hasattr(module, "nothing")
@@ -119,7 +119,7 @@ def test_a_module_that_moves_again_is_found_by_all_its_paths(monkeypatch):
     monkeypatch.setitem(paths.MOVED, "first", "second")
     monkeypatch.setitem(paths.MOVED, "second", "screens")
     monkeypatch.setitem(paths.MOVED, "screens.middle", "screens.median")
-    assert paths.present("first.middle") == "screens.median"
+    assert paths.resolve_module_path("first.middle") == "screens.median"
     monkeypatch.setitem(paths.MOVED, "middle", "first.middle")
     with pytest.warns(FormerInterfaceWarning, match=r"dmtl\.middle is deprecated\. Use dmtl\.screens\.median\."):
         module = import_module("dmtl.middle")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dmtl.results._advice import advise_on_loss, advise_on_network
+from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_network
 from tests.support import commands
 
 STORED = {"algorithm": {"name": "laplacian"}, "task": {"name": "logistic"}, "personalise": True}
@@ -10,9 +10,9 @@ STORED = {"algorithm": {"name": "laplacian"}, "task": {"name": "logistic"}, "per
 
 @pytest.mark.parametrize("is_attacked", [False, True])
 def test_linear_tasks_are_advised_auto_and_then_empirical_bayes(is_attacked):
-    advice = advise_on_loss(STORED, is_attacked, True)
+    advice = advise_if_worse_than_alone(STORED, is_attacked, True)
     assert advice.endswith("--algorithm auto. If no summary may leave a site, try --algorithm empirical-bayes.")
-    assert "empirical-bayes" not in advise_on_loss(STORED, is_attacked, True, is_directed=True)
+    assert "empirical-bayes" not in advise_if_worse_than_alone(STORED, is_attacked, True, is_directed=True)
 
 
 @pytest.mark.parametrize(
@@ -26,7 +26,7 @@ def test_linear_tasks_are_advised_auto_and_then_empirical_bayes(is_attacked):
     ],
 )
 def test_other_runs_are_not(change):
-    assert "empirical-bayes" not in advise_on_loss(STORED | change, True, True)
+    assert "empirical-bayes" not in advise_if_worse_than_alone(STORED | change, True, True)
 
 
 REGRESSION = {"algorithm": {"name": "laplacian", "strength": 1.0}, "task": {"name": "least-squares"}}
@@ -35,7 +35,7 @@ NETWORK = {"algorithm": {"name": "diffusion"}, "task": {"name": "mlp"}}
 
 @pytest.mark.parametrize(("is_attacked", "is_screened"), [(False, False), (False, True), (True, False), (True, True)])
 def test_a_fixed_strength_is_advised_the_automatic_one_and_a_missing_screen(is_attacked, is_screened):
-    advice = advise_on_loss(REGRESSION, is_attacked, is_screened)
+    advice = advise_if_worse_than_alone(REGRESSION, is_attacked, is_screened)
     assert advice.startswith("Try --algorithm laplacian:strength=auto")
     assert ("--screen auto" in advice) == (is_attacked and not is_screened)
 
@@ -50,7 +50,7 @@ def test_a_fixed_strength_is_advised_the_automatic_one_and_a_missing_screen(is_a
     ],
 )
 def test_the_automatic_strength_is_not_advised_where_it_was_tried_or_cannot_run(change):
-    assert "strength=auto" not in advise_on_loss(REGRESSION | change, False, True)
+    assert "strength=auto" not in advise_if_worse_than_alone(REGRESSION | change, False, True)
 
 
 @pytest.mark.parametrize(
@@ -64,8 +64,8 @@ def test_the_automatic_strength_is_not_advised_where_it_was_tried_or_cannot_run(
     ],
 )
 def test_the_method_for_networks_is_not_advised_where_it_was_tried_or_does_not_suit(change):
-    assert "--algorithm auto" in advise_on_network(NETWORK)
-    assert not advise_on_network(NETWORK | change)
+    assert "--algorithm auto" in advise_on_neural_network(NETWORK)
+    assert not advise_on_neural_network(NETWORK | change)
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 from safetensors.numpy import save
 
-from dmtl.formats.host_files import HostFiles, members
+from dmtl.formats.host_files import HostFiles, find_run_members
 from dmtl.results._model._tensors import pack_tensors
 from dmtl.results.files import read_arrays
-from dmtl.results.npz import npz_bytes
+from dmtl.results.npz import pack_npz
 
 ARRAYS = {
     "model.x": np.arange(5.0),
@@ -30,7 +30,7 @@ ARRAYS = {
 def test_an_npz_file_has_the_members_that_numpy_writes(more):
     arrays, file = {**ARRAYS, **more}, BytesIO()
     np.savez(file, **arrays)
-    with zipfile.ZipFile(BytesIO(npz_bytes(arrays))) as ours, zipfile.ZipFile(file) as theirs:
+    with zipfile.ZipFile(BytesIO(pack_npz(arrays))) as ours, zipfile.ZipFile(file) as theirs:
         assert ours.namelist() == theirs.namelist()
         assert [ours.read(name) for name in ours.namelist()] == [theirs.read(name) for name in theirs.namelist()]
 
@@ -44,7 +44,7 @@ def test_a_safetensors_file_has_the_bytes_that_the_library_writes(more):
 
 
 def test_members_before_an_error_are_written_and_tarfile_reads_them(tmp_path):
-    contents = {f"rank-{rank:04d}.npz": npz_bytes({"x": np.arange(rank)}) for rank in range(400)}
+    contents = {f"rank-{rank:04d}.npz": pack_npz({"x": np.arange(rank)}) for rank in range(400)}
 
     def failing():
         yield from contents.items()
@@ -56,4 +56,4 @@ def test_members_before_an_error_are_written_and_tarfile_reads_them(tmp_path):
     files.close()
     with tarfile.open(next(tmp_path.glob("*.tar"))) as archive:
         assert {member.name: archive.extractfile(member).read() for member in archive} == contents
-    assert read_arrays(members(tmp_path)["rank-0399.npz"])["x"].tolist() == list(range(399))
+    assert read_arrays(find_run_members(tmp_path)["rank-0399.npz"])["x"].tolist() == list(range(399))

@@ -67,7 +67,7 @@ def test_a_negative_number_of_liars_is_refused(table):
 
 
 def test_an_optimiser_that_has_not_converged_warns(table, monkeypatch):
-    monkeypatch.setattr(classical, "MOST_STARTS", 0)
+    monkeypatch.setattr(classical, "MAX_STARTS", 0)
     with pytest.warns(UserWarning, match="has not converged"):
         model = dmtl.fit(table, "y", "site", folds=0, random=1, robust=False)
     assert "has not converged" in model.summary().notes[0]

@@ -14,19 +14,19 @@ from hypothesis import strategies as st
 from dmtl.core.errors import ResultsError
 from dmtl.core.loop import Stop
 from dmtl.core.types import Attack, Mixed, Screen
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make
-from dmtl.formats.host_files import HostFiles, members
+from dmtl.experiment.specs import make_from_spec
+from dmtl.formats.host_files import HostFiles, find_run_members
 from dmtl.results.checkpoints import (
     Checkpointer,
     Saved,
-    checkpoint,
-    flatten,
-    guaranteed_round,
-    ranks_behind,
-    resume_round,
-    unflatten,
+    choose_resume_round,
+    find_ranks_out_of_step,
+    flatten_to_arrays,
+    make_checkpoint,
+    make_guaranteed_round,
+    unflatten_from_arrays,
 )
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, network, quadratics
@@ -54,7 +54,10 @@ KINDS: dict[str, dict[str, Any]] = {
 
 def bits(states) -> list[dict[str, tuple[str, bytes]]]:
     """The saved arrays of each rank, to compare bit for bit."""
-    return [{key: (str(a.dtype), a.tobytes()) for key, a in flatten(checkpoint(state)).items()} for state in states]
+    return [
+        {key: (str(a.dtype), a.tobytes()) for key, a in flatten_to_arrays(make_checkpoint(state)).items()}
+        for state in states
+    ]
 
 
 def interrupted(nodes_of_run, folder, rounds: int = ROUNDS) -> list:
@@ -71,7 +74,7 @@ def interrupted(nodes_of_run, folder, rounds: int = ROUNDS) -> list:
 
 
 def nodes_of(raw, ranks: int = RANKS):
-    planned = plan(load(raw), ranks)
+    planned = plan(parse_config(raw), ranks)
     return lambda: [planned.node(rank) for rank in range(ranks)]
 
 
@@ -110,7 +113,10 @@ class Accumulating(Attack):
 
 def test_each_vector_has_a_memory_of_its_own_and_colluders_keep_their_last_messages(tmp_path):
     def nodes():
-        attacks, method = dict.fromkeys((2, 3, 4), Accumulating()), make("algorithm", {"name": "gradient-tracking"})
+        attacks, method = (
+            dict.fromkeys((2, 3, 4), Accumulating()),
+            make_from_spec("algorithm", {"name": "gradient-tracking"}),
+        )
         return network(GRAPHS["ring"], method, quadratics(8), Momentum(), attacks, stochastic=True)
 
     assert bits(interrupted(nodes, tmp_path)) == bits(run_nodes(nodes(), ROUNDS))
@@ -126,13 +132,15 @@ class State(NamedTuple):
 @given(st.integers(0, 5), st.integers(-(2**40), 2**40), st.floats(allow_nan=False))
 def test_flattened_states_are_restored_with_types_and_bits(size, count, number):
     state = State((np.arange(size, dtype=np.float32), np.array([[number]])), count, (), None)
-    arrays = flatten(state)
+    arrays = flatten_to_arrays(state)
     assert list(arrays) == ["inner.0", "inner.1", "count"]
-    back = unflatten(state, arrays)
+    back = unflatten_from_arrays(state, arrays)
     assert (back.count, back.empty, back.absent) == (count, (), None)
     assert back.inner[0].dtype == np.float32
     assert [part.tobytes() for part in back.inner] == [part.tobytes() for part in state.inner]
-    longer = unflatten((np.zeros((0, 2)),), {"0": np.ones((size, 2))})  # an array that is empty before round 0
+    longer = unflatten_from_arrays(
+        (np.zeros((0, 2)),), {"0": np.ones((size, 2))}
+    )  # an array that is empty before round 0
     assert longer[0].shape == (size, 2)
 
 
@@ -141,7 +149,7 @@ def test_flattened_states_are_restored_with_types_and_bits(size, count, number):
 
 @given(st.lists(st.lists(st.integers(0, 9), unique=True), min_size=1, max_size=6), st.randoms())
 def test_all_ranks_resume_from_the_latest_round_that_all_or_most_have_saved(rounds, random):
-    start, behind = resume_round(rounds), ranks_behind(rounds)
+    start, behind = choose_resume_round(rounds), find_ranks_out_of_step(rounds)
     shared = set(rounds[0]).intersection(*rounds)
     count = [sum(round in saved for saved in rounds) for round in range(10)]
     assert start == max(shared or {round for round in range(10) if count[round] == max(count) > 0}, default=0)
@@ -150,8 +158,8 @@ def test_all_ranks_resume_from_the_latest_round_that_all_or_most_have_saved(roun
     assert start not in behind.values()
     order = random.sample(range(len(rounds)), len(rounds))  # the numbers of the ranks have no influence
     moved = [random.sample(rounds[old], len(rounds[old])) for old in order]
-    assert resume_round(moved) == start
-    assert ranks_behind(moved) == {order.index(rank): round for rank, round in behind.items()}
+    assert choose_resume_round(moved) == start
+    assert find_ranks_out_of_step(moved) == {order.index(rank): round for rank, round in behind.items()}
 
 
 def progress(raw, ranks: int, rng) -> list[list[int]]:
@@ -160,7 +168,7 @@ def progress(raw, ranks: int, rng) -> list[list[int]]:
     An honest rank ends a round when its active sources have sent in it. A rushing attacker sends after it has received
     from the honest ones, and uses the messages of other rushing attackers from the round before.
     """
-    planned = plan(load(raw), ranks)
+    planned = plan(parse_config(raw), ranks)
     nodes = [planned.node(rank) for rank in range(ranks)]
     rushing = [node.rushing for node in nodes]
     ended, sent, history = [0] * ranks, [0] * ranks, [[0] * ranks]
@@ -204,8 +212,8 @@ NETWORKS = {
 def test_ranks_in_different_rounds_keep_a_common_checkpoint_that_is_complete(tmp_path, name, every, seed):
     raw, ranks = NETWORKS[name]
     history = progress({**raw, "rounds": 1000}, ranks, np.random.default_rng(seed))
-    planned = plan(load(raw), ranks)
-    guaranteed = [guaranteed_round(planned, planned.node(rank)) for rank in range(ranks)]
+    planned = plan(parse_config(raw), ranks)
+    guaranteed = [make_guaranteed_round(planned, planned.node(rank)) for rank in range(ranks)]
     kept = [{0} for _ in range(ranks)]
     for before, now in pairwise(history):
         for rank in range(ranks):
@@ -220,13 +228,13 @@ def test_ranks_in_different_rounds_keep_a_common_checkpoint_that_is_complete(tmp
 
 
 def test_the_guaranteed_round_lags_by_the_eccentricity_of_a_rank():
-    planned = plan(load({**BASE, "topology": "path"}), 5)
+    planned = plan(parse_config({**BASE, "topology": "path"}), 5)
     eccentricity = nx.eccentricity(planned.topology.graph)
-    assert [guaranteed_round(planned, planned.node(rank))(100) for rank in range(5)] == [
+    assert [make_guaranteed_round(planned, planned.node(rank))(100) for rank in range(5)] == [
         100 - eccentricity[r] for r in range(5)
     ]
-    apart = plan(load({**BASE, "transport": "async"}), 5)
-    assert guaranteed_round(apart, apart.node(0))(100) == 100
+    apart = plan(parse_config({**BASE, "transport": "async"}), 5)
+    assert make_guaranteed_round(apart, apart.node(0))(100) == 100
 
 
 # files that are missing, incomplete or of another run
@@ -239,7 +247,7 @@ def saved(tmp_path_factory):
     nodes_of_run = nodes_of({**BASE, "byzantine": [{"ranks": [1, 2], "attack": "alie"}]})
     states = interrupted(nodes_of_run, folder)
     nodes = nodes_of_run()
-    for name, member in members(folder).items():  # files for each rank, as earlier versions wrote them
+    for name, member in find_run_members(folder).items():  # files for each rank, as earlier versions wrote them
         (folder / name).write_bytes(member.read())
     for path in folder.glob("*.tar"):
         path.unlink()
@@ -260,14 +268,14 @@ def test_the_last_state_of_a_dead_rank_is_kept(tmp_path):
         states = run_nodes(nodes, round)
         Checkpointer(files, lambda round: round).save(*states[: 2 if round > 2 else RANKS])  # the others are dead
     saved = Saved(tmp_path)
-    assert [saved.rounds(rank) for rank in range(RANKS)] == [[5, 4, 2]] * 2 + [[2]] * (RANKS - 2)
+    assert [saved.list_rounds(rank) for rank in range(RANKS)] == [[5, 4, 2]] * 2 + [[2]] * (RANKS - 2)
 
 
 def test_a_damaged_name_that_is_that_of_another_array_is_noticed(copied):
     path = copied / "rank-0001.ckpt-000004.npz"
     before, _, listed = path.read_bytes().rpartition(b"received.0.npy")
     path.write_bytes(before + b"received.1.npy" + listed)
-    assert Saved(copied).rounds(1) == [3]
+    assert Saved(copied).list_rounds(1) == [3]
 
 
 @settings(max_examples=40)
@@ -280,7 +288,7 @@ def test_a_damaged_checkpoint_is_ignored_or_harmless(saved, where, flip):
     at = int(where * len(content))
     path.write_bytes(content[:at] + (bytes([content[at] ^ flip]) + content[at + 1 :] if flip else b""))
     try:
-        rounds = Saved(folder).rounds(1)
+        rounds = Saved(folder).list_rounds(1)
         assert rounds in ([4, 3], [3])
         assert bits([Saved(folder).load(nodes[1], rounds[0])]) == expected[rounds[0]]
     finally:
@@ -295,9 +303,9 @@ def test_a_damaged_checkpoint_is_replaced_by_the_next_save_or_the_final_state(sa
     path.write_bytes(b"PK")
     assert bits([Saved(copied).load(nodes[1], 4)]) == expected[4]
     (copied / "rank-0001.npz").unlink()
-    assert Saved(copied).rounds(1) == [3]
+    assert Saved(copied).list_rounds(1) == [3]
     Checkpointer(HostFiles(copied, 1), lambda round: round).save(state)
-    assert Saved(copied).rounds(1) == [4, 3]
+    assert Saved(copied).list_rounds(1) == [4, 3]
 
 
 @pytest.mark.parametrize("content", ["array", "object"])
@@ -307,7 +315,7 @@ def test_other_files_are_no_checkpoints(copied, content):
             np.save(file, np.ones(3))
         else:
             np.savez(file, round=np.array([{"round": 4}], dtype=object))
-    assert Saved(copied).rounds(0) == [3]
+    assert Saved(copied).list_rounds(0) == [3]
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dmtl.core.errors import ResultsError
-from dmtl.results.claim import check_claim, check_successor, claim, last_start
+from dmtl.results.claim import check_claim, check_successor, claim_start, find_last_start_number
 
 RANKS = 3
 
@@ -29,7 +29,7 @@ class Job:
         """Yield after each step of a rank."""
         seen, free = [], []
         for _ in range(RANKS):
-            seen.append(last_start(self.folder))
+            seen.append(find_last_start_number(self.folder))
             free.append(self.overwrite or not any(self.folder.iterdir()))
             yield
         if not all(free):
@@ -37,7 +37,7 @@ class Job:
         self.number = max(seen) + 1
         ours = []
         for _ in range(RANKS):
-            ours.append(claim(self.folder, self.number))
+            ours.append(claim_start(self.folder, self.number))
             yield
         decisions = [self.check(ours)]
         for _ in range(RANKS - 1):
@@ -68,7 +68,7 @@ def test_one_of_several_jobs_runs_to_its_end(seed, overwrite, crashed, count):
     with TemporaryDirectory() as temporary:
         folder = Path(temporary)
         for number in range(1, 1 + crashed * overwrite):
-            claim(folder, number)
+            claim_start(folder, number)
         jobs = [Job(folder, overwrite) for _ in range(count)]
         running = [job.steps() for job in jobs]
         while running:

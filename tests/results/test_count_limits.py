@@ -14,7 +14,7 @@ from scipy.sparse import csr_array
 import dmtl
 from dmtl.data.poison import reverse_counts
 from dmtl.data.pool import Dataset, RowValues
-from dmtl.experiment.saved_models import completed_model
+from dmtl.experiment.saved_models import fill_model_defaults
 from dmtl.tasks._count_limit import find_limit
 from dmtl.tasks._poisson import Poisson
 from tests.support.commands import dmtl as run_command
@@ -119,7 +119,7 @@ def test_the_export_has_the_limit_and_its_trend(growth, tmp_path):
 def test_models_of_earlier_formats_have_no_limit(growth):
     model = growth[1].model("2")
     earlier = model._replace(facts=msgspec.structs.replace(model.facts, task={"name": "poisson"}))
-    assert completed_model(earlier, 9).facts.task["limited"] is False
+    assert fill_model_defaults(earlier, 9).facts.task["limited"] is False
 
 
 @pytest.mark.parametrize("convert", [np.asarray, csr_array])

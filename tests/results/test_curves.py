@@ -10,13 +10,13 @@ import dmtl
 from dmtl.core._inference import Flag
 from dmtl.core.errors import ResultsError
 from dmtl.data._dictionary import GRID
-from dmtl.experiment.saved_models import unpacked_model
-from dmtl.formats.host_files import members
-from dmtl.results._model.adapt import write_adapted
-from dmtl.results._model.curves import name_features
-from dmtl.results._model.evaluate import compute_outputs, model_inputs
+from dmtl.experiment.saved_models import unpack_model
+from dmtl.formats.host_files import find_run_members
+from dmtl.results._model.adapt import write_adapted_models
+from dmtl.results._model.curves import name_mapped_features
+from dmtl.results._model.evaluate import compute_outputs, prepare_model_inputs
 from dmtl.results._model.fit_record import FitRecord
-from dmtl.results._model.summarise import summarise
+from dmtl.results._model.summarise import summarise_models
 from tests.support.commands import dmtl as command
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -170,19 +170,19 @@ def test_curves_and_importance_are_means_over_independent_columns(trained, curve
 
 
 def test_the_model_file_of_the_first_rank_gives_the_curves(trained):
-    assert summarise({"A": trained.model("A")}, FitRecord()).curves == trained.summary().curves
+    assert summarise_models({"A": trained.model("A")}, FitRecord()).curves == trained.summary().curves
 
 
 def test_a_flag_names_the_column_of_a_wave_and_none_for_a_product(trained):
     model = trained.model("A")
     dictionary = model.dictionary
-    names = name_features(model)
+    names = name_mapped_features(model)
     wave = dictionary.columns + int(np.flatnonzero(dictionary.wave_columns == 1)[0])
     product = next(feature for feature in range(len(dictionary.groups)) if feature not in names)
     flags = np.array([Flag.OUTLYING_SLOPE] * 3 + [Flag.NONE] * 5)
     features = np.array([[wave, -1], [3, -1], [product, -1], *[[-1, -1]] * 5])
     flagged = model._replace(population=model.population._replace(flags=flags, flagged_columns=features))
-    reasons = [task.reason for task in summarise({"A": flagged}, FitRecord()).flagged]
+    reasons = [task.reason for task in summarise_models({"A": flagged}, FitRecord()).flagged]
     for reason, name in zip(reasons, ("'income'", "'ward'", "some columns"), strict=True):
         assert f"effect of {name}" in reason
 
@@ -201,9 +201,9 @@ def test_the_folder_holds_no_value_of_a_training_row(folder, trained):
 
 
 def test_a_file_without_its_marginals_is_called_damaged(folder):
-    content = members(folder)["rank-0000.safetensors"].read()
+    content = find_run_members(folder)["rank-0000.safetensors"].read()
     with pytest.raises(ResultsError, match="damaged"):
-        unpacked_model(content.replace(b'"marginals"', b'"marginalz"'), "the file")
+        unpack_model(content.replace(b'"marginals"', b'"marginalz"'), "the file")
 
 
 def test_a_new_task_adapts_and_keeps_the_dictionary_in_its_file(trained, tmp_path):
@@ -211,7 +211,7 @@ def test_a_new_task_adapts_and_keeps_the_dictionary_in_its_file(trained, tmp_pat
     adapted = trained.adapt(rows)
     with pytest.warns(UserWarning, match="population"):
         assert rmse(adapted.predict(new), new.stay) < rmse(trained.predict(new), new.stay) - 0.5
-    write_adapted(tmp_path / "new", {"Z": adapted.model("Z")}, overwrite=False)
+    write_adapted_models(tmp_path / "new", {"Z": adapted.model("Z")}, overwrite=False)
     assert np.array_equal(dmtl.load(tmp_path / "new").predict(new), adapted.predict(new))
 
 
@@ -222,7 +222,7 @@ def test_the_export_computes_the_dictionary(trained, tmp_path):
     rows = model.mean + model.deviation * np.vstack((standardised, GRID[:, None].repeat(model.facts.columns, 1)))
     rows[0, 0] = np.nan
     trained.export(tmp_path / "a.onnx", "A")
-    expected = compute_outputs(model, model_inputs(model, rows, str))
+    expected = compute_outputs(model, prepare_model_inputs(model, rows, str))
     np.testing.assert_allclose(run_onnx(tmp_path / "a.onnx", rows), expected, atol=1e-9)
 
 
@@ -265,5 +265,5 @@ def test_counts_and_classes_get_curves_on_the_scale_of_their_link(kind, tmp_path
     pytest.importorskip("onnx", reason="exports need the optional package onnx")
     model.export(tmp_path / "0.onnx", "0")
     own = model.model("0")
-    expected = compute_outputs(own, model_inputs(own, x[:50, None], str))
+    expected = compute_outputs(own, prepare_model_inputs(own, x[:50, None], str))
     np.testing.assert_allclose(run_onnx(tmp_path / "0.onnx", x[:50, None]), expected, atol=1e-9)

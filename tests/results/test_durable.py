@@ -10,8 +10,8 @@ import pytest
 
 from dmtl.formats import host_files
 from dmtl.formats.durable import make_folder
-from dmtl.formats.host_files import HostFiles, members
-from dmtl.results.folder import replacing
+from dmtl.formats.host_files import HostFiles, find_run_members
+from dmtl.results.folder import open_atomically
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def checkpoint(rank: int, round: int) -> str:
 
 @pytest.mark.parametrize("closes", [False, True])
 def test_content_is_on_the_disk_before_it_gets_its_name_and_the_name_afterwards(tmp_path, disk, closes):
-    with replacing(tmp_path / "state") as file:
+    with open_atomically(tmp_path / "state") as file:
         file.write(b"new")
         if closes:
             file.close()
@@ -59,7 +59,7 @@ def test_a_disk_that_fails_keeps_the_old_file_and_one_without_fsync_gets_the_new
     monkeypatch.setattr(os, "fsync", fsync)
     raised = 0
     try:
-        with replacing(tmp_path / "state") as file:
+        with open_atomically(tmp_path / "state") as file:
             file.write(b"new")
     except OSError as error:
         raised = error.errno
@@ -86,7 +86,7 @@ def test_the_last_state_of_rank_10000_is_not_taken_for_that_of_rank_10001(tmp_pa
     files.add(checkpoint(10001, 20), b"other", 20)
     files.drop(lambda rounds: rounds[:-1])
     files.close()
-    assert members(tmp_path)[checkpoint(10000, 10)].read() == b"last"
+    assert find_run_members(tmp_path)[checkpoint(10000, 10)].read() == b"last"
 
 
 def test_members_longer_than_one_call_are_whole_although_ranks_write_at_once(tmp_path, monkeypatch, disk):
@@ -100,25 +100,25 @@ def test_members_longer_than_one_call_are_whole_although_ranks_write_at_once(tmp
             meanwhile.pop()()
         return written
 
-    monkeypatch.setattr(host_files, "SHARED", 2048)
+    monkeypatch.setattr(host_files, "MAX_SHARED_MEMBER_BYTES", 2048)
     monkeypatch.setattr(os, "writev", writev)
     for round in (10, 20):
         meanwhile.append(lambda round=round: second.add(checkpoint(1, round), contents[1], round))
         first.add_all([(checkpoint(0, round), contents[0]), (checkpoint(2, round), b"short")], round)
     first.sync()
-    assert {synced(members(tmp_path)[checkpoint(rank, 20)].path) for rank in (0, 2)} <= set(disk)
+    assert {synced(find_run_members(tmp_path)[checkpoint(rank, 20)].path) for rank in (0, 2)} <= set(disk)
     first.drop(lambda rounds: rounds[:-1])
     first.close(), second.close()
-    stored = {name: member.read() for name, member in members(tmp_path).items()}
+    stored = {name: member.read() for name, member in find_run_members(tmp_path).items()}
     assert stored == {checkpoint(rank, 20): content for rank, content in {**contents, 2: b"short"}.items()}
 
 
 @pytest.mark.parametrize("hosts", ["ab", "ba"])
 def test_the_model_of_a_run_that_went_on_elsewhere_is_the_later_one(tmp_path, monkeypatch, hosts):
     for when, host in enumerate(hosts, 1):
-        monkeypatch.setattr(host_files, "host", lambda host=host: host)
+        monkeypatch.setattr(host_files, "get_host_prefix", lambda host=host: host)
         monkeypatch.setattr(host_files, "time", lambda when=when: when)
         files = HostFiles(tmp_path, 1)
         files.add("rank-0000.safetensors", b"start %d" % when)
         files.close()
-    assert members(tmp_path)["rank-0000.safetensors"].read() == b"start 2"
+    assert find_run_members(tmp_path)["rank-0000.safetensors"].read() == b"start 2"

@@ -6,7 +6,7 @@ import re
 import numpy as np
 import pytest
 
-from dmtl.results.report.formatting import number
+from dmtl.results.report.formatting import format_number
 from tests.support.commands import dmtl
 
 DATA = ("--data", "synthetic:rows=40", "--ranks", "6", "--rounds", "20")
@@ -19,7 +19,7 @@ def outcomes(name):
 
 def mean(name, ranks):
     errors = [outcome["error"] for outcome in outcomes(name) if outcome["rank"] in ranks]
-    return number(sum(errors) / len(errors))
+    return format_number(sum(errors) / len(errors))
 
 
 def test_a_run_ends_with_the_error_of_the_honest_ranks_and_of_each_alone(tmp_path, monkeypatch):

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.results._model.contrasts import compute_effects, effect_contrasts
+from dmtl.results._model.contrasts import build_effect_contrasts, compute_effects
 from tests.support.commands import dmtl as command
 
 pd = pytest.importorskip("pandas")
@@ -43,7 +43,7 @@ def test_effects_without_a_matrix_are_those_of_the_contrasts(classes):
     y = rng.choice(list("uvw"), 90) if classes else rng.normal(5, 3, 90)
     table = pd.DataFrame({"x": rng.normal(9, 2, 90), "kind": rng.choice(list("pqr"), 90), "y": y, "t": [0, 1, 2] * 30})
     model = dmtl.fit(table, "y", "t", folds=0).model("0")
-    contrasts = effect_contrasts(model)
+    contrasts = build_effect_contrasts(model)
     names, effects = compute_effects(model)
     assert names == contrasts.names
     np.testing.assert_allclose(effects, contrasts.matrix @ (model.shares @ model.models) + contrasts.offsets)

@@ -6,10 +6,10 @@ from io import BytesIO
 
 import numpy as np
 
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.saved_models import unpacked_model
-from dmtl.results.final import final_members
+from dmtl.experiment.saved_models import unpack_model
+from dmtl.results.final import pack_final_files
 from dmtl.runtime.simulated import run_nodes
 
 RANKS = 12
@@ -20,11 +20,11 @@ def test_each_rank_gets_a_state_file_and_a_model_file_with_its_own_content(tmp_p
     rng = np.random.default_rng(0)
     path = tmp_path / "rows.npz"
     np.savez(path, x=rng.normal(size=(20 * RANKS, 3)), y=rng.normal(size=20 * RANKS), task=np.repeat(LABELS, 20))
-    planned = plan(load({"data": str(path), "algorithm": "laplacian", "topology": "complete", "rounds": 4}))
+    planned = plan(parse_config({"data": str(path), "algorithm": "laplacian", "topology": "complete", "rounds": 4}))
     nodes = [planned.node(rank) for rank in range(RANKS)]
     states = run_nodes(nodes, 4)
-    files = dict(final_members(planned, nodes, states))
-    models = [unpacked_model(files[f"rank-{rank:04d}.safetensors"], "") for rank in range(RANKS)]
+    files = dict(pack_final_files(planned, nodes, states))
+    models = [unpack_model(files[f"rank-{rank:04d}.safetensors"], "") for rank in range(RANKS)]
     assert sorted(model.facts.label for model in models) == sorted(LABELS)
     for rank, (model, state) in enumerate(zip(models, states, strict=True)):
         assert model.facts.label == planned.label(rank)

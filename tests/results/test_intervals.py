@@ -10,7 +10,7 @@ from scipy.special import expit, log_softmax
 import dmtl
 from dmtl.experiment._stored_inference import OwnPosterior
 from dmtl.experiment.saved_models import Facts, Model
-from dmtl.results._model.intervals import _count_bounds, posterior_bounds
+from dmtl.results._model.intervals import _compute_count_bounds, compute_posterior_bounds
 from tests.support.commands import dmtl as command
 from tests.support.sites import draw_sites
 
@@ -113,7 +113,7 @@ def test_intervals_of_counts_and_probabilities_match_draws_from_the_posterior(lo
         draws = np.exp(log_softmax(scores, axis=1))[:, scores.mean(axis=0).argmax()]
     else:
         draws = expit(scores) if classes else rng.poisson(20 * np.exp(scores))
-    bounds = np.ravel(posterior_bounds(model, row[None], np.array([20.0]), 0.9))
+    bounds = np.ravel(compute_posterior_bounds(model, row[None], np.array([20.0]), 0.9))
     np.testing.assert_allclose(bounds, np.quantile(draws, [0.05, 0.95]), rtol=0.02)
 
 
@@ -166,5 +166,5 @@ def test_intervals_of_counts_keep_their_coverage_however_uncertain_the_mean_is(l
     rng = np.random.default_rng(0)
     means = rng.lognormal(2, log_deviation, 20_000)
     counts = rng.poisson(rng.gamma(1 / dispersion, means * dispersion) if dispersion else means)
-    low, high = _count_bounds(np.array([2.0]), np.array([log_deviation**2]), dispersion, upper=0.95)
+    low, high = _compute_count_bounds(np.array([2.0]), np.array([log_deviation**2]), dispersion, upper_quantile=0.95)
     assert 0.89 < np.mean((low <= counts) & (counts <= high)) < 0.98

@@ -10,10 +10,10 @@ import pytest
 from dmtl import fit, plan
 from dmtl.core.errors import ConfigError
 from dmtl.data.collective import Collective
-from dmtl.experiment._alone import score_alone
-from dmtl.experiment.config import load
-from dmtl.results.report.formatting import number
-from dmtl.study._references import make_reference
+from dmtl.experiment._alone import score_baseline
+from dmtl.experiment.config import parse_config
+from dmtl.results.report.formatting import format_number
+from dmtl.study._references import make_baseline_config
 from dmtl.study.runs import run_once
 from tests.support.commands import dmtl
 
@@ -32,25 +32,25 @@ def list_errors(settings, metric="test_rmse"):
 
 
 def record(settings, ranks=None):
-    run = plan(load({"algorithm": "laplacian", "rounds": 1} | settings))
-    return score_alone(run, run.nodes(ranks or range(run.topology.size)))
+    run = plan(parse_config({"algorithm": "laplacian", "rounds": 1} | settings))
+    return score_baseline(run, run.nodes(ranks or range(run.topology.size)))
 
 
 def test_run_report_and_study_count_gains_against_the_strongest_local_model():
     settings = STATES | {"algorithm": "auto"}
     unheard = np.mean(list_errors(settings | {"link": "drop=0.999999"}))
-    alone = np.mean(list_errors(make_reference(settings)))
+    alone = np.mean(list_errors(make_baseline_config(settings)))
     assert alone == pytest.approx(unheard)
     for loss in ("least-squares", "least-squares:l2=auto"):
         assert alone < np.mean(list_errors(STATES | {"algorithm": "local", "task": loss, "rounds": 2000}))
     said = dmtl("run", *(f"--{key}={value}" for key, value in settings.items()), "--out", "run").stderr
-    assert f"dmtl: learning alone: {number(alone)}\n" in said
+    assert f"dmtl: learning alone: {format_number(alone)}\n" in said
     (report,) = json.loads(dmtl("report", "run", "--json").stdout)["runs"]
     assert report["error"] + report["gain"] == pytest.approx(alone)
 
 
 def test_a_stored_study_keeps_its_baseline():
-    reference = make_reference(STATES | {"algorithm": "laplacian", "format": 6})
+    reference = make_baseline_config(STATES | {"algorithm": "laplacian", "format": 6})
     assert (reference["algorithm"], reference["task"]["l2"]) == ({"name": "local"}, "auto")
 
 
@@ -81,7 +81,7 @@ def test_the_baseline_learns_from_rows_that_a_run_holds_out():
 
 def test_a_sample_of_ranks_is_the_same_in_any_process_and_is_named(monkeypatch):
     monkeypatch.setattr("dmtl.experiment._alone._SAMPLED_RANKS", 4)
-    monkeypatch.setattr("dmtl.experiment._alone._BATCHED_NUMBERS", 0)
+    monkeypatch.setattr("dmtl.experiment._alone._MAX_GRAM_ENTRIES", 0)
     assert record(STATES) == record(STATES, range(3)) | record(STATES, range(3, 10))
     said = dmtl("run", "--ranks", "10", "--rounds", "5", "--out", "run").stderr
     assert "on 4 of these ranks, where this run has" in said
@@ -107,7 +107,7 @@ def test_a_run_that_loses_names_a_setting_that_helps(method, advice, remedy):
 @pytest.mark.parametrize("change", [{"task": "mlp"}, {"stream": 1}, {"algorithm": "local:best=true,steps=2"}])
 def test_the_best_model_is_refused_where_there_is_none(change):
     with pytest.raises(ConfigError, match="has best=true"):
-        plan(load({"algorithm": "local:best=true", "ranks": 3} | change)).node(0).start()
+        plan(parse_config({"algorithm": "local:best=true", "ranks": 3} | change)).node(0).start()
 
 
 def draw_unrelated_sites(sites, columns):
@@ -180,7 +180,7 @@ def test_a_scale_that_is_part_of_the_model_is_that_of_the_baseline_too(model):
     settings = {"data": write_sites(), "standardise": "none", "algorithm": "laplacian"} | model
     expected = list_errors(settings | {"algorithm": "local:best=true"})
     assert [scores["test_rmse"] for _, scores in sorted(record(settings).items())] == pytest.approx(expected)
-    assert list_errors(make_reference(settings)) == expected
+    assert list_errors(make_baseline_config(settings)) == expected
 
 
 def test_sites_that_limit_what_they_disclose_have_the_right_baseline_or_none():
@@ -194,7 +194,8 @@ def test_sites_that_limit_what_they_disclose_have_the_right_baseline_or_none():
 
 def test_a_stored_study_keeps_the_scale_of_its_baseline():
     assert (
-        make_reference(STATES | {"algorithm": "laplacian", "standardise": "own", "format": 10})["standardise"] == "own"
+        make_baseline_config(STATES | {"algorithm": "laplacian", "standardise": "own", "format": 10})["standardise"]
+        == "own"
     )
 
 
@@ -217,9 +218,9 @@ def record_on_ranks(settings):
             return MPI.COMM_WORLD.allgather(fact)
 
     collective = Counting(MPI.COMM_WORLD.rank, MPI.COMM_WORLD.size)
-    run = plan(load(settings), seat=collective)
+    run = plan(parse_config(settings), seat=collective)
     run.agree()
-    return score_alone(run, [run.node(rank) for rank in run.held]), collective.calls
+    return score_baseline(run, [run.node(rank) for rank in run.held]), collective.calls
 
 
 @pytest.mark.mpi

@@ -10,14 +10,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dmtl.cli.watch import latest
+from dmtl.cli.watch import read_rank_states
 from dmtl.core.errors import ResultsError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.results._sites import unwritten_marker
+from dmtl.results._sites import name_unwritten_marker
 from dmtl.results.report import metrics
-from dmtl.results.report.formatting import held_out_note
-from dmtl.results.report.metrics import summarise
+from dmtl.results.report.formatting import describe_held_out_rows
+from dmtl.results.report.metrics import summarise_run
 from dmtl.results.report.reader import read_run
 from dmtl.results.report.summary import RunReport
 from tests.support.runs import attacked_run, baseline_run, end, evaluation, start, write_config, write_rank
@@ -25,7 +25,7 @@ from tests.support.runs import attacked_run, baseline_run, end, evaluation, star
 
 def compare(runs):
     """All results, and the warnings but for that of runs that had not converged, which these short ones had not."""
-    summaries, warnings = metrics.compare(runs)
+    summaries, warnings = metrics.compare_runs(runs)
     return summaries, [warning for warning in warnings if "had not converged" not in warning]
 
 
@@ -36,12 +36,12 @@ def test_a_run_whose_loss_still_changes_has_not_converged(tmp_path, last, stream
     for rank in range(2):
         write_rank(tmp_path, rank, [start(rank, []), *events, end()])
     write_config(tmp_path, ranks=2, stream=stream)
-    _, warnings = metrics.compare([read_run(tmp_path)])
+    _, warnings = metrics.compare_runs([read_run(tmp_path)])
     assert ["fell by 37%" in warning for warning in warnings if "had not converged" in warning] == [True] * warned
 
 
 def test_every_number_of_a_run_is_computed_from_its_files(tmp_path: Path) -> None:
-    summary = summarise(read_run(attacked_run(tmp_path / "run")))
+    summary = summarise_run(read_run(attacked_run(tmp_path / "run")))
     assert (summary.ranks, summary.byzantine, summary.missing, summary.rounds, summary.reached) == (4, 1, 0, 10, 10)
     assert (summary.algorithm, summary.screen) == ("diffusion:step_size=0.5", "nnm:f=1+trimmed-mean:b=1")
     assert (summary.attack, summary.metric) == ("sign-flip:scale=3.0", "test_error")
@@ -61,16 +61,16 @@ def test_every_number_of_a_run_is_computed_from_its_files(tmp_path: Path) -> Non
     assert series.loss == pytest.approx((1.8, 0.8, 0.6))
     assert isnan(series.disagreement[0])
     assert series.disagreement[1:] == pytest.approx((1.0, sqrt(50 / 6)))
-    plain = json.loads(json.dumps(summary.plain(), allow_nan=False))
+    plain = json.loads(json.dumps(summary.to_dict(), allow_nan=False))
     assert set(plain) == {field.name for field in fields(RunReport)}
     assert plain["series"]["disagreement"][0] is None
 
 
 def test_the_files_of_a_byzantine_rank_change_no_result(tmp_path: Path) -> None:
-    before = summarise(read_run(attacked_run(tmp_path / "run"))).plain()
+    before = summarise_run(read_run(attacked_run(tmp_path / "run"))).to_dict()
     events = [start(3, [0, 1, 2]), evaluation(10, 77.0, [1, 1, 1], [0.0] * 3, rejected=5), end(9.0)]
     write_rank(tmp_path / "run", 3, events, [-5.0, 3.0])
-    after = summarise(read_run(tmp_path / "run")).plain()
+    after = summarise_run(read_run(tmp_path / "run")).to_dict()
     assert before["outcomes"].pop()["byzantine"]
     assert after["outcomes"].pop()["byzantine"]
     assert before == after
@@ -95,7 +95,7 @@ def test_a_diverged_rank_is_the_worst(tmp_path: Path) -> None:
     write_rank(folder, 0, [start(0, [1, 2, 3]), evaluation(10, None, [1, 1, 1], [1.0] * 3), end()], [0.0, 0.0])
     (_, summary), _ = compare([read_run(baseline_run(tmp_path / "baseline")), read_run(folder)])
     assert (summary.improved, summary.worsened, summary.worst_rank) == (0, 2, 0)
-    assert (summary.plain()["error"], summary.plain()["worst"]) == (None, None)
+    assert (summary.to_dict()["error"], summary.to_dict()["worst"]) == (None, None)
 
 
 def test_the_baseline_is_the_one_on_the_same_data(tmp_path: Path) -> None:
@@ -116,11 +116,11 @@ def test_the_rows_that_a_screen_holds_out_change_no_test_row_and_cost_a_note(tmp
         runs.append(read_run(tmp_path / str(number)))
     summaries, warnings = compare(runs[:4])
     assert warnings == []
-    assert held_out_note(summaries).startswith("training rows held out: 30 % in run 1 and run 2.")
-    assert held_out_note(summaries[:2]) == ""
+    assert describe_held_out_rows(summaries).startswith("training rows held out: 30 % in run 1 and run 2.")
+    assert describe_held_out_rows(summaries[:2]) == ""
     summaries, (warning,) = compare(runs)
     assert warning.startswith("run 3, run 4, run 5 and baseline differ in test, seed: ")
-    datasets = [plan(load({"data": "synthetic", "held_out": share})).dataset(0) for share in (0.0, 0.3)]
+    datasets = [plan(parse_config({"data": "synthetic", "held_out": share})).dataset(0) for share in (0.0, 0.3)]
     assert len(datasets[0].x) > len(datasets[1].x)
     assert np.array_equal(datasets[0].test_y, datasets[1].test_y)
 
@@ -135,7 +135,7 @@ def test_runs_of_the_same_name_have_the_names_of_their_folders(tmp_path: Path) -
 
 
 def test_a_run_without_messages_has_neither_trust_nor_disagreement(tmp_path: Path) -> None:
-    summary = summarise(read_run(baseline_run(tmp_path / "baseline")))
+    summary = summarise_run(read_run(baseline_run(tmp_path / "baseline")))
     assert (summary.trust_honest, summary.trust_byzantine, summary.disagreement) == (None, None, None)
     assert (summary.bytes_per_rank, summary.bytes_per_link, summary.consensus_error) == (0, 0, 0)
 
@@ -144,7 +144,7 @@ def test_absent_messages_are_in_no_disagreement(tmp_path: Path) -> None:
     folder = attacked_run(tmp_path / "run")
     absent = evaluation(10, 0.1, [0, 1, 1], [1e9, 4.0, 99.0], age=[-1, 0, 0])
     write_rank(folder, 0, [start(0, [1, 2, 3]), absent, end()], [0.0, 0.0])
-    assert summarise(read_run(folder)).disagreement == pytest.approx(sqrt((16 + 9 + 0 + 16 + 0) / 5))
+    assert summarise_run(read_run(folder)).disagreement == pytest.approx(sqrt((16 + 9 + 0 + 16 + 0) / 5))
 
 
 @pytest.mark.parametrize(("metrics", "error"), [({"test_rmse": 3.5, "test_r2": 0.1}, 3.5), ({}, None)])
@@ -153,7 +153,7 @@ def test_the_error_is_the_first_known_metric(tmp_path: Path, metrics: dict[str, 
     event = {**evaluation(1, 0.0, [], [], loss=1.25), **metrics}
     del event["test_error"]
     write_rank(tmp_path, 0, [start(0, []), event])
-    summary = summarise(read_run(tmp_path))
+    summary = summarise_run(read_run(tmp_path))
     assert (summary.metric, summary.error, summary.worst) == (next(iter(metrics), ""), error, error)
     assert summary.loss == 1.25
 
@@ -163,11 +163,11 @@ def test_the_error_is_the_first_known_metric(tmp_path: Path, metrics: dict[str, 
 
 def test_incomplete_lines_are_ignored_with_a_warning(tmp_path: Path) -> None:
     folder = attacked_run(tmp_path / "run")
-    before = summarise(read_run(folder)).plain()
+    before = summarise_run(read_run(folder)).to_dict()
     with (folder / "rank-0000.jsonl").open("ab") as file:
         file.write(b'\xff\xfe\x00\n17\n["event"]\n{"round": 3}\n{"event": "round", "round": 15, "lo')
     run = read_run(folder)
-    assert summarise(run).plain() == before
+    assert summarise_run(run).to_dict() == before
     assert "rank-0000.jsonl, rank 0: 5 incomplete lines" in run.warnings[0]
 
 
@@ -176,7 +176,7 @@ def test_missing_ranks_are_named_and_left_out(tmp_path: Path) -> None:
     (folder / "rank-0002.jsonl").unlink()
     (folder / "rank-0003.jsonl").unlink()
     run = read_run(folder)
-    summary = summarise(run)
+    summary = summarise_run(run)
     assert "no file of ranks 2, 3" in run.warnings[0]
     assert (summary.missing, summary.ranks, summary.byzantine) == (2, 4, 1)  # config.toml names rank 3
     assert summary.error == pytest.approx(0.15)
@@ -196,7 +196,7 @@ def test_an_incomplete_model_is_missing_in_the_consensus_error_only(tmp_path: Pa
     path = folder / "rank-0002.npz"
     path.write_bytes(path.read_bytes()[:100])
     run = read_run(folder)
-    assert summarise(run).consensus_error == pytest.approx(0.5)  # models 0 and 1
+    assert summarise_run(run).consensus_error == pytest.approx(0.5)  # models 0 and 1
     assert any("final model of rank 2" in warning for warning in run.warnings)
 
 
@@ -205,7 +205,7 @@ def test_failed_ranks_are_in_no_mean_and_in_one_warning(tmp_path: Path) -> None:
     failure = {"event": "failed", "error": "Diverged: x"}
     write_rank(folder, 2, [start(2, [0, 1, 3]), evaluation(5, 0.5, [1, 1, 1], [1.0] * 3), failure])
     run = read_run(folder)
-    summary = summarise(run)
+    summary = summarise_run(run)
     assert (summary.reached, summary.error) == (5, pytest.approx((0.1 + 0.2) / 2))
     assert [outcome.dead for outcome in summary.outcomes] == [False, False, True, False]
     assert summary.series.error == pytest.approx((0.9, 0.25, 0.15))
@@ -221,7 +221,7 @@ def test_failed_ranks_are_in_no_mean_and_in_one_warning(tmp_path: Path) -> None:
 def test_a_rank_that_could_not_write_is_named(tmp_path: Path) -> None:
     folder = attacked_run(tmp_path / "run")
     write_rank(folder, 2, [start(2, [0, 1, 3]), evaluation(5, 0.5, [1, 1, 1], [1.0] * 3)])
-    (folder / unwritten_marker(2)).touch()
+    (folder / name_unwritten_marker(2)).touch()
     assert f"{folder}: rank 2 ('p2') could not write its model." in compare([read_run(folder)])[1]
 
 
@@ -239,7 +239,7 @@ def test_without_a_configuration_the_ranks_name_the_byzantine_ones(tmp_path: Pat
     (folder / "config.toml").write_text("name = ")
     run = read_run(folder)
     assert "config.toml is missing or incomplete" in run.warnings[0]
-    assert summarise(run).error == pytest.approx(0.3)
+    assert summarise_run(run).error == pytest.approx(0.3)
     _, warnings = compare([read_run(baseline_run(tmp_path / "baseline")), run])
     assert warnings == list(run.warnings)  # unknown settings are no difference
 
@@ -253,23 +253,23 @@ def test_a_folder_without_a_run_is_an_error(tmp_path: Path) -> None:
 
 def test_traces_checkpoints_and_repeated_evaluations_change_nothing(tmp_path: Path) -> None:
     folder = attacked_run(tmp_path / "run")
-    before = summarise(read_run(folder)).plain()
+    before = summarise_run(read_run(folder)).to_dict()
     (folder / "rank-0009.trace.jsonl").write_text("{}")
     (folder / "rank-0009.ckpt-000005.npz").write_text("")
     lines = (folder / "rank-0000.jsonl").read_text().splitlines()
     (folder / "rank-0000.jsonl").write_text("\n".join([*lines[:3], *lines[2:]]) + "\n")
-    assert summarise(read_run(folder)).plain() == before
+    assert summarise_run(read_run(folder)).to_dict() == before
 
 
 def test_the_files_of_earlier_versions_can_still_be_read() -> None:
     """The run has two honest ranks next to an attacker that sends NaN, which its files call garbage."""
     folder = Path(__file__).parents[1] / "releases" / "earlier_run"
     run = read_run(folder)
-    summary = summarise(run)
+    summary = summarise_run(run)
     assert run.warnings == ()
     assert summary.message_status is not None
     assert summary.message_status.honest == {"kept": 4}
     assert summary.message_status.byzantine == {"rejected: invalid": 4}
     assert summary.rejected == 4
     assert summary.consensus_error is not None
-    assert latest(folder)[0].rejected == 2
+    assert read_rank_states(folder)[0].rejected == 2

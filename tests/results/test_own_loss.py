@@ -46,7 +46,7 @@ ROWS = np.array([[1.0], [3.0]])
 
 def forget():
     """Make this process like a new one, which has not imported the loss."""
-    places._file.cache_clear()
+    places._load_file.cache_clear()
     importlib.invalidate_caches()
     for name in [name for name in sys.modules if "my_squares" in name]:
         del sys.modules[name]

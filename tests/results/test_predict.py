@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl._inputs.text import csv_cell, latex, markdown, tidy
+from dmtl._inputs.text import escape_csv_cell, escape_latex, escape_markdown, normalise_name
 from tests.support.commands import dmtl as command
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -105,23 +105,25 @@ def test_no_control_character_reaches_the_terminal(run):
 
 
 def test_names_are_escaped_for_each_format():
-    assert latex(r"[p$_$q~\ 5%") == r"{[}p\$\_\$q\textasciitilde{}\textbackslash{} 5\%"
-    assert markdown("a|b <i> *x* test_rmse _y") == r"a\|b &lt;i&gt; \*x\* test_rmse \_y"
+    assert escape_latex(r"[p$_$q~\ 5%") == r"{[}p\$\_\$q\textasciitilde{}\textbackslash{} 5\%"
+    assert escape_markdown("a|b <i> *x* test_rmse _y") == r"a\|b &lt;i&gt; \*x\* test_rmse \_y"
     names = ["=A1", "+x", "-1+2", "@a", "-1.5", "-", "a=b"]
-    assert [*map(csv_cell, names)] == ["'=A1", "'+x", "'-1+2", "'@a", "-1.5", "-", "a=b"]
-    assert [tidy(csv_cell(name)) for name in names] == names
+    assert [*map(escape_csv_cell, names)] == ["'=A1", "'+x", "'-1+2", "'@a", "-1.5", "-", "a=b"]
+    assert [normalise_name(escape_csv_cell(name)) for name in names] == names
 
 
 def test_a_name_is_drawn_with_a_font_that_has_it_or_as_a_number():
     pytest.importorskip("matplotlib", reason="figures are drawn by the optional package matplotlib")
-    from dmtl.results.report.figures import new_figure, png
-    from dmtl.results.report.lettering import literal
+    from dmtl.results.report.figures import make_empty_figure, render_png
+    from dmtl.results.report.lettering import escape_label
 
-    figure = new_figure(2, 2)
-    figure.add_subplot().set_xticks([0, 1], [literal("\u306e", 3), literal("p$_$q")])  # matplotlib's STIX has the first
-    assert png(figure)  # a missing glyph would be a warning, and so an error
+    figure = make_empty_figure(2, 2)
+    figure.add_subplot().set_xticks(
+        [0, 1], [escape_label("\u306e", 3), escape_label("p$_$q")]
+    )  # matplotlib's STIX has the first
+    assert render_png(figure)  # a missing glyph would be a warning, and so an error
     assert figure.axes[0].get_xticklabels()[0].get_text() == "\u306e"
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        assert literal("\U000e0fff", 3) == "3"
+        assert escape_label("\U000e0fff", 3) == "3"
     assert "no installed font" in str(caught[0].message)

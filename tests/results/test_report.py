@@ -16,7 +16,7 @@ import pytest
 
 from dmtl.cli import report as command
 from dmtl.results.report import page as pages
-from dmtl.results.report.formatting import number, quartiles, short
+from dmtl.results.report.formatting import abbreviate_spec, compute_error_quartiles, format_number
 from tests.support.commands import Done, dmtl
 from tests.support.runs import summary_of, unpacked
 
@@ -192,29 +192,29 @@ def test_tables_load_no_large_package_and_figures_no_pyplot(runs: tuple[str, str
 
 @pytest.mark.parametrize("ranks", [1, 30])
 def test_diverged_runs_and_missing_values_can_be_drawn(ranks: int) -> None:
-    from dmtl.results.report.figures import curves, errors, png
+    from dmtl.results.report.figures import plot_errors, plot_learning_curves, render_png
 
     whole = summary_of([0.5] * ranks, "baseline")
     diverged = summary_of([1e200] * ranks, "diverged", "baseline")
     unknown = summary_of([None] * ranks, "unknown")
-    for figure in (errors([whole, diverged, unknown]), curves([whole, diverged, unknown])):
-        assert len(png(figure)) > 4000
+    for figure in (plot_errors([whole, diverged, unknown]), plot_learning_curves([whole, diverged, unknown])):
+        assert len(render_png(figure)) > 4000
 
 
 def test_the_axis_of_errors_is_logarithmic_if_one_is_far_above_the_median() -> None:
-    from dmtl.results.report.figures import errors, metric_text
+    from dmtl.results.report.figures import name_metric_for_axis, plot_errors
 
     for highest, scale in ((10.0, "linear"), (100.0, "log")):
-        (axes,) = errors([summary_of([0.5, 0.5, highest])]).axes
+        (axes,) = plot_errors([summary_of([0.5, 0.5, highest])]).axes
         assert axes.get_yscale() == scale
         assert axes.get_ylabel().startswith("test RMSE")
-    assert metric_text("") == "test error"
+    assert name_metric_for_axis("") == "test error"
 
 
 def test_numbers_quartiles_and_names_are_short() -> None:
     texts = {None: "-", 0.0: "0", 0.12345: "0.123", 1.0: "1.00", 12.34: "12.3", 123456.0: "1e+05", 1e-9: "1e-09"}
-    assert [number(value) for value in texts] == list(texts.values())
-    assert (number(0.5, sign=True), number(-0.5, sign=True)) == ("+0.500", "-0.500")
-    assert quartiles(summary_of([float(value) for value in range(101)])) == [0, 25, 50, 75, 100]
-    assert quartiles(summary_of([None, None])) == [None] * 5
-    assert (short("nnm:f=1+trimmed-mean:b=0"), short("")) == ("nnm+trimmed-mean", "-")
+    assert [format_number(value) for value in texts] == list(texts.values())
+    assert (format_number(0.5, sign=True), format_number(-0.5, sign=True)) == ("+0.500", "-0.500")
+    assert compute_error_quartiles(summary_of([float(value) for value in range(101)])) == [0, 25, 50, 75, 100]
+    assert compute_error_quartiles(summary_of([None, None])) == [None] * 5
+    assert (abbreviate_spec("nnm:f=1+trimmed-mean:b=0"), abbreviate_spec("")) == ("nnm+trimmed-mean", "-")

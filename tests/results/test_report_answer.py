@@ -9,7 +9,7 @@ from math import nan
 import pytest
 
 from dmtl.cli.report import print_report
-from dmtl.results.report.answer import answers
+from dmtl.results.report.answer import describe_findings
 from dmtl.results.report.formatting import MANY_RUNS
 from dmtl.results.report.summary import Outcome
 from tests.support.commands import dmtl
@@ -34,18 +34,20 @@ def compared(*gains, **fields):
     ],
 )
 def test_ranks_that_gain_are_counted_and_a_few_that_lose_are_named(gains, text):
-    assert answers([LOCAL, compared(*gains)]) == [f"run: {text}."]
+    assert describe_findings([LOCAL, compared(*gains)]) == [f"run: {text}."]
 
 
 def test_a_task_whose_name_is_a_number_does_not_read_as_a_count():
     run = compared(-1)
     run = replace(run, outcomes=(replace(run.outcomes[0], label="10"),))
-    assert answers([LOCAL, run])[0].endswith("but not task 10.")
+    assert describe_findings([LOCAL, run])[0].endswith("but not task 10.")
 
 
 def test_many_runs_get_one_sentence():
     many = [LOCAL, compared(-1), *[compared(1)] * MANY_RUNS]
-    assert answers(many) == [f"{MANY_RUNS} of {MANY_RUNS + 1} runs have a lower mean error than their local baseline."]
+    assert describe_findings(many) == [
+        f"{MANY_RUNS} of {MANY_RUNS + 1} runs have a lower mean error than their local baseline."
+    ]
 
 
 def test_the_advice_on_the_baseline_works_when_followed_and_gains_then_count_against_that_run(tmp_path, monkeypatch):

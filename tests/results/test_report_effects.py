@@ -12,9 +12,9 @@ from dmtl.core.errors import ResultsError
 from dmtl.results._model.flagged import describe_flagged
 from dmtl.results._model.summary import Between, Certified, FitSummary, PopulationEffect, TaskSummary
 from dmtl.results.report._forest import forest_plot
-from dmtl.results.report._score_figures import gain_plot
-from dmtl.results.report.answer import answers
-from dmtl.results.report.formatting import number
+from dmtl.results.report._score_figures import plot_gains
+from dmtl.results.report.answer import describe_findings
+from dmtl.results.report.formatting import format_number
 from dmtl.results.report.summary import Classes, Outcome, judge_gain
 from tests.support.commands import dmtl
 from tests.support.runs import summary_of
@@ -100,7 +100,7 @@ def test_flagged_tasks_are_grouped_by_reason_and_many_do_not_hide_a_rare_one():
 
 
 def test_gains_are_sorted_and_those_of_diverged_tasks_left_out():
-    (axes,) = gain_plot([("a", -1.0), ("b", float("nan")), ("c", 2.0)], "RMSE").axes
+    (axes,) = plot_gains([("a", -1.0), ("b", float("nan")), ("c", 2.0)], "RMSE").axes
     assert [label.get_text() for label in axes.get_xticklabels()] == ["c", "a"]
     assert [bar.get_height() for bar in axes.patches] == [2, -1]
 
@@ -110,7 +110,7 @@ def test_a_higher_error_rate_is_no_loss_where_the_log_loss_fell():
     outcome = Outcome(0, "north", False, 0.3, 0.5, -0.1, log_loss=0.5, log_loss_gain=0.2)
     classes = Classes(0.5, 0.2, 1, 0, None, None, ())
     run = replace(summary_of([0.3], "run", "alone"), outcomes=(outcome,), improved=0, worsened=1, classes=classes)
-    assert answers([run]) == [
+    assert describe_findings([run]) == [
         "run: in log loss, 1 of 1 rank gains over alone; the error rate is lower for 0 and higher for 1."
     ]
 
@@ -162,7 +162,7 @@ def test_counts_are_judged_by_their_deviance(tmp_path, monkeypatch):
     done = dmtl("run", "--data", "rows.npz", "--task", "poisson", "--algorithm", "local", "--out", "run")
     (run,) = json.loads(dmtl("report", "run", "--json").stdout)["runs"]
     assert run["metric"] == "test_deviance"
-    assert f"mean test deviance of 3 ranks, each alone: {number(run['error'])}" in done.stderr
+    assert f"mean test deviance of 3 ranks, each alone: {format_number(run['error'])}" in done.stderr
 
 
 def test_a_page_on_classes_has_their_scores_and_no_trust_without_a_screen(tmp_path, monkeypatch):

@@ -14,13 +14,13 @@ import pytest
 import tomli_w
 from scipy.optimize import linprog, minimize
 
-from dmtl.cli.start import start
-from dmtl.experiment.config import load
+from dmtl.cli.start import start_run
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.results.report.hindsight import hindsight, minimum_loss, rows_of
-from dmtl.results.report.metrics import compare, summarise
+from dmtl.results.report.hindsight import compute_hindsight_losses, compute_minimum_loss, count_stream_rows
+from dmtl.results.report.metrics import compare_runs, summarise_run
 from dmtl.results.report.reader import read_run
-from dmtl.results.report.stream import online
+from dmtl.results.report.stream import summarise_stream
 from dmtl.results.report.summary import Online, Spread
 from tests.support.commands import dmtl
 from tests.support.runs import attacked_run, end, evaluation, neighbours, summary_of, unpacked, write_rank
@@ -38,7 +38,7 @@ TASKS = {
 
 
 def run(folder: Path, **settings: Any) -> Path:
-    assert start(lambda: {**BASE, **settings, "out": str(folder)}, quiet=True) == 0
+    assert start_run(lambda: {**BASE, **settings, "out": str(folder)}, quiet=True) == 0
     return folder
 
 
@@ -67,20 +67,20 @@ def minimum(task: str, x: np.ndarray, y: np.ndarray) -> float:
 @pytest.mark.parametrize("name", TASKS)
 def test_regret_compares_with_the_best_fixed_models(name: str, tmp_path: Path) -> None:
     stored = read_run(run(tmp_path / "run", **TASKS[name]))
-    planned, task = plan(load({**BASE, **TASKS[name]})), "hinge" if name == "many" else name
+    planned, task = plan(parse_config({**BASE, **TASKS[name]})), "hinge" if name == "many" else name
     parts = [planned.node(rank).task.parts.train for rank in range(4)]
     shown = [(x[:24].astype(float), y[:24]) for x, y in parts]
-    best = hindsight(stored, rows_of(stored.honest))
+    best = compute_hindsight_losses(stored, count_stream_rows(stored.honest))
     assert best.unknown == ""
     local = sum(minimum(task, x, y) for x, y in shown)
     common = minimum(task, *(np.concatenate(rows) for rows in zip(*shown, strict=True)))
     assert best.local == pytest.approx(local, abs=0.1 if task == "hinge" else 1e-2)
     assert best.common == pytest.approx(common, abs=0.1 if task == "hinge" else 1e-3)
     assert local < common
-    stream = summarise(stored).online
+    stream = summarise_run(stored).online
     assert stream is not None
     assert stream.rows == sum(len(y) for _, y in shown)
-    total = sum(rank.last("online_loss") or nan for rank in stored.honest)
+    total = sum(rank.get_last("online_loss") or nan for rank in stored.honest)
     assert stream.loss == pytest.approx(total)
     assert stream.regret == pytest.approx(total - best.common)  # type: ignore[operator]
     assert stream.regret_local == pytest.approx(total - best.local)  # type: ignore[operator]
@@ -89,13 +89,13 @@ def test_regret_compares_with_the_best_fixed_models(name: str, tmp_path: Path) -
 def test_the_minimum_on_separable_classes_is_almost_0() -> None:
     for task in ("hinge", "logistic", "softmax"):
         data = {"data": "synthetic:rows=40,features=3,classes=2,noise=0", "task": f"{task}:l2=0"}
-        planned = plan(load({**data, "algorithm": "dmtc", "ranks": 1}))
-        assert 0 <= minimum_loss(planned.node(0).task) < 0.1
+        planned = plan(parse_config({**data, "algorithm": "dmtc", "ranks": 1}))
+        assert 0 <= compute_minimum_loss(planned.node(0).task) < 0.1
 
 
 def test_errors_are_means_over_honest_ranks_by_round(tmp_path: Path) -> None:
     folder = attacked_run(tmp_path / "run")
-    assert summarise(read_run(folder)).online is None  # a run without a stream
+    assert summarise_run(read_run(folder)).online is None  # a run without a stream
     for rank in range(4):
         values = [(0, 0, None, None), (5, 10, 0.4 - 0.1 * rank, 0.5), (10, 20, 0.3 + 0.1 * rank, 0.1 * rank)]
         events = [
@@ -103,7 +103,7 @@ def test_errors_are_means_over_honest_ranks_by_round(tmp_path: Path) -> None:
             for round, rows, error, recent in values
         ]
         write_rank(folder, rank, [first_event(rank, neighbours(rank)), *events, end()])
-    stream = online(read_run(folder))
+    stream = summarise_stream(read_run(folder))
     assert stream is not None
     assert (stream.rows, stream.worst, stream.worst_rank) == (60, 0.5, 2)
     assert (stream.error, stream.recent) == (pytest.approx(0.4), pytest.approx(0.1))
@@ -131,7 +131,7 @@ def test_without_the_data_only_the_regret_is_unknown(change: Any, reason: str, t
         config.unlink()
     else:
         config.write_text(tomli_w.dumps({**tomllib.loads(config.read_text()), **change}))
-    (summary,), warnings = compare([read_run(folder)])
+    (summary,), warnings = compare_runs([read_run(folder)])
     assert summary.online is not None
     assert summary.online.regret is None
     assert summary.online.error is not None
@@ -140,7 +140,7 @@ def test_without_the_data_only_the_regret_is_unknown(change: Any, reason: str, t
 
 def test_the_regret_of_other_tasks_is_unknown(tmp_path: Path) -> None:
     stored = read_run(run(tmp_path / "run", data="localisation:rows=40", task="bearing", standardise=False))
-    assert "'bearing'" in hindsight(stored, rows_of(stored.honest)).unknown
+    assert "'bearing'" in compute_hindsight_losses(stored, count_stream_rows(stored.honest)).unknown
 
 
 def test_any_number_in_the_files_gives_a_valid_report(tmp_path: Path) -> None:
@@ -150,9 +150,9 @@ def test_any_number_in_the_files_gives_a_valid_report(tmp_path: Path) -> None:
         for key in ("online_rows", "online_error"):
             changed = [{**event, key: value} if event["event"] == "round" else event for event in events]
             file.write_text("".join(json.dumps(event) + "\n" for event in changed))
-            (summary,), _ = compare([read_run(tmp_path / "run")])
+            (summary,), _ = compare_runs([read_run(tmp_path / "run")])
             assert summary.online is not None
-            json.dumps(summary.plain(), allow_nan=False)
+            json.dumps(summary.to_dict(), allow_nan=False)
 
 
 # tables and figures
@@ -183,21 +183,21 @@ def test_tables_json_and_page_have_the_results_of_the_stream(attacked: Path, tmp
 def test_a_rank_without_new_rows_judges_no_message_and_its_last_trust_counts(attacked: Path) -> None:
     stored = read_run(attacked)
     for rank in stored.honest:
-        rounds, trust, last = rank.table["round"], rank.table["trust"], int(rank.last("online_rows") or 0)
+        rounds, trust, last = rank.table["round"], rank.table["trust"], int(rank.get_last("online_rows") or 0)
         assert last < 25
         assert np.isnan(trust[rounds > last]).all()
         assert np.isfinite(trust[rounds <= last]).all()
         assert not any(status for round, status in zip(rounds, rank.status, strict=True) if round > last)
         assert rank.trust.tolist() == trust[rounds <= last][-1].tolist()
-    assert summarise(stored).trust_byzantine is not None
+    assert summarise_run(stored).trust_byzantine is not None
 
 
 def test_the_figure_has_the_mean_and_the_range_of_the_ranks(attacked: Path) -> None:
     pytest.importorskip("matplotlib")
-    from dmtl.results.report.figures import png, streams
+    from dmtl.results.report.figures import plot_stream_errors, render_png
 
-    summary = summarise(read_run(attacked))
-    figure = streams([summary])
+    summary = summarise_run(read_run(attacked))
+    figure = plot_stream_errors([summary])
     assert figure is not None
     assert summary.online is not None
     for axes, spread in zip(figure.axes, (summary.online.cumulative, summary.online.windowed), strict=True):
@@ -205,13 +205,13 @@ def test_the_figure_has_the_mean_and_the_range_of_the_ranks(attacked: Path) -> N
         assert tuple(line.get_ydata()) == spread.mean
         corners = axes.collections[0].get_paths()[0].vertices[:, 1]
         assert (corners.min(), corners.max()) == (min(spread.low), max(spread.high))
-    assert streams([summary_of([0.5])]) is None
+    assert plot_stream_errors([summary_of([0.5])]) is None
     extreme = []
     for name, values in {"diverged": (1e300, 1.0), "empty": (), "zero": (0.0,)}.items():
         spread = Spread(tuple(range(len(values))), values, values, values)
         stream = Online(3, nan, None, None, inf, None, None, None, "", spread, spread)
         extreme.append(replace(summary_of([0.5], name), online=stream))
     for runs in (extreme, extreme[1:2]):
-        figure = streams(runs)
+        figure = plot_stream_errors(runs)
         assert figure is not None
-        assert len(png(figure)) > 4000
+        assert len(render_png(figure)) > 4000

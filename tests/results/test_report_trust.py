@@ -11,13 +11,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from dmtl.results.report.grid import NO_ATTACK, Grid, grid
-from dmtl.results.report.message_status import status_shares
-from dmtl.results.report.metrics import summarise
+from dmtl.results.report.grid import NO_ATTACK, Grid, build_grid
+from dmtl.results.report.message_status import list_status_shares
+from dmtl.results.report.metrics import summarise_run
 from dmtl.results.report.reader import read_run
 from dmtl.results.report.summary import RunReport, StatusCounts
-from dmtl.results.report.trust_history import MOST_ROWS, LinkHistory, histories
-from dmtl.results.report.trust_matrices import order_ranks, trust_at, trust_matrices
+from dmtl.results.report.trust_history import MAX_ROWS, LinkHistory, collect_trust_histories
+from dmtl.results.report.trust_matrices import order_ranks, plot_trust_matrices, select_trust_matrices
 from tests.support.commands import dmtl
 from tests.support.runs import (
     ATTACK,
@@ -47,7 +47,7 @@ def report(*arguments: str) -> str:
 
 
 def test_messages_are_counted_by_status_and_kind_of_sender(tmp_path: Path) -> None:
-    summary = summarise(read_run(judged_run(tmp_path / "run")))
+    summary = summarise_run(read_run(judged_run(tmp_path / "run")))
     counts = summary.message_status
     assert counts is not None
     few = ("clipped: far", "rejected: useless", "rejected: absent", "rejected")
@@ -56,7 +56,7 @@ def test_messages_are_counted_by_status_and_kind_of_sender(tmp_path: Path) -> No
     assert counts.byzantine == {"rejected: far": 2, **dict.fromkeys(few, 1)}
     assert counts.false_rejections == pytest.approx(2 / 11)  # of the messages received
     assert counts.false_acceptances == pytest.approx(2 / 5)
-    honest, byzantine = status_shares([summary])
+    honest, byzantine = list_status_shares([summary])
     assert (honest.received, honest.absent, byzantine.received, byzantine.absent) == (11, 1, 5, 1)
     assert (honest.wrong, byzantine.wrong) == (pytest.approx(2 / 11), pytest.approx(2 / 5))
     assert honest.kept + honest.clipped + honest.rejected == pytest.approx(1)
@@ -67,13 +67,13 @@ def test_messages_are_counted_by_status_and_kind_of_sender(tmp_path: Path) -> No
 
 def test_only_honest_ranks_that_receive_messages_count(tmp_path: Path) -> None:
     folder = judged_run(tmp_path / "run")
-    before = summarise(read_run(folder)).message_status
+    before = summarise_run(read_run(folder)).message_status
     write_rank(folder, 3, [start(3, [0, 1, 2]), evaluation(10, 0.0, [0, 0, 0], [7.0] * 3, status=["rejected"] * 3)])
-    assert summarise(read_run(folder)).message_status == before
+    assert summarise_run(read_run(folder)).message_status == before
     baseline = baseline_run(tmp_path / "baseline")
     first = start(0, [1, 2, 3], byzantine=False, message=[0, 2])
     write_rank(baseline, 0, [first, evaluation(10, 0.4, [1, 1, 1], [], status=["rejected: absent"] * 3)])
-    assert summarise(read_run(baseline)).message_status is None
+    assert summarise_run(read_run(baseline)).message_status is None
 
 
 def test_a_status_that_does_not_fit_the_neighbours_is_ignored(tmp_path: Path) -> None:
@@ -88,11 +88,11 @@ def test_a_status_that_does_not_fit_the_neighbours_is_ignored(tmp_path: Path) ->
 
 def test_a_run_that_kept_all_messages_has_no_row_without_byzantine_ranks() -> None:
     plain = replace(summary_of([0.1]), message_status=StatusCounts({"kept": 9}, {}, 0.0, None))
-    assert status_shares([plain, summary_of([0.1])]) == []
+    assert list_status_shares([plain, summary_of([0.1])]) == []
     attacked = replace(plain, message_status=StatusCounts({"kept": 9}, {"kept": 3}, 0.0, 1.0))
-    assert [row.wrong for row in status_shares([attacked])] == [0.0, 1.0]
+    assert [row.wrong for row in list_status_shares([attacked])] == [0.0, 1.0]
     silent = replace(plain, message_status=StatusCounts({"kept": 9}, {"rejected: absent": 3}, 0.0, None))
-    assert [(row.received, row.absent) for row in status_shares([silent])] == [(9, 0), (0, 3)]
+    assert [(row.received, row.absent) for row in list_status_shares([silent])] == [(9, 0), (0, 3)]
 
 
 # trust over time
@@ -100,14 +100,14 @@ def test_a_run_that_kept_all_messages_has_no_row_without_byzantine_ranks() -> No
 
 def test_histories_have_a_row_per_link_to_an_honest_receiver(tmp_path: Path) -> None:
     folder = judged_run(tmp_path / "run")
-    rounds, honest, byzantine = histories(read_run(folder))
+    rounds, honest, byzantine = collect_trust_histories(read_run(folder))
     assert rounds == [5, 10]
     assert honest.links == [(1, 0), (2, 0), (0, 1), (2, 1), (0, 2), (1, 2)]
     assert byzantine.links == [(3, 0), (3, 1), (3, 2)]
     np.testing.assert_array_equal(honest.trust, [[1, 0.25], [1, 0.75]] * 3)
     np.testing.assert_array_equal(byzantine.trust, [[0.5, 0.25]] * 3)
     write_rank(folder, 1, [start(1, [0, 2, 3]), evaluation(7, 0.1, [1, 0, 0.5], [1.0] * 3), end()])
-    rounds, honest, _ = histories(read_run(folder))
+    rounds, honest, _ = collect_trust_histories(read_run(folder))
     assert rounds == [5, 7, 10]
     np.testing.assert_array_equal(honest.trust[honest.links.index((0, 1))], [nan, 1.0, nan])
     np.testing.assert_array_equal(honest.trust[honest.links.index((1, 0))], [1.0, nan, 0.25])
@@ -116,34 +116,34 @@ def test_histories_have_a_row_per_link_to_an_honest_receiver(tmp_path: Path) -> 
 def test_many_links_are_group_links_by_mean_trust() -> None:
     from dmtl.results.report.trust_history import _group_links
 
-    trust = np.repeat(np.linspace(0, 1, 5 * MOST_ROWS)[:, None], 3, axis=1)
+    trust = np.repeat(np.linspace(0, 1, 5 * MAX_ROWS)[:, None], 3, axis=1)
     shuffled = np.random.default_rng(0).permutation(trust)
     shuffled[:, 1] = nan
     shown = _group_links(shuffled)
-    assert shown.shape == (MOST_ROWS, 3)
-    np.testing.assert_allclose(shown[:, 0], trust[:, 0].reshape(MOST_ROWS, 5).mean(axis=1))
+    assert shown.shape == (MAX_ROWS, 3)
+    np.testing.assert_allclose(shown[:, 0], trust[:, 0].reshape(MAX_ROWS, 5).mean(axis=1))
     assert np.isnan(shown[:, 1]).all()
 
 
 def test_histories_of_any_number_of_links_and_rounds_can_be_drawn(tmp_path: Path) -> None:
-    from dmtl.results.report.figures import new_figure, png
-    from dmtl.results.report.trust_history import _draw_panel, trust_history
+    from dmtl.results.report.figures import make_empty_figure, render_png
+    from dmtl.results.report.trust_history import _draw_panel, plot_trust_history
 
-    figure = trust_history(read_run(judged_run(tmp_path / "run")), "$run$")
+    figure = plot_trust_history(read_run(judged_run(tmp_path / "run")), "$run$")
     assert figure is not None
-    assert len(png(figure)) > 8000
+    assert len(render_png(figure)) > 8000
     assert len(figure.axes) == 3  # honest, Byzantine, colours
-    assert trust_history(read_run(baseline_run(tmp_path / "baseline")), "baseline") is None
-    for links, rounds in ((1, [3]), (50, [1, 2]), (MOST_ROWS + 1, [1, 2, 50])):
-        axes = new_figure(4, 4).add_subplot()
+    assert plot_trust_history(read_run(baseline_run(tmp_path / "baseline")), "baseline") is None
+    for links, rounds in ((1, [3]), (50, [1, 2]), (MAX_ROWS + 1, [1, 2, 50])):
+        axes = make_empty_figure(4, 4).add_subplot()
         _draw_panel(axes, rounds, LinkHistory([(0, 1)] * links, np.full((links, len(rounds)), 0.5)), "honest")
         drawn = axes.collections[0].get_array()
         assert drawn is not None
-        assert drawn.shape == (min(links, MOST_ROWS), len(rounds))
+        assert drawn.shape == (min(links, MAX_ROWS), len(rounds))
 
 
 def test_matrices_have_the_trust_of_receivers_in_senders_at_up_to_five_rounds(tmp_path: Path) -> None:
-    rounds, trust = trust_at(read_run(judged_run(tmp_path / "run")))
+    rounds, trust = select_trust_matrices(read_run(judged_run(tmp_path / "run")))
     assert rounds == [5, 10]  # no message is judged before the first round
     for receiver in range(3):
         assert trust[0, receiver, neighbours(receiver)].tolist() == [1, 1, 0.5]
@@ -155,7 +155,7 @@ def test_matrices_have_the_trust_of_receivers_in_senders_at_up_to_five_rounds(tm
     for rank in range(4):
         events = [evaluation(round, 0.1, [1 / round] * 3, [1.0] * 3) for round in range(1, 30)]
         write_rank(folder, rank, [start(rank, neighbours(rank), byzantine=False), *events])
-    rounds, trust = trust_at(read_run(folder))
+    rounds, trust = select_trust_matrices(read_run(folder))
     assert rounds == [1, 8, 15, 22, 29]
     assert trust[:, 0, 1] == pytest.approx([1 / round for round in rounds])
 
@@ -184,10 +184,10 @@ def test_related_tasks_are_side_by_side_and_byzantine_ranks_last(tmp_path: Path)
 
 def test_matrices_are_drawn_for_up_to_60_ranks_that_judge_messages(tmp_path: Path) -> None:
     run = labelled_run(tmp_path / "run", ["a", "b"])
-    assert trust_matrices(replace(run, config={}), "few $1^$") is not None
-    assert trust_matrices(replace(run, size=61), "many") is None
+    assert plot_trust_matrices(replace(run, config={}), "few $1^$") is not None
+    assert plot_trust_matrices(replace(run, size=61), "many") is None
     without = tuple(replace(rank, communicates=False) for rank in run.ranks)
-    assert trust_matrices(replace(run, ranks=without), "without messages") is None
+    assert plot_trust_matrices(replace(run, ranks=without), "without messages") is None
 
 
 # screens and attacks
@@ -211,7 +211,7 @@ def several() -> list[RunReport]:
 
 
 def test_runs_make_a_table_of_screens_and_attacks() -> None:
-    table = grid(several())
+    table = build_grid(several())
     assert table == Grid(
         metric="test_rmse",
         rows=("average", "median", "cs-plus"),
@@ -224,10 +224,10 @@ def test_runs_make_a_table_of_screens_and_attacks() -> None:
 
 
 def test_a_cell_is_the_mean_of_its_runs_and_null_if_one_diverged() -> None:
-    table = grid([*several(), outcome("median", "", 0.35), outcome("average", "", nan)])
+    table = build_grid([*several(), outcome("median", "", 0.35), outcome("average", "", nan)])
     assert table is not None
     assert (table.errors[1][0], table.runs[1][0]) == (pytest.approx(0.3), 2)
-    plain = json.loads(json.dumps(table.plain(), allow_nan=False))
+    plain = json.loads(json.dumps(table.to_dict(), allow_nan=False))
     assert plain["errors"][0][0] is plain["cost_without_attack"][1] is None
 
 
@@ -238,7 +238,7 @@ def test_names_have_settings_methods_and_numbers_where_these_differ() -> None:
         outcome("median", "alie:z=1", 0.1, algorithm="laplacian"),
         outcome("median", "nan", 0.1, byzantine=3),
     ]
-    table = grid(runs)
+    table = build_grid(runs)
     assert table is not None
     assert table.rows == ("diffusion, cs-plus:b=1", "diffusion, cs-plus:b=2", "laplacian, median", "diffusion, median")
     assert table.columns == ("2 alie:z=1", "2 alie:z=2", "3 nan")
@@ -247,19 +247,19 @@ def test_names_have_settings_methods_and_numbers_where_these_differ() -> None:
 def test_a_table_needs_two_runs_with_a_common_screen_or_attack() -> None:
     baseline = outcome("average", "", 0.4, algorithm="local")
     for runs in ([], [baseline] * 2, [baseline, outcome("average", "", 0.1), outcome("median", "alie", 0.1)]):
-        assert grid(runs) is None
-    assert grid([outcome("average", "", 0.1), outcome("average", "", 0.2)]) is None  # the same experiment twice
-    assert grid([outcome("average", "alie", 0.1), outcome("median", "alie", 0.1)]) is not None
+        assert build_grid(runs) is None
+    assert build_grid([outcome("average", "", 0.1), outcome("average", "", 0.2)]) is None  # the same experiment twice
+    assert build_grid([outcome("average", "alie", 0.1), outcome("median", "alie", 0.1)]) is not None
 
 
 @pytest.mark.parametrize(("with_baseline", "error"), [(True, nan), (False, 1e30)])
 def test_a_heat_map_writes_each_error_into_its_cell(with_baseline: bool, error: float) -> None:
-    from dmtl.results.report.figures import png
-    from dmtl.results.report.heat_map import heat_map
+    from dmtl.results.report.figures import render_png
+    from dmtl.results.report.heat_map import plot_heat_map
 
-    table = grid([*several(), outcome("trimmed-mean", "alie:z=1.5", error)])
+    table = build_grid([*several(), outcome("trimmed-mean", "alie:z=1.5", error)])
     assert table is not None
-    figure = heat_map(table if with_baseline else replace(table, baseline=(None, None)))
+    figure = plot_heat_map(table if with_baseline else replace(table, baseline=(None, None)))
     texts = [text.get_text() for text in figure.axes[0].texts]
     assert texts[:2] == ["0.200", "0.900"]
     assert len(texts) == 6 + 2 * with_baseline
@@ -267,15 +267,15 @@ def test_a_heat_map_writes_each_error_into_its_cell(with_baseline: bool, error: 
     names = [label.get_text() for label in figure.axes[0].get_yticklabels()]
     assert (names[-1] == "local baseline") is with_baseline
     assert len(figure.axes[0].lines) == with_baseline  # above the baseline
-    assert len(png(figure)) > 8000
+    assert len(render_png(figure)) > 8000
 
 
 def test_errors_below_the_baseline_are_blue_and_errors_above_it_red() -> None:
-    from dmtl.results.report.heat_map import heat_map
+    from dmtl.results.report.heat_map import plot_heat_map
 
-    table = grid(several())
+    table = build_grid(several())
     assert table is not None
-    (image,) = heat_map(table).axes[0].images
+    (image,) = plot_heat_map(table).axes[0].images
     colours = image.cmap(image.norm(image.get_array()))
     red, blue = colours[..., 0], colours[..., 2]
     assert (blue > red)[:3, 0].all()

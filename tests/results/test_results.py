@@ -12,8 +12,8 @@ import sys
 import numpy as np
 import pytest
 
-from dmtl.formats.host_files import HostFiles, host, members
-from dmtl.results.files import list_ranks, read_events
+from dmtl.formats.host_files import HostFiles, find_run_members, get_host_prefix
+from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.folder import EventLog
 from tests.support.commands import dmtl
 
@@ -31,9 +31,9 @@ def test_a_run_writes_configuration_graph_events_and_final_states(tmp_path):
     (folder,) = (tmp_path / "runs").iterdir()
     assert folder.name.startswith("first-")
     assert len(folder.name) == len("first-") + 8
-    files = {f"{host()}.1.{kind}" for kind in ("jsonl", "tar")}
+    files = {f"{get_host_prefix()}.1.{kind}" for kind in ("jsonl", "tar")}
     assert {path.name for path in folder.iterdir()} == {".start-0001", "config.toml", "graph.json"} | files
-    (start, *rounds, end), invalid = read_events(list_ranks(folder)[2])
+    (start, *rounds, end), invalid = read_events(read_rank_logs(folder)[2])
     assert (start["event"], start["versions"]["numpy"], end["event"], invalid) == ("start", np.__version__, "end", 0)
     first, last = rounds[0], rounds[-1]
     assert (first["round"], first["rejected"], first["status"], first["distance"]) == (0, 0, [], [])
@@ -45,7 +45,7 @@ def test_a_run_writes_configuration_graph_events_and_final_states(tmp_path):
 def test_bytes_are_those_of_the_links_that_were_active(tmp_path):
     """Each rank has seven links, and sends on two of them in a round."""
     assert dmtl(*SMALL, "--ranks", "8", "--topology", "epidemic:s=2", "--rounds", "30", "--out", "run")[0] == 0
-    for log in list_ranks(tmp_path / "run").values():
+    for log in read_rank_logs(tmp_path / "run").values():
         assert read_events(log)[0][-2]["bytes"] == 30 * 2 * 4 * 8
 
 
@@ -60,9 +60,11 @@ def test_existing_results_are_kept_unless_the_user_overwrites_them(tmp_path):
     assert "here has results already" in again.stderr
     assert {path.name: path.read_bytes() for path in folder.iterdir()} == before
     assert dmtl(*SMALL, *flags, "3", "--seed", "1", "--overwrite").code == 0
-    assert [path.name for path in folder.glob("*.jsonl")] == [f"{host()}.2.jsonl"]
-    assert list(list_ranks(folder)) == [0, 1, 2]
-    assert list(members(folder)) == [f"rank-000{rank}.{kind}" for rank in range(3) for kind in ("npz", "safetensors")]
+    assert [path.name for path in folder.glob("*.jsonl")] == [f"{get_host_prefix()}.2.jsonl"]
+    assert list(read_rank_logs(folder)) == [0, 1, 2]
+    assert list(find_run_members(folder)) == [
+        f"rank-000{rank}.{kind}" for rank in range(3) for kind in ("npz", "safetensors")
+    ]
     assert (folder / "notes.txt").read_text() == "mine"
 
 
@@ -88,7 +90,7 @@ def test_a_full_disk_ends_the_run_and_complete_events_remain(tmp_path):
     assert done.returncode == 5, done.stderr
     assert "cannot write to out: " in done.stderr
     for rank in range(8):
-        events, invalid = read_events(list_ranks(tmp_path / "out")[rank])
+        events, invalid = read_events(read_rank_logs(tmp_path / "out")[rank])
         assert invalid <= 1
         rounds = [event["round"] for event in events if event["event"] == "round"]
         assert rounds == list(range(len(rounds)))
@@ -107,17 +109,17 @@ def test_a_rank_that_is_killed_while_it_writes_costs_the_others_nothing(tmp_path
     files = HostFiles(tmp_path, 1)
     files.log(5, {"event": "start"})
     files.add("rank-0005.npz", b"5" * 700)
-    line, state = ((tmp_path / f"{host()}.1.{kind}").read_bytes() for kind in ("jsonl", "tar"))
+    line, state = ((tmp_path / f"{get_host_prefix()}.1.{kind}").read_bytes() for kind in ("jsonl", "tar"))
     for number, cut in enumerate((1, 20, len(line) - 1, 300, 512, 900, len(state) - 1)):
         for kind, content in (("jsonl", line), ("tar", state)):
-            with (tmp_path / f"{host()}.1.{kind}").open("ab") as file:
+            with (tmp_path / f"{get_host_prefix()}.1.{kind}").open("ab") as file:
                 file.write(content.replace(b"5", b"6")[:cut])
         files.log(number, {"event": "end"})
         files.add(f"rank-{number:04d}.npz", bytes([number]) * 700)
-        stored = members(tmp_path)
+        stored = find_run_members(tmp_path)
         for rank in range(number + 1):
             assert stored[f"rank-{rank:04d}.npz"].read() == bytes([rank]) * 700
-            assert read_events(list_ranks(tmp_path)[rank])[0][-1]["event"] == "end"
+            assert read_events(read_rank_logs(tmp_path)[rank])[0][-1]["event"] == "end"
 
 
 def test_single_ranks_can_be_unpacked(tmp_path):

@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 
 from dmtl import load
-from dmtl.cli.watch import latest
+from dmtl.cli.watch import read_rank_states
 from dmtl.formats import host_files
 from dmtl.formats._run_files import choose_files
 from dmtl.formats.host_files import HostFiles, Stamp
@@ -38,7 +38,7 @@ def on(request, tmp_path, monkeypatch):
         now = 1.8e9 + 60 * next(minutes)
         monkeypatch.setattr(host_files, "time", lambda: now)
         for module in (host_files, run_files):
-            monkeypatch.setattr(module, "host", lambda: host)
+            monkeypatch.setattr(module, "get_host_prefix", lambda: host)
         done = dmtl(*arguments)
         assert done.code == code, done.stderr
         return done
@@ -85,7 +85,7 @@ def test_the_later_of_two_jobs_is_read_alone(on, flags):
         predictions = load(folder).predict(ROWS, load(folder).tasks[0])
     assert predictions == load("second").predict(ROWS, load(folder).tasks[0])
     assert "another run" in " ".join(load(folder).summary().notes)
-    assert [state[:6] for state in latest(folder)] == [state[:6] for state in latest("second")]
+    assert [state[:6] for state in read_rank_states(folder)] == [state[:6] for state in read_rank_states("second")]
 
 
 def test_the_run_is_that_of_the_configuration_whatever_its_age_and_number(on):
@@ -119,7 +119,7 @@ def test_a_mixed_folder_resumes_its_own_run(on):
     on("carl", *resume)
     on("carl", *RUN, "--ranks", "4", "--rounds", "8", "--out", "calm")
     check_equal(Path("all"), Path("calm"), 4)
-    assert {state.round for state in latest("all")} == {8}
+    assert {state.round for state in read_rank_states("all")} == {8}
 
 
 @pytest.mark.parametrize("has_hidden_files", [True, False])
@@ -136,7 +136,7 @@ def test_results_from_before_a_resume_are_left_out(on, has_hidden_files):
     with pytest.warns(UserWarning, match="ranks 2, 3 in run are from before the run last resumed"):
         assert part.predict(ROWS, part.tasks[0]) == whole.predict(ROWS, part.tasks[0])
     assert [(rank.rank, rank.round) for rank in read_run("run").ranks] == [(0, 8), (1, 8)]
-    assert [state.state for state in latest("run")] == ["ended", "ended", "waiting", "waiting"]
+    assert [state.state for state in read_rank_states("run")] == ["ended", "ended", "waiting", "waiting"]
     assert set(part.history["task"]) == set(part.tasks)
 
 
@@ -153,7 +153,7 @@ def test_the_earlier_models_serve_with_a_warning_until_a_resumed_run_has_finishe
 def test_starts_without_numbers_are_told_apart_by_round_and_time(tmp_path, monkeypatch):
     starts = {0: [(0, None), (100, 4), (200, 9)], 1: [(1, None), (101, 4)], 2: [(0, None), (99, 4), (198, 8)]}
     for rank, own in starts.items():
-        monkeypatch.setattr(host_files, "host", lambda rank=rank: f"host{rank}")
+        monkeypatch.setattr(host_files, "get_host_prefix", lambda rank=rank: f"host{rank}")
         files = HostFiles(tmp_path, 1)
         for time, resumed in own:
             monkeypatch.setattr(host_files, "time", lambda time=time: time)

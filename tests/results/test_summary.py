@@ -9,9 +9,9 @@ from safetensors.numpy import save
 import dmtl
 from dmtl.algorithms._mixed_model import session
 from dmtl.core._inference import Flag, Inference
-from dmtl.experiment._stored_inference import OwnPosterior, compress_own, own_arrays, read_own
-from dmtl.experiment.config import load
-from dmtl.experiment.saved_models import read_models, unpacked_model
+from dmtl.experiment._stored_inference import OwnPosterior, compress_posterior, pack_posterior, read_posterior
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.saved_models import read_models, unpack_model
 from dmtl.results._model.model_file import pack_predictors
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -48,9 +48,9 @@ def model_files(frame, tmp_path, **changes):
     """Return the file of each site, with an inference that is computed here from the standardised rows."""
     frame.to_csv(tmp_path / "t.csv", index=False)
     data = f"{tmp_path / 't.csv'},task=site,target=dose,categories=onehot"
-    plan = dmtl.plan(load({"data": data, "test": 0.0, "algorithm": "local", "standardise": "common"}))
+    plan = dmtl.plan(parse_config({"data": data, "test": 0.0, "algorithm": "local", "standardise": "common"}))
     nodes = [plan.node(rank) for rank in range(SITES)]
-    rows = [node.task._observations() for node in nodes]
+    rows = [node.task._get_observations() for node in nodes]
     between, noise = (np.array([BETWEEN_SD, NOISE_SD]) / plan.units(0)[1]) ** 2
     effects, covariance = least_squares([own.x for own in rows], [own.y for own in rows], between, noise, 1e-7)
     size = len(effects)
@@ -65,7 +65,7 @@ def model_files(frame, tmp_path, **changes):
 
 
 def trained(files):
-    models = [unpacked_model(content, "a file") for content in files]
+    models = [unpack_model(content, "a file") for content in files]
     return dmtl.Trained.in_memory({model.facts.label: model for model in models}, [])
 
 
@@ -104,7 +104,7 @@ def test_one_site_alone_names_the_tasks_that_do_not_fit(frame, tmp_path):
 
 
 def test_a_large_run_stores_the_population_with_one_rank_only(frame, tmp_path, monkeypatch):
-    monkeypatch.setattr(session, "POPULATION_BYTES", 1000)
+    monkeypatch.setattr(session, "MAX_POPULATION_BYTES", 1000)
     dmtl.fit(frame, "dose", "site", folds=0, out=tmp_path)
     models = read_models(tmp_path).values()
     assert [model.population is not None for model in models] == [True] + [False] * 5
@@ -114,10 +114,10 @@ def test_a_large_run_stores_the_population_with_one_rank_only(frame, tmp_path, m
 def test_the_covariance_of_a_large_model_is_stored_in_a_quarter_of_its_bytes():
     rng = np.random.default_rng(0)
     root = rng.normal(size=(100, 60)) * np.geomspace(1e-4, 1e4, 100)[:, None]
-    arrays = own_arrays(compress_own(OwnPosterior(root @ root.T, 1.0, 5.0)))
+    arrays = pack_posterior(compress_posterior(OwnPosterior(root @ root.T, 1.0, 5.0)))
     assert sum(array.nbytes for array in arrays.values()) < 0.26 * 8 * 100**2
     rows = rng.normal(size=(20, 100))
-    variances = np.vecdot(rows @ read_own(arrays, 100).covariance, rows)
+    variances = np.vecdot(rows @ read_posterior(arrays, 100).covariance, rows)
     np.testing.assert_allclose(variances, np.square(rows @ root).sum(axis=1), rtol=1e-5)
 
 
@@ -134,4 +134,4 @@ def test_a_damaged_inference_gets_one_sentence(damage, frame, tmp_path):
     content = model_files(frame, tmp_path)[0]
     header = msgspec.json.decode(content[8 : 8 + int.from_bytes(content[:8], "little")])
     with pytest.raises(dmtl.ResultsError, match="holds no model of dmtl, or a damaged one: its "):
-        unpacked_model(save(load_arrays(content) | damage, header["__metadata__"]), "the file")
+        unpack_model(save(load_arrays(content) | damage, header["__metadata__"]), "the file")

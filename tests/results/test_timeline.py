@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dmtl.results.timeline import waiting
+from dmtl.results.timeline import describe_time_shares
 
 
 @pytest.mark.parametrize(
@@ -21,4 +21,4 @@ def test_a_rank_is_named_only_if_the_others_wait_long_and_much_longer_than_it(tm
     for rank, wait in enumerate(waits):
         timing = {"event": "timeline", "sums": {"learn": 10 - wait, "wait": wait}, "spans": []}
         (tmp_path / f"rank-{rank:04}.jsonl").write_text(json.dumps(timing) + "\n", "utf-8")
-    assert waiting(tmp_path) == sentence
+    assert describe_time_shares(tmp_path) == sentence

@@ -7,7 +7,7 @@ import pytest
 
 import dmtl
 from dmtl.core.errors import ConfigError, ResultsError
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.files import read_events, read_rank_logs
 from tests.support.commands import dmtl as command
 from tests.support.runs import unpacked
 
@@ -52,7 +52,7 @@ def test_predictions_equal_the_evaluation_of_the_run_after_its_data_are_gone(cla
     tested = frame[frame["test"] == 1]
     for rank, task in enumerate(run.tasks):
         own = tested[tested["site"] == task]
-        events, _ = read_events(list_ranks(out)[rank])
+        events, _ = read_events(read_rank_logs(out)[rank])
         last = [event for event in events if event["event"] == "round"][-1]
         predicted = run.predict(own, task)
         if classes:

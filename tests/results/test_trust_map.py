@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from dmtl.results.report.reader import read_run
-from dmtl.results.report.trust_map import compute_relative_use, trust_colours, trust_map
+from dmtl.results.report.trust_map import compute_relative_use, make_trust_colour_map, plot_trust_map
 from tests.support.commands import dmtl
 
 pytest.importorskip("matplotlib")
@@ -28,10 +28,10 @@ def test_under_a_median_honest_links_are_dark_and_those_of_an_attacker_pale(tmp_
     data = ["--data", "digits", "--partition", "iid", "--ranks", "7", "--topology", "complete"]
     assert dmtl("run", *data, *ATTACK, "--out", str(tmp_path / "run")).code == 0
     run = read_run(str(tmp_path / "run"))
-    scale = trust_colours()(np.linspace(0, 1, 256))[:, :3]
+    scale = make_trust_colour_map()(np.linspace(0, 1, 256))[:, :3]
     links = [(source, rank.rank) for rank in run.ranks for source in rank.sources]
     shades = {True: [], False: []}
-    for (source, target), arrow in zip(links, trust_map(run, "").axes[0].patches, strict=True):
+    for (source, target), arrow in zip(links, plot_trust_map(run, "").axes[0].patches, strict=True):
         if target not in run.byzantine:
             shades[source in run.byzantine].append(np.abs(scale - arrow.get_edgecolor()[:3]).sum(axis=1).argmin() / 255)
     assert np.mean(shades[False]) - np.mean(shades[True]) > 0.4
@@ -53,7 +53,7 @@ def cities(tmp_path_factory):
 
 
 def test_long_names_cover_neither_nodes_nor_each_other(cities):
-    figure = trust_map(read_run(str(cities)), "")
+    figure = plot_trust_map(read_run(str(cities)), "")
     figure.draw_without_rendering()
     axes = figure.axes[0]
     names = [text.get_window_extent() for text in axes.texts]

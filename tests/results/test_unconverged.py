@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from dmtl import simulate
-from dmtl.experiment.termination import FIXED, find_trend, measure_change
+from dmtl.experiment.termination import MIN_FIXED_ROUNDS, find_trend, measure_change
 from dmtl.results.report.reader import read_run
 from tests.algorithms.test_default_steps import least_squares
 from tests.support.commands import dmtl
@@ -29,7 +29,7 @@ def test_the_command_warns(tmp_path, monkeypatch):
 def test_simulate_takes_the_rounds_that_are_needed_or_warns():
     tasks, graph = [least_squares([[1.0, 0], [0, 0.05]], [1.0, 1.0])] * 4, nx.complete_graph(4)
     long = simulate(graph, tasks, "diffusion", byzantine={1: "silent"})
-    assert long.history["round"][-1] > FIXED
+    assert long.history["round"][-1] > MIN_FIXED_ROUNDS
     assert abs(long.models[0, 1] - 20) < 0.1
     assert not long.warnings
     (warning,) = simulate(graph, tasks, "diffusion", link="drop=0.1").warnings

@@ -11,9 +11,9 @@ from dmtl import Attack
 from dmtl.algorithms import Diffusion
 from dmtl.core.node import Node
 from dmtl.experiment._batching import collect_fallbacks
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support.commands import dmtl as command
@@ -49,12 +49,15 @@ JOBS = {
     "gradient-tracking": {**MINI_BATCHES, "algorithm": "gradient-tracking"},
     "time-varying": {"time_varying": "matching", "algorithm": "diffusion"},
     "validation": {**EVERYTHING, "screen": "gate-cap-anchor:warm_up=1", "topology": "torus"},
-    **{name: {**attacked_by("ipm"), "algorithm": "diffusion", "compressor": name} for name in names("compressor")},
+    **{
+        name: {**attacked_by("ipm"), "algorithm": "diffusion", "compressor": name}
+        for name in list_component_names("compressor")
+    },
 }
 
 
 def make_nodes(settings):
-    planned = plan(load(BASE | settings))
+    planned = plan(parse_config(BASE | settings))
     return planned.nodes(range(planned.topology.size))
 
 
@@ -67,9 +70,9 @@ def test_a_benchmark_never_falls_back(job):
     assert sum(len(batch.nodes) * batch.rounds for batch in batches) == 5 * RANKS
 
 
-@pytest.mark.parametrize("name", names("attack"))
+@pytest.mark.parametrize("name", list_component_names("attack"))
 def test_attackers_step_in_a_batch_whatever_their_attack(name):
-    byzantine = [{"ranks": [*range(0, 20, 2), 1], "attack": {**find("attack", name).example, "name": name}}]
+    byzantine = [{"ranks": [*range(0, 20, 2), 1], "attack": {**find_component("attack", name).example, "name": name}}]
     batches = compare(make_nodes({"ranks": 20, "topology": "ring", "screen": "median", "byzantine": byzantine}), 3)
     assert sorted((len(batch.nodes), batch.rounds) for batch in batches) == [(9, 3), (11, 3)]
 
@@ -97,7 +100,7 @@ def test_tasks_with_unequal_rows_draw_mini_batches_together():
 def test_newtons_method_solves_the_proximal_maps_together(settings, classes, rows):
     tasks = linear_tasks(10, settings, lambda rank: rows, classes)
     with collect_fallbacks() as fallbacks:
-        compare(network(lattice(10), find("algorithm", "pdmm")(rho=0.01), tasks), 3)
+        compare(network(lattice(10), find_component("algorithm", "pdmm")(rho=0.01), tasks), 3)
     assert not fallbacks
 
 

@@ -14,22 +14,22 @@ import pytest
 
 from dmtl.core.errors import TransportError
 from dmtl.core.mailbox import Mailbox
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.network.topology import Topology
 from dmtl.runtime.links import _cipher
-from dmtl.runtime.links._cipher import Cipher, encrypted_length
+from dmtl.runtime.links._cipher import Cipher, compute_encrypted_length
 from dmtl.runtime.links._connector import Connector
-from dmtl.runtime.links.arrivals import Arrivals, reach
+from dmtl.runtime.links.arrivals import Arrivals, connect_to_neighbour
 from dmtl.runtime.links.contacts import AddressBook, listen
 from dmtl.runtime.links.edges import Edges
 from dmtl.runtime.links.link import FORGED, Link
-from dmtl.runtime.tcp.meeting import find_running, meet
+from dmtl.runtime.tcp.meeting import connect_all_neighbours, connect_running_neighbours
 
 KEY = b"the key of the edge from 0 to 1."
 MODELS = [model.tobytes() for model in np.random.default_rng(0).standard_normal((3, 40))]
 SIZE = len(MODELS[0])
-FRAME = 1 + encrypted_length(SIZE)
+FRAME = 1 + compute_encrypted_length(SIZE)
 EARLIER = "rank 0 makes no edge to rank 1, which runs dmtl 0.4 or earlier and does not encrypt its messages"
 
 
@@ -48,19 +48,19 @@ class Relay:
         opened.callback(arrivals.close)
         own_listener, own_contact = listen("127.0.0.1")
         with own_listener, ThreadPoolExecutor() as pool:
-            call = pool.submit(reach, own_contact, KEY, 1, 0, "same", 30.0)
+            call = pool.submit(connect_to_neighbour, own_contact, KEY, 1, 0, "same", 30.0)
             self.to_caller = opened.enter_context(own_listener.accept()[0])
             self.to_callee = opened.enter_context(socket.create_connection(("127.0.0.1", contact.port)))
             self.handshake = b""
             while not call.done():
                 self._pass_on()
-                arrivals.proven({1})
+                arrivals.poll_callers({1})
         reached = call.result()
-        reached.ask(0, 0)
-        while not (proven := arrivals.proven({1})):
+        reached.send_offer(0, 0)
+        while not (proven := arrivals.poll_callers({1})):
             self._pass_on()
-        arrivals.welcome(proven[0], 0)
-        while reached.answer() is None:
+        arrivals.accept_offer(proven[0], 0)
+        while reached.read_answer() is None:
             self._pass_on()
         self.caller = Link(opened.enter_context(reached.connection), SIZE)
         self.callee = Link(opened.enter_context(proven[0].connection), SIZE)
@@ -134,7 +134,7 @@ def test_payloads_of_several_records_arrive_while_the_keys_are_renewed(monkeypat
     for _ in range(4):
         encrypted = bytearray()
         sender.encrypt(0, MODELS[0][:length], encrypted)
-        assert len(encrypted) == encrypted_length(length)
+        assert len(encrypted) == compute_encrypted_length(length)
         assert receiver.decrypt(0, memoryview(encrypted)) == MODELS[0][:length]
         with_first_key = stuck.decrypt(0, memoryview(encrypted))
     assert with_first_key is None
@@ -170,11 +170,13 @@ def test_a_rank_that_reaches_a_neighbour_of_release_0_4_ends_with_one_sentence(o
     monkeypatch.setattr("dmtl.runtime.tcp.meeting.HEAD_START", 0.0)
     listener, contact = listen("127.0.0.1")
     connector = connector_of_rank_0(opened, {1: [contact]})
-    node = plan(load({"ranks": 2})).node(0)
+    node = plan(parse_config({"ranks": 2})).node(0)
     with listener, ThreadPoolExecutor() as pool:
         sent_later = pool.submit(answer_as_release_0_4)
         with pytest.raises(TransportError, match=EARLIER):
-            meet(node, connector, 0) if entry == "start" else find_running(tmp_path, node, connector)
+            connect_all_neighbours(node, connector, 0) if entry == "start" else connect_running_neighbours(
+                tmp_path, node, connector
+            )
         assert sent_later.result() == b""
 
 
@@ -187,7 +189,7 @@ def test_a_running_rank_that_release_0_4_calls_says_so_once_and_a_stranger_canno
         with socket.create_connection(("127.0.0.1", connector.arrivals.port), 30) as caller:
             caller.sendall(hello + mac(key, "hello", hello))
             while not select.select([caller], [], [], 0.001)[0]:
-                edges.admit([1], 0, False)
+                edges.admit_neighbours([1], 0, False)
             assert caller.recv(1) == b""
         assert caplog.text.count(EARLIER) == warnings
     assert not edges.links

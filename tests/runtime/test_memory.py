@@ -13,13 +13,13 @@ pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only 
 SCRIPT = """
 import sys
 import numpy as np
-from dmtl.runtime.memory import keep_pages
+from dmtl.runtime.memory import keep_freed_memory
 
 def resident():
     fields = open("/proc/self/status").read().split()
     return int(fields[fields.index("VmRSS:") + 1]) / 1024
 
-assert keep_pages(*map(int, sys.argv[1:]))
+assert keep_freed_memory(*map(int, sys.argv[1:]))
 before = resident()
 rows = [np.ones(1 << 20) for _ in range(8)]  # 64 MiB
 del rows

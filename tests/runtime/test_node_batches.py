@@ -16,10 +16,10 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.pdmm import PDMM
 from dmtl.core._batched.values import Batched, BatchError
 from dmtl.core.errors import ConfigError, DivergedError
-from dmtl.experiment.config import load, to_toml
+from dmtl.experiment.config import parse_config, to_toml
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make, parse
-from dmtl.results.files import list_ranks, read_events
+from dmtl.experiment.specs import make_from_spec, parse_spec
+from dmtl.results.files import read_events, read_rank_logs
 from dmtl.runtime import _node_batches as node_batches
 from dmtl.runtime import _similar_nodes as similar_nodes
 from dmtl.runtime import simulated
@@ -39,7 +39,7 @@ def single_nodes():
 @pytest.mark.parametrize("attack", ["sign-flip", "nan", "silent", "alie", "two-faced"])
 @pytest.mark.parametrize(("method", "screen"), [(Diffusion(0.1), None), (Diffusion(0.1), Median()), (PDMM(), None)])
 def test_a_batch_goes_on_with_byzantine_ranks(attack, method, screen):
-    byzantine = dict.fromkeys((3, 4, 17), make("attack", parse(attack, "attack")))
+    byzantine = dict.fromkeys((3, 4, 17), make_from_spec("attack", parse_spec(attack, "attack")))
     (batch,) = compare(network(lattice(30), method, TASKS, screen, byzantine), 5)
     assert (len(batch.nodes), batch.rounds) == (27, 5), batch.failure
 
@@ -116,7 +116,7 @@ def test_a_batch_with_other_bits_is_given_up_before_they_count():
     states = [node.start() for node in nodes]
     local = simulated.LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
     for _ in range(6):
-        states = local.play(states)
+        states = local.run_round(states)
     with single_nodes():
         expected = simulated.run_nodes(nodes, 6)
     assert "other bits" in str(local.batches[0].failure)
@@ -133,13 +133,13 @@ def test_a_batch_with_other_bits_is_given_up_before_they_count():
 )
 def test_batches_in_several_processes_write_the_files_of_single_nodes(settings, tmp_path):
     def events(folder):
-        logged = [event for log in list_ranks(folder).values() for event in read_events(log)[0]]
+        logged = [event for log in read_rank_logs(folder).values() for event in read_events(log)[0]]
         return [{**event, "seconds": 0, "time": 0} for event in logged if event["event"] == "round"]
 
     given = {"data": "synthetic:rows=12,features=3", "ranks": 22, "topology": "ring", "rounds": 6, **settings}
-    (tmp_path / "run.toml").write_text(to_toml(load(given)))
+    (tmp_path / "run.toml").write_text(to_toml(parse_config(given)))
     run = ("run", "-q", "--config", str(tmp_path / "run.toml"), "--out")
-    with patch("dmtl.runtime.local.forked.processes_for", lambda _: 2):
+    with patch("dmtl.runtime.local.forked.choose_process_count", lambda _: 2):
         assert command(*run, str(tmp_path / "batches")).code == 0
     with single_nodes():
         assert command(*run, str(tmp_path / "single")).code == 0
@@ -159,7 +159,7 @@ def test_batches_in_several_processes_write_the_files_of_single_nodes(settings, 
     ids=str,
 )
 def test_settings_are_tried_in_batches_with_the_bits_of_single_nodes(settings, batched):
-    planned = plan(load({"data": "synthetic:features=4,rows=16", "ranks": 9, "tune": "auto", **settings}))
+    planned = plan(parse_config({"data": "synthetic:features=4,rows=16", "ranks": 9, "tune": "auto", **settings}))
     (batch,) = compare([planned.node(rank) for rank in range(9)], 250)
     assert batch.rounds >= max(250 * batched, 1), batch.failure
 
@@ -167,7 +167,7 @@ def test_settings_are_tried_in_batches_with_the_bits_of_single_nodes(settings, b
 def test_the_switch_turns_all_batching_off_and_changes_no_bit(monkeypatch):
     def train():
         planned = plan(
-            load({"data": "synthetic:features=4,rows=16", "ranks": 70, "algorithm": "laplacian", "rounds": 4})
+            parse_config({"data": "synthetic:features=4,rows=16", "ranks": 70, "algorithm": "laplacian", "rounds": 4})
         )
         nodes = planned.nodes(range(70))
         return [state.x.tobytes() for state in simulated.run_nodes(nodes, 4, states=node_batches.start_nodes(nodes))]
@@ -219,7 +219,7 @@ def test_the_log_says_why_nodes_are_in_no_batch_and_why_tasks_compute_alone(capl
     tasks = linear_tasks(62, rows=lambda rank: 3 if rank == 5 else 9)
     with caplog.at_level(logging.INFO, "dmtl.batching"):
         simulated.run_nodes(
-            network(lattice(62), Diffusion(0.1), tasks, None, {3: make("attack", {"name": "sign-flip"})}), 2
+            network(lattice(62), Diffusion(0.1), tasks, None, {3: make_from_spec("attack", {"name": "sign-flip"})}), 2
         )
     assert "the rounds of 1 of 62 nodes: fewer than 8 nodes have the same method, task and attack" in caplog.text
     assert ".grad of 1 of 61 tasks: the nodes take different branches" in caplog.text
@@ -238,8 +238,8 @@ def test_the_start_is_evaluated_in_batches_which_the_rounds_take_over():
     nodes = network(lattice(70), Diffusion(0.1), linear_tasks(70))
     states, alone = node_batches.start_nodes(nodes), [node.start() for node in nodes]
     assert [*map(bits, states)] == [*map(bits, alone)]
-    losses = node_batches.of_all(lambda node, state: node.task.loss(state.model.psi), nodes, states)
+    losses = node_batches.map_nodes(lambda node, state: node.task.loss(state.model.psi), nodes, states)
     assert losses == [node.task.loss(state.model.psi) for node, state in zip(nodes, alone, strict=True)]
     rounds = simulated.LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
-    assert [*map(bits, rounds.play(states))] == [*map(bits, simulated.run_nodes(nodes, 1, states=alone))]
+    assert [*map(bits, rounds.run_round(states))] == [*map(bits, simulated.run_nodes(nodes, 1, states=alone))]
     assert rounds.batches[0].node is states.batched[0].batch.node

@@ -52,7 +52,7 @@ class Stream:
         out[...] = self.read_so_far
         return True
 
-    def failure(self) -> str:
+    def describe_failure(self) -> str:
         return "died"
 
 
@@ -63,7 +63,7 @@ def test_messages_arrive_after_their_delay_unless_a_newer_one_overtakes_them_or_
     for _ in range(15):
         out = np.zeros(1)
         seen.append(int(out[0]) if source.read(out) else 0)
-        assert source.failure() == ("" if source._in_flight else "died")
+        assert source.describe_failure() == ("" if source._in_flight else "died")
         clock.now += 1
     # 3 overtakes 1; 5, the last, is never lost and overtakes 4.
     assert seen == [0, 0, 0, 3, 5, *[0] * 10]

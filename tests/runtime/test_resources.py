@@ -10,12 +10,12 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from dmtl.cli.study import free_cores
+from dmtl.cli.study import count_workers
 from dmtl.core.errors import TransportError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.runtime import _resources
-from dmtl.runtime.groups import places_of
+from dmtl.runtime.groups import place_ranks
 from dmtl.runtime.local import forked
 from dmtl.runtime.mpi.local_job import share_cores
 from dmtl.runtime.mpi.world import _relocate_segments
@@ -31,8 +31,8 @@ def groups(monkeypatch, tmp_path):
     sysconf = os.sysconf
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(256)), raising=False)
     monkeypatch.setattr(os, "sysconf", lambda name: 2**28 if name == "SC_PHYS_PAGES" else sysconf(name))
-    monkeypatch.setattr(_resources, "_GROUPS", tmp_path)
-    monkeypatch.setattr(_resources, "_MEMBERSHIP", tmp_path / "membership")
+    monkeypatch.setattr(_resources, "_CGROUP_ROOT", tmp_path)
+    monkeypatch.setattr(_resources, "_CGROUP_MEMBERSHIP_FILE", tmp_path / "membership")
     monkeypatch.setenv("OPENBLAS_NUM_THREADS", "1")
     for name in [name for name in os.environ if name.startswith("SLURM_")]:
         monkeypatch.delenv(name)
@@ -75,7 +75,7 @@ def test_processes_stay_within_open_files_and_the_limits_of_control_groups(group
 
 def test_threads_of_all_processes_fit_on_the_cores(groups, monkeypatch):
     monkeypatch.setenv("OPENBLAS_NUM_THREADS", "64")
-    assert forked.processes_for(plan(load({"data": DATA, "ranks": 256}))) == 4
+    assert forked.choose_process_count(plan(parse_config({"data": DATA, "ranks": 256}))) == 4
     for name in ("OMP_NUM_THREADS", "DMTL_THREADS"):
         monkeypatch.delenv(name, raising=False)
     assert share_cores(32) == {"OMP_NUM_THREADS": "8"}
@@ -85,9 +85,9 @@ def test_threads_of_all_processes_fit_on_the_cores(groups, monkeypatch):
 
 def test_a_study_has_no_more_workers_than_fit_into_memory(groups, monkeypatch):
     monkeypatch.setattr("dmtl.cli.study.measure_resident_memory", lambda: 2**30)
-    assert free_cores() == 256
+    assert count_workers() == 256
     (groups / "memory.max").write_text(str(2**33))
-    assert free_cores() == 8
+    assert count_workers() == 8
 
 
 @pytest.mark.parametrize(
@@ -103,16 +103,16 @@ def test_a_study_has_no_more_workers_than_fit_into_memory(groups, monkeypatch):
 def test_a_study_keeps_to_the_cores_that_slurm_has_granted_without_an_affinity(groups, monkeypatch, variables, workers):
     for name, value in variables.items():
         monkeypatch.setenv(f"SLURM_{name}", value)
-    assert free_cores() == workers
+    assert count_workers() == workers
 
 
 def test_sockets_and_mappings_do_not_grow_with_the_pairs_of_processes():
-    places = places_of(plan(load({"data": DATA, "ranks": 40, "topology": "complete"})), 40)
+    places = place_ranks(plan(parse_config({"data": DATA, "ranks": 40, "topology": "complete"})), 40)
     shared = forked.Fork(places, 40, (1, 3), np.dtype(float))
     for ends in shared.sockets.values():
         for end in ends:
             end.close()
-    assert (len(shared.sockets), len({id(room.base) for room in shared.rooms.values()})) == (39, 1)
+    assert (len(shared.sockets), len({id(room.base) for room in shared.buffers.values()})) == (39, 1)
     assert forked._find_hubs(6, [(4, 2), (5, 1), (0, 4)]) == [0, 1, 0, 3, 0, 1]
 
 
@@ -122,7 +122,7 @@ def test_a_limit_on_processes_is_explained(monkeypatch):
 
     monkeypatch.setattr(os, "fork", refuse)
     with pytest.raises(TransportError, match="only 1 of the simulation's 3 processes"):
-        forked.fork(3, print)
+        forked.run_in_processes(3, print)
 
 
 @pytest.mark.parametrize(("megabytes", "ranks", "moves"), [(4, 2, True), (64, 2, False), (64, 256, True)])

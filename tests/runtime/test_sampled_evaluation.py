@@ -11,7 +11,7 @@ import pytest
 
 import dmtl
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.results.report.metrics import compare
+from dmtl.results.report.metrics import compare_runs
 from dmtl.results.report.reader import read_run
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
@@ -73,8 +73,10 @@ def test_samples_estimate_the_curve_and_leave_the_results(settings):
 
 def test_a_default_run_has_eleven_points_for_a_fifth_of_its_work(monkeypatch):
     evaluated = []
-    outputs = TorchModel.outputs
-    monkeypatch.setattr(TorchModel, "outputs", lambda self, w, x: evaluated.append(len(x)) or outputs(self, w, x))
+    outputs = TorchModel.compute_outputs
+    monkeypatch.setattr(
+        TorchModel, "compute_outputs", lambda self, w, x: evaluated.append(len(x)) or outputs(self, w, x)
+    )
     assert run(task="cnn", rounds=0).history["round"].tolist() == list(range(0, 301, 30))
     assert sum(evaluated) <= (sum(evaluated) + 2 * 3 * 300 * 64) / 5
 
@@ -84,9 +86,9 @@ def test_an_unfinished_run_says_that_its_error_is_sampled_and_resumes_with_the_s
     with Runner(plan, files=RunFiles(plan), progress=False) as runner:
         runner.open()
         runner.advance(50)
-    assert "scored on samples" in " ".join(compare([read_run("run")])[1])
+    assert "scored on samples" in " ".join(compare_runs([read_run("run")])[1])
     call("run --resume run")
-    (summary,), warnings = compare([read_run("run")])
+    (summary,), warnings = compare_runs([read_run("run")])
     assert "scored on samples" not in " ".join(warnings)
     assert summary.series.sampled_rows[-2:] == (200, 0)
     assert summary.series.error == pytest.approx(run(task="mlp:batch=64").history["test_error"].mean(axis=1))
@@ -97,7 +99,7 @@ def test_a_run_that_halts_at_a_death_scores_its_final_models_on_all_rows():
     with Runner(plan, history=True, progress=False) as runner:
         runner.open()
         runner.advance(45)
-        runner._deaths.stops = "rank 2 went missing in round 45"
+        runner._deaths.halt_reason = "rank 2 went missing in round 45"
         outcome = runner.finish()
     shorter = run(task="mlp:batch=64", rounds=45)
     assert (outcome.reason, outcome.history["round"][-1]) == ("death", 45)

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.runtime.mpi.framing import Frame
-from dmtl.runtime.mpi.seqlock import TRIES, Reader, Writer, segment_size
+from dmtl.runtime.mpi.seqlock import TRIES, Reader, Writer, compute_segment_size
 
 SHAPE = (2, 3)
 
@@ -24,7 +24,7 @@ def no_fence() -> None:
 
 def pair(rows=1, dtype=np.float64, row=0, writing=no_fence, reading=no_fence):
     """A writer and a reader of the same segment; ``writing`` and ``reading`` are called at their barriers."""
-    segment = np.zeros(segment_size(rows, SHAPE, dtype), np.uint8)
+    segment = np.zeros(compute_segment_size(rows, SHAPE, dtype), np.uint8)
     return Writer(segment, rows, SHAPE, dtype, writing), Reader(segment, row, SHAPE, dtype, reading)
 
 
@@ -41,7 +41,7 @@ def test_a_reader_gets_the_newest_message_once(dtype):
         writer.send(message(value, dtype))
     assert reader.read(out)
     assert (out == 3).all()
-    assert reader.seen == 3
+    assert reader.last_counter == 3
     assert not reader.read(out)
 
 
@@ -85,7 +85,7 @@ def test_a_copy_during_which_its_slot_was_rewritten_is_made_again(sent):
     assert reader.read(out)
     # One message went to the other slot; two went over the slot that was being copied.
     assert (out == (1 if sent == 1 else 1 + sent)).all()
-    assert reader.seen == out[0, 0]
+    assert reader.last_counter == out[0, 0]
 
 
 def test_a_copy_is_rejected_if_its_slot_is_being_rewritten_at_its_end():
@@ -127,9 +127,9 @@ def test_counters_never_decrease_and_only_the_newest_message_is_read(steps):
             sent += 1
             writer.send(message(sent))
         else:
-            before = reader.seen
+            before = reader.last_counter
             assert reader.read(out) == (sent > before)
-            assert reader.seen == sent
+            assert reader.last_counter == sent
             assert (out == sent).all()
 
 
@@ -139,7 +139,7 @@ def test_a_writer_that_finishes_repeats_its_last_message_or_silence():
     writer.finish()
     assert reader.read(out)
     assert reader.finished
-    assert out[-1, -1].tobytes() == silence(np.float64).tobytes()
+    assert out[-1, -1].tobytes() == make_silence_marker(np.float64).tobytes()
     writer, reader = pair()
     writer.send(message(5))
     assert reader.read(out)
@@ -156,17 +156,17 @@ def test_a_writer_that_finishes_repeats_its_last_message_or_silence():
 def test_a_reader_notices_that_the_writers_process_was_killed(monkeypatch, has_handles):
     if not has_handles:
         monkeypatch.delattr(os, "pidfd_open", raising=False)
-    segment = np.zeros(segment_size(1, SHAPE, np.float64), np.uint8)
+    segment = np.zeros(compute_segment_size(1, SHAPE, np.float64), np.uint8)
     Writer(segment, 1, SHAPE, np.float64, no_fence)
     process = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     segment[:64].view(np.int64)[4] = process.pid
     reader = Reader(segment, 0, SHAPE, np.float64, no_fence)
-    assert not reader.failure()
+    assert not reader.describe_failure()
     process.kill()
     os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)  # It remains as a zombie.
-    assert reader.failure() == "died"
+    assert reader.describe_failure() == "died"
     process.communicate(timeout=60)
-    assert reader.failure() == "died"
+    assert reader.describe_failure() == "died"
 
 
 @given(st.integers(0, 10**6), st.integers(0, 7), st.sampled_from([np.float32, np.float64]))
@@ -175,6 +175,6 @@ def test_a_frame_with_one_wrong_bit_is_rejected(offset, bit, dtype):
     assert frame.count() == 0  # never filled
     frame.payload[:] = np.arange(5)
     frame.seal(3, True)
-    assert (frame.count(), frame.last) == (3, True)
+    assert (frame.count(), frame.is_last) == (3, True)
     frame.buffer.view(np.uint8)[offset % frame.buffer.nbytes] ^= 1 << bit
     assert frame.count() == 0

@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from dmtl.core.loop import Stop
-from dmtl.runtime.signals import StopSignals, next_checkpoint
+from dmtl.runtime.signals import StopSignals, find_next_checkpoint
 
 
 def test_the_first_signal_lowers_the_stop_round_and_a_second_sigint_interrupts():
@@ -42,4 +42,4 @@ def test_a_signal_never_raises_the_stop_round():
     [(0, 5, 12, 5), (5, 5, 12, 10), (7, 5, 12, 10), (10, 5, 12, 12), (4, 0, 12, 12)],
 )
 def test_checkpoints_are_at_multiples_and_at_the_end(done, every, rounds, expected):
-    assert next_checkpoint(done, every, rounds) == expected
+    assert find_next_checkpoint(done, every, rounds) == expected

@@ -49,7 +49,7 @@ def read_influences(folder):
 @pytest.fixture
 def run(monkeypatch):
     def run_in(processes, *options):
-        monkeypatch.setattr("dmtl.runtime.local.forked.processes_for", lambda _: processes)
+        monkeypatch.setattr("dmtl.runtime.local.forked.choose_process_count", lambda _: processes)
         done = dmtl("run", *map(str, options))
         assert done.code == 0, done.stderr
         return done.stderr

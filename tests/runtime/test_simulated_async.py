@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from dmtl.algorithms.coupled.amtl import AMTL
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.core.types import Algorithm, Attack
-from dmtl.runtime.local.simulated_async import _Link, _Message, simulate_async, synchronous_times
+from dmtl.runtime.local.simulated_async import _Link, _Message, compute_synchronous_times, simulate_async
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, Drawn, Quadratic, joint, network, quadratics
 
@@ -184,7 +184,7 @@ def test_synchronous_time_is_the_longest_chain_of_rounds_and_messages(seed, grap
             chains.add_edge((t, r, "done"), (t + 1, r), weight=0.0)
             for target in view.targets:
                 chains.add_edge((t, r, "done"), (t + 1, target), weight=timing.delay(t, r, target))
-    times = synchronous_times(views, 6, timing)
+    times = compute_synchronous_times(views, 6, timing)
     longest: dict[object, float] = {}
     for node in nx.topological_sort(chains):
         before = [longest[earlier] + chains.edges[earlier, node]["weight"] for earlier in chains.predecessors(node)]
@@ -194,7 +194,7 @@ def test_synchronous_time_is_the_longest_chain_of_rounds_and_messages(seed, grap
 
 def test_a_lost_message_makes_the_time_of_synchronous_ranks_infinite():
     lost = By(delay=lambda round, source, target: math.inf if (round, source) == (1, 0) else 0.0)
-    times = synchronous_times([node.view for node in stamps(nx.path_graph(3))], 4, lost)
+    times = compute_synchronous_times([node.view for node in stamps(nx.path_graph(3))], 4, lost)
     assert np.isfinite(times).tolist() == [[True] * 3, [True] * 3, [True, False, True], [False] * 3, [False] * 3]
 
 
@@ -220,7 +220,7 @@ def test_synchronous_ranks_are_as_slow_as_the_slowest_and_asynchronous_ones_as_t
     for factor in (1.0, 10.0):
         timing = By(lambda rank, round, factor=factor: factor if rank == 2 else 1.0)
         nodes = network(GRAPHS["ring"], AMTL(strength, relaxation=1.0), tasks)
-        assert synchronous_times([node.view for node in nodes], rounds, timing)[-1].max() == factor * rounds
+        assert compute_synchronous_times([node.view for node in nodes], rounds, timing)[-1].max() == factor * rounds
         x[:], mean = 0.0, 1 + (factor - 1) / n
         reached.clear()
         simulate_async(nodes, 10**6, timing, record=record, until=1.4 * mean * rounds)

@@ -17,7 +17,7 @@ import pytest
 
 from dmtl.core.channel import Channel
 from dmtl.core.node import Node
-from dmtl.results._sites import find_gaps, site_warnings
+from dmtl.results._sites import find_gaps, list_site_warnings
 from dmtl.runtime.links.contacts import AddressBook
 from dmtl.runtime.simulated import run_nodes
 from tests.mpi import hosts
@@ -125,7 +125,7 @@ def test_edges_of_a_guarded_host_return_after_a_partition_with_the_losses_of_a_s
     for rank, state in enumerate(run_nodes(nodes, end)):
         losses = {event["round"]: event["loss"] for event in events(sites[rank], rank) if "loss" in event}
         assert losses[end] == nodes[rank].task.loss(state.x)
-    assert "was cut off from all its neighbours in rounds" in site_warnings(sites[0])[0]
+    assert "was cut off from all its neighbours in rounds" in list_site_warnings(sites[0])[0]
     books = [AddressBook.read(folder, rank, range(3)) for rank, folder in enumerate(sites)]
     assert [book.own.port for book in books] == [4711] * 3
     for private in (*sites[0].glob(".*.contacts"), *sites[0].glob(".answers")):
@@ -138,9 +138,9 @@ def test_a_site_that_stays_cut_off_is_named_with_exit_code_4(sites, rules):
     done = run(*across(), *launch(shlex.join(ENTER), *TABLE, *RUN, "--rounds", "300", "--patience", "5"))
     sentence = "rank 2 ('carl') was cut off from all its neighbours from round"
     assert (done.returncode, sentence in done.stderr) == (4, True), done.stderr
-    assert sentence in site_warnings(sites[2])[0]
+    assert sentence in list_site_warnings(sites[2])[0]
     assert lost_neighbours(sites[0], 0) >= {2}
-    assert "was cut off from" in site_warnings(sites[0])[-1]
+    assert "was cut off from" in list_site_warnings(sites[0])[-1]
 
 
 @pytest.mark.slow
@@ -184,7 +184,7 @@ def test_a_site_with_a_full_disk_is_named_with_exit_code_5_and_a_resume_writes_i
     done = run(*launch(HERE, *flags, options=("--python", f"carl={Path.cwd() / 'python'}")))
     sentence = "rank 2 ('carl') could not write its model."
     assert (done.returncode, sentence in done.stderr) == (5, True), done.stderr
-    assert site_warnings(sites[2]) == [sentence]
+    assert list_site_warnings(sites[2]) == [sentence]
     keys = [set(AddressBook.read(folder, rank, range(3)).keys.values()) for rank, folder in enumerate(sites)]
     assert [len(keys[rank] & keys[rank - 1]) for rank in range(3)] == [1, 1, 1]
     assert len(set.union(*keys)) == 3
@@ -194,4 +194,4 @@ def test_a_site_with_a_full_disk_is_named_with_exit_code_5_and_a_resume_writes_i
     }
     again = run(*launch(HERE, "--resume", "run"))
     assert (again.returncode, "finished already" in again.stderr) == (0, False), again.stderr
-    assert (events(sites[2], 2)[-1]["event"], site_warnings(sites[2])) == ("end", [])
+    assert (events(sites[2], 2)[-1]["event"], list_site_warnings(sites[2])) == ("end", [])

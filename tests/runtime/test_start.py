@@ -9,11 +9,11 @@ import sys
 import pytest
 
 from dmtl import load, plan
-from dmtl.cli.start import start
+from dmtl.cli.start import start_run
 from dmtl.core.errors import CompatibilityError
-from dmtl.runtime.abilities import MPI, WITHOUT_ULFM, check
-from dmtl.runtime.backend import shape_mismatch
-from dmtl.runtime.mpi.world import launcher, local_rank, without_fabrics
+from dmtl.runtime.abilities import MPI, WITHOUT_ULFM, check_features
+from dmtl.runtime.backend import describe_shape_mismatch
+from dmtl.runtime.mpi.world import detect_launcher, disable_fabrics, get_local_rank
 
 DATA = {"data": "synthetic:rows=20,features=3"}
 
@@ -28,7 +28,7 @@ DATA = {"data": "synthetic:rows=20,features=3"}
 )
 def test_what_an_mpi_job_cannot_do_is_refused(settings, reason):
     with pytest.raises(CompatibilityError, match=reason):
-        check(plan(load({**DATA, **settings}), 4), [MPI, WITHOUT_ULFM])
+        check_features(plan(load({**DATA, **settings}), 4), [MPI, WITHOUT_ULFM])
 
 
 @pytest.mark.parametrize(
@@ -41,34 +41,36 @@ def test_what_an_mpi_job_cannot_do_is_refused(settings, reason):
 )
 def test_what_one_process_cannot_do_is_refused(settings, reason, tmp_path):
     with pytest.raises(CompatibilityError, match=reason):
-        start(lambda: {**DATA, **settings, "ranks": 3, "out": str(tmp_path / "out")})
+        start_run(lambda: {**DATA, **settings, "ranks": 3, "out": str(tmp_path / "out")})
 
 
 def test_networks_are_left_out_only_on_one_machine_and_if_the_user_has_chosen_none():
     together = {"OMPI_COMM_WORLD_SIZE": "4", "OMPI_COMM_WORLD_LOCAL_SIZE": "4"}
-    assert without_fabrics(together)["OMPI_MCA_btl"].startswith("^ofi")
+    assert disable_fabrics(together)["OMPI_MCA_btl"].startswith("^ofi")
     for other in ({}, {**together, "OMPI_COMM_WORLD_SIZE": "8"}, {**together, "OMPI_MCA_btl": "self,ofi"}):
-        assert not without_fabrics(other)
+        assert not disable_fabrics(other)
 
 
 def test_messages_of_different_shapes_are_described_by_the_first_rank_that_differs():
-    assert shape_mismatch([(1, 4), (1, 4)]) == ""
-    assert shape_mismatch([(1, 4), (1, 4), (1, 7), (1, 9)]).startswith(
+    assert describe_shape_mismatch([(1, 4), (1, 4)]) == ""
+    assert describe_shape_mismatch([(1, 4), (1, 4), (1, 7), (1, 9)]).startswith(
         "rank 2 would send messages of 7 numbers and rank 0 of 4"
     )
-    assert shape_mismatch([(1, 4), (2, 4)]).startswith(
+    assert describe_shape_mismatch([(1, 4), (2, 4)]).startswith(
         "rank 1 would send messages of 2 x 4 numbers and rank 0 of 1 x 4"
     )
 
 
 def test_launchers_are_known_by_their_environment():
-    assert launcher({}) == ("", 0, 1)
-    assert launcher({"PMI_RANK": "3", "PMI_SIZE": "4"}) == ("MPICH or Intel MPI", 3, 4)
-    assert launcher({"OMPI_COMM_WORLD_RANK": "0", "OMPI_COMM_WORLD_SIZE": "1"}).parallel
-    assert not launcher({"SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "1"}).parallel  # the step of a batch script
-    assert launcher({"SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "2"}).parallel
-    assert local_rank({"OMPI_COMM_WORLD_LOCAL_RANK": "2"}) == 2
-    assert local_rank({"PMI_RANK": "3", "PMI_SIZE": "4"}) == 3
+    assert detect_launcher({}) == ("", 0, 1)
+    assert detect_launcher({"PMI_RANK": "3", "PMI_SIZE": "4"}) == ("MPICH or Intel MPI", 3, 4)
+    assert detect_launcher({"OMPI_COMM_WORLD_RANK": "0", "OMPI_COMM_WORLD_SIZE": "1"}).is_parallel
+    assert not detect_launcher(
+        {"SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "1"}
+    ).is_parallel  # the step of a batch script
+    assert detect_launcher({"SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "2"}).is_parallel
+    assert get_local_rank({"OMPI_COMM_WORLD_LOCAL_RANK": "2"}) == 2
+    assert get_local_rank({"PMI_RANK": "3", "PMI_SIZE": "4"}) == 3
 
 
 @pytest.mark.parametrize(
@@ -90,8 +92,8 @@ def test_launchers_are_known_by_their_environment():
     ],
 )
 def test_any_hint_of_a_launcher_counts(variables, rank, size):
-    detected = launcher(variables)
-    assert (detected.parallel, detected.rank, detected.size) == (True, rank, size)
+    detected = detect_launcher(variables)
+    assert (detected.is_parallel, detected.rank, detected.size) == (True, rank, size)
 
 
 SHELL = {"SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "8"}

@@ -19,8 +19,8 @@ from dmtl.core.mailbox import Mailbox
 from dmtl.network.topology import Topology
 from dmtl.runtime.links import addresses, contacts
 from dmtl.runtime.links._connector import Connector
-from dmtl.runtime.links.addresses import address_of
-from dmtl.runtime.links.arrivals import EACH, MOST, RETURNING, Arrivals, Reached, reach
+from dmtl.runtime.links.addresses import choose_listen_address
+from dmtl.runtime.links.arrivals import MAX_ANONYMOUS, MAX_PER_RANK, RETURNING, Arrivals, Reached, connect_to_neighbour
 from dmtl.runtime.links.contacts import AddressBook, Contact, listen
 from dmtl.runtime.links.edges import LEFT, Edges
 from dmtl.runtime.links.failures import DROPPED
@@ -69,7 +69,7 @@ def test_a_link_delivers_whole_messages_and_fails_at_the_first_byte_that_is_none
     message = os.urandom(SIZE)
     neighbour.sendall(frame(0, b"\0" + message) + frame(1, b"\1\5\0") + frame(2, b"\0" + message) + b"\7 anything")
     assert all_of(link) == [message, message]
-    assert (link.chain, link.failure) == (5, "sent something that is no message")
+    assert (link.chain_length, link.failure) == (5, "sent something that is no message")
 
 
 def test_a_link_takes_what_a_dead_neighbour_had_sent_and_no_half_message(opened):
@@ -96,7 +96,7 @@ def test_a_frame_out_of_its_place_ends_the_edge_and_nothing_of_it_or_after_it_is
     link, neighbour = pair(opened)
     neighbour.sendall(frame(0, b"\0" + ONE) + second + frame(1, b"\0" + TWO) + frame(2, b"\0" + TWO))
     assert all_of(link) == [ONE]
-    assert (link.receive(), link.failure, link.chain, link.finished) == (None, FORGED, 0, False)
+    assert (link.receive(), link.failure, link.chain_length, link.finished) == (None, FORGED, 0, False)
 
 
 def test_a_change_of_any_byte_of_a_frame_is_noticed(opened):
@@ -110,7 +110,7 @@ def test_a_change_of_any_byte_of_a_frame_is_noticed(opened):
 def test_a_link_for_empty_messages_has_room_for_heartbeats_and_authenticates_what_it_sends(opened):
     link, neighbour = pair(opened, 0)
     neighbour.sendall(frame(0, b"\1\5\0") + frame(1, b"\0"))
-    assert (link.wait(30), link.chain) == (b"", 5)
+    assert (link.wait(30), link.chain_length) == (b"", 5)
     link.send(b"")
     link.finish()
     assert neighbour.recv(34, socket.MSG_WAITALL) == frame(0, b"\0", OURS) + frame(1, b"\2", OURS)
@@ -152,9 +152,9 @@ def arrivals(opened: ExitStack, address: str = "127.0.0.1") -> tuple[Arrivals, C
 def knock(door: Arrivals, contact: Contact, rank: int, identity: str = "same", key: bytes = b"") -> Reached | None:
     """Take the first two steps of the handshake."""
     with ThreadPoolExecutor() as pool:
-        call = pool.submit(reach, contact, key or KEYS[rank], rank, 1, identity, 30.0)
+        call = pool.submit(connect_to_neighbour, contact, key or KEYS[rank], rank, 1, identity, 30.0)
         while not call.done():
-            assert door.proven({2, 3}) == []
+            assert door.poll_callers({2, 3}) == []
         return call.result()
 
 
@@ -163,12 +163,12 @@ def arrive(door: Arrivals, contact: Contact, rank: int, identity: str = "same", 
     if not (reached := knock(door, contact, rank, identity, key)):
         return []
     with reached.connection:
-        reached.ask(11, 5000)
-        while not (proven := door.proven({2, 3})):
+        reached.send_offer(11, 5000)
+        while not (proven := door.poll_callers({2, 3})):
             pass
         (arrival,) = proven
         with arrival.connection:
-            door.welcome(arrival, 17)
+            door.accept_offer(arrival, 17)
             assert (arrival.round, arrival.port, answer_of(reached)) == (11, 5000, 17)
             inside, outside = Link(arrival.connection, SIZE), Link(reached.connection, SIZE)
             inside.send(ONE)
@@ -178,7 +178,7 @@ def arrive(door: Arrivals, contact: Contact, rank: int, identity: str = "same", 
 
 
 def answer_of(reached: Reached) -> int:
-    while (round := reached.answer()) is None:
+    while (round := reached.read_answer()) is None:
         pass
     return round
 
@@ -190,7 +190,7 @@ def connect(opened: ExitStack, contact: Contact) -> socket.socket:
 def heard(door: Arrivals, visitor: socket.socket) -> bytes:
     """What the port says next to a visitor, which it does not take in; empty if it hangs up."""
     while not select.select([visitor], [], [], 0.001)[0]:
-        assert door.proven({2, 3}) == []
+        assert door.poll_callers({2, 3}) == []
     with suppress(ConnectionResetError):
         return visitor.recv(1000)
     return b""
@@ -198,7 +198,7 @@ def heard(door: Arrivals, visitor: socket.socket) -> bytes:
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
 def test_only_an_expected_rank_with_its_own_key_and_the_same_experiment_is_taken_in(opened, address):
-    if address not in [local for _, local in addresses.interfaces()]:
+    if address not in [local for _, local in addresses.list_interfaces()]:
         pytest.skip(f"this host has no {address}")
     door, contact = arrivals(opened, address)
     assert arrive(door, contact, 2) == [2]
@@ -213,11 +213,11 @@ def test_only_an_expected_rank_with_its_own_key_and_the_same_experiment_is_taken
 def test_silent_strangers_cost_few_sockets_and_keep_no_neighbour_out(opened):
     door, contact = arrivals(opened)
     before = len(os.listdir("/dev/fd"))
-    for _ in range(3 * MOST):
+    for _ in range(3 * MAX_ANONYMOUS):
         connect(opened, contact)
     for _ in range(3):
-        door.proven({2})
-        assert len(os.listdir("/dev/fd")) - before == 3 * MOST + MOST
+        door.poll_callers({2})
+        assert len(os.listdir("/dev/fd")) - before == 3 * MAX_ANONYMOUS + MAX_ANONYMOUS
     assert arrive(door, contact, 2) == [2]
 
 
@@ -235,11 +235,11 @@ def test_a_recorded_handshake_opens_nothing_and_its_copies_are_few(opened, monke
         assert len(answer) == len(challenge)
         again.sendall(proof[:-32] + answer[-32:] if reflect else proof)
         assert heard(door, again) == b""
-    for _ in range(5 * EACH):
+    for _ in range(5 * MAX_PER_RANK):
         again = connect(opened, contact)
         again.sendall(hello)
         assert heard(door, again)
-    assert len(door._open) == EACH
+    assert len(door._visitors) == MAX_PER_RANK
     assert arrive(door, contact, 2) == [2]
 
 
@@ -249,17 +249,17 @@ def test_the_first_round_of_an_edge_cannot_be_changed_on_the_way(opened, monkeyp
     reached = knock(door, contact, 2)
     opened.enter_context(reached.connection)
     if changed == "answer":
-        reached.ask(11, 5000)
-        while not (proven := door.proven({2})):
+        reached.send_offer(11, 5000)
+        while not (proven := door.poll_callers({2})):
             pass
         opened.enter_context(proven[0].connection)
     send = socket.socket.sendall
     monkeypatch.setattr(socket.socket, "sendall", lambda self, record: send(self, b"\x12" + record[1:]))
     if changed == "offer":
-        reached.ask(11, 5000)
+        reached.send_offer(11, 5000)
         assert heard(door, reached.connection) == b""
     else:
-        door.welcome(proven[0], 17)
+        door.accept_offer(proven[0], 17)
         with pytest.raises(ConnectionError, match="not authentic"):
             answer_of(reached)
 
@@ -277,36 +277,36 @@ DEVICES = [("lo", "127.0.0.1"), ("docker0", "172.17.0.1"), ("ib0", "10.1.2.3"), 
 
 
 def test_the_interface_is_a_device_or_a_network_and_by_default_loopback_on_one_machine(monkeypatch):
-    monkeypatch.setattr(addresses, "interfaces", lambda: DEVICES)
+    monkeypatch.setattr(addresses, "list_interfaces", lambda: DEVICES)
     given = ("auto", "all", "ib0", "10.1.0.0/16", "10.1.2.3", "ib1", "fd00::/8")
     chosen = ["", "10.1.2.3", "10.1.2.3", "10.1.2.3", "fd00::3", "fd00::3"]
-    assert [address_of(one, True) for one in given] == ["127.0.0.1", *chosen]
-    assert [address_of(one, False) for one in given] == ["", *chosen]
+    assert [choose_listen_address(one, True) for one in given] == ["127.0.0.1", *chosen]
+    assert [choose_listen_address(one, False) for one in given] == ["", *chosen]
     with pytest.raises(ConfigError, match=r"'eth7'.*ib0 \(10.1.2.3\)"):
-        address_of("eth7", True)
+        choose_listen_address("eth7", True)
     with pytest.raises(ConfigError, match="other hosts cannot reach"):
-        address_of("lo", False)
+        choose_listen_address("lo", False)
 
 
 def test_an_address_that_leads_back_to_this_host_is_no_way_to_another(monkeypatch):
-    monkeypatch.setattr(contacts, "interfaces", lambda: DEVICES)
-    assert Contact(("127.0.0.1", "172.17.0.1", "10.1.2.4"), 1, "another").routes() == ["10.1.2.4"]
+    monkeypatch.setattr(contacts, "list_interfaces", lambda: DEVICES)
+    assert Contact(("127.0.0.1", "172.17.0.1", "10.1.2.4"), 1, "another").list_routes() == ["10.1.2.4"]
 
 
 def test_an_address_book_returns_from_its_own_folder_and_only_from_private_files(tmp_path, monkeypatch):
     own, second, third, planted = (Contact(("127.0.0.1",), port) for port in (1, 2, 3, 4))
-    monkeypatch.setattr(contacts, "host", lambda: "anna")
+    monkeypatch.setattr(contacts, "get_host_prefix", lambda: "anna")
     book = AddressBook(1, own, dict(KEYS), {2: [second], 3: [third]})
-    book.keep_in(tmp_path, {2, 3})
-    book.note_move(3, "127.0.0.2", 33)
-    book.note_leave()
-    monkeypatch.setattr(contacts, "host", lambda: "carl")
-    AddressBook(2, planted, {1: b"planted"}).keep_in(tmp_path, {1})
+    book.store_in(tmp_path, {2, 3})
+    book.record_move(3, "127.0.0.2", 33)
+    book.record_departure()
+    monkeypatch.setattr(contacts, "get_host_prefix", lambda: "carl")
+    AddressBook(2, planted, {1: b"planted"}).store_in(tmp_path, {1})
     (tmp_path / ".carl.contacts").chmod(0o666)
     with (tmp_path / ".anna.contacts").open("a") as file:
         file.write('{"rank": 2, "contact": {"hosts": ["a.name"], "port": 1}, "keys": {"1": "YWJj"}}\n')
         file.write('{"rank": 2, "contact": {"hosts": ["::1"], "port": 99999}, "keys": {"1": "YWJj"}}\n')
-    moved = Contact(("127.0.0.2",), 33, addresses.machine())
+    moved = Contact(("127.0.0.2",), 33, addresses.compute_machine_id())
     assert AddressBook.read(tmp_path, 1, {2, 3}) == AddressBook(1, own, KEYS, {2: [second], 3: [moved, third]})
     assert (tmp_path / ".anna.contacts").stat().st_mode & 0o777 == 0o600
 
@@ -314,8 +314,8 @@ def test_an_address_book_returns_from_its_own_folder_and_only_from_private_files
 def test_in_a_shared_folder_a_new_rank_finds_its_keys_and_the_neighbours_that_have_not_left(tmp_path):
     books = [AddressBook(rank, Contact(("127.0.0.1",), 10 + rank)) for rank in range(3)]
     for book in books:
-        book.keep_in(tmp_path, {7} if book.rank < 2 else {8})
-    books[1].note_leave()
+        book.store_in(tmp_path, {7} if book.rank < 2 else {8})
+    books[1].record_departure()
     new = AddressBook.read(tmp_path, 7, {0, 1})
     assert (new.keys, new.contacts) == ({rank: books[rank].keys[7] for rank in (0, 1)}, {0: [books[0].own]})
     assert new.keys[0] != new.keys[1]
@@ -371,7 +371,7 @@ def neighbours(opened: ExitStack, closed: int | None = None, last: int = 100) ->
     ports = [listen("127.0.0.1") for _ in range(2)]
     refusing = opened.enter_context(socket.socket())
     refusing.bind(("127.0.0.1", 0))
-    wall = Contact(("127.0.0.1",), refusing.getsockname()[1], addresses.machine())
+    wall = Contact(("127.0.0.1",), refusing.getsockname()[1], addresses.compute_machine_id())
     connectors = []
     for rank, (listener, own) in enumerate(ports):
         other = 1 - rank
@@ -387,14 +387,14 @@ def connected(opened: ExitStack, connectors: list[Connector], rounds: tuple[int,
     while len(ends) < 2:
         for rank in {0, 1} - ends.keys():
             connectors[rank].call([1 - rank])
-            connectors[rank].ask(rounds[rank])
-            for end in connectors[rank].collect([1 - rank], rounds[rank]):
+            connectors[rank].offer_edges(rounds[rank])
+            for end in connectors[rank].collect_connections([1 - rank], rounds[rank]):
                 ends[rank] = end
     links = [Link(opened.enter_context(ends[rank].socket), SIZE) for rank in range(2)]
     links[0].send(ONE)
     links[1].send(TWO)
     assert (links[1].wait(30), links[0].wait(30)) == (ONE, TWO)
-    assert not any(connector.asking for connector in connectors)
+    assert not any(connector.has_open_offers for connector in connectors)
     return [(ends[rank].first, ends[rank].returns) for rank in range(2)]
 
 
@@ -410,15 +410,15 @@ def test_ranks_that_ask_each_other_at_the_same_time_get_one_edge(opened, order):
     while not all(connectors[rank].has_tried(1 - rank) for rank in order):
         for rank in order:
             connectors[rank].call([1 - rank])
-            assert connectors[rank].collect((), 0) == []
+            assert connectors[rank].collect_connections((), 0) == []
     for rank in order:
-        connectors[rank].ask((5, 9)[rank])
-        assert connectors[rank].asking
+        connectors[rank].offer_edges((5, 9)[rank])
+        assert connectors[rank].has_open_offers
     assert connected(opened, connectors, (5, 9)) == [(9, False), (9, False)]
 
 
 def test_an_edge_that_would_begin_too_late_is_made_at_neither_end(opened):
     early, late = neighbours(opened, closed=0, last=50)
     while not early.failures:
-        early.call_again([1], 10)
-        assert early.collect([1], 10) == late.collect([0], 51) == []
+        early.call_lost_neighbours([1], 10)
+        assert early.collect_connections([1], 10) == late.collect_connections([0], 51) == []

@@ -19,7 +19,7 @@ from scipy.optimize import root
 
 from dmtl.algorithms.coupled.network_lasso import NetworkLasso
 from dmtl.algorithms.one_model.pdmm import PDMM
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.types import Attack
 from dmtl.data.pool import Dataset
 from dmtl.runtime.simulated import run_nodes
@@ -139,7 +139,7 @@ def message(kind, rng, state, d=4):
         "beyond the norm limit": 1e300 * unit,
         "one nan": np.where(np.arange(d) == 1, np.nan, unit),
         "tiny": 5e-324 * np.sign(unit),
-        "silence": np.full(d, silence(np.float64)),
+        "silence": np.full(d, make_silence_marker(np.float64)),
         "echo": state.x.copy(),
     }[kind]
 
@@ -231,7 +231,9 @@ class Wild(Attack):
             if kind < 2:  # falsify the honest message
                 sent += 10.0 ** rng.uniform(-3, 30) * rng.standard_normal(len(sent))
             else:
-                sent[:] = [np.nan, silence(np.float64), 10.0 ** rng.uniform(0, 99) * rng.standard_normal()][kind - 2]
+                sent[:] = [np.nan, make_silence_marker(np.float64), 10.0 ** rng.uniform(0, 99) * rng.standard_normal()][
+                    kind - 2
+                ]
         return malicious, ()
 
 

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.screens import CSPlus, GeometricMedian, Krum, Median, TrimmedMean, compiled
 from tests.support.networks import GRAPHS, network, quadratics
 from tests.support.waiting import TIMEOUT
@@ -29,7 +29,7 @@ def both(screen, rows, monkeypatch):
     expected = screen(*arguments)
     with monkeypatch.context() as patch:
         patch.setattr(compiled, "LONG", 1000)
-        assert compiled.fits(rows)
+        assert compiled.can_compile(rows)
         return screen(*arguments), expected
 
 
@@ -62,20 +62,20 @@ def test_distances_differ_by_rounding_beside_a_huge_message(screen, monkeypatch)
 
 def test_the_setting_keeps_numpy_and_ranks_can_compare_it(monkeypatch):
     monkeypatch.setattr(compiled, "LONG", 4)
-    monkeypatch.setattr(compiled, "squared_lengths", None)
+    monkeypatch.setattr(compiled, "sum_squared_differences", None)
     node = network(GRAPHS["ring"], Diffusion(0.1), quadratics(8), CSPlus())[0]
     arguments = (np.arange(12.0).reshape(3, 4), node.view.weights, (), None, None)
     with pytest.raises(TypeError):
-        compiled.use_sums(node, "auto").rule.screen(*arguments)
-    assert compiled.use_sums(node, "numpy").rule.screen(*arguments).value.tolist() == [0, 1, 2, 3]
-    assert [compiled.order_of_sums(node, sums) for sums in ("auto", "numpy")] == ["compiled", "numpy"]
-    monkeypatch.setattr(compiled, "_numba", lambda: None)
-    assert compiled.order_of_sums(node, "auto") == "numpy"
-    assert compiled.use_sums(node, "auto").screen(*arguments).value.tolist() == [0, 1, 2, 3]
+        compiled.apply_sums_setting(node, "auto").rule.screen(*arguments)
+    assert compiled.apply_sums_setting(node, "numpy").rule.screen(*arguments).value.tolist() == [0, 1, 2, 3]
+    assert [compiled.choose_sum_backend(node, sums) for sums in ("auto", "numpy")] == ["compiled", "numpy"]
+    monkeypatch.setattr(compiled, "_import_numba", lambda: None)
+    assert compiled.choose_sum_backend(node, "auto") == "numpy"
+    assert compiled.apply_sums_setting(node, "auto").screen(*arguments).value.tolist() == [0, 1, 2, 3]
 
 
 def test_stored_runs_keep_numpy():
-    assert load({"format": 2, "algorithm": "diffusion"}).sums == "numpy"
+    assert parse_config({"format": 2, "algorithm": "diffusion"}).sums == "numpy"
 
 
 def test_a_small_run_does_not_load_numba():

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dmtl.core._sorting_networks import program
+from dmtl.core._sorting_networks import build_program
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.screens import _ordering as ordering
-from dmtl.screens._ordering import ordered, ordered_tiles
+from dmtl.screens._ordering import compute_order_statistics, iterate_order_statistics
 from dmtl.screens.meamed import Meamed
 from dmtl.screens.median import Median
 from dmtl.screens.phocas import Phocas
@@ -67,14 +67,14 @@ def test_a_network_sorts_zeros_and_ones_and_hence_everything(m):
     correct = np.sort(columns, axis=0)
     for ranks, summed in wanted(m):
         expected = [*correct[list(ranks)], *([correct[summed.start : summed.stop].sum(axis=0)] if summed else [])]
-        np.testing.assert_array_equal(run(program(m, 0, ranks, summed), columns), expected)
+        np.testing.assert_array_equal(run(build_program(m, 0, ranks, summed), columns), expected)
 
 
 def test_rows_before_the_first_are_added_and_not_sorted():
     rng = np.random.default_rng(0)
     columns = rng.integers(-9, 9, (7, 50)).astype(float)
     correct = np.sort(columns[2:], axis=0)
-    low, total = run(program(7, 2, (1,), range(1, 4)), columns)
+    low, total = run(build_program(7, 2, (1,), range(1, 4)), columns)
     np.testing.assert_array_equal(low, correct[1])
     np.testing.assert_array_equal(total, columns[0] + columns[1] + correct[1:4].sum(axis=0))
 
@@ -83,7 +83,7 @@ def test_rows_before_the_first_are_added_and_not_sorted():
 def test_no_step_is_spent_on_trimmed_values(k, most):
     """The whole network and the sum of the kept values take 22, 58 and 158 steps."""
     b = k // 4
-    assert len(program(1 + k, 1, (b, k - b - 1), range(b, k - b)).steps) <= most
+    assert len(build_program(1 + k, 1, (b, k - b - 1), range(b, k - b)).steps) <= most
 
 
 # tiles
@@ -96,10 +96,12 @@ def test_both_ways_of_sorting_agree(m, monkeypatch):
         rows.flags.writeable = False
         correct = np.sort(rows, axis=0)
         for most in (0, 64):
-            monkeypatch.setattr(ordering, "_MOST", most)
+            monkeypatch.setattr(ordering, "_MAX_NETWORK_ROWS", most)
             for low, high in [(0, m), (m // 2, m // 2)]:
-                np.testing.assert_array_equal(np.reshape(ordered(rows, low, high), (high - low, d)), correct[low:high])
-            for tile, (least, total) in ordered_tiles(rows, (0,), range(m)):
+                np.testing.assert_array_equal(
+                    np.reshape(compute_order_statistics(rows, low, high), (high - low, d)), correct[low:high]
+                )
+            for tile, (least, total) in iterate_order_statistics(rows, (0,), range(m)):
                 np.testing.assert_array_equal(least, correct[0, tile])
                 np.testing.assert_allclose(total, correct[:, tile].sum(axis=0), rtol=0, atol=1e-12)
 
@@ -108,12 +110,12 @@ def test_both_ways_of_sorting_agree(m, monkeypatch):
 @pytest.mark.parametrize("most", [0, 64])
 def test_the_cut_into_tiles_changes_no_bit(screen, most, monkeypatch):
     _, rows, weights = draw(2, 8, 3001)
-    monkeypatch.setattr(ordering, "_MOST", most)
+    monkeypatch.setattr(ordering, "_MAX_NETWORK_ROWS", most)
     whole = mix(screen, rows, weights)
-    monkeypatch.setattr(ordering, "_LEAST", 1)
+    monkeypatch.setattr(ordering, "_MIN_TILE_COLUMNS", 1)
     for size in (500, 90_000):
-        monkeypatch.setattr(ordering, "_BYTES", size)
-        assert ordering.tile_width(rows) < 3001
+        monkeypatch.setattr(ordering, "_TILE_BYTES", size)
+        assert ordering.compute_tile_width(rows) < 3001
         parts = mix(screen, rows, weights)
         assert parts.value.tobytes() == whole.value.tobytes()
         assert parts.trust.tobytes() == whole.trust.tobytes()

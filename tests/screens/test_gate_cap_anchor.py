@@ -18,12 +18,12 @@ from dmtl.core.node import NodeState
 from dmtl.core.task import Smooth
 from dmtl.core.types import Attack, Mixed, View
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import load, to_toml
+from dmtl.experiment.config import parse_config, to_toml
 from dmtl.experiment.plan import plan
 from dmtl.network.compressors.quantise import Quantise
 from dmtl.network.compressors.random_k import RandomK
 from dmtl.network.compressors.top_k import TopK
-from dmtl.results.checkpoints import flatten, unflatten
+from dmtl.results.checkpoints import flatten_to_arrays, unflatten_from_arrays
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.clip import Clip
 from dmtl.screens.gate_cap_anchor import GateCapAnchor
@@ -167,7 +167,7 @@ def rounds_of(seed, send, screen, rounds=25, k=4):
         own = own - 0.2 * task.grad(own)
         rows, here = np.concatenate([own[None], send(rng, own)]), view(range(1, 1 + k), round)
         mixed = screen(rows, here.weights, memory, task, here)
-        history.append(Round(rows, mixed, screen._radius(mixed.memory, slice(None))))
+        history.append(Round(rows, mixed, screen._compute_radius(mixed.memory, slice(None))))
         memory, own = mixed.memory, mixed.value
     return truth, task, history
 
@@ -332,7 +332,7 @@ def test_the_memory_survives_a_checkpoint():
     memory = rounds_of(1, wild, GateCapAnchor())[2][-1].mixed.memory
     _, _, _, task = draw(1, train=6)
     like = GateCapAnchor().init(task, view(range(1, 5)))
-    again = unflatten(like, flatten(memory))
+    again = unflatten_from_arrays(like, flatten_to_arrays(memory))
     assert all(np.array_equal(one, other) for one, other in zip(again, memory, strict=True))
 
 
@@ -417,7 +417,7 @@ def test_the_radius_is_about_the_error_of_the_local_baseline_with_few_rows_and_w
             memory = screen.init(task, view(()))
             for round in range(150):
                 memory = screen(np.zeros((1, 20)), np.ones(1), memory, task, view((), round)).memory
-            ratios.append(screen._radius(memory, slice(None)) / np.linalg.norm(memory.anchor - truth))
+            ratios.append(screen._compute_radius(memory, slice(None)) / np.linalg.norm(memory.anchor - truth))
         assert low < np.median(ratios) < high
 
 
@@ -447,39 +447,41 @@ MULTI = {"data": "synthetic:rows=20,features=3", "ranks": 6, "topology": "comple
 
 
 def test_auto_is_this_screen_where_ranks_differ_in_task_and_else_the_median():
-    several = plan(load({**MULTI, "screen": "auto"})).config
+    several = plan(parse_config({**MULTI, "screen": "auto"})).config
     assert several.screen[0]["name"] == "gate-cap-anchor"
     assert several.held_out == 0.3
     assert "held_out = 0.3" in to_toml(several)
-    assert plan(load({**MULTI, "screen": "auto", "held_out": 0.2})).config.held_out == 0.2
-    same = plan(load({**MULTI, "screen": "auto", "partition": "iid"})).config
+    assert plan(parse_config({**MULTI, "screen": "auto", "held_out": 0.2})).config.held_out == 0.2
+    same = plan(parse_config({**MULTI, "screen": "auto", "partition": "iid"})).config
     assert (same.screen, same.held_out) == ([{"name": "median"}], 0.0)
     attacked = {**MULTI, "screen": "auto", "partition": "iid", "ranks": 9, "format": 8}
     for topology, among in (("complete", 3), ("exponential", 2)):  # Format 8 counted the attackers.
-        planned = plan(load({**attacked, "topology": topology, "byzantine": [{"ranks": [0, 1, 5], "attack": "alie"}]}))
+        planned = plan(
+            parse_config({**attacked, "topology": topology, "byzantine": [{"ranks": [0, 1, 5], "attack": "alie"}]})
+        )
         assert planned.config.screen == [{"name": "trimmed-mean", "b": among}]
-    piped = plan(load({**MULTI, "screen": "clip:tau=1+auto"})).config
+    piped = plan(parse_config({**MULTI, "screen": "clip:tau=1+auto"})).config
     assert [part["name"] for part in piped.screen] == ["clip", "gate-cap-anchor"]
 
 
 def test_the_effective_configuration_makes_the_same_run():
-    config = plan(load({**MULTI, "screen": "auto"})).config
+    config = plan(parse_config({**MULTI, "screen": "auto"})).config
     assert plan(config).config == config
 
 
 def test_methods_and_tasks_that_it_does_not_fit_are_refused():
-    planned = plan(load({**MULTI, "screen": "gate-cap-anchor", "algorithm": "gradient-tracking"}))
+    planned = plan(parse_config({**MULTI, "screen": "gate-cap-anchor", "algorithm": "gradient-tracking"}))
     with pytest.raises(CompatibilityError, match="'gradient-tracking'"):
         planned.node(0)
     hinge = {"data": "synthetic:classes=2,rows=40", "task": "hinge", "algorithm": "diffusion:0.1"}
-    planned = plan(load({**MULTI, **hinge, "screen": "clip:tau=9+gate-cap-anchor"}))
+    planned = plan(parse_config({**MULTI, **hinge, "screen": "clip:tau=9+gate-cap-anchor"}))
     with pytest.raises(CompatibilityError, match=r"Hinge.*gate-cap-anchor:step_size="):
         planned.node(0)
-    plan(load({**MULTI, **hinge, "screen": "gate-cap-anchor:step_size=0.1/sqrt(t)"})).node(0)
+    plan(parse_config({**MULTI, **hinge, "screen": "gate-cap-anchor:step_size=0.1/sqrt(t)"})).node(0)
 
 
 def test_a_task_without_halves_needs_a_radius(monkeypatch):
-    planned = plan(load({**MULTI, "screen": "gate-cap-anchor"}))
+    planned = plan(parse_config({**MULTI, "screen": "gate-cap-anchor"}))
     bound = planned._tasks.get(0)
     monkeypatch.setattr(type(planned._tasks), "get", lambda self, rank: Bare(bound))
     with pytest.raises(CompatibilityError, match=r"Bare.*gate-cap-anchor:radius="):

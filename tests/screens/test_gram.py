@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dmtl.screens import _gram as module
-from dmtl.screens._gram import gram, smallest, squares
+from dmtl.screens._gram import compute_gram, compute_squared_distances, select_smallest
 from dmtl.screens.nnm import NNM
 
 seeds = st.integers(0, 2**32 - 1)
@@ -51,7 +51,7 @@ def test_every_distance_keeps_its_digits_wherever_the_other_rows_are(kind, seed,
     rows = KINDS[kind](np.random.default_rng(seed), m, d)
     if single:
         rows = np.clip(rows, -1e15, 1e15).astype(np.float32)
-    distances, expected = squares(frozen(rows)), exact(rows)
+    distances, expected = compute_squared_distances(frozen(rows)), exact(rows)
     np.testing.assert_array_equal(distances, distances.T)
     np.testing.assert_array_equal(distances[expected == 0], 0.0)
     np.testing.assert_allclose(distances, expected.astype(float), rtol=2e-10)
@@ -60,11 +60,13 @@ def test_every_distance_keeps_its_digits_wherever_the_other_rows_are(kind, seed,
 @pytest.mark.parametrize(("m", "d"), [(2, 1025), (9, 40_000), (10, 1000), (35, 1025)])
 def test_tiles_and_blocks_cover_every_column_and_every_pair(m, d):
     rows = np.random.default_rng(1).standard_normal((m, d))
-    np.testing.assert_allclose(gram(frozen(rows)), (rows - rows[0]) @ (rows - rows[0]).T, rtol=0, atol=1e-11 * d)
-    np.testing.assert_allclose(gram(rows, plain=True), rows @ rows.T, rtol=0, atol=1e-11 * d)
+    np.testing.assert_allclose(
+        compute_gram(frozen(rows)), (rows - rows[0]) @ (rows - rows[0]).T, rtol=0, atol=1e-11 * d
+    )
+    np.testing.assert_allclose(compute_gram(rows, is_uncentred=True), rows @ rows.T, rtol=0, atol=1e-11 * d)
     which = np.array([m - 1, 0, m // 2])
     part = rows[which] - rows[m - 1]
-    np.testing.assert_allclose(gram(rows, which), part @ part.T, rtol=0, atol=1e-11 * d)
+    np.testing.assert_allclose(compute_gram(rows, which), part @ part.T, rtol=0, atol=1e-11 * d)
 
 
 def test_a_huge_vector_changes_no_bit_of_the_distances_between_the_others():
@@ -74,7 +76,9 @@ def test_a_huge_vector_changes_no_bit_of_the_distances_between_the_others():
         attacked = rows.copy()
         attacked[4] = 1e90 * rng.standard_normal(d)
         others = np.ix_([0, 1, 2, 3, 5, 6, 7, 8], [0, 1, 2, 3, 5, 6, 7, 8])
-        np.testing.assert_array_equal(squares(attacked)[others], squares(rows)[others])
+        np.testing.assert_array_equal(
+            compute_squared_distances(attacked)[others], compute_squared_distances(rows)[others]
+        )
 
 
 def test_misleading_first_columns_cost_no_digits():
@@ -82,18 +86,18 @@ def test_misleading_first_columns_cost_no_digits():
     rows = rng.standard_normal((6, 5000))
     rows[:, 1024:] *= 1e-3
     rows[:, 1024:] += 1e6 * rng.standard_normal(3976)
-    assert not module._squares_of(gram(rows[:, :1024], plain=True))[1].any()
-    np.testing.assert_allclose(squares(frozen(rows)), exact(rows).astype(float), rtol=2e-10)
+    assert not module._convert_gram_to_squares(compute_gram(rows[:, :1024], is_uncentred=True))[1].any()
+    np.testing.assert_allclose(compute_squared_distances(frozen(rows)), exact(rows).astype(float), rtol=2e-10)
 
 
 def test_nested_clusters_take_at_most_one_product_per_row(monkeypatch):
     calls = []
-    counted = lambda rows, which=None, plain=False: calls.append(len(rows)) or gram(rows, which, plain)  # noqa: E731
-    monkeypatch.setattr(module, "gram", counted)
+    counted = lambda rows, which=None, plain=False: calls.append(len(rows)) or compute_gram(rows, which, plain)  # noqa: E731
+    monkeypatch.setattr(module, "compute_gram", counted)
     rows = np.tril(
         np.tile(10.0 ** (90 - 7 * np.arange(13)), (13, 1)), -1
     )  # each far nearer to the next than to the last
-    np.testing.assert_allclose(squares(rows), exact(rows).astype(float), rtol=2e-10)
+    np.testing.assert_allclose(compute_squared_distances(rows), exact(rows).astype(float), rtol=2e-10)
     assert 4 < len(calls) <= 14
 
 
@@ -101,7 +105,7 @@ def test_scratch_memory_does_not_grow_with_columns():
     rows = np.random.default_rng(4).standard_normal((10, 400_000)).astype(np.float32)
     rows[7:] = rows[3:6]  # equal rows are multiplied once more
     tracemalloc.start()
-    squares(rows)
+    compute_squared_distances(rows)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < 3 * 10 * module.TILE * 8 < rows.astype(np.float64).nbytes / 8
@@ -111,15 +115,17 @@ def test_scratch_memory_does_not_grow_with_columns():
 def test_rows_of_a_message_of_several_vectors_have_gaps_between_them(dtype):
     block = frozen(np.random.default_rng(5).standard_normal((7, 3, 3000)).astype(dtype))
     for row in range(3):
-        np.testing.assert_allclose(squares(block[:, row]), squares(block[:, row].copy()), rtol=1e-12)
+        np.testing.assert_allclose(
+            compute_squared_distances(block[:, row]), compute_squared_distances(block[:, row].copy()), rtol=1e-12
+        )
     weights = np.full(7, 1 / 7, dtype)
     mixed = NNM(1)(block[:, 1], weights, None, None)
     np.testing.assert_allclose(mixed, NNM(1)(block[:, 1].copy(), weights, None, None), rtol=0, atol=1e-6)
 
 
 def test_a_single_row_and_empty_rows_have_distances_of_0():
-    assert squares(np.ones((1, 3))).tolist() == [[0.0]]
-    assert squares(np.ones((3, 0))).tolist() == [[0.0] * 3] * 3
+    assert compute_squared_distances(np.ones((1, 3))).tolist() == [[0.0]]
+    assert compute_squared_distances(np.ones((3, 0))).tolist() == [[0.0] * 3] * 3
 
 
 # shares
@@ -127,11 +133,11 @@ def test_a_single_row_and_empty_rows_have_distances_of_0():
 
 def test_ties_at_the_border_share_the_last_places():
     scores = np.array([3.0, 1.0, 2.0, 2.0, 2.0, 9.0])
-    np.testing.assert_array_equal(smallest(scores, 1), [0, 1, 0, 0, 0, 0])
-    np.testing.assert_allclose(smallest(scores, 3), [0, 1, 2 / 3, 2 / 3, 2 / 3, 0])
-    np.testing.assert_array_equal(smallest(scores, 6), np.ones(6))
-    np.testing.assert_array_equal(smallest(np.zeros(4), 1), np.full(4, 0.25))
-    np.testing.assert_array_equal(smallest(np.array([[1.0, 2.0], [2.0, 1.0]]), 1), np.eye(2))
+    np.testing.assert_array_equal(select_smallest(scores, 1), [0, 1, 0, 0, 0, 0])
+    np.testing.assert_allclose(select_smallest(scores, 3), [0, 1, 2 / 3, 2 / 3, 2 / 3, 0])
+    np.testing.assert_array_equal(select_smallest(scores, 6), np.ones(6))
+    np.testing.assert_array_equal(select_smallest(np.zeros(4), 1), np.full(4, 0.25))
+    np.testing.assert_array_equal(select_smallest(np.array([[1.0, 2.0], [2.0, 1.0]]), 1), np.eye(2))
 
 
 @settings(max_examples=30, deadline=None)
@@ -139,9 +145,9 @@ def test_ties_at_the_border_share_the_last_places():
 def test_shares_sum_to_the_count_and_rounding_separates_no_ties(seed, m, count):
     rng = np.random.default_rng(seed)
     scores = rng.integers(0, 4, m).astype(float)
-    shares = smallest(scores, min(count, m))
+    shares = select_smallest(scores, min(count, m))
     assert shares.sum() == pytest.approx(min(count, m))
-    np.testing.assert_allclose(smallest(scores * (1 + 1e-12 * rng.standard_normal(m)), min(count, m)), shares)
+    np.testing.assert_allclose(select_smallest(scores * (1 + 1e-12 * rng.standard_normal(m)), min(count, m)), shares)
 
 
 # nearest-neighbour mixing on these distances

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.message_status import Status
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.screens import smea
 from dmtl.screens.average import Average
@@ -177,7 +177,7 @@ def test_the_search_for_the_diameter_ends_soon_in_its_hardest_case():
 def test_smea_uses_the_set_of_mda_where_its_search_would_take_too_long(monkeypatch):
     rows, _ = draw(3, 11, 3)
     exact = mix(SMEA(3), rows).value
-    monkeypatch.setattr(smea, "MOST", 100)
+    monkeypatch.setattr(smea, "MAX_WORK", 100)
     np.testing.assert_array_equal(mix(SMEA(1), rows).value, mix(MDA(1), rows).value)
     assert np.abs(mix(MDA(1), rows).value - exact).max() > 0.01
 
@@ -186,10 +186,10 @@ def test_more_neighbours_than_smea_can_take_are_refused_unless_forced():
     assert [SMEA(f).most_neighbours() for f in range(1, 9)] == [135, 47, 28, 21, 18, 16, 16, 16]
     raw = {"data": "synthetic:rows=20,features=2", "topology": "complete", "ranks": 24, "screen": "smea:f=4"}
     with pytest.raises(CompatibilityError, match=r"'smea' with f=4.* 21 "):
-        plan(load(raw))
-    assert plan(load({**raw, "ranks": 22})).warnings == ()
-    assert plan(load({**raw, "screen": "bucketing:s=2+smea:f=4"})).screen.most_neighbours() == 42
-    assert "21 neighbours" in plan(load({**raw, "force": True})).warnings[0]
+        plan(parse_config(raw))
+    assert plan(parse_config({**raw, "ranks": 22})).warnings == ()
+    assert plan(parse_config({**raw, "screen": "bucketing:s=2+smea:f=4"})).screen.most_neighbours() == 42
+    assert "21 neighbours" in plan(parse_config({**raw, "force": True})).warnings[0]
 
 
 # repeated removal of the farthest

@@ -16,7 +16,7 @@ from dmtl.core.message_status import Status
 from dmtl.core.random import Purpose
 from dmtl.core.types import Attack, View
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.evidential import Evidential
@@ -225,9 +225,9 @@ def test_a_neighbour_needs_a_finite_loss_and_so_does_the_local_model(screen):
 def test_the_plan_holds_out_rows_for_them_unless_they_judge_on_training_rows():
     raw = {"data": "synthetic:rows=20,features=3", "ranks": 4, "topology": "complete", "rounds": 3}
     for name in ("ubar", "loss-weighted"):
-        assert plan(load({**raw, "screen": name})).config.held_out == 0.3
-        assert plan(load({**raw, "screen": f"{name}:held_out=false"})).config.held_out == 0.0
-    planned = plan(load({**raw, "data": "synthetic:rows=3,features=3", "screen": "ubar", "held_out": 0.1}))
+        assert plan(parse_config({**raw, "screen": name})).config.held_out == 0.3
+        assert plan(parse_config({**raw, "screen": f"{name}:held_out=false"})).config.held_out == 0.0
+    planned = plan(parse_config({**raw, "data": "synthetic:rows=3,features=3", "screen": "ubar", "held_out": 0.1}))
     with pytest.raises(CompatibilityError, match=r"'ubar'.*rank 0"):
         planned.node(0)
 

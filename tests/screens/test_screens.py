@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mixed, Screen
-from dmtl.screens._distances import distances
+from dmtl.screens._distances import compute_distances
 from dmtl.screens.arc import ARC
 from dmtl.screens.average import Average
 from dmtl.screens.clip import Clip
@@ -41,18 +41,18 @@ def test_distances_are_correct_in_any_units():
     _, rows, _ = draw(0, 6, 37)
     expected = np.linalg.norm(rows[1:] - rows[0], axis=1)
     for unit in (1e-300, 1e-150, 1.0, 1e99):
-        np.testing.assert_allclose(distances(unit * rows) / unit, expected, rtol=1e-12)
-    np.testing.assert_allclose(distances(np.tile(rows, 1000)), np.sqrt(1000) * expected, rtol=1e-12)
-    assert distances(np.array([[1e8, 1e8], [1e8 + 3, 1e8 + 4]])).item() == 5.0
+        np.testing.assert_allclose(compute_distances(unit * rows) / unit, expected, rtol=1e-12)
+    np.testing.assert_allclose(compute_distances(np.tile(rows, 1000)), np.sqrt(1000) * expected, rtol=1e-12)
+    assert compute_distances(np.array([[1e8, 1e8], [1e8 + 3, 1e8 + 4]])).item() == 5.0
 
 
 def test_distances_of_every_magnitude_at_once_keep_their_order():
     lengths = [0.0, 5e-324, 1e-310, 1e-200, 1e-160, 1e-140, 1.0, 1e100]
     rows = np.zeros((9, 3))
     rows[1:, 1] = lengths
-    np.testing.assert_array_equal(distances(rows), lengths)
+    np.testing.assert_array_equal(compute_distances(rows), lengths)
     single = np.array([[0, 0], [3e15, 4e15], [3e-38, 4e-38]], dtype=np.float32)
-    np.testing.assert_allclose(distances(single), [5e15, 5e-38], rtol=1e-6)
+    np.testing.assert_allclose(compute_distances(single), [5e15, 5e-38], rtol=1e-6)
 
 
 # average, median and trimmed mean

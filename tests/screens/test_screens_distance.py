@@ -13,7 +13,7 @@ from dmtl.core.message_status import Status
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
-from dmtl.screens._distances import lengths, radius, without_farthest
+from dmtl.screens._distances import compute_clipping_radius, compute_distances_from, drop_farthest
 from dmtl.screens.average import Average
 from dmtl.screens.balance import Balance
 from dmtl.screens.centred_clipping import CentredClipping
@@ -87,29 +87,33 @@ def test_with_equal_weights_whole_neighbours_are_dropped_in_spite_of_rounding():
         for b in range(k + 2):
             for dtype in (np.float32, np.float64):
                 weights = np.full(k, 1 / (1 + k), dtype)
-                share = without_farthest(distance, weights, b * float(weights.max()))
+                share = drop_farthest(distance, weights, b * float(weights.max()))
                 np.testing.assert_array_equal(share, distance <= k - b)
 
 
 def test_neighbours_at_equal_distances_share_the_rest_at_the_border():
     weights = np.array([0.1, 0.2, 0.1, 0.2, 0.1])
     third = np.nextafter(3.0, 4.0)  # equal but for rounding
-    share = without_farthest(np.array([1.0, 3.0, 3.0, third, 5.0]), weights, 0.2)
+    share = drop_farthest(np.array([1.0, 3.0, 3.0, third, 5.0]), weights, 0.2)
     np.testing.assert_allclose(share, [1, 0.8, 0.8, 0.8, 0])
-    np.testing.assert_allclose(without_farthest(np.zeros(5), weights, 0.35), np.full(5, 0.5))
+    np.testing.assert_allclose(drop_farthest(np.zeros(5), weights, 0.35), np.full(5, 0.5))
 
 
 def test_the_radius_neither_overflows_nor_underflows():
     weights = np.array([0.25, 0.5, 0.0])
     for unit in (1e-200, 1.0, 1e200):
-        assert radius(unit * np.array([2.0, 1.0, np.inf]), weights, 0.25) == pytest.approx(unit * np.sqrt(6))
-    assert radius(np.ones(3), weights, 0.0) == np.inf
-    assert radius(np.zeros(3), weights, 0.5) == 0.0
+        assert compute_clipping_radius(unit * np.array([2.0, 1.0, np.inf]), weights, 0.25) == pytest.approx(
+            unit * np.sqrt(6)
+        )
+    assert compute_clipping_radius(np.ones(3), weights, 0.0) == np.inf
+    assert compute_clipping_radius(np.zeros(3), weights, 0.5) == 0.0
 
 
 def test_lengths_are_measured_from_any_centre():
     _, rows, _ = draw(0, 5, 40_000)
-    np.testing.assert_allclose(lengths(rows, rows[3]), np.linalg.norm(rows - rows[3], axis=1), rtol=1e-13)
+    np.testing.assert_allclose(
+        compute_distances_from(rows, rows[3]), np.linalg.norm(rows - rows[3], axis=1), rtol=1e-13
+    )
 
 
 # nna, gts, rtc, cs-he

@@ -10,8 +10,8 @@ from dmtl.attacks.sign_flip import SignFlip
 from dmtl.core.message_status import Status
 from dmtl.core.random import Purpose
 from dmtl.core.types import Screen
-from dmtl.experiment.config import combine
-from dmtl.results.checkpoints import flatten, unflatten
+from dmtl.experiment.config import combine_settings
+from dmtl.results.checkpoints import flatten_to_arrays, unflatten_from_arrays
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from dmtl.screens.balance import Balance
@@ -21,7 +21,7 @@ from dmtl.screens.gate import Gate
 from dmtl.screens.median import Median
 from dmtl.screens.piped import Piped
 from dmtl.screens.self_centred_clipping import SelfCentredClipping
-from dmtl.screens.sketch_guard import SketchGuard, sketches
+from dmtl.screens.sketch_guard import SketchGuard, compute_sketches
 from tests.screens.test_screens_distance import Size, draw, mix, norms, view
 from tests.support.networks import GRAPHS, network, quadratics
 
@@ -65,7 +65,7 @@ def test_the_memory_of_centred_clipping_survives_a_checkpoint():
     here = here._replace(weights=here.weights.astype(np.float32))
     fresh = screen.init(Size(4), here)
     memory = screen(np.ones((4, 4), np.float32), np.full(4, 0.25, np.float32), fresh, Size(4), here).memory
-    again = unflatten(fresh, flatten(memory))
+    again = unflatten_from_arrays(fresh, flatten_to_arrays(memory))
     assert again.known
     assert again.value.dtype == np.float32
     np.testing.assert_array_equal(again.value, memory.value)
@@ -105,7 +105,7 @@ def test_sketch_guard_is_balance_where_vectors_differ_clearly():
 def test_a_vector_made_to_vanish_in_the_sketch_is_rejected_by_its_length():
     rows = np.ones((2, 40_000))
     rows[1] += null_of_sketch(40_000, 7, view(1, round=4))
-    short = sketches(rows, 7, view(1, round=4).rng(Purpose.SCREEN))
+    short = compute_sketches(rows, 7, view(1, round=4).rng(Purpose.SCREEN))
     assert np.abs(short[1]).max() < 1e-6
     assert norms(rows)[0] > 1e4
     mixed = mix(SketchGuard(gamma=1.0, width=7), rows, round=4)
@@ -117,7 +117,7 @@ def null_of_sketch(d, width, here):
     """A long vector whose sketch is 0: of the first 1 + width coordinates two share a bucket and cancel there."""
     units = np.zeros((2 + width, d))
     units[1:, : 1 + width] = 1e6 * np.eye(1 + width)
-    short = sketches(units, width, here.rng(Purpose.SCREEN))[1:]
+    short = compute_sketches(units, width, here.rng(Purpose.SCREEN))[1:]
     bucket = np.argmax(np.abs(short), axis=1).tolist()
     second = next(c for c in range(1 + width) if bucket[c] in bucket[:c])
     first = bucket.index(bucket[second])
@@ -128,7 +128,7 @@ def test_sketches_are_linear_keep_squared_lengths_on_average_and_are_drawn_by_ra
     rng = np.random.default_rng(4)
     rows = np.array([[0.0] * 300, *rng.standard_normal((3, 300))])
     rows[3] = 2 * rows[1] - rows[2]
-    drawn = np.array([sketches(rows, 50, np.random.default_rng(seed)) for seed in range(200)])
+    drawn = np.array([compute_sketches(rows, 50, np.random.default_rng(seed)) for seed in range(200)])
     np.testing.assert_allclose(drawn[:, 3], 2 * drawn[:, 1] - drawn[:, 2], atol=1e-10)
     squares = np.sum(drawn**2, axis=2).mean(axis=0)
     np.testing.assert_allclose(squares[1:], np.sum(rows[1:] ** 2, axis=1), rtol=0.05)
@@ -204,7 +204,7 @@ def test_in_a_run_only_the_oracle_knows_the_byzantine_ranks():
     flags = {"data": "synthetic", "ranks": 6, "topology": "complete", "rounds": 3}
     flags |= {"byzantine": [{"ranks": (1,), "attack": "sign-flip:50"}, {"ranks": (2,), "attack": "nan"}]}
     for screen, known in (("self-centred-clipping:oracle=true", (1, 2)), ("self-centred-clipping:b=2", ())):
-        plan = dmtl.plan(dmtl.load(combine({}, {**flags, "screen": screen})))
+        plan = dmtl.plan(dmtl.load(combine_settings({}, {**flags, "screen": screen})))
         nodes = [plan.node(rank) for rank in range(6)]
         assert nodes[0].view.colluders == known
         trust = run_nodes(nodes, 3)[0].view.trust

@@ -14,7 +14,7 @@ import pytest
 
 import dmtl
 from dmtl.screens import Median
-from dmtl.study.runs import known
+from dmtl.study.runs import read_stored_runs
 from tests.support import commands
 from tests.support.pages import ROOT, blocks
 
@@ -35,7 +35,7 @@ def test_the_function_and_the_command_share_their_runs_their_table_and_their_fig
     options = [f"--{name}={value}" for name, value in SMALL.items()]
     options += ["--topology=complete", "--attack=gaussian", "--over=screen=average,median", "--over=byzantine=0,20%"]
     assert commands.dmtl("study", *options, "--seeds=2", "--jobs=1", f"--out={tmp_path / 'command'}").code == 0
-    assert known(tmp_path / "python").keys() == known(tmp_path / "command").keys()
+    assert read_stored_runs(tmp_path / "python").keys() == read_stored_runs(tmp_path / "command").keys()
     for name in ("table.tex", "table-notes.txt", "figure.png"):
         assert (tmp_path / "python" / name).read_bytes() == (tmp_path / "command" / name).read_bytes()
     study = pickle.loads(pickle.dumps(study))
@@ -68,7 +68,7 @@ def test_frames_are_told_apart_by_their_cells_also_in_a_folder_that_is_used_agai
     small, large = measure(first=make_table(1), second=make_table(10))
     assert large == pytest.approx(10 * small, rel=1e-3)
     assert measure(first=make_table(10)) == [large]
-    assert len(known(tmp_path)) == 2
+    assert len(read_stored_runs(tmp_path)) == 2
 
 
 def test_graphs_and_components_may_be_objects_also_in_other_processes():

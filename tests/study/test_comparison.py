@@ -15,10 +15,10 @@ import pytest
 
 from dmtl.cli.main import cli
 from dmtl.experiment.config import Config
-from dmtl.study._comparison import Planned, describe_differences, keep_varied, outline_config
+from dmtl.study._comparison import Planned, describe_differences, drop_common_settings, outline_config
 from dmtl.study._results import Result
-from dmtl.study.runs import known
-from dmtl.study.statistics import Layout, summarise
+from dmtl.study.runs import read_stored_runs
+from dmtl.study.statistics import Layout, summarise_results
 
 STUDY = "study --data synthetic:rows=20,features=4 --ranks 6 --topology complete --seeds 1 --jobs 1 -q --out study"
 
@@ -41,7 +41,7 @@ def list_differences(runs: list[Planned]) -> list[str]:
 
 def compare(axis: str, cells: dict[str, tuple[dict, dict]]) -> list[str]:
     """Return the differences between cells that have been asked for some settings, and have taken others."""
-    asked = keep_varied({label: outline_config(Config(**given)) for label, (given, _) in cells.items()})
+    asked = drop_common_settings({label: outline_config(Config(**given)) for label, (given, _) in cells.items()})
     taken = {label: outline_config(Config(**given | chosen)) for label, (given, chosen) in cells.items()}
     return list_differences([Planned({axis: label}, 0, asked[label], taken[label]) for label in cells])
 
@@ -93,7 +93,7 @@ def tabulate(placements: dict[str, set[int]], **layout):
     for label, attackers in placements.items():
         ranks = {rank: {"test_rmse": float(rank)} for rank in range(5) if rank not in attackers}
         results.append(Result({"byzantine": label}, 0, ranks, {}, 0.0, tasks=tasks))
-    table = summarise(results, {"byzantine": [*placements]}, Layout(("byzantine",), **layout))
+    table = summarise_results(results, {"byzantine": [*placements]}, Layout(("byzantine",), **layout))
     return [table.cells[row, ""].mean for row in table.rows], " ".join(note.text for note in table.notes)
 
 
@@ -111,7 +111,11 @@ def test_other_placements_are_named():
 
 def test_every_form_of_a_table_names_the_differences(command):
     command(f"{STUDY} --algorithm laplacian --attack gaussian --screen trimmed-mean --over byzantine=0,2")
-    rounds = {run.taken[""]["rounds"] for run in known(Path("study")).values() if "algorithm laplacian" in run.taken}
+    rounds = {
+        run.taken[""]["rounds"]
+        for run in read_stored_runs(Path("study")).values()
+        if "algorithm laplacian" in run.taken
+    }
     assert len(rounds) == 2
     command("report study --html")
     latex = Path("study/table.tex").read_text()
@@ -189,7 +193,9 @@ def test_a_study_of_an_earlier_format_keeps_its_solvers_and_its_ranks(command, c
     Path("study").mkdir()
     Path("study/study.json").write_text(json.dumps({"format": 8}))
     command(f"{STUDY} --rounds 5 --algorithm laplacian --attack gaussian --over byzantine=0,2")
-    unattacked, attacked = (run for run in known(Path("study")).values() if "algorithm laplacian" in run.taken)
+    unattacked, attacked = (
+        run for run in read_stored_runs(Path("study")).values() if "algorithm laplacian" in run.taken
+    )
     assert [run.taken["algorithm laplacian"]["solver"] for run in (unattacked, attacked)] == ["fast", "gradient"]
     assert not cli.main(["report", "study", "--json"], standalone_mode=False)
     printed = capsys.readouterr()

@@ -14,14 +14,14 @@ import numpy as np
 import pytest
 
 from dmtl.cli.main import cli
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.specs import describe_screen, make_screen
-from dmtl.experiment.stages.network import network_of
-from dmtl.study._references import make_reference, set_open_bounds
+from dmtl.experiment.stages.network import build_network
+from dmtl.study._references import fill_screen_budgets, make_baseline_config
 from dmtl.study._results import Result
 from dmtl.study.grid import parse_over
-from dmtl.study.runs import key_of, run_once
-from dmtl.study.statistics import Layout, summarise
+from dmtl.study.runs import compute_run_key, run_once
+from dmtl.study.statistics import Layout, summarise_results
 
 NETWORK = {"data": "synthetic:rows=30,features=4", "task": "mlp:hidden=4,batch=8", "ranks": 3, "rounds": 4}
 
@@ -60,7 +60,7 @@ def _work_in_an_empty_folder(tmp_path, monkeypatch):
 )
 def test_the_baseline_of_a_network_is_its_method_on_a_rank_without_neighbours(method):
     raw = {**NETWORK, "algorithm": method, "ranks": 1, "topology": "complete"}
-    assert errors(make_reference(raw)) == pytest.approx(errors(raw), rel=1e-12)
+    assert errors(make_baseline_config(raw)) == pytest.approx(errors(raw), rel=1e-12)
 
 
 def test_local_without_settings_trains_a_network_as_the_median_pull_does():
@@ -82,7 +82,7 @@ def test_local_without_settings_trains_a_network_as_the_median_pull_does():
 )
 def test_every_kind_of_run_has_a_baseline_that_no_graph_changes(settings):
     raw = {"data": "synthetic:rows=30,features=4", "ranks": 4, "rounds": 6, **settings}
-    reference = make_reference(raw)
+    reference = make_baseline_config(raw)
     assert errors(reference) == errors({**reference, "topology": "complete"})
 
 
@@ -120,7 +120,9 @@ def test_the_advice_on_a_network_names_the_baseline_that_a_study_uses(capsys):
 )
 def test_an_open_bound_is_the_number_of_byzantine_neighbours(screen, byzantine, bounds):
     raw = {"topology": "complete", "screen": screen, "byzantine": byzantine, "attack": "alie"}
-    chain = describe_screen(make_screen(load(set_open_bounds(raw, network_of(load(raw), 10))).screen))
+    chain = describe_screen(
+        make_screen(parse_config(fill_screen_budgets(raw, build_network(parse_config(raw), 10))).screen)
+    )
     assert [spec.get("b", spec.get("f")) for spec in chain] == bounds
 
 
@@ -188,10 +190,10 @@ def test_a_table_shows_the_worst_honest_rank_and_the_best_of_the_baselines():
     over = {"algorithm": ["a", "b"]}
     layout = Layout(("algorithm",), worst_rank=True)
     for ordered in (results, results[::-1]):
-        table = summarise(ordered, over, layout)
+        table = summarise_results(ordered, over, layout)
         expected = [*together.max(axis=2).mean(axis=1), alone[0].max(axis=1).mean()]
         assert [table.cells[row, ""].mean for row in table.rows] == pytest.approx(expected)
-    harm = summarise(results, over, layout._replace(against={"algorithm": "alone"}))
+    harm = summarise_results(results, over, layout._replace(against={"algorithm": "alone"}))
     assert [harm.cells[row, ""].mean for row in harm.rows] == pytest.approx((together - alone).max(axis=2).mean(axis=1))
 
 
@@ -235,12 +237,12 @@ def test_a_run_is_another_when_a_file_that_it_reads_has_changed(settings, file, 
         write(name, "1")
     write("own.py", "import beside")
     write("beside.py", "from parcel import inner")
-    before = key_of(settings)
+    before = compute_run_key(settings)
     for name in ("unrelated.py", "sites/.hidden", "sites/a/out/study.json", "sites/a/out/runs.jsonl", file):
         write(name, Path(file).read_text())
-    assert key_of(settings) == before
+    assert compute_run_key(settings) == before
     write(file, "22")
-    assert key_of(settings) != before
+    assert compute_run_key(settings) != before
 
 
 @pytest.mark.parametrize(

@@ -9,9 +9,9 @@ import pandas as pd
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.results.report.metrics import summarise
+from dmtl.results.report.metrics import summarise_run
 from dmtl.results.report.reader import read_run
 from dmtl.runtime.runner import Runner
 from dmtl.study import statistics
@@ -50,7 +50,7 @@ def test_a_run_of_a_study_has_the_figures_of_its_report(run):
     write_table(0.3)
     raw = RUN | {"byzantine": "1", "screen": "cs-plus:b=1"}
     assert dmtl("run", *(f"--{key}={value}" for key, value in raw.items()), "--force", "--out=run").code == 0
-    single = summarise(read_run("run"))
+    single = summarise_run(read_run("run"))
     rows = run("", raw | {"force": True, "transport": "auto" if run is run_once else "sync"}).rows
     expected = {
         "test_auc": single.classes.auc,
@@ -77,18 +77,18 @@ def test_a_table_of_rare_classes_leaves_out_no_run_for_lack_of_an_auc():
     metrics = {"with": {"test_error": 0.1, "test_auc": 0.8}, "without": {"test_error": 0.2}}
     results = [Result({"task": name}, 0, {0: own}, {}, 0.0, minority_share=0.1) for name, own in metrics.items()]
     results[1] = results[1]._replace(minority_share=None)  # as an earlier release stored it
-    table = statistics.summarise(results, {"task": [*metrics]}, statistics.Layout(("task",)))
+    table = statistics.summarise_results(results, {"task": [*metrics]}, statistics.Layout(("task",)))
     assert [cell.mean for cell in table.cells.values()] == [0.1, 0.2]
     assert "error rates say little" in table.notes[0].text
     with pytest.raises(ConfigError, match="repeat the study"):
-        statistics.summarise(results[1:], {"task": ["without"]}, statistics.Layout(("task",), metric="auc"))
+        statistics.summarise_results(results[1:], {"task": ["without"]}, statistics.Layout(("task",), metric="auc"))
 
 
 def test_a_support_vector_machine_has_the_auc_of_its_margins():
     area = pytest.importorskip("sklearn.metrics").roc_auc_score
     write_table(0.2)
     raw = RUN | {"algorithm": "mocha", "task": "hinge"}
-    runner = Runner(plan_for_runner(load(raw)), progress=False)
+    runner = Runner(plan_for_runner(parse_config(raw)), progress=False)
     states = runner.run().states
     tests = [node.task.parts.test for node in runner.nodes]
     expected = [area(test.y, test.x @ state.x) for test, state in zip(tests, states, strict=True)]

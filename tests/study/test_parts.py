@@ -29,7 +29,7 @@ def test_a_part_plans_its_own_runs_and_has_the_grid_of_the_whole_study(tmp_path,
     plan = _planning.plan
     monkeypatch.setattr(_planning, "plan", lambda config: planned.append(config) or plan(config))
     start(*options, str(tmp_path / "part"), "--part", "9/30")
-    assert len(runs.known(tmp_path / "part")) == 1
+    assert len(runs.read_stored_runs(tmp_path / "part")) == 1
     assert len(planned) == 1 + bool(attacks)  # One more plan tells how ranks learn alone.
     assert (tmp_path / "part" / "study.json").read_text() == (tmp_path / "whole" / "study.json").read_text()
 
@@ -37,20 +37,20 @@ def test_a_part_plans_its_own_runs_and_has_the_grid_of_the_whole_study(tmp_path,
 @pytest.mark.parametrize(("code", "fault"), [(14, "could not start"), (137, "was killed")])
 def test_a_job_that_fails_for_the_machine_is_not_stored(tmp_path, monkeypatch, code, fault):
     message = "------------\nNo components were able to be opened.\n------------\n"
-    monkeypatch.setattr("dmtl.runtime.mpi.local_job.command", lambda ranks, arguments: arguments)
+    monkeypatch.setattr("dmtl.runtime.mpi.local_job.build_mpirun_command", lambda ranks, arguments: arguments)
     monkeypatch.setattr(runs.subprocess, "run", lambda job, **_: CompletedProcess(job, code, "", message))
     with pytest.raises(TransportError, match=f"{fault} .*No components were able to be opened. .*again"):
         start("--over", METHODS, "--mpi", "--out", str(tmp_path))
-    assert not runs.known(tmp_path)
+    assert not runs.read_stored_runs(tmp_path)
 
 
 def test_a_failed_launch_that_an_earlier_release_stored_is_computed(tmp_path):
     options = ("--over", "algorithm=pdmm", "--seeds", "1", "--out", str(tmp_path))
     start(*options)
-    (key,) = runs.known(tmp_path)
-    (tmp_path / runs.FILE).write_text(json.dumps({"key": key, "rows": [], "why": "-" * 74}) + "\n")
+    (key,) = runs.read_stored_runs(tmp_path)
+    (tmp_path / runs.RUNS_FILE).write_text(json.dumps({"key": key, "rows": [], "why": "-" * 74}) + "\n")
     start(*options)
-    assert len(runs.known(tmp_path)[key].rows) == 4
+    assert len(runs.read_stored_runs(tmp_path)[key].rows) == 4
 
 
 def die(key: str, raw: dict) -> None:
@@ -59,12 +59,12 @@ def die(key: str, raw: dict) -> None:
 
 def test_a_killed_worker_gives_one_sentence(tmp_path):
     with pytest.raises(TransportError, match=r"worker process of the study was killed.*--jobs.*again"):
-        list(runs.compute({"key": {}}, tmp_path, 2, run=die))
-    assert not runs.known(tmp_path)
+        list(runs.compute_and_store_runs({"key": {}}, tmp_path, 2, run=die))
+    assert not runs.read_stored_runs(tmp_path)
 
 
 def test_jobs_of_mpi_ranks_share_the_cores_also_if_the_data_decide_their_ranks(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr("dmtl.cli.study.free_cores", lambda: 8)
-    monkeypatch.setattr("dmtl.cli.study.estimate", lambda *_: (1.0, 1))
+    monkeypatch.setattr("dmtl.cli.study.count_workers", lambda: 8)
+    monkeypatch.setattr("dmtl.cli.study.estimate_cost", lambda *_: (1.0, 1))
     start("--over", METHODS, "--mpi", "--jobs", "0", "--dry-run", "--out", str(tmp_path))
     assert "2 side by side" in capsys.readouterr().err

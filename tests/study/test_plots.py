@@ -11,12 +11,12 @@ import pandas as pd
 import pytest
 
 import dmtl as package
-from dmtl.experiment.config import load
-from dmtl.results.files import list_ranks, read_events
-from dmtl.results.report.figures import errors
-from dmtl.results.report.metrics import summarise
+from dmtl.experiment.config import parse_config
+from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.report.figures import plot_errors
+from dmtl.results.report.metrics import summarise_run
 from dmtl.results.report.reader import read_run
-from dmtl.study._planning import split_pair
+from dmtl.study._planning import split_method_and_screen
 from dmtl.study._plots import drawing
 from dmtl.study._plots.sources import arrange_runs
 from tests.releases.store import STORED, STUDY
@@ -63,7 +63,7 @@ def test_an_exact_method_closes_the_gap_of_its_objective(method):
 def test_the_gap_under_attack_is_that_of_the_honest_ranks_linear_system():
     gaps = compute_gaps("--algorithm laplacian --rounds 5 --byzantine 1, --attack sign-flip")
     run = read_run("run")
-    plan = package.plan(load(run.config))
+    plan = package.plan(parse_config(run.config))
     tasks = [plan.node(rank).task for rank in (2, 3, 0)]
     path = np.array([[1, -1, 0], [-1, 2, -1], [0, -1, 1]]) / 3
 
@@ -81,7 +81,7 @@ def test_a_certificate_is_drawn_where_a_run_has_one():
     call(f"run {DATA} --algorithm mocha --stop gap=1e-6 --out run")
     last = plot("run --plot gap").iloc[-1]
     assert last["metric"] == "bound"
-    assert last["mean"] == pytest.approx(read_run("run").ranks[0].last("bound"))
+    assert last["mean"] == pytest.approx(read_run("run").ranks[0].get_last("bound"))
 
 
 def test_a_study_and_its_single_runs_give_the_same_figures():
@@ -120,7 +120,7 @@ def test_a_line_ends_where_its_run_diverges():
 
 def test_the_relations_are_those_that_the_method_has_learned():
     call(f"run {DATA} --algorithm relationship --topology complete --rounds 200 --out run")
-    rows = [read_events(log)[0][-2]["relations"] for log in list_ranks(Path("run")).values()]
+    rows = [read_events(log)[0][-2]["relations"] for log in read_rank_logs(Path("run")).values()]
     drawn = plot("run --plot relations").query("rank == 0").sort_values("other_rank")["relation"]
     assert [*drawn] == pytest.approx(rows[0] / np.sqrt([rows[0][0] * row[0] for row in rows]), abs=1e-6)
 
@@ -195,7 +195,7 @@ def test_auto_is_marked_beyond_its_guarantee_also_in_a_study_that_did_not_record
     ],
 )
 def test_a_method_is_told_from_its_screen(method, screen):
-    assert split_pair(f"{method}/{screen}".rstrip("/")) == (method, screen)
+    assert split_method_and_screen(f"{method}/{screen}".rstrip("/")) == (method, screen)
 
 
 def test_each_figure_that_is_asked_for_is_written_or_refused():
@@ -208,8 +208,8 @@ def test_each_figure_that_is_asked_for_is_written_or_refused():
 def test_the_bars_of_a_single_run_show_the_baseline_that_it_has_recorded():
     call(f"run {DATA} --algorithm laplacian --rounds 5 --out run")
     call(f"run {DATA} --algorithm local:best=true --out alone")
-    (lines,) = errors([summarise(read_run("run"))]).axes[0].collections
-    expected = [outcome.error for outcome in summarise(read_run("alone")).outcomes]
+    (lines,) = plot_errors([summarise_run(read_run("run"))]).axes[0].collections
+    expected = [outcome.error for outcome in summarise_run(read_run("alone")).outcomes]
     assert [segment[0, 1] for segment in lines.get_segments()] == pytest.approx(expected)
 
 
@@ -261,7 +261,7 @@ def test_lines_are_named_by_the_settings_in_which_they_differ():
 
 def test_accuracy_disagreement_and_learning_alone_are_those_of_the_report():
     call("run --data synthetic:features=3,classes=2 --ranks 4 --rounds 5 --out run")
-    report = summarise(read_run("run"))
+    report = summarise_run(read_run("run"))
     ends = plot("run --metric accuracy").groupby("line")["mean"].last().to_dict()
     assert ends == pytest.approx({"run": 1 - report.error, "learning alone": 1 - report.error - report.gain})
     assert plot("run --metric disagreement")["mean"].iloc[-1] == pytest.approx(report.disagreement)
@@ -294,7 +294,7 @@ def test_a_study_that_judged_only_single_rounds_gets_its_marks_when_started_agai
 @pytest.mark.parametrize(("varied", "axes"), [("topology=ring,complete", 1), ("data=synthetic,exam", 2)])
 def test_panels_share_their_axis_unless_the_units_differ(varied, axes, monkeypatch):
     figures = []
-    monkeypatch.setattr(drawing, "render", lambda figure, suffix: figures.append(figure) or b"")
+    monkeypatch.setattr(drawing, "render_figure", lambda figure, suffix: figures.append(figure) or b"")
     options = "--tasks 0-3 --rounds 10 --seeds 1 --jobs 1"
     call(f"study {options} --over algorithm=laplacian,diffusion --over {varied} --out study")
     plot("study --plot convergence")

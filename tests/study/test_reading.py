@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from dmtl.study.statistics import Cell, Layout, Table
-from dmtl.study.tables import formatted
+from dmtl.study.tables import format_table
 from tests.support.commands import dmtl
 
 SCREENS = ("average", "median", "krum:f=2", "cs-plus:b=2")
@@ -44,14 +44,16 @@ def make_table(is_unconverged, beyond=False):
 )
 def test_a_mark_that_nearly_all_cells_share_becomes_one_sentence(is_unconverged, sentence, marks):
     table = make_table(is_unconverged)
-    assert sentence in formatted(table, "text")
-    assert formatted(table, "text").count("(u)") == formatted(table, "latex").count(r"\ddag") == marks
+    assert sentence in format_table(table, "text")
+    assert format_table(table, "text").count("(u)") == format_table(table, "latex").count(r"\ddag") == marks
     unconverged = sum(cell.unconverged for cell in table.cells.values())
-    assert formatted(table, "json").count('"unconverged": 1') == unconverged
+    assert format_table(table, "json").count('"unconverged": 1') == unconverged
 
 
 def test_intervals_move_to_a_second_line_before_a_table_breaks():
-    body = formatted(make_table(lambda screen, _: screen == "median", beyond=True), "text").split("\n\ntest_error")[0]
+    body = format_table(make_table(lambda screen, _: screen == "median", beyond=True), "text").split("\n\ntest_error")[
+        0
+    ]
     assert "\n\n" not in body
     assert max(map(len, body.splitlines())) <= 80
     assert body.count("0.123") == body.count("+- 0.045") == 20
@@ -62,11 +64,11 @@ def test_conditions_become_headings_before_a_table_breaks():
     cells = {position: Cell(4.1, 1.023, seeds=5, own=6.73) for position in product(rows, ("0", "20%"))}
     cells[rows[0], "20%"] = Cell(14.2, 0.01, seeds=5, own=6.73, beyond=True, unconverged=True)
     table = Table(Layout(("topology", "algorithm"), "byzantine", "test_rmse"), rows, ("0", "20%"), cells, {}, 5)
-    head, _, *lines = (" ".join(line.split()) for line in formatted(table, "text").split("\n\n")[0].splitlines())
+    head, _, *lines = (" ".join(line.split()) for line in format_table(table, "text").split("\n\n")[0].splitlines())
     assert head == "algorithm byzantine=0 byzantine=20%"
     assert lines[:2] == ["topology ring", "empirical-bayes 4.10 +- 1.02 [6.73] 14.2 +- 0.010 [6.73] (!) (u)"]
     assert lines[3:5] == ["topology random-regular:d=6", "empirical-bayes 4.10 +- 1.02 [6.73] 4.10 +- 1.02 [6.73]"]
-    body = re.search(r"\\toprule\n(.*)\\bottomrule", formatted(table, "latex"), re.DOTALL)[1]
+    body = re.search(r"\\toprule\n(.*)\\bottomrule", format_table(table, "latex"), re.DOTALL)[1]
     assert [line.count("&") for line in body.splitlines() if line.endswith(r"\\")] == [2, 3, 3, 3, 3, 3]
 
 

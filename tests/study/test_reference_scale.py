@@ -2,11 +2,11 @@
 
 import pytest
 
-from dmtl.study._references import make_reference
+from dmtl.study._references import make_baseline_config
 
 CELL = {"data": "produc", "tasks": "0-3", "algorithm": "laplacian"}
 
 
 @pytest.mark.parametrize("scale", ["own", "none"])
 def test_all_scales_have_one_reference(scale):
-    assert make_reference(CELL | {"standardise": scale}) == make_reference(CELL)
+    assert make_baseline_config(CELL | {"standardise": scale}) == make_baseline_config(CELL)

@@ -23,17 +23,17 @@ from dmtl.cli import leaderboard as command_of
 from dmtl.cli.main import cli
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.registry import BUILTIN
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.files import read_events, read_rank_logs
 from dmtl.study import leaderboard
 from dmtl.study import runs as study_runs
-from dmtl.study._figures import draw
+from dmtl.study._figures import write_table_figure
 from dmtl.study._results import Result
 from dmtl.study.grid import parse_over, read_study
-from dmtl.study.published import STUDIES, _mnist, find, two_domains
-from dmtl.study.published.fashion import owners
-from dmtl.study.runs import Done, compute
-from dmtl.study.statistics import Cell, Layout, Table, places, summarise
-from dmtl.study.tables import formatted
+from dmtl.study.published import STUDIES, _mnist, find_study, two_domains
+from dmtl.study.published.fashion import assign_images_to_ranks
+from dmtl.study.runs import Done, compute_and_store_runs
+from dmtl.study.statistics import Cell, Layout, Table, compute_mean_places, summarise_results
+from dmtl.study.tables import format_table
 
 STUDY = """
 data = "synthetic:rows=20,tasks=4"
@@ -77,7 +77,7 @@ def test_a_study_has_the_results_of_its_runs_and_after_a_kill_computes_only_the_
     settings = ["--data", "synthetic:rows=20,tasks=4", "--rounds", "12", "--topology", "complete", "--byzantine", "1"]
     more = ["--algorithm", "diffusion", "--attack", "sign-flip", "--seed", "1", "--out", str(tmp_path / "run"), "-q"]
     assert command("run", *settings, *more, "--set", "truthful_scales=true") == 0
-    alone = [read_events(path)[0] for path in list_ranks(tmp_path / "run").values()]
+    alone = [read_events(path)[0] for path in read_rank_logs(tmp_path / "run").values()]
     same = [row for row in rows if (row["algorithm"], row["attack"], row["seed"]) == ("diffusion", "sign-flip", "1")]
     ends = [[event for event in events if event["event"] == "round"][-1]["test_rmse"] for events in alone]
     assert [float(row["test_rmse"]) for row in same] == ends
@@ -114,14 +114,14 @@ OVER = {"algorithm": ["a", "b", "c"], "topology": ["x", "y"]}
 
 def test_workers_have_ended_when_the_last_run_has(tmp_path):
     """Else they end while Python does, which then complains of a closed pipe now and then."""
-    assert {done.key for done in compute({"a": {}, "b": {}}, tmp_path, 2, run=Done)} == {"a", "b"}
+    assert {done.key for done in compute_and_store_runs({"a": {}, "b": {}}, tmp_path, 2, run=Done)} == {"a", "b"}
     assert not active_children()
 
 
 def test_intervals_and_tests_are_those_of_scipy(tmp_path):
     rng = np.random.default_rng(0)
     values = rng.normal(1, 0.1, (3, 2, 5, 4)) + np.array([0, 0.3, 0.4])[:, None, None, None]
-    summary = summarise(results_of(values), OVER, Layout(("algorithm",)))
+    summary = summarise_results(results_of(values), OVER, Layout(("algorithm",)))
     for m, name in enumerate("abc"):
         seeds = values[m].mean(axis=(0, 2))
         low, high = stats.t.interval(0.95, 4, seeds.mean(), stats.sem(seeds))
@@ -129,14 +129,14 @@ def test_intervals_and_tests_are_those_of_scipy(tmp_path):
         assert (cell.mean, cell.spread) == pytest.approx((seeds.mean(), (high - low) / 2))
     assert [name for (name, _), cell in summary.cells.items() if cell.best] == [("a",)]
     assert summary.averaged == {"topology": ["x", "y"]}
-    same = summarise(results_of(rng.normal(1, 0.1, (3, 2, 5, 4))), OVER, Layout(("algorithm",), "topology"))
+    same = summarise_results(results_of(rng.normal(1, 0.1, (3, 2, 5, 4))), OVER, Layout(("algorithm",), "topology"))
     assert not any(cell.best for cell in same.cells.values())
     for form in ("text", "markdown", "latex", "csv"):
-        text = formatted(summary, form)
+        text = format_table(summary, form)
         assert text.count("+- " if form in ("text", "markdown") else r"\pm" if form == "latex" else "\na,") >= 1
         assert "Averaged over topology: x; y." in " ".join(text.split())
     for suffix in ("pdf", "svg", "png"):
-        draw(same, tmp_path / f"figure.{suffix}", 2)
+        write_table_figure(same, tmp_path / f"figure.{suffix}", 2)
         assert (tmp_path / f"figure.{suffix}").stat().st_size > 1000
 
 
@@ -147,7 +147,9 @@ def test_names_in_a_figure_do_not_overlap_and_its_legend_is_whole(tmp_path, monk
     figures, rows = [], tuple((str(row),) for row in range(5))
     monkeypatch.setattr("matplotlib.figure.Figure.savefig", lambda figure, *_, **__: figures.append(figure))
     cells = {(row, column): Cell(float(row[0]), 0.1) for row in rows for column in columns}
-    draw(Table(Layout(("algorithm",), columns[0][:1], "loss"), rows, columns, cells, {}, 5), tmp_path / "it.png", 1)
+    write_table_figure(
+        Table(Layout(("algorithm",), columns[0][:1], "loss"), rows, columns, cells, {}, 5), tmp_path / "it.png", 1
+    )
     figures[0].draw_without_rendering()
     boxes = [label.get_window_extent() for label in figures[0].axes[0].get_yticklabels()]
     assert all(upper.y0 > lower.y1 for upper, lower in itertools.pairwise(boxes))
@@ -158,37 +160,37 @@ def test_names_in_a_figure_do_not_overlap_and_its_legend_is_whole(tmp_path, monk
 def test_a_column_compares_only_what_all_its_rows_have():
     values = np.arange(24.0).reshape(3, 2, 2, 2)
     results = [one for one in results_of(values) if (one.settings["algorithm"], one.seed) != ("b", 1)]
-    summary = summarise(results, OVER, Layout(("algorithm",), "topology"))
+    summary = summarise_results(results, OVER, Layout(("algorithm",), "topology"))
     assert summary.partial
     assert [summary.cells[(name,), "x"].mean for name in "abc"] == [0.5, 8.5, 16.5]  # seed 0 alone
-    assert formatted(summary, "text").count("(1 of 2 seeds)") == 6
+    assert format_table(summary, "text").count("(1 of 2 seeds)") == 6
 
 
 def test_a_diverged_run_is_shown_and_takes_no_seed_from_the_other_rows():
     results = results_of(np.arange(24.0).reshape(3, 2, 2, 2))
     results[5] = results[5]._replace(ranks={})  # b on x with seed 1
-    summary = summarise(results, OVER, Layout(("algorithm",), "topology"))
+    summary = summarise_results(results, OVER, Layout(("algorithm",), "topology"))
     assert [summary.cells[(name,), "x"].mean for name in "abc"] == [1.5, np.inf, 17.5]
-    assert re.search(r"^b +diverged", formatted(summary, "text"), re.MULTILINE)
+    assert re.search(r"^b +diverged", format_table(summary, "text"), re.MULTILINE)
 
 
 def test_differences_are_paired_by_seed_and_a_cell_can_show_the_worst_value():
     rng = np.random.default_rng(0)
     values = rng.normal(0, 0.1, (3, 2, 5, 4)) + rng.normal(10, 3, (5, 1))  # Seeds differ far more than methods.
     layout = Layout(("topology", "algorithm"), where={"algorithm": ["b"]}, against={"algorithm": "a"})
-    summary = summarise(results_of(values), OVER, layout)
+    summary = summarise_results(results_of(values), OVER, layout)
     assert summary.rows == (("x", "b"), ("y", "b"))
     cell = summary.cells[("y", "b"), ""]
     expected = stats.ttest_rel(values[1, 1].mean(axis=1), values[0, 1].mean(axis=1)).confidence_interval()
     assert (cell.mean - cell.spread, cell.mean + cell.spread) == pytest.approx(expected)
-    worst = summarise(results_of(values), OVER, Layout(("algorithm",), worst="topology"))
+    worst = summarise_results(results_of(values), OVER, Layout(("algorithm",), worst="topology"))
     assert [worst.cells[row, ""].mean for row in worst.rows] == pytest.approx(values.mean(axis=(2, 3)).max(axis=1))
 
 
 def test_equal_methods_rarely_get_a_star_although_the_ranks_of_a_run_share_their_luck():
     rng = np.random.default_rng(0)
     draws = rng.normal(size=(200, 2, 1, 5, 1)) + rng.normal(0, 0.1, (200, 2, 1, 5, 10))
-    tables = [summarise(results_of(values), OVER, Layout(("algorithm",))) for values in draws]
+    tables = [summarise_results(results_of(values), OVER, Layout(("algorithm",))) for values in draws]
     stars = sum(cell.best for table in tables for cell in table.cells.values())
     assert 0 < stars <= stats.binom.ppf(0.99, 200, 0.05)
 
@@ -212,7 +214,7 @@ def test_a_study_over_byzantine_ranks_writes_the_figure_of_a_paper(tmp_path, cap
     assert len(rows) == 2**5 * 5
     alone = ["--algorithm", "local:best=true", "--out", str(tmp_path / "alone"), "-q"]
     command("run", *data, *alone)
-    logs = [read_events(path)[0] for path in list_ranks(tmp_path / "alone").values()]
+    logs = [read_events(path)[0] for path in read_rank_logs(tmp_path / "alone").values()]
     errors = [[event for event in events if event["event"] == "round"][-1]["test_rmse"] for events in logs]
     assert [float(row["alone_test_rmse"]) for row in rows[:5]] == errors
 
@@ -239,13 +241,13 @@ def test_a_failed_run_is_shown_in_every_format_and_takes_no_seed_from_the_other_
     results = results_of(np.arange(24.0).reshape(3, 2, 2, 2))
     for index in (5, 10, 11):  # b on x with seed 1, and c on y
         results[index] = results[index]._replace(ranks={}, failed=True)
-    summary = summarise(results, OVER, Layout(("algorithm",), "topology"))
+    summary = summarise_results(results, OVER, Layout(("algorithm",), "topology"))
     assert [summary.cells[(name,), "x"].mean for name in "abc"] == [1.5, 8.5, 17.5]
     assert not summary.cells[("a",), "x"].best
-    assert re.search(r"^c .* failed$", formatted(summary, "text"), re.MULTILINE)
-    assert all("(1 of 2 failed)" in formatted(summary, form) for form in ("text", "markdown", "latex"))
-    assert [cell["failed"] for cell in json.loads(formatted(summary, "json"))["cells"]] == [0, 0, 1, 0, 0, 2]
-    draw(summary, tmp_path / "figure.png", 1)
+    assert re.search(r"^c .* failed$", format_table(summary, "text"), re.MULTILINE)
+    assert all("(1 of 2 failed)" in format_table(summary, form) for form in ("text", "markdown", "latex"))
+    assert [cell["failed"] for cell in json.loads(format_table(summary, "json"))["cells"]] == [0, 0, 1, 0, 0, 2]
+    write_table_figure(summary, tmp_path / "figure.png", 1)
     assert "b x (1 of 2 failed)" in (tmp_path / "figure.txt").read_text()
 
 
@@ -293,7 +295,7 @@ def test_a_method_may_name_its_screen_and_a_table_says_which_method_no_attack_ha
 )
 def test_a_table_that_would_say_nothing_is_an_error(layout, words):
     with pytest.raises(ConfigError, match=words):
-        summarise(results_of(np.ones((3, 1, 2, 2))), OVER, layout)
+        summarise_results(results_of(np.ones((3, 1, 2, 2))), OVER, layout)
 
 
 def test_values_end_at_commas_that_begin_no_further_setting():
@@ -414,8 +416,8 @@ def test_a_run_on_mpi_is_judged_without_what_it_prints(monkeypatch, settings):
 
 
 def test_forbidding_held_out_rows_makes_another_run_except_in_a_stored_study():
-    assert study_runs.key_of({"held_out": 0}) != study_runs.key_of({})
-    assert study_runs.key_of({"held_out": 0, "format": 9}) == study_runs.key_of({"format": 9})
+    assert study_runs.compute_run_key({"held_out": 0}) != study_runs.compute_run_key({})
+    assert study_runs.compute_run_key({"held_out": 0, "format": 9}) == study_runs.compute_run_key({"format": 9})
 
 
 def test_a_published_table_is_repeated_beside_the_published_numbers(tmp_path, capsys, monkeypatch):
@@ -459,7 +461,7 @@ def _prepared(path: Path, name: str) -> None:
 def test_the_runs_of_a_published_table_give_all_its_numbers(name, short, tmp_path, monkeypatch):
     if name not in ("har-people", "har-dirichlet"):
         pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
-    study = find(name)
+    study = find_study(name)
     module = import_module(f"dmtl.study.published.{STUDIES[name]}")
     for setting, value in short.items():
         monkeypatch.setattr(module, setting, value)
@@ -476,14 +478,14 @@ def test_the_runs_of_a_published_table_give_all_its_numbers(name, short, tmp_pat
 def test_ranks_have_the_classes_that_the_generator_of_pfllib_gives_them():
     """Against the counts in a config.json that it wrote for 50 clients and alpha = 0.3 (the repository of FIDSUS)."""
     y = np.arange(70000) % 10
-    owner = owners(y, 50, 0.3)
+    owner = assign_images_to_ranks(y, 50, 0.3)
     assert np.bincount(y[owner == 0]).tolist() == [0, 55, 110, 139, 37, 1577]
     assert np.bincount(y[owner == 49]).tolist() == [158, 36, 36, 1, 142, 13, 8, 7, 88, 45]
 
 
 def test_every_published_number_has_one_place():
     for name in STUDIES:
-        study = find(name)
+        study = find_study(name)
         places_of = [figure[:3] for figure in study.figures]
         assert len(set(places_of)) == len(places_of)
         assert any(map(study.quick, study.figures))
@@ -510,10 +512,10 @@ def test_mnist_is_the_same_in_each_form_and_nothing_else_is_taken_for_it(tmp_pat
 
 
 def test_a_table_without_screens_has_all_of_them(tmp_path, monkeypatch):
-    monkeypatch.setattr(command_of, "measure", lambda wanted, *_: {cell: (0.5,) for cell, _ in wanted})
+    monkeypatch.setattr(command_of, "run_board", lambda wanted, *_: {cell: (0.5,) for cell, _ in wanted})
     board = leaderboard.Screens(leaderboard.SETTINGS, (1,), tmp_path / "all.csv")
     command("leaderboard", "--table", str(board.file))
-    assert board.published().keys() == leaderboard.published().keys()
+    assert board.read_published_errors().keys() == leaderboard.published().keys()
     with pytest.raises(ConfigError, match="a folder that exists"):
         command("leaderboard", "--table", str(tmp_path / "missing" / "all.csv"))
 
@@ -521,14 +523,14 @@ def test_a_table_without_screens_has_all_of_them(tmp_path, monkeypatch):
 def test_the_leaderboard_orders_by_places_under_the_worst_attack(tmp_path, monkeypatch, capsys):
     few = {"schools": leaderboard.SETTINGS["schools"] | {"tasks": "0-4", "rounds": 3}}
     board = leaderboard.Screens(few, (1,), tmp_path / "all.csv")
-    monkeypatch.setattr(leaderboard, "attacks", lambda: ["sign-flip", "alie"])
+    monkeypatch.setattr(leaderboard, "list_board_attacks", lambda: ["sign-flip", "alie"])
     monkeypatch.setattr(command_of, "SCREENS", board)
     out = ["--out", str(tmp_path / "runs"), "--jobs", "1"]
     command("leaderboard", "average", "median", *out, "--table", str(board.file))
-    errors = board.published()
+    errors = board.read_published_errors()
     assert {key[0] for key in errors} == {"average", "median"}
     worst = {s: max(errors[s, "schools", attack] for attack in ("sign-flip", "alie")) for s in ("average", "median")}
-    standings = board.standings(errors)
+    standings = board.compute_standings(errors)
     assert [each.screen for each in standings] == sorted(worst, key=worst.get)
     assert [each.place.mean for each in standings] == [1, 2]
     assert all((each.scores["schools"].worst.mean,) == worst[each.screen] for each in standings)
@@ -546,28 +548,31 @@ def test_a_board_orders_by_its_own_figure_where_larger_is_better(tmp_path):
     class Gains(leaderboard.Screens):
         kind, larger_is_better = "algorithm", True
 
-        def figures(self, errors, place):
+        def compute_scores(self, errors, place):
             return 1 - np.array(errors[place])
 
     errors = {("a", "s", "x"): (0.25,), ("a", "s", "y"): (0.75,), ("b", "s", "x"): (0.5,), ("b", "s", "y"): (0.25,)}
     board = Gains({"s": {"byzantine": "1"}}, (1,), tmp_path / "gains.csv")
     board.write(errors, board.file)
-    rows = [(row, score["s"].attack, score["s"].worst.mean) for row, _, score in board.standings(board.published())]
+    rows = [
+        (row, score["s"].attack, score["s"].worst.mean)
+        for row, _, score in board.compute_standings(board.read_published_errors())
+    ]
     assert rows == [("b", "x", 0.5), ("a", "y", 0.25)]
-    assert board.options(("a", "s", "none"), 1) == {"algorithm": "a", "seed": 1}
+    assert board.make_run_options(("a", "s", "none"), 1) == {"algorithm": "a", "seed": 1}
 
 
 def test_every_screen_that_comes_with_dmtl_is_on_the_leaderboard():
     errors = leaderboard.published()
     assert {key[0].partition(":")[0] for key in errors} == set(BUILTIN["screen"])
-    assert {key[2] for key in errors} == {"none", *leaderboard.attacks()}
+    assert {key[2] for key in errors} == {"none", *leaderboard.list_board_attacks()}
 
 
 @pytest.mark.parametrize("setting", leaderboard.SETTINGS)
 def test_a_published_error_of_the_leaderboard_is_that_of_a_run_today(setting, tmp_path):
-    board, cell = leaderboard.SCREENS, (leaderboard.spec("screen", "huber"), setting, "sybil")
-    (error,) = command_of.measure([(cell, board.options(cell, board.seeds[0]))], tmp_path, 1)[cell]
-    assert error == pytest.approx(board.published()[cell][0], abs=1e-4)
+    board, cell = leaderboard.SCREENS, (leaderboard.add_board_settings("screen", "huber"), setting, "sybil")
+    (error,) = command_of.run_board([(cell, board.make_run_options(cell, board.seeds[0]))], tmp_path, 1)[cell]
+    assert error == pytest.approx(board.read_published_errors()[cell][0], abs=1e-4)
 
 
 def test_the_page_shows_the_numbers_of_the_report_in_a_browser(tmp_path, capsys):
@@ -600,11 +605,11 @@ def test_places_over_data_sets_have_the_critical_difference_of_the_literature(tm
     values = np.arange(24.0).reshape(4, 6, 1, 1)  # four methods, always in the same order, on six data sets
     table_of = {((m,), str(d)): Cell(float(values["abcd".index(m), d, 0, 0]), np.nan) for m in "abcd" for d in range(6)}
     made = Table(Layout(("algorithm",), "data", "test_error"), tuple(zip("dcba")), tuple("012345"), table_of, {}, 1)
-    ranking = places(made)
+    ranking = compute_mean_places(made)
     assert ranking.mean == {"a": 1, "b": 2, "c": 3, "d": 4}
     assert ranking.critical == pytest.approx(
         2.569 * np.sqrt(4 * 5 / (6 * 6)), abs=1e-3
     )  # q of 4 methods, Demsar's table 5
-    assert "Mean places: a 1.00, b 2.00" in formatted(made, "text")
-    draw(made, tmp_path / "places.pdf", 1)
+    assert "Mean places: a 1.00, b 2.00" in format_table(made, "text")
+    write_table_figure(made, tmp_path / "places.pdf", 1)
     assert (tmp_path / "places.pdf").stat().st_size > 1000

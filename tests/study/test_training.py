@@ -10,10 +10,10 @@ import pytest
 
 from dmtl.cli.main import cli
 from dmtl.core.errors import CompatibilityError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan_for_runner
 from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.specs import settings
+from dmtl.experiment.specs import get_setting_types
 from dmtl.runtime.runner import Runner
 from dmtl.study._training import OWN_SOLVER, summarise_training
 
@@ -25,14 +25,14 @@ SOLVERS = """auto central-fista central-ista central-pnopt central-sparsa cluste
     dmtrl dnsp dsml empirical-bayes frank-wolfe joint-sparse laplacian mean-regularised mixed-model mocha pdmm pmtl
     relationship rmtfl robust-mtl shared-subspace trace-norm"""
 """The only methods whose steps may go uncounted."""
-STEPPED = [name for name in BUILTIN["algorithm"] if "step_size" in settings("algorithm", name)]
+STEPPED = [name for name in BUILTIN["algorithm"] if "step_size" in get_setting_types("algorithm", name)]
 VARIANTS = ("laplacian:solver=gradient", "trace-norm:solver=gradient", "pfedme:local_rounds=2", "local:epochs=2")
 
 
 def observe(monkeypatch, **given):
     """Return the reported training of a run, and how often a rank has called each function for a gradient."""
     monkeypatch.setenv("DMTL_BATCHING", "off")
-    plan = plan_for_runner(load({"data": DATA, "ranks": 4, "topology": "ring", **given}))
+    plan = plan_for_runner(parse_config({"data": DATA, "ranks": 4, "topology": "ring", **given}))
     task_class = type(plan.node(0).task)
     callers = Counter()
 
@@ -40,7 +40,7 @@ def observe(monkeypatch, **given):
         def counted(*arguments):
             caller = sys._getframe(1)
             names = {caller.f_code.co_name, caller.f_back.f_code.co_name}
-            callers["adam" if names & {"adam", "steady_adam"} else "other"] += 1 / 4
+            callers["adam" if names & {"run_adam", "run_steady_adam"} else "other"] += 1 / 4
             return function(*arguments)
 
         return counted

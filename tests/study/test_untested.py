@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dmtl.study.runs import FILE, run_on_mpi, run_once
+from dmtl.study.runs import RUNS_FILE, run_on_mpi, run_once
 from tests.support.commands import dmtl
 
 STUDY = "study --data synthetic:rows=20,features=3 --ranks 7 --rounds 8 --seeds 2 --jobs 1 --out study"
@@ -68,7 +68,7 @@ def test_cells_that_tested_nothing_are_named(options, expected):
 
 def test_a_study_of_an_earlier_release_still_shows_its_identical_results(tmp_path):
     list_findings(*f"{STUDY} --over topology=ring,torus".split())
-    file = tmp_path / "study" / FILE
+    file = tmp_path / "study" / RUNS_FILE
     lines = [json.loads(line) | {"warnings": [], "kinds": [""]} for line in file.read_text().splitlines()]
     earlier = [{key: line[key] for key in line.keys() - {"graph", "isolated", "minority_share"}} for line in lines]
     file.write_text("".join(f"{json.dumps(line)}\n" for line in earlier))

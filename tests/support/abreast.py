@@ -15,14 +15,14 @@ import numpy as np
 
 from dmtl.__main__ import main
 from dmtl.runtime.links.pacing import PacedExchange
-from dmtl.runtime.mpi.launchers import launcher
+from dmtl.runtime.mpi.launchers import detect_launcher
 
 LEAD = 50
 """Paces by which a rank may be ahead."""
 
 
 def keep_abreast(path: str) -> None:
-    _, rank, size = launcher()
+    _, rank, size = detect_launcher()
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT)
     os.ftruncate(descriptor, 8 * size)
     paces = np.frombuffer(mmap.mmap(descriptor, 8 * size))
@@ -32,7 +32,7 @@ def keep_abreast(path: str) -> None:
 
     def send_and_wait(exchange, outbox) -> None:
         send(exchange, outbox)
-        paces[rank] += exchange._factor
+        paces[rank] += exchange._slowdown
         while paces[rank] > paces.min() + LEAD:
             time.sleep(1e-3)
 

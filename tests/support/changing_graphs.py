@@ -8,10 +8,10 @@ import networkx as nx
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.network.generators.lattices import Exponential
 from dmtl.network.time_varying.changing_graph import ChangingGraph
-from dmtl.network.weights import adjacency
+from dmtl.network.weights import build_adjacency_matrix
 
 SEED = 7
 
@@ -23,7 +23,9 @@ def base(directed: bool = False) -> nx.Graph | nx.DiGraph:
 
 def own_graph(name: str) -> nx.Graph | nx.DiGraph | None:
     """Ten ranks of the topology that changes by a component of the same name, if there is one."""
-    topology = find("topology", name)() if name in names("topology") and name != "file" else None
+    topology = (
+        find_component("topology", name)() if name in list_component_names("topology") and name != "file" else None
+    )
     return topology.graph(10, 0) if topology else None
 
 
@@ -35,14 +37,16 @@ def base_of(name: str, directed: bool) -> nx.Graph | nx.DiGraph:
 
 def links_of(graph: nx.Graph | nx.DiGraph) -> np.ndarray:
     """The links as a time-varying component gets them."""
-    links = np.argwhere(adjacency(graph).T if graph.is_directed() else np.triu(adjacency(graph)))
+    links = np.argwhere(
+        build_adjacency_matrix(graph).T if graph.is_directed() else np.triu(build_adjacency_matrix(graph))
+    )
     links.flags.writeable = False
     return links
 
 
 def make_component(name: str, links: np.ndarray, folder: Path):
     """A component with its example settings; a file has a fifth of the links in each of five rounds."""
-    kind = find("time-varying", name)
+    kind = find_component("time-varying", name)
     if name != "file":
         return kind(**kind.example)
     part = np.random.default_rng(5).integers(5, size=len(links))
@@ -70,7 +74,12 @@ def weights_for(name: str, directed: bool, folder: Path) -> list[str]:
     return ["uniform", "metropolis", "max-degree"] if own is None else ["metropolis"]
 
 
-CASES = [(name, directed) for directed in (False, True) for name in names("time-varying") if supports(name, directed)]
+CASES = [
+    (name, directed)
+    for directed in (False, True)
+    for name in list_component_names("time-varying")
+    if supports(name, directed)
+]
 UNDIRECTED = [name for name, directed in CASES if not directed]
 
 

@@ -8,10 +8,15 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.wrappers.regrouped import State, call_census
+from dmtl.algorithms.wrappers.regrouped import State, start_census
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.recovery import handling, regroup, rounds_needed, steps_left
+from dmtl.experiment.recovery import (
+    choose_failure_handling,
+    compute_remaining_step_share,
+    count_rounds_for_rejoin,
+    enable_regrouping,
+)
 
 
 class Death(NamedTuple):
@@ -46,7 +51,10 @@ class Ended(NamedTuple):
         """The least share of the run's steps that the last attempt of any rank has had."""
         pairs = [(self.nodes[rank].algorithm, self.states[rank].model) for rank in self.alive]
         last = [(method.network, model.running) for method, model in pairs if isinstance(model, State)]
-        return min((steps_left(plan, net.info(one.rank, one.silent), one.began) for net, one in last), default=1.0)
+        return min(
+            (compute_remaining_step_share(plan, net.info(one.rank, one.silent), one.began) for net, one in last),
+            default=1.0,
+        )
 
     @property
     def terminated(self) -> bool:
@@ -57,10 +65,10 @@ class Ended(NamedTuple):
 def with_deaths(plan: Plan, deaths: Sequence[Death] = (), until: int = 0) -> Ended:
     """Run until all living ranks have terminated or done their rounds, or ``until`` an earlier round."""
     nodes = [plan.node(rank) for rank in range(plan.topology.size)]
-    handled = handling(plan, nodes[0])
+    handled = choose_failure_handling(plan, nodes[0])
     regroups = handled.regroups
     if regroups:
-        regroup(plan, nodes)
+        enable_regrouping(plan, nodes)
     states, boxes = [node.start() for node in nodes], [node.mailbox() for node in nodes]
     saved, dead, stopped = {}, set(), set()
 
@@ -77,10 +85,10 @@ def with_deaths(plan: Plan, deaths: Sequence[Death] = (), until: int = 0) -> End
                 dead.add(rank)
             if round != death.back:
                 continue
-            refused = handled.obstacle or (regroups and rounds_needed(plan, round) > plan.config.rounds)
+            refused = handled.obstacle or (regroups and count_rounds_for_rejoin(plan, round) > plan.config.rounds)
             if not refused and set(nodes[rank].view.sources) & set(running()):
                 view = saved[death].view._replace(round=round)
-                model = call_census(saved[death].model, view) if regroups else saved[death].model
+                model = start_census(saved[death].model, view) if regroups else saved[death].model
                 states[rank] = saved[death]._replace(view=view, model=model)
                 dead.remove(rank)
         if not (ranks := running()):

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from dmtl.cli.leaderboard import measure
+from dmtl.cli.leaderboard import run_board
 from dmtl.study.leaderboard import SCREENS
 
 
@@ -11,9 +11,9 @@ def complete_board(board, folder, jobs=0):
 
     The runs are kept in the ``folder``, so an interrupted call goes on where it stopped.
     """
-    stored = board.published()
-    runs = list(board.runs([board.spec(name) for name in board.list_rows()], None))
-    errors = stored | measure([(cell, options) for cell, options in runs if cell not in stored], folder, jobs)
+    stored = board.read_published_errors()
+    runs = list(board.runs([board.complete_spec(name) for name in board.list_rows()], None))
+    errors = stored | run_board([(cell, options) for cell, options in runs if cell not in stored], folder, jobs)
     cells = {cell for cell, _ in runs}
     board.write({cell: values for cell, values in errors.items() if cell in cells}, board.file)
 

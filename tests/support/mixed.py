@@ -8,7 +8,7 @@ import numpy as np
 
 import dmtl
 from dmtl.data import Dataset
-from dmtl.experiment.specs import make
+from dmtl.experiment.specs import make_from_spec
 
 LOSSES = {"least-squares": 0, "logistic": 2, "softmax": 3, "poisson": 0}
 
@@ -33,7 +33,7 @@ def draw_rows(count=12, rows=20, features=4, spread=0.3, loss="least-squares", s
 
 
 def build(datasets, loss="least-squares"):
-    return [make("task", {"name": loss, "l2": "auto"}).build(data) for data in datasets]
+    return [make_from_spec("task", {"name": loss, "l2": "auto"}).build(data) for data in datasets]
 
 
 def run(tasks, graph="ring", method="mixed-model", **settings):

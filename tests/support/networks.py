@@ -16,14 +16,14 @@ from dmtl.algorithms._mixed_model.records import Codec
 from dmtl.algorithms._mixed_model.session import Session
 from dmtl.algorithms._relay.schedule import count_passes, plan_schedule
 from dmtl.algorithms._relay.selection import Selection
-from dmtl.algorithms.common.slopes import in_numbers
-from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphMethod, graph_info
+from dmtl.algorithms.common.slopes import resolve_method_strengths
+from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphMethod, make_graph_info
 from dmtl.core._observations import Observations
 from dmtl.core.channel import Channel
 from dmtl.core.likelihood import Expansion, Likelihood
 from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node, NodeState
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.task import Curved, Dual, Proximable, Smooth, Weighted, as_task
 from dmtl.core.types import Attack, Inbox, Screen
 from dmtl.network.conditions import Conditions
@@ -82,7 +82,7 @@ class Quadratic(Smooth, Proximable, Curved, Dual, Weighted, Likelihood):
     def expansion(self, w):
         return Expansion(self.grad(w), self.hessian, np.ones((1, 1)))
 
-    def _observations(self, keeps_sparse=False):
+    def _get_observations(self, keeps_sparse=False):
         # Repeated rows show that there is no noise, so that the evidence chooses no ridge.
         x = np.tile(np.linalg.cholesky(self.hessian).T / 2, (4, 1))
         return Observations("gaussian", x, x @ self.b, np.ones(len(x)), np.zeros(len(x)))
@@ -149,8 +149,8 @@ def sealed_gossip(topology: Topology, tasks: Sequence, dtype=np.float64) -> Goss
     session = Session(
         codec, plan_schedule(selection, count_passes(design), codec.record_bytes, Conditions(), False, False), selection
     )
-    session.prepare(dict(enumerate(tasks)))
-    session.accept([session.announce(rank) for rank in range(len(tasks))])
+    session.prepare_tasks(dict(enumerate(tasks)))
+    session.accept_announcements([session.seal_first_summaries(rank) for rank in range(len(tasks))])
     return Gossip(session)
 
 
@@ -168,8 +168,8 @@ def network(
     attacks = dict(byzantine or {})
     topology = Topology(graph, metropolis(graph))
     rushing = [rank for rank, attack in attacks.items() if attack.rushing]
-    info = graph_info(graph)
-    algorithm = in_numbers(algorithm, lambda function: list(map(function, tasks)))
+    info = make_graph_info(graph)
+    algorithm = resolve_method_strengths(algorithm, lambda function: list(map(function, tasks)))
     if isinstance(algorithm, GraphMethod):
         algorithm = algorithm.on_graph(info)
     if isinstance(algorithm, MixedModel):
@@ -214,10 +214,10 @@ class Drawn:
     loss: float = 0.1
 
     def cost(self, rank: int, round: int) -> float:
-        return self.slow.get(rank, 1.0) * stream(self.seed, Purpose.LINK, rank, round).uniform(0.5, 1.5)
+        return self.slow.get(rank, 1.0) * make_rng(self.seed, Purpose.LINK, rank, round).uniform(0.5, 1.5)
 
     def delay(self, round: int, source: int, target: int) -> float:
-        lost, late = stream(self.seed, Purpose.LINK, 1000 * (source + 1) + target, round).random(2)
+        lost, late = make_rng(self.seed, Purpose.LINK, 1000 * (source + 1) + target, round).random(2)
         return np.inf if lost < self.loss else self.longest * late
 
     def link(self):

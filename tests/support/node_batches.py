@@ -7,9 +7,9 @@ from unittest.mock import patch
 import networkx as nx
 import numpy as np
 
-from dmtl.core.message_status import describe
+from dmtl.core.message_status import describe_messages
 from dmtl.data import Dataset
-from dmtl.results.checkpoints import checkpoint, flatten
+from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.runtime import simulated
 from dmtl.tasks import LeastSquares
 
@@ -36,9 +36,16 @@ def lattice(n: int = 10) -> nx.Graph:
 def bits(state) -> dict:
     """All that a checkpoint or an evaluation has of a state."""
     inbox = state.inbox
-    arrays = {name: (array.dtype, array.shape, array.tobytes()) for name, array in flatten(checkpoint(state)).items()}
+    arrays = {
+        name: (array.dtype, array.shape, array.tobytes())
+        for name, array in flatten_to_arrays(make_checkpoint(state)).items()
+    }
     heard = inbox.messages[inbox.age >= 0].tobytes(), inbox.age.tolist()
-    return {**arrays, "heard": heard, "status": describe(inbox.age, inbox.valid, state.view.trust, state.status)}
+    return {
+        **arrays,
+        "heard": heard,
+        "status": describe_messages(inbox.age, inbox.valid, state.view.trust, state.status),
+    }
 
 
 @np.errstate(over="ignore", invalid="ignore")
@@ -51,7 +58,7 @@ def compare(nodes, rounds: int) -> list:
         single = simulated.LocalRound(by_rank, dict(enumerate(alone)))
     first_batches = batched.batches
     for round in range(rounds):
-        together, alone = batched.play(together), single.play(alone)
+        together, alone = batched.run_round(together), single.run_round(alone)
         if round < 2 or round % 5 == 4 or round == rounds - 1:
             assert list(map(bits, together)) == list(map(bits, alone)), f"round {round}"
     for batch in {*batched.batches, *first_batches}:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl.core.mailbox import inbox_of
+from dmtl.core.mailbox import make_inbox
 from dmtl.core.types import Attack, Inbox, View
 
 BYZANTINE = (2, 5)
@@ -30,7 +30,7 @@ def inbox(received, absent=()) -> Inbox:
     received = np.asarray(received)
     own = np.zeros((1, *received.shape[1:]), received.dtype)
     age = np.where(np.isin(np.arange(len(received)), absent), -1, 0)
-    return inbox_of(np.concatenate([own, received]), age)
+    return make_inbox(np.concatenate([own, received]), age)
 
 
 def attacked(attack: Attack, honest: np.ndarray, here: View | None = None, received: Inbox | None = None) -> np.ndarray:

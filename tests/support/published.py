@@ -6,7 +6,7 @@ from io import BytesIO
 import numpy as np
 from scipy.io import savemat
 
-from dmtl.data._published import SETS
+from dmtl.data._published import PUBLISHED_SETS
 
 TASK = np.arange(4).repeat(30)
 
@@ -44,8 +44,8 @@ def draw_set(name):
 
 def expect_file(patch, name, content):
     """Let a set take this content for its published file, and return its source."""
-    source = SETS[name]._source._replace(sha256=hashlib.sha256(content).hexdigest())
-    patch.setattr(SETS[name], "_source", source)
+    source = PUBLISHED_SETS[name]._source._replace(sha256=hashlib.sha256(content).hexdigest())
+    patch.setattr(PUBLISHED_SETS[name], "_source", source)
     return source
 
 

@@ -12,7 +12,7 @@ import networkx as nx
 import numpy as np
 
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find
+from dmtl.experiment.registry import find_component
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import network
 
@@ -64,7 +64,7 @@ def tasks(kind: str, count: int, rows: int = 12, p: int = 3, l2: float = 1e-2, d
             y[:2] = 0, 1
         none = (np.empty((0, p), dtype), np.empty(0, dtype))
         data = Dataset(x.astype(dtype), y.astype(dtype), *none, *none, classes=0 if kind == "least-squares" else 2)
-        made.append(find("task", kind)(l2=l2).build(data))
+        made.append(find_component("task", kind)(l2=l2).build(data))
     return made
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import tomli_w
 
-from dmtl.formats.host_files import members
+from dmtl.formats.host_files import find_run_members
 from dmtl.results.files import read_arrays
 from dmtl.results.report.summary import Outcome, RunReport, Series
 from dmtl.results.unpack import unpack
@@ -58,7 +58,7 @@ def write_config(folder: Path, **changes: Any) -> None:
 
 def final(folder: Path, rank: int) -> dict[str, Any]:
     """The arrays of a rank's final state."""
-    return read_arrays(members(folder)[f"rank-{rank:04d}.npz"])
+    return read_arrays(find_run_members(folder)[f"rank-{rank:04d}.npz"])
 
 
 def check_equal(folder: Path, other: Path, ranks: int) -> None:

@@ -47,9 +47,9 @@ class SharedJob:
 
 def serve(folder: Path) -> None:
     from dmtl.runtime.mpi import watchdog
-    from dmtl.runtime.mpi.world import world
+    from dmtl.runtime.mpi.world import start_mpi
 
-    rank = world().rank
+    rank = start_mpi().rank
     with (
         (folder / str(rank)).open() as pipe,
         patch("dmtl.runtime.mpi.shutdown.finalize", lambda *_: watchdog.disarm()),

@@ -73,8 +73,10 @@ def test_the_remembered_loss_follows_parameters_that_change_in_place():
 
 def test_the_defaults_learn_and_evaluations_take_a_fifth_of_the_work(bars, tmp_path, monkeypatch):
     evaluated = []
-    outputs = TorchModel.outputs
-    monkeypatch.setattr(TorchModel, "outputs", lambda self, w, x: evaluated.append(len(x)) or outputs(self, w, x))
+    outputs = TorchModel.compute_outputs
+    monkeypatch.setattr(
+        TorchModel, "compute_outputs", lambda self, w, x: evaluated.append(len(x)) or outputs(self, w, x)
+    )
     arguments = ["--data", bars, "--loss", "cnn", "--ranks", 2, "--rounds", 60, "--out", tmp_path / "run"]
     assert commands.dmtl("run", *map(str, arguments)).code == 0
     # A gradient of the CNN costs at least three forward passes.

@@ -7,7 +7,7 @@ import math
 import numpy as np
 import pytest
 
-from dmtl.algorithms.regularised._coordinate_ascent import ascend, order
+from dmtl.algorithms.regularised._coordinate_ascent import ascend_dual, draw_row_order
 from dmtl.core.task import Dual, Proximable
 from tests.contracts.test_task import build, dataset, those
 from tests.support.networks import quadratics
@@ -30,11 +30,11 @@ def test_every_step_raises_the_dual_until_there_is_no_gap_and_the_end_is_the_pro
         return -task.conjugate(alpha) - nu / 2 * w @ w + mu / 2 * c @ c
 
     values = [dual(alpha)]
-    for row in order(RNG(0), len(alpha), 60):
-        alpha, w = ascend(task, alpha, c, mu, np.array([row]))
+    for row in draw_row_order(RNG(0), len(alpha), 60):
+        alpha, w = ascend_dual(task, alpha, c, mu, np.array([row]))
         values.append(dual(alpha))
     assert np.diff(values).min() >= -1e-13
-    alpha, w = ascend(task, alpha, c, mu, order(RNG(1), len(alpha), 4000))
+    alpha, w = ascend_dual(task, alpha, c, mu, draw_row_order(RNG(1), len(alpha), 4000))
     assert task.loss(w) + mu / 2 * (w - c) @ (w - c) == pytest.approx(dual(alpha), abs=1e-8)
     if isinstance(task, Proximable):
         np.testing.assert_allclose(w, task.prox(c, mu), atol=1e-6)
@@ -42,7 +42,7 @@ def test_every_step_raises_the_dual_until_there_is_no_gap_and_the_end_is_the_pro
 
 def test_ascent_works_with_a_quadratic_task():
     task, c = problem("quadratic", 0)
-    _, w = ascend(task, np.zeros(len(task.rows)), c, 0.2, order(RNG(0), len(task.rows), 1600))
+    _, w = ascend_dual(task, np.zeros(len(task.rows)), c, 0.2, draw_row_order(RNG(0), len(task.rows), 1600))
     np.testing.assert_allclose(w, task.prox(c, 0.2), atol=1e-9)
 
 
@@ -58,7 +58,7 @@ def test_outside_its_domain_the_conjugate_is_infinite(name):
 
 def test_an_order_is_a_sequence_of_permutations_the_last_cut_short():
     for steps in (0, 3, 24):
-        visits = order(RNG(0), 7, steps)
+        visits = draw_row_order(RNG(0), 7, steps)
         assert len(visits) == steps
         assert all(len(set(visits[cut : cut + 7])) == len(visits[cut : cut + 7]) for cut in range(0, steps, 7))
 
@@ -68,6 +68,6 @@ def test_single_precision_stays_single(name, classes):
     task, c = problem(name, classes, np.float32)
     alpha = np.zeros(len(task.rows), np.float32)
     moved = task.dual_steps(alpha, task.rows @ c, 0.3)
-    after, w = ascend(task, alpha, c, 0.7, order(RNG(0), len(alpha), 30))
+    after, w = ascend_dual(task, alpha, c, 0.7, draw_row_order(RNG(0), len(alpha), 30))
     assert moved.dtype == after.dtype == w.dtype == np.float32
     assert np.isfinite(task.conjugate(after))

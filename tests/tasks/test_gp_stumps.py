@@ -9,10 +9,10 @@ import pytest
 from dmtl.algorithms.coupled.dada import Dada
 from dmtl.algorithms.one_model.gradient_tracking import GradientTracking
 from dmtl.core.errors import ConfigError
-from dmtl.data.features import RBF, mapped
+from dmtl.data.features import RBF, map_features
 from dmtl.data.pool import Dataset
 from dmtl.data.stumps import Stumps
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.gp_features import GPFeatures
@@ -105,7 +105,7 @@ def bands(seed, inside=True, rows=200):
 def test_peers_learn_with_stumps_what_no_line_separates_and_find_the_ranks_with_their_task():
     features = Stumps(per_column=8).drawn(3, 0)
     data = [bands(seed, inside=seed < 3) for seed in range(6)]
-    tasks = [Logistic(l2=1e-4).build(mapped(each, features)) for each in data]
+    tasks = [Logistic(l2=1e-4).build(map_features(each, features)) for each in data]
     states = run_nodes(network(nx.complete_graph(6), Dada(strength=0.02, pace=2, warm_up=60), tasks), 300)
     together = np.mean([task.evaluate(state.x)["test_error"] for task, state in zip(tasks, states, strict=True)])
     local = np.mean([task.evaluate(minimiser(task))["test_error"] for task in tasks])
@@ -117,4 +117,4 @@ def test_peers_learn_with_stumps_what_no_line_separates_and_find_the_ranks_with_
 
 def test_stumps_are_a_setting_of_a_run():
     raw = {"data": "synthetic:rows=30,features=4,classes=2", "features": "stumps:per_column=5", "ranks": 3}
-    assert plan(load(raw)).node(0).task.dim == 4 * 5 + 1
+    assert plan(parse_config(raw)).node(0).task.dim == 4 * 5 + 1

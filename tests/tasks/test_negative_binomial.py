@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from scipy.stats import nbinom
 
-from dmtl._mixed.counts import differentiate_counts, score_dispersion
+from dmtl._mixed.counts import compute_dispersion_score, differentiate_counts
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
 from dmtl.tasks import NegativeBinomial
@@ -39,7 +39,7 @@ def test_each_derivative_is_the_slope_of_the_one_before():
 @pytest.mark.parametrize("dispersion", [0.0, 1e-7, 0.01, 3.0])
 def test_the_score_is_the_slope_of_the_likelihood_in_the_dispersion(dispersion):
     data, means = draw_counts(0.5, rows=50)
-    score, _ = score_dispersion(data.y, means, np.ones(50), np.zeros(50), dispersion)
+    score, _ = compute_dispersion_score(data.y, means, np.ones(50), np.zeros(50), dispersion)
     above, below = (log_likelihood(data.y, means, dispersion + step) for step in (2e-6, 1e-6))
     assert score == pytest.approx((above - below) / 1e-6, rel=5e-3)
 

@@ -27,7 +27,7 @@ def test_the_observations_give_the_misfit_of_the_task(settings, classes, family,
     y = rng.integers(classes, size=20).astype(float) if classes else rng.standard_normal(20)
     task = settings.build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0], classes))
     w = rng.standard_normal(task.dim)
-    rows = task._observations()
+    rows = task._get_observations()
     scores = rows.x @ w.reshape(4, -1) + rows.offsets[:, None]
     if family == "gaussian":
         losses = (scores[:, 0] - rows.y) ** 2 / 2

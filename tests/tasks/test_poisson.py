@@ -46,7 +46,7 @@ def test_minimiser_predictions_and_deviance_are_those_of_scikit_learn():
     assert metrics["test_rmse"] ** 2 == pytest.approx(
         np.average((expected - data.test_y) ** 2, weights=data.weights.test)
     )
-    np.testing.assert_array_equal(task._observations().offsets, np.log(data.exposure.train))
+    np.testing.assert_array_equal(task._get_observations().offsets, np.log(data.exposure.train))
 
 
 def test_the_ceiling_spares_a_fit_that_expects_far_more_than_any_count():
@@ -67,7 +67,7 @@ def test_with_the_ridge_by_evidence_the_unit_of_the_exposure_has_no_effect(unit,
         tasks.append(Poisson(l2="auto").build(replace(data, y=data.y * has_events)))
     plain, scaled = (task.predictions(task.solution) for task in tasks)
     np.testing.assert_allclose(scaled, plain, rtol=1e-6)
-    total = tasks[0]._predicted(tasks[0].parts.train, tasks[0].solution).sum()
+    total = tasks[0]._predict(tasks[0].parts.train, tasks[0].solution).sum()
     assert total == pytest.approx(counts(2).y.sum()) if has_events else 0.05 < total < 0.5
 
 

@@ -11,12 +11,12 @@ import pytest
 from scipy import optimize
 from scipy.special import log_expit, logsumexp
 
-from dmtl.core._newton import conjugate_gradients
+from dmtl.core._newton import solve_by_conjugate_gradients
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Algorithm
 from dmtl.data.pool import Dataset
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.hinge import Hinge
 from dmtl.tasks.least_squares import LeastSquares
@@ -194,7 +194,7 @@ def test_conjugate_gradients_solve_to_the_given_tolerance():
     rng = np.random.default_rng(4)
     root = rng.standard_normal((20, 20))
     a, b = root @ root.T + 0.1 * np.eye(20), rng.standard_normal(20)
-    rough, fine = (conjugate_gradients(lambda s: a @ s, b, tolerance) for tolerance in (1e-2, 1e-11))
+    rough, fine = (solve_by_conjugate_gradients(lambda s: a @ s, b, tolerance) for tolerance in (1e-2, 1e-11))
     assert 1e-11 < np.linalg.norm(a @ rough - b) / np.linalg.norm(b) <= 1e-2
     np.testing.assert_allclose(np.linalg.solve(a, b), fine, rtol=1e-7)
 
@@ -233,7 +233,9 @@ class Own(Algorithm):
         return Model(mix() - task.grad(state.x) / self.parts)
 
 
-@pytest.mark.parametrize("algorithm", [make("algorithm", parse("diffusion:step_size=0.1", "algorithm")), Own()])
+@pytest.mark.parametrize(
+    "algorithm", [make_from_spec("algorithm", parse_spec("diffusion:step_size=0.1", "algorithm")), Own()]
+)
 def test_plain_tasks_and_methods_run_whatever_their_attributes_are_called(algorithm):
     tasks = [Plain(np.full(3, float(rank))) for rank in range(4)]
     states = run_nodes(network(nx.complete_graph(4), algorithm, tasks), 100)

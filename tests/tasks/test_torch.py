@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.cli.start import start
+from dmtl.cli.start import start_run
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
-from dmtl.experiment.config import load
+from dmtl.core.random import Purpose, make_rng
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.mlp import MLP
@@ -195,9 +195,9 @@ def test_it_starts_as_the_module_does_and_the_same_on_all_ranks(nets):
     task, other = build(nets, "perceptron"), build(nets, "perceptron", dataset(3, rows=20))
     torch.manual_seed(1)
     before = torch.get_rng_state()
-    w = task.start(stream(0, Purpose.START))
-    assert np.array_equal(w, other.start(stream(0, Purpose.START)))
-    assert not np.array_equal(w, task.start(stream(1, Purpose.START)))
+    w = task.start(make_rng(0, Purpose.START))
+    assert np.array_equal(w, other.start(make_rng(0, Purpose.START)))
+    assert not np.array_equal(w, task.start(make_rng(1, Purpose.START)))
     assert torch.equal(torch.get_rng_state(), before), "the user's own random state is restored"
     assert np.abs(w[:24]).max() <= 0.5  # U(-1/sqrt(4), 1/sqrt(4)), PyTorch's own
     assert w.dtype == np.float32
@@ -296,7 +296,7 @@ def test_ranks_learn_together_on_the_shared_layers(nets, private):
     raw = {"data": "synthetic:classes=2,rows=60,features=4", "task": f"torch:{nets}:perceptron,batch=16", "ranks": 4}
     raw |= {"algorithm": "diffusion:step_size=0.5", "dtype": "float32", "private": private, "held_out": 0.2}
     raw |= {"screen": "ubar", "byzantine": [{"ranks": [2], "attack": "sign-flip"}], "topology": "complete"}
-    planned = plan(load(raw))
+    planned = plan(parse_config(raw))
     nodes = [planned.node(rank) for rank in range(4)]
     losses = [
         [nodes[rank].task.loss(states[rank].x) for rank in (0, 1, 3)]
@@ -340,14 +340,14 @@ def test_batch_norm_is_a_function_of_the_parameters_and_the_own_rows(nets, tmp_p
         "dtype": "float32",
         "out": str(tmp_path / "run"),
     }
-    assert start(lambda: settings, quiet=True) == 0
-    planned = plan(load(settings))
+    assert start_run(lambda: settings, quiet=True) == 0
+    planned = plan(parse_config(settings))
     task, run = planned.node(1).task, dmtl.load(tmp_path / "run")
     w = run.model("1").models[0].astype(np.float32)
     before = task.evaluate(w)
     task.grad(w, np.random.default_rng(1))  # which sees other means
     assert task.evaluate(w) == before
-    test = planned._data.unscaled(1)
+    test = planned._data.get_unscaled_data(1)
     np.testing.assert_allclose(run.probabilities(test.test_x, "1"), task.predictions(w), atol=1e-6)
     assert run.probabilities(test.test_x[:1], "1") == pytest.approx(task.predictions(w)[:1], abs=1e-6)  # a single row
 

@@ -60,7 +60,7 @@ def test_whole_weights_are_repeated_rows(loss, classes, columns, layout):
     for measure in (lambda each: each.evaluate(w), lambda each: each.blend(models, shares)):
         expected = measure(oracle)
         assert measure(task) == pytest.approx(expected | {"train_loss": factor * expected["train_loss"]})
-    assert task._observations().weights.sum() == len(repeated.y)
+    assert task._get_observations().weights.sum() == len(repeated.y)
 
 
 @pytest.mark.parametrize(("loss", "classes"), LOSSES[2:])

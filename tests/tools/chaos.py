@@ -40,10 +40,10 @@ import numpy as np
 
 from dmtl.core.channel import Channel
 from dmtl.core.node import Node, NodeState
-from dmtl.experiment.config import read_file
-from dmtl.experiment.recovery import Handling, handling
-from dmtl.formats.host_files import members
-from dmtl.results.files import list_ranks, read_arrays, read_events
+from dmtl.experiment.config import read_settings_file
+from dmtl.experiment.recovery import Handling, choose_failure_handling
+from dmtl.formats.host_files import find_run_members
+from dmtl.results.files import read_arrays, read_events, read_rank_logs
 from dmtl.runtime.simulated import run_nodes
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
@@ -137,7 +137,7 @@ def write_tasks(path: Path, case: Case) -> None:
 
 def events(folder: Path, rank: int) -> tuple[list[dict[str, Any]], int]:
     """Return the events of a rank, and the number of incomplete lines."""
-    log = list_ranks(folder).get(rank) if folder.exists() else None
+    log = read_rank_logs(folder).get(rank) if folder.exists() else None
     return read_events(log) if log else ([], 0)
 
 
@@ -200,7 +200,7 @@ def silent_since(files: Sequence[list[dict[str, Any]]]) -> dict[tuple[int, int],
 
 def exact(folder: Path, files: Sequence[list[dict[str, Any]]], alive: Sequence[int]) -> bool:
     """Compare the models of the survivors with a simulation of what they noticed."""
-    plan, nodes = harness.planned(read_file(str(folder / "config.toml")))
+    plan, nodes = harness.planned(read_settings_file(str(folder / "config.toml")))
     silent_from = silent_since(files)
 
     def age(round: int, source: int, target: int) -> int:
@@ -211,7 +211,7 @@ def exact(folder: Path, files: Sequence[list[dict[str, Any]]], alive: Sequence[i
         return Node(node.view, node.task, node.algorithm, node.screen, node.attack, channel, node.dtype)
 
     states = run_nodes([with_losses(node) for node in nodes], plan.config.rounds)
-    states_of = members(folder)
+    states_of = find_run_members(folder)
     for rank in alive:
         if not np.array_equal(read_arrays(states_of[f"rank-{rank:04d}.npz"])["model.x"], states[rank].x):
             return False
@@ -220,7 +220,7 @@ def exact(folder: Path, files: Sequence[list[dict[str, Any]]], alive: Sequence[i
 
 def simulated(folder: Path, **changes: Any) -> tuple[list[float], list[NodeState]]:
     """Return the test errors and the states of the undisturbed run, with some other settings."""
-    settings = read_file(str(folder / "config.toml")) | {"transport": "simulated", "pace": 0.0} | changes
+    settings = read_settings_file(str(folder / "config.toml")) | {"transport": "simulated", "pace": 0.0} | changes
     plan, nodes = harness.planned(settings)
     states = run_nodes(nodes, plan.config.rounds)
     pairs = zip(nodes, states, strict=True)
@@ -248,7 +248,7 @@ def resumed(case: Case, folder: Path, files: Sequence[Events]) -> tuple[str, str
         return "", "stopped and said why"
     if again.returncode:
         return "file", f"it does not resume: {again.stderr}"
-    stored = members(folder)
+    stored = find_run_members(folder)
     if not case.asynchronous and not any(one["event"] == "lost" for own in files for one in own):
         ours = [read_arrays(stored[f"rank-{rank:04d}.npz"])["model.x"] for rank in range(case.ranks)]
         if all(np.array_equal(x, state.x) for x, state in zip(ours, simulated(folder)[1], strict=True)):
@@ -269,7 +269,7 @@ def judged(case: Case, code: int | None, printed: str, folder: Path, hit: bool) 
     if ours and printed.count("Traceback") > printed.count("Exception ignored"):
         return "traceback", "see below"
     both = [events(folder, rank) for rank in range(case.ranks)]
-    files, stored = [own for own, _ in both], members(folder) if folder.exists() else {}
+    files, stored = [own for own, _ in both], find_run_members(folder) if folder.exists() else {}
     last = [next((one["event"] for one in own[::-1] if one["event"] in ("end", "stopped")), "") for own in files]
     finished = [rank for rank in range(case.ranks) if last[rank] == "end"]
     others = [rank for rank in range(case.ranks) if rank not in case.victims]
@@ -300,9 +300,11 @@ def judged(case: Case, code: int | None, printed: str, folder: Path, hit: bool) 
     alive = finished if case.act == "return" or not others else others
     if (bad := worse(folder, files, alive)) and "may be too few" not in printed:
         return "models", bad
-    job, nodes = harness.planned(read_file(str(folder / "config.toml")))
+    job, nodes = harness.planned(read_settings_file(str(folder / "config.toml")))
     returned = any(one["event"] == "returned" for own in files for one in own)
-    if handling(job, nodes[0]) == Handling() and not (case.asynchronous or returned or exact(folder, files, alive)):
+    if choose_failure_handling(job, nodes[0]) == Handling() and not (
+        case.asynchronous or returned or exact(folder, files, alive)
+    ):
         return "models", "others than in the simulation"
     if not any(one["event"] == "lost" for own in files for one in own):
         return "", "finished, no message was missing"

@@ -30,7 +30,7 @@ from dmtl.algorithms.penalties.spectral import Clustered, LowRank, Relationship,
 from dmtl.algorithms.penalties.sums import Dirty, Robust, RobustFeatures
 from dmtl.algorithms.penalties.tree import Tree
 from dmtl.algorithms.regularised._replicated import Replicated
-from dmtl.algorithms.regularised.central import problem
+from dmtl.algorithms.regularised.central import make_problem
 from dmtl.algorithms.regularised.central_pnopt import CentralPNOPT
 from dmtl.algorithms.wrappers.certified import Certified
 from dmtl.core.node import Node, NodeState
@@ -102,7 +102,7 @@ class Coupled(NamedTuple):
 
 def penalised(penalty: Any, plan: dmtl.Plan, nodes: Sequence[Node]) -> tuple[Objective, float]:
     """Return objective and minimum with a penalty on the matrix of all models, or of their parts."""
-    central = problem([node.task for node in nodes], penalty, plan.info)
+    central = make_problem([node.task for node in nodes], penalty, plan.info)
     solver = CentralPNOPT(central.penalty)
     state = solver.begin(central, np.zeros((central.penalty.copies * nodes[0].task.dim, len(nodes))))
     values = [np.inf]
@@ -119,7 +119,7 @@ def variables(nodes: Sequence[Node], states: Sequence[NodeState]) -> np.ndarray:
     columns = []
     for node, state in zip(nodes, states, strict=True):
         if isinstance(node.algorithm, Lifted):
-            columns.append(node.algorithm.column(state.model, node.task))
+            columns.append(node.algorithm.extract_column(state.model, node.task))
         else:
             columns.append(state.model.w if isinstance(node.algorithm, Replicated) else state.x)
     return np.stack(columns, axis=1)

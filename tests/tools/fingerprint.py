@@ -30,11 +30,11 @@ os.environ.update(OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1", MKL_NUM_THREADS
 
 import numpy as np
 
-from dmtl.cli.start import start
+from dmtl.cli.start import start_run
 from dmtl.core.errors import CompatibilityError, DmtlError
-from dmtl.experiment.registry import names
-from dmtl.formats.host_files import members
-from dmtl.results.files import list_ranks, read_arrays, read_events
+from dmtl.experiment.registry import list_component_names
+from dmtl.formats.host_files import find_run_members
+from dmtl.results.files import read_arrays, read_events, read_rank_logs
 
 Settings = dict[str, Any]
 
@@ -97,7 +97,9 @@ GIVEN = {
 
 def specs(kind: str) -> list[str]:
     """Return the specifications of all components of a kind."""
-    return [f"{name}:{GIVEN[name]}" if name in GIVEN else name for name in names(kind)] + [*VARIANTS.get(kind, ())]
+    return [f"{name}:{GIVEN[name]}" if name in GIVEN else name for name in list_component_names(kind)] + [
+        *VARIANTS.get(kind, ())
+    ]
 
 
 def one_of(options: Sequence[Any], spec: str) -> Any:
@@ -122,7 +124,7 @@ def runs() -> Iterator[Settings]:
     ]
     for attack in specs("attack"):
         yield {**one_of(methods, attack), "byzantine": [{"count": 2, "attack": attack}]}
-    yield from ({"byzantine": [{"count": 1, "poison": poison}]} for poison in names("poison"))
+    yield from ({"byzantine": [{"count": 1, "poison": poison}]} for poison in list_component_names("poison"))
     yield from data_and_tasks()
     yield from links()
     yield from batches_and_planning()
@@ -144,7 +146,7 @@ def data_and_tasks() -> Iterator[Settings]:
     """Yield settings with every data set, task, partition, feature map and shift."""
     several = {"chem97", "digits-one-vs-rest", "exam", "hsb82", "watch"}
     fetched = ("school", "landmine", "computer-survey", "parkinsons", "wisdm")
-    for data in names("data"):
+    for data in list_component_names("data"):
         if data not in ("file", "images", "mnist", "fashion-mnist", "cifar10", "cifar100", *fetched):
             yield {"data": data, "rounds": 4, **({"tasks": "0-5"} if data in several else {})}
     yield {"data": f"file:{EXAMPLES / 'stations'},target=ozone", "ranks": 4, "held_out": 0.0}
@@ -158,9 +160,11 @@ def data_and_tasks() -> Iterator[Settings]:
             "algorithm": "diffusion:step_size=0.1"
         }
     yield {"data": "localisation", "algorithm": "laplacian:step_size=0.1", "task": "bearing", "standardise": False}
-    yield from ({**digits, "partition": partition} for partition in names("partition") if partition != "natural")
-    yield from ({"features": features} for features in names("features"))
-    yield from ({**digits, "shift": shift} for shift in names("shift"))
+    yield from (
+        {**digits, "partition": partition} for partition in list_component_names("partition") if partition != "natural"
+    )
+    yield from ({"features": features} for features in list_component_names("features"))
+    yield from ({**digits, "shift": shift} for shift in list_component_names("shift"))
     yield {"stream": 2, "algorithm": "resilient-mtl:gamma=0.5,warm_up=2"}
     yield {"stream": 2, "algorithm": "laplacian:step_size=0.1/sqrt(t)"}
     layers = {**digits, "task": "mlp:hidden=4x3,batch=5", "private": "head"}
@@ -174,11 +178,11 @@ def links() -> Iterator[Settings]:
     """Yield settings with every topology, kind of weights, compressor, time-varying graph and condition."""
     yield from ({"topology": topology, "ranks": 8} for topology in specs("topology") if topology != "file")
     yield {"topology": "file:florentine", "ranks": 15}
-    yield from ({"topology": "ring", "weights": weights} for weights in names("weights"))
+    yield from ({"topology": "ring", "weights": weights} for weights in list_component_names("weights"))
     one_peer = {"topology": "exponential:directed=true", "weights": "uniform"}
     for spec in ("activation:p=0.5", "matching", "one-peer-exponential"):
         yield {"time_varying": spec, **(one_peer if spec.startswith("one") else {})}
-    for compressor in names("compressor"):
+    for compressor in list_component_names("compressor"):
         for attack in (None, "alie", "two-faced"):
             groups = [{"count": 1, "attack": attack}] if attack else []
             yield {"compressor": compressor, "screen": "median" if attack else "average", "byzantine": groups}
@@ -222,10 +226,10 @@ def in_process(settings: Settings, resume: bool = False) -> str:
         try:
             if resume:
                 half = whole["rounds"] // 2
-                start(lambda: {**whole, "rounds": half, "checkpoint_every": half}, quiet=True)
-                start(lambda: whole, quiet=True, resume=folder)
+                start_run(lambda: {**whole, "rounds": half, "checkpoint_every": half}, quiet=True)
+                start_run(lambda: whole, quiet=True, resume=folder)
             else:
-                start(lambda: whole, quiet=True)
+                start_run(lambda: whole, quiet=True)
         except CompatibilityError:  # a method that needs every message runs on perfect links
             perfect = {key: value for key, value in settings.items() if key not in ("link", "time_varying")}
             return in_process(perfect, resume) if perfect != settings else "refused"
@@ -238,7 +242,7 @@ def on_mpi(settings: Settings) -> str:
     """Return the digests of a run as an MPI job."""
     with tempfile.TemporaryDirectory() as folder:
         whole = {**BASE, **settings, "out": folder, "overwrite": True, "patience": 60}
-        code = f"from dmtl.cli.start import start; raise SystemExit(start(lambda: {whole!r}, quiet=True))"
+        code = f"from dmtl.cli.start import start_run; raise SystemExit(start_run(lambda: {whole!r}, quiet=True))"
         launcher = [str(Path(sys.executable).with_name("mpirun")), "--oversubscribe", "-n", str(whole["ranks"])]
         root = {f"{who}_ALLOW_RUN_AS_ROOT{how}": "1" for who in ("OMPI", "PRTE") for how in ("", "_CONFIRM")}
         done = subprocess.run(
@@ -250,8 +254,8 @@ def on_mpi(settings: Settings) -> str:
 def digests(folder: Path) -> str:
     """Return the digests of a run folder: one of all models, one of the last metrics."""
     models, figures = hashlib.sha256(), hashlib.sha256()
-    states = members(folder)
-    for rank, log in list_ranks(folder).items():
+    states = find_run_members(folder)
+    for rank, log in read_rank_logs(folder).items():
         file = read_arrays(states.get(f"rank-{rank:04d}.npz"))
         parts = [file[key] for key in file if key.startswith("model")]
         for part in sorted(f"{part.dtype} {part.shape} ".encode() + part.tobytes() for part in parts):

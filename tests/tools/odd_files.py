@@ -25,7 +25,7 @@ import networkx as nx
 import numpy as np
 import pandas as pd
 
-from dmtl._inputs.text import natural
+from dmtl._inputs.text import make_natural_key
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
 from dmtl.network.generators.files import File as GraphFile
@@ -73,7 +73,7 @@ def expected(frame: pd.DataFrame) -> np.ndarray:
         if values.dtype.kind in "biuf":
             columns.append(values.to_numpy(float))
         else:
-            columns += [(values == kind).to_numpy(float) for kind in sorted(set(values.dropna()), key=natural)]
+            columns += [(values == kind).to_numpy(float) for kind in sorted(set(values.dropna()), key=make_natural_key)]
     return np.column_stack(columns)
 
 

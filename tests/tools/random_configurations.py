@@ -41,11 +41,11 @@ os.environ.update(OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1", MKL_NUM_THREADS
 import numpy as np
 
 from dmtl.cli.check import print_check
-from dmtl.cli.start import start
+from dmtl.cli.start import start_run
 from dmtl.core.errors import DivergedError, DmtlError
 from dmtl.experiment.config import Config
-from dmtl.experiment.registry import BUILTIN, find, names
-from dmtl.experiment.specs import NESTED_KINDS, make, settings
+from dmtl.experiment.registry import BUILTIN, find_component, list_component_names
+from dmtl.experiment.specs import NESTED_KINDS, get_setting_types, make_from_spec
 from dmtl.results import recorder
 
 Settings = dict[str, Any]
@@ -111,7 +111,7 @@ class Draw:
         spec = self._draw_component(kind)
         for _ in range(9):
             try:
-                made = make(kind, spec)
+                made = make_from_spec(kind, spec)
                 if kind == "topology":
                     made.graph(self.ranks, 0)
                 break
@@ -122,14 +122,14 @@ class Draw:
         return spec
 
     def _draw_component(self, kind: str) -> Settings:
-        name = self.one_of(names(kind))
+        name = self.one_of(list_component_names(kind))
         if (name == "torch" or (kind == "data" and name not in SMALL)) and not self.chance(0.003):  # they take long
-            name = "synthetic" if kind == "data" else names(kind)[-2]
+            name = "synthetic" if kind == "data" else list_component_names(kind)[-2]
         spec: Settings = {"name": name, **SMALL.get(name, {})}
-        component = find(kind, name)
+        component = find_component(kind, name)
         given = fields(component) if is_dataclass(component) else ()
         needed = {field.name for field in given if field.default is field.default_factory is MISSING}
-        for key, hint in settings(kind, name).items():
+        for key, hint in get_setting_types(kind, name).items():
             if key in needed or self.chance(0.15):
                 spec[key] = self.value(hint)
         return spec
@@ -161,7 +161,7 @@ class Draw:
             "tune": self.one_of(["auto", "l2", "strength=0.1:1"]),
             "private": self.one_of(["head", "hidden1", "hidden1,head"]),
             "tasks": f"0-{self.ranks - 1}",
-            "weights": self.one_of(names("weights")),
+            "weights": self.one_of(list_component_names("weights")),
             "name": "run",
             "transport": self.one_of(["simulated", "simulated-async", "simulated-async"]),
             "test": self.one_of([0.1, 0.3, 0.9]),
@@ -221,7 +221,7 @@ def _expired(*_: object) -> None:
 def outcome(given: Settings, check: bool = False) -> Outcome:
     """Run a configuration in this process, in the present folder, or check it as ``dmtl check``."""
     # Reading the versions of all libraries would take as long as everything else.
-    versions = patch.object(recorder, "environment", return_value={})
+    versions = patch.object(recorder, "describe_environment", return_value={})
     with (
         versions,
         warnings.catch_warnings(record=True) as said,
@@ -236,7 +236,7 @@ def outcome(given: Settings, check: bool = False) -> Outcome:
             if check:
                 print_check(given, as_json=True)
             else:
-                start(lambda: given)
+                start_run(lambda: given)
             kind, failures = "ran", []
         except DmtlError as error:
             kind, failures = "diverged" if isinstance(error, DivergedError) else "refused", []
@@ -326,8 +326,8 @@ class Survey(NamedTuple):
 def survey(count: int, seed: int, workers: int = 1) -> Survey:
     """Try configurations in several processes; one that dies is replaced."""
     for kind in BUILTIN:  # imported once, before the processes are copied
-        for name in names(kind):
-            settings(kind, name)
+        for name in list_component_names(kind):
+            get_setting_types(kind, name)
     context, result = multiprocessing.get_context("fork"), Survey(Counter(), Counter(), {})
     running: dict[Any, tuple[Any, range]] = {}
 

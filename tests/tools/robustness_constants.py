@@ -26,7 +26,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl.core.types import Mat, Screen, Vec, View
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.specs import make_from_spec, parse_spec
 
 ORACLE = "self-centred-clipping:oracle=true"
 RULES = {"cs-plus": 2, "gts": 4, ORACLE: 25 / 16, "self-centred-clipping": 25 / 16, "cs-he": 25 / 16, "rtc": 4}
@@ -57,7 +57,7 @@ class Size(NamedTuple):
 @cache
 def ready(rule: str, b: int) -> Screen:
     """A screen with the budget b."""
-    screen: Screen = make("screen", {**parse(rule, "--rules"), "b": b})
+    screen: Screen = make_from_spec("screen", {**parse_spec(rule, "--rules"), "b": b})
     return screen
 
 

@@ -37,7 +37,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Mixed, Screen, Vec, View
-from dmtl.experiment.specs import make, parse, settings
+from dmtl.experiment.specs import get_setting_types, make_from_spec, parse_spec
 
 SIDE, ACROSS, FEATURES, GAP, ROUNDS = 13, 8, 5, 5.0, 80
 RANKS = 2 * SIDE
@@ -197,10 +197,10 @@ def average(attack: str, screen: Screen, byzantine: int, seed: int = 0, rounds: 
 
 def ready(rule: str, byzantine: int) -> Screen:
     """Return a screen by its spec, with the true b where it has such a setting and none is given."""
-    spec = parse(rule, "--rules")
-    if "b" in settings("screen", spec["name"]) and "b" not in spec:
+    spec = parse_spec(rule, "--rules")
+    if "b" in get_setting_types("screen", spec["name"]) and "b" not in spec:
         spec["b"] = byzantine
-    screen: Screen = make("screen", spec)
+    screen: Screen = make_from_spec("screen", spec)
     if screen.needs_held_out:
         raise ConfigError(f"{rule!r} judges by data, and there are none here.")
     return screen

@@ -27,20 +27,23 @@ __all__ = ["Average", "average_priors", "merge_supports"]
 SPREADS = np.geomspace(0.003, 3e4, 13)
 """The grid of the variance that v adds to a score, relative to the noise variance."""
 STRENGTHS = np.array([0.5, 2.0, 8.0, 32.0])
-"""The grid of the relative variance that g adds to a score. Around a mean it is multiplied by ``_NEAR_MEAN``."""
-SLABS = np.array([[0.03], [0.25]])
+"""The grid of the relative variance that g adds to a score.
+
+Around a mean it is multiplied by ``_MEAN_STRENGTH_FACTOR``.
+"""
+SLAB_VARIANCES = np.array([[0.03], [0.25]])
 """The grid of the variance that one task-specific feature adds to a score, relative to that of the targets."""
-SLOTS = 12
+MAX_OWN_FEATURES = 12
 """The largest number of task-specific features."""
 SWEEPS = 48
 _CHAINS = 2
 """The number of chains that share the sweeps. A single chain can get stuck on features that fit a few rows by chance.
 """
 _BURN_IN = 6
-_NEAR_MEAN = 0.03
-_NEW_FEATURE = 0.3
+_MEAN_STRENGTH_FACTOR = 0.03
+_FEATURE_PSEUDO_COUNT = 0.3
 """The parameter of a beta-binomial prior. If u of m slots are in use, one is filled at odds (u + 0.3) / (m - u)."""
-_POOL = 64
+_POOL_SIZE = 64
 """The number of candidate features for each of two residuals. A sweep considers those with the largest correlations."""
 _POOL_SWEEPS = 4
 """The number of sweeps that share a pool of candidates after the burn-in. Only choosing a pool reads all columns."""
@@ -130,7 +133,7 @@ class _Table:
                 (unit_combinations.mT @ rotation).transpose(0, 2, 1, 3).reshape(len(SPREADS), -1, count * rank)
             )
             information = np.maximum(information, 0).reshape(len(SPREADS), 1, -1)
-            strengths = STRENGTHS[:, None] * (_NEAR_MEAN if is_mean else 1)
+            strengths = STRENGTHS[:, None] * (_MEAN_STRENGTH_FACTOR if is_mean else 1)
             direction_log_determinants = (
                 np.log1p(strengths * information).reshape(len(SPREADS), -1, count, rank).sum(axis=3)
             )
@@ -148,7 +151,7 @@ class _Table:
         self.scores.append(scores)
         self.fitted.append(explained_shares)
 
-    def weigh(self, y: Mat) -> tuple[Block, Block]:
+    def compute_log_posteriors(self, y: Mat) -> tuple[Block, Block]:
         """Return the unnormalised log posteriors and the noise variances (a, s, priors) for targets ``y`` (n, c)."""
         coordinates = self._basis.T @ y
         dense_squares = np.add.reduceat(self._fitted * np.vecdot(coordinates, coordinates), self._family_starts, axis=1)
@@ -183,7 +186,7 @@ def merge_supports(rows: Rows, supports: Sequence[Support]) -> Family:
     """Return the family of the most probable of the ``supports``, weighted to carry the posterior mass of them all."""
     log_evidences = []
     for support in supports:
-        explained_squares, log_determinants = rows.explain(support.columns, support.variances, SPREADS)
+        explained_squares, log_determinants = rows.compute_evidence_terms(support.columns, support.variances, SPREADS)
         log_evidence = rows.estimate_noise(rows.squares - explained_squares)[1] - rows.y.shape[1] * log_determinants / 2
         log_evidences.append(np.logaddexp.reduce(_LOG_SPREAD_PRIOR.ravel() + log_evidence))
     best_support = supports[int(np.argmax(log_evidences))]
@@ -191,10 +194,12 @@ def merge_supports(rows: Rows, supports: Sequence[Support]) -> Family:
     return make_plain_family(rows, best_support._replace(probability=weight * best_support.probability))
 
 
-def average_priors(rows: Rows, families: Sequence[Family], rng: np.random.Generator, has_own: bool = True) -> Average:
+def average_priors(
+    rows: Rows, families: Sequence[Family], rng: np.random.Generator, has_own_features: bool = True
+) -> Average:
     """Return the posterior means over all priors of the ``families``, whose probabilities sum to 1, by Gibbs sampling.
 
-    If ``has_own`` is false, there are no task-specific features, so b is 0.
+    If ``has_own_features`` is false, there are no task-specific features, so b is 0.
     """
     table = _Table(rows, families)
     c = rows.y.shape[1]
@@ -205,26 +210,28 @@ def average_priors(rows: Rows, families: Sequence[Family], rng: np.random.Genera
     error = 0.0
     sweeps_without_own = 0
     cooperative_sweeps = 0
-    base_log_posteriors, base_noise_vars = table.weigh(rows.y)
-    base_cumulative_weights = _accumulate(base_log_posteriors)
+    base_log_posteriors, base_noise_vars = table.compute_log_posteriors(rows.y)
+    base_cumulative_weights = _accumulate_weights(base_log_posteriors)
     for sweep in [*range(-_BURN_IN, SWEEPS // _CHAINS)] * _CHAINS:
         if sweep == -_BURN_IN:
             own_features = _OwnFeatures(rows)
         residuals: Mat = rows.y - own_features.scores
         log_posteriors, noise_vars = (
-            table.weigh(residuals) if own_features.sizes.any() else (base_log_posteriors, base_noise_vars)
+            table.compute_log_posteriors(residuals)
+            if own_features.sizes.any()
+            else (base_log_posteriors, base_noise_vars)
         )
         cumulative_weights = (
-            base_cumulative_weights if log_posteriors is base_log_posteriors else _accumulate(log_posteriors)
+            base_cumulative_weights if log_posteriors is base_log_posteriors else _accumulate_weights(log_posteriors)
         )
-        spread, strength, index = map(int, np.unravel_index(_draw(cumulative_weights, rng), log_posteriors.shape))
+        spread, strength, index = map(int, np.unravel_index(_draw_index(cumulative_weights, rng), log_posteriors.shape))
         family, span, combinations = table.priors[index]
         noise_var = noise_vars[spread, strength, index] * rows.dof * c / rng.chisquare(rows.dof * c)
         components = table.estimate_components(span, spread, strength, residuals)
         deviations = np.sqrt(noise_var * table.posterior_var[spread, strength, span])
         directions = table.scores[family] @ combinations[spread]
         residuals = rows.y
-        if has_own:
+        if has_own_features:
             common_scores = directions @ (components + deviations * rng.standard_normal(len(components)))
             own_targets = rows.y - common_scores.reshape(-1, c)
             if sweep < 0 or sweep % _POOL_SWEEPS == 0:
@@ -273,11 +280,11 @@ class _OwnFeatures:
     def __init__(self, rows: Rows) -> None:
         self._rows = rows
         self._eligible = np.flatnonzero(rows.is_dense if rows.is_dense.any() else rows.power)
-        self._slabs = SLABS * rows.squares / (rows.dof * rows.y.shape[1] * rows.power[self._eligible].mean())
-        self._features = np.full(min(SLOTS, len(self._eligible)), self._eligible[0])
+        self._slabs = SLAB_VARIANCES * rows.squares / (rows.dof * rows.y.shape[1] * rows.power[self._eligible].mean())
+        self._features = np.full(min(MAX_OWN_FEATURES, len(self._eligible)), self._eligible[0])
         self.sizes = np.zeros((len(self._features), rows.y.shape[1]))
         self.scores = np.zeros(rows.y.shape)
-        self._set_pool(self._eligible[: 2 * _POOL])
+        self._set_pool(self._eligible[: 2 * _POOL_SIZE])
 
     def _set_pool(self, pool: NDArray[np.intp]) -> None:
         self.pool = pool
@@ -286,12 +293,12 @@ class _OwnFeatures:
 
     def choose_pool(self, residuals: Mat) -> None:
         """Choose as candidates the features in use and those most correlated with two ``residuals`` (n, 2 c)."""
-        if len(self._eligible) <= 2 * _POOL:
+        if len(self._eligible) <= 2 * _POOL_SIZE:
             return
         products = self._rows.correlate(residuals).T.take(self._eligible, axis=1)
         squares = np.square(products).reshape(2, -1, len(self._eligible)).sum(axis=1)
-        strongest_indices = np.argpartition(-squares / self._rows.power[self._eligible], _POOL)
-        self._set_pool(np.union1d(self._eligible[strongest_indices[:, :_POOL]], self._features))
+        strongest_indices = np.argpartition(-squares / self._rows.power[self._eligible], _POOL_SIZE)
+        self._set_pool(np.union1d(self._eligible[strongest_indices[:, :_POOL_SIZE]], self._features))
 
     def resample(
         self, y: Mat, table: _Table, family: int, spread: int, noise_var: float, rng: np.random.Generator
@@ -304,7 +311,7 @@ class _OwnFeatures:
             self._solved[family, spread] = table.solve(family, spread, columns)
         precision_columns = self._solved[family, spread].T / (table.redundancy * noise_var)
         variances = 1 / (1 / self._slabs + np.vecdot(precision_columns, columns.T))
-        log_odds = y.shape[1] / 2 * np.log(variances / self._slabs) - np.log(len(SLABS) * len(self._eligible))
+        log_odds = y.shape[1] / 2 * np.log(variances / self._slabs) - np.log(len(SLAB_VARIANCES) * len(self._eligible))
         conditional_mean = np.zeros((len(pool), y.shape[1]))
         log_weights = np.empty(variances.size + 1)
         gains = variances / 2
@@ -318,7 +325,7 @@ class _OwnFeatures:
                 filled_count -= 1
             products = precision_columns @ residuals
             log_weights[:-1] = (log_odds + gains * np.vecdot(products, products)).ravel()
-            log_weights[-1] = math.log((len(is_filled) - filled_count) / (filled_count + _NEW_FEATURE))
+            log_weights[-1] = math.log((len(is_filled) - filled_count) / (filled_count + _FEATURE_PSEUDO_COUNT))
             weights = np.exp(log_weights - log_weights.max())
             cumulative_weights = weights.cumsum()
             filled_weight, total_weight = cumulative_weights[-2:].tolist()
@@ -343,12 +350,12 @@ class _OwnFeatures:
         return conditional_mean, columns @ conditional_mean
 
 
-def _accumulate(log_weights: Block) -> Vec:
+def _accumulate_weights(log_weights: Block) -> Vec:
     """Return the flat cumulative sums of the weights with these logarithms, scaled so that the largest weight is 1."""
     cumulative_weights: Vec = np.exp(log_weights - log_weights.max()).cumsum()
     return cumulative_weights
 
 
-def _draw(cumulative_weights: Vec, rng: np.random.Generator) -> int:
+def _draw_index(cumulative_weights: Vec, rng: np.random.Generator) -> int:
     """Draw an index with a probability that is proportional to its weight."""
     return min(int(cumulative_weights.searchsorted(rng.random() * cumulative_weights[-1])), len(cumulative_weights) - 1)

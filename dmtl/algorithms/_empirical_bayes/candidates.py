@@ -25,13 +25,13 @@ __all__ = [
     "add_directions",
     "estimate_relevance",
     "make_plain_family",
-    "normalise",
-    "propose_alone",
+    "normalise_vectors",
     "propose_directions",
+    "propose_local_ridges",
     "propose_supports",
 ]
 
-RANKS = (1, 2, 3, 5, 8)
+DIRECTION_COUNTS = (1, 2, 3, 5, 8)
 """The numbers of common directions that are tried."""
 SUPPORT_SIZES = (3, 6, 10, 16, 28, 60, 150)
 """The numbers of common features that are tried."""
@@ -74,13 +74,13 @@ class Support(NamedTuple):
     probability: float
 
 
-def normalise(vectors: Mat) -> Mat:
+def normalise_vectors(vectors: Mat) -> Mat:
     """Return ``vectors`` (..., p) scaled to unit length. A zero vector stays zero."""
     unit_vectors: Mat = vectors / (np.linalg.norm(vectors, axis=-1, keepdims=True) + TINY)
     return unit_vectors
 
 
-def propose_alone(rows: Rows) -> list[Family]:
+def propose_local_ridges(rows: Rows) -> list[Family]:
     """Return two ridge priors, on the features' agreed scale and on the local scale, which no peer can distort."""
     columns = np.flatnonzero(rows.power)
     agreed_support = _make_support(rows, np.arange(len(rows.power)), rows.damping, 0.45)
@@ -91,10 +91,10 @@ def propose_alone(rows: Rows) -> list[Family]:
 def propose_directions(rows: Rows, ridge: Family, models: Block, probability: float) -> Family:
     """Return the priors under which the task is near the mean of a group of ``models`` (k, p, c), or their span."""
     count = len(models)
-    flat_models = _limit_unseen(rows, models).reshape(count, -1)
+    flat_models = _shrink_unseen_weights(rows, models).reshape(count, -1)
     lengths = np.linalg.norm(flat_models, axis=1)
-    unit_models = normalise(flat_models)
-    clipped_models = _clip_entries(unit_models)
+    unit_models = normalise_vectors(flat_models)
+    clipped_models = _clip_rare_entries(unit_models)
     groups = _find_groups(unit_models)
     typical_lengths = np.array([np.median(lengths[group > 0]) for group in groups])
     means = groups * (typical_lengths / groups.sum(axis=1))[:, None]
@@ -107,8 +107,8 @@ def propose_directions(rows: Rows, ridge: Family, models: Block, probability: fl
         for combinations in (mean_of_all, means_of_groups)
         for is_mean in (False, True)
     ]
-    axes = np.pad(_find_axes(clipped_models), ((0, 0), (0, count)))
-    direction_counts = [direction_count for direction_count in RANKS if direction_count <= count]
+    axes = np.pad(_find_principal_axes(clipped_models), ((0, 0), (0, count)))
+    direction_counts = [direction_count for direction_count in DIRECTION_COUNTS if direction_count <= count]
     directions += [
         Directions(probability / (3 * len(direction_counts)), axes[None, :direction_count])
         for direction_count in direction_counts
@@ -123,7 +123,7 @@ def propose_supports(rows: Rows, z_scores: Mat) -> Iterator[list[Support]]:
     The probabilities of all these priors sum to 1.
     """
     sizes = [size for size in SUPPORT_SIZES if 2 * size < len(rows.power)]
-    rankings = [(scores, np.argsort(-scores, kind="stable")) for scores in _rank_features(z_scores)]
+    rankings = [(scores, np.argsort(-scores, kind="stable")) for scores in _iterate_feature_evidence(z_scores)]
     for size in sizes:
         supports = []
         for scores, order in rankings:
@@ -137,20 +137,20 @@ def propose_supports(rows: Rows, z_scores: Mat) -> Iterator[list[Support]]:
 
 def estimate_relevance(z_scores: Mat) -> Vec:
     """Return relative prior variances (p,) that decay along the features' ranking by others' ``z_scores`` (k, p)."""
-    positions = np.argsort(np.argsort(-next(_rank_features(z_scores)), kind="stable"))
+    positions = np.argsort(np.argsort(-next(_iterate_feature_evidence(z_scores)), kind="stable"))
     relevance: Vec = (positions + SUPPORT_SIZES[0]) ** -_RELEVANCE_DECAY
     return relevance
 
 
 def add_directions(rows: Rows, supports: list[Family], models: Block, probability: float) -> list[Family]:
     """Return the ``supports`` with priors under which the task is near a span of ``models`` (k, p, c) on them."""
-    clipped_models = _clip_entries(normalise(_limit_unseen(rows, models).reshape(len(models), -1))).reshape(
-        models.shape
-    )
+    clipped_models = _clip_rare_entries(
+        normalise_vectors(_shrink_unseen_weights(rows, models).reshape(len(models), -1))
+    ).reshape(models.shape)
     families = []
     for support in supports:
         support_models = clipped_models[:, support.columns] * support.variances[:, None]
-        axes = _find_axes(support_models.reshape(len(models), -1))
+        axes = _find_principal_axes(support_models.reshape(len(models), -1))
         share = probability * support.directions[0].probability / 3
         directions = [Directions(share, combinations[None]) for combinations in (0 * axes[:1], axes[:1], axes[:3])]
         families.append(support._replace(models=support_models, directions=directions))
@@ -167,10 +167,10 @@ def make_plain_family(rows: Rows, support: Support) -> Family:
     columns, variances, probability = support
     zero_models = np.zeros((1, len(columns), rows.y.shape[1]))
     directions = [Directions(probability, np.zeros((1, 1, 1)))]
-    return Family(columns, variances, *rows.decompose(columns, variances), zero_models, directions)
+    return Family(columns, variances, *rows.decompose_kernel(columns, variances), zero_models, directions)
 
 
-def _limit_unseen(rows: Rows, models: Block) -> Block:
+def _shrink_unseen_weights(rows: Rows, models: Block) -> Block:
     """Shrink to usual sizes the weights of features that are constant in the rank's rows, which cannot refute them."""
     is_seen = rows.power > 0
     if is_seen.all():
@@ -181,13 +181,13 @@ def _limit_unseen(rows: Rows, models: Block) -> Block:
     return shrunk_models
 
 
-def _clip_entries(unit_models: Mat) -> Mat:
+def _clip_rare_entries(unit_models: Mat) -> Mat:
     """Clip the large entries that less than a third of the ``unit_models`` (k, p) have, and normalise again."""
     limits = 3 * np.sort(np.abs(unit_models), axis=0)[7 * (len(unit_models) - 1) // 10]
-    return normalise(np.clip(unit_models, -limits, limits))
+    return normalise_vectors(np.clip(unit_models, -limits, limits))
 
 
-def _find_axes(models: Mat) -> Mat:
+def _find_principal_axes(models: Mat) -> Mat:
     """Return the combinations (k, k) of ``models`` (k, p) that are their principal axes, the longest first."""
     axes: Mat = np.linalg.eigh(models @ models.T).eigenvectors.T[::-1]
     return axes
@@ -211,11 +211,11 @@ def _find_groups(unit_models: Mat) -> Mat:
     return np.concatenate((memberships, 1 - memberships[1:]))
 
 
-def _rank_features(z_scores: Mat) -> Iterator[Vec]:
+def _iterate_feature_evidence(z_scores: Mat) -> Iterator[Vec]:
     """Yield the evidence (p,) that each feature is common, by all records and then by subsets that may be honest."""
     count = len(z_scores)
     is_seen = z_scores != 0
-    squares = np.where(is_seen, normalise(z_scores) ** 2 * is_seen.sum(axis=1, keepdims=True), 1)
+    squares = np.where(is_seen, normalise_vectors(z_scores) ** 2 * is_seen.sum(axis=1, keepdims=True), 1)
     evidence = np.logaddexp(0, 0.4 * np.minimum(squares, _LARGEST_Z**2))
     yield evidence.sum(axis=0)
     if count < 4:
@@ -223,7 +223,7 @@ def _rank_features(z_scores: Mat) -> Iterator[Vec]:
     quarter = -(-count // 4)
     yield np.sort(evidence, axis=0)[:-quarter].sum(axis=0)
     # Records that promote the same features are more alike than honest ones, whose noise is independent.
-    profiles = normalise(evidence - evidence.mean(axis=1, keepdims=True))
+    profiles = normalise_vectors(evidence - evidence.mean(axis=1, keepdims=True))
     similarities = np.sort(profiles @ profiles.T, axis=1)
     order = np.argsort(similarities[:, -3:-1].mean(axis=1) - similarities[:, quarter], kind="stable")
     for members in (order[:-quarter], order[: count // 2], order[:quarter], order[count // 2 :]):

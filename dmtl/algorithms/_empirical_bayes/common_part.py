@@ -26,9 +26,16 @@ from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
 from dmtl.core._batched.values import number
 from dmtl.core.types import Block, Mat, Vec
 
-__all__ = ["Frame", "add_information", "compute_squared_distances", "compute_trust", "dual_step", "primal_step"]
+__all__ = [
+    "Frame",
+    "add_information",
+    "compute_primal_step",
+    "compute_squared_distances",
+    "compute_trust",
+    "update_duals",
+]
 
-FORCE = 1.2
+MAX_FORCE = 1.2
 """The largest total force of the neighbours on the mean, in typical gradients. Less would hold back honest ones."""
 DIRECTION_FACTOR = 1.8
 """The factor on that force for a direction, where a task's gradient is multiplied by a coefficient from N(0, 1)."""
@@ -64,7 +71,7 @@ class Frame(NamedTuple):
         """Build the frame of a rank that has this ``spectrum`` and this number of neighbours."""
         information = spectrum.information
         noise_deviation = exp(hyper.log_noise_var / 2)
-        metric = _compute_metric(information, hyper)
+        metric = _compute_preconditioner(information, hyper)
         metric_root = np.sqrt(metric)
         descent = information * spectrum.to_eigenbasis(spectrum.at) - spectrum.slope / (1 + spectrum.values)
         return cls(
@@ -77,7 +84,7 @@ class Frame(NamedTuple):
         )
 
 
-def _compute_metric(information: Vec, hyper: Hyperparameters) -> Vec:
+def _compute_preconditioner(information: Vec, hyper: Hyperparameters) -> Vec:
     """Return the diagonal preconditioner (d,): a mixture of the typical task's information and the rank's own."""
     return (1 - OWN_CURVATURE) * exp(hyper.log_precision + hyper.log_weight_var) + OWN_CURVATURE * information
 
@@ -89,7 +96,7 @@ def add_information(vote: Hyperparameters, spectrum: Spectrum, log_weight_var: f
     """
     information = spectrum.information
     vote = vote._replace(log_precision=log(maximum(number(information.mean()), ROUNDING)) - log_weight_var)
-    metric = _compute_metric(information, vote._replace(log_weight_var=log_weight_var))
+    metric = _compute_preconditioner(information, vote._replace(log_weight_var=log_weight_var))
     return vote._replace(log_dof=log(maximum(number((information / metric).sum()), 1.0)))
 
 
@@ -110,12 +117,12 @@ def compute_trust(squared_distances: Vec, median_square: float, frame: Frame) ->
     of the distance, so that a remote message has almost no force. Up to the median distance all are trusted: if most
     neighbours are remote, this rank is the one that has to move.
     """
-    limit = maximum((FORCE * frame.gradient / DUAL_STEP) ** 2, median_square)
+    limit = maximum((MAX_FORCE * frame.gradient / DUAL_STEP) ** 2, median_square)
     trust: Vec = (limit / np.maximum(squared_distances, limit)) ** 2
     return trust
 
 
-def dual_step(duals: Block, differences: Block, trust: Vec, common_part: Block, frame: Frame) -> Block:
+def update_duals(duals: Block, differences: Block, trust: Vec, common_part: Block, frame: Frame) -> Block:
     """Return the next duals (k, F, 1 + r, d), each projected onto a ball that is scaled by the ``trust`` (k,)."""
     # Until the projection the duals are in units of the step size, which saves a pass over these large arrays.
     duals = (1 - DUAL_DECAY) / DUAL_STEP * duals
@@ -127,12 +134,12 @@ def dual_step(duals: Block, differences: Block, trust: Vec, common_part: Block, 
         projections = duals[:, :, 1:] @ common_part[:, 1:].mT
         span_squares = frame.gradient**2 / direction_count * np.vecdot(projections, projections)
         squares[..., 1:] = (squares[..., 1:] + span_squares) / DIRECTION_FACTOR**2
-    radii = (FORCE * frame.gradient * trust)[:, None, None]
+    radii = (MAX_FORCE * frame.gradient * trust)[:, None, None]
     duals *= (radii / np.maximum(np.sqrt(squares), (radii + ROUNDING) / DUAL_STEP))[..., None]
     return duals
 
 
-def primal_step(common_part: Block, mean_slopes: Mat, duals: Block, fold: int, frame: Frame) -> Block:
+def compute_primal_step(common_part: Block, mean_slopes: Mat, duals: Block, fold: int, frame: Frame) -> Block:
     """Return the primal step for the ``common_part`` (F, 1 + r, d), whose means without intercepts are ``mean_slopes``.
 
     These have the shape (F, d). A rank contributes no rows to its own ``fold``, where it only follows its neighbours.

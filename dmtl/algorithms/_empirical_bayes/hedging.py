@@ -20,9 +20,9 @@ from dmtl.core._batched.values import number
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Vec
 
-__all__ = ["choose_share", "count_dof", "fit_baseline"]
+__all__ = ["choose_posterior_share", "count_dof", "fit_baseline"]
 
-PREFERENCE = 2.0
+POSTERIOR_LOG_ODDS = 2.0
 """The log prior odds of the posterior against the local model. Without them the noise of a few rows would decide."""
 KRONECKER_SHARE = 0.5
 """The discount on the degrees of freedom of a factorised Hessian, which lets every row inform on all classes."""
@@ -33,7 +33,7 @@ def fit_baseline(task: Likelihood, ridge_model: Vec) -> tuple[Vec, float]:
 
     For a user-defined likelihood the baseline is ``ridge_model``.
     """
-    fit = LocalFit(ridge_model) if task._observations(keeps_sparse=True) is None else fit_alone([task])[0]
+    fit = LocalFit(ridge_model) if task._get_observations(keeps_sparse=True) is None else fit_alone([task])[0]
     return np.asarray(fit.model, np.float64), max(float(fit.log_gain), 0.0)
 
 
@@ -42,15 +42,17 @@ def count_dof(spectrum: Spectrum) -> float:
     return number(spectrum.information.sum()) * (KRONECKER_SHARE if len(spectrum.scores) > 1 else 1.0)
 
 
-def choose_share(task: Likelihood, local_model: Vec, posterior_model: Vec, noise_var: float, saved_dof: float) -> float:
+def choose_posterior_share(
+    task: Likelihood, local_model: Vec, posterior_model: Vec, noise_var: float, saved_dof: float
+) -> float:
     """Return the share s in [0, 1] of the posterior that minimises misfit / noise - s (saved_dof + log odds).
 
-    The log odds are ``PREFERENCE``. The misfit, or negative log-likelihood, is interpolated by a parabola, which is
-    exact for least squares.
+    The log odds are ``POSTERIOR_LOG_ODDS``. The misfit, or negative log-likelihood, is interpolated by a parabola,
+    which is exact for least squares.
     """
     local_misfit = task.misfit(local_model)
     midpoint_misfit = task.misfit((local_model + posterior_model) / 2)
     posterior_misfit = task.misfit(posterior_model)
     curvature = maximum(4 * (local_misfit - 2 * midpoint_misfit + posterior_misfit), ROUNDING * noise_var + TINY)
-    reward = noise_var * (saved_dof + PREFERENCE)
+    reward = noise_var * (saved_dof + POSTERIOR_LOG_ODDS)
     return number(np.clip(0.5 + (reward + local_misfit - posterior_misfit) / curvature, 0.0, 1.0))

@@ -21,28 +21,28 @@ from dmtl.algorithms._empirical_bayes.candidates import (
     Family,
     add_directions,
     estimate_relevance,
-    normalise,
-    propose_alone,
+    normalise_vectors,
     propose_directions,
+    propose_local_ridges,
     propose_supports,
 )
-from dmtl.algorithms._empirical_bayes.records import HEADER
-from dmtl.algorithms._empirical_bayes.rows import Rows, fit_classes, read_rows
-from dmtl.algorithms._empirical_bayes.unseen import estimate_clear_effects
-from dmtl.algorithms._relay.limit import STAKE, limit_move
+from dmtl.algorithms._empirical_bayes.records import HEADER_LENGTH
+from dmtl.algorithms._empirical_bayes.rows import Rows, build_least_squares_rows, fit_classifier
+from dmtl.algorithms._empirical_bayes.unseen import estimate_significant_effects
+from dmtl.algorithms._relay.limit import RISKED_SHARE, limit_move
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Block, Mat, Vec, View
 
 __all__ = ["Judge", "SealedModel"]
 
-LEVEL_STAKE = 0.5
+INTERCEPT_RISK_SHARE = 0.5
 """The share of the variance of its mean target that a rank also risks to pool intercepts, which records lack."""
 _PRIMAL_DUAL_ODDS = 30.0
 """The prior odds of the primal-dual model. Its hyperparameters rest on all tasks, a benefit that few rows cannot show.
 """
-_UNLIKE = 0.5
-_MOST_SHARPENING = 8.0
+_MAX_UNLIKE_COSINE = 0.5
+_MAX_SHARPENING = 8.0
 """The largest factor between the slopes of a classifier and those of the regression on its working responses."""
 _LINK_VAR = 0.1
 """The relative variance of the difference between the slopes of a classifier and those of that regression."""
@@ -77,16 +77,16 @@ class Judge:
         self._shares_rows = shares_rows
         self._task = task
         self._local_model = local_model
-        self.rows: Rows = read_rows(task, local_model, counts_repeats=not is_former)
+        self.rows: Rows = build_least_squares_rows(task, local_model, counts_repeats=not is_former)
         self._shape = len(self.rows.power), self.rows.y.shape[1]
 
     @cached_property
-    def _alone(self) -> list[Family]:
-        return propose_alone(self.rows)
+    def _local_families(self) -> list[Family]:
+        return propose_local_ridges(self.rows)
 
-    def learn_alone(self) -> tuple[Vec, float]:
+    def fit_without_records(self) -> tuple[Vec, float]:
         """Return the model (d,) of informative rows, which needs no record or seed, and its log Bayes factor."""
-        average = average_priors(self.rows, self._alone, stream(0, Purpose.INIT, 0))
+        average = average_priors(self.rows, self._local_families, make_rng(0, Purpose.INIT, 0))
         return self._to_model(average), average.log_bayes_factor
 
     def compute_first_record(self) -> tuple[Vec, Vec]:
@@ -95,9 +95,11 @@ class Judge:
 
     def prefers_few_features(self, rng: np.random.Generator) -> bool:
         """Return whether the rank's rows alone give a ridge without own features less than 5 % of the probability."""
-        return self.rows.is_informative and average_priors(self.rows, self._alone[:1], rng).log_bayes_factor > 3
+        return (
+            self.rows.is_informative and average_priors(self.rows, self._local_families[:1], rng).log_bayes_factor > 3
+        )
 
-    def refine(self, first_records: Mat, latest_records: Mat, steps: Mat, view: View) -> tuple[Vec, Vec]:
+    def refine_slopes(self, first_records: Mat, latest_records: Mat, steps: Mat, view: View) -> tuple[Vec, Vec]:
         """Return the slopes (p c,) that the records suggest, and the step on the rank's rows that debiases them.
 
         The sum of the two is the rank's next record. It is less noisy than the last, because the step has less left to
@@ -105,35 +107,41 @@ class Judge:
         """
         rows = self.rows
         families = [
-            *self._alone,
-            propose_directions(rows, self._alone[0], self._remove_echo(first_records, latest_records, steps), 0.5),
+            *self._local_families,
+            propose_directions(
+                rows, self._local_families[0], self._remove_echo(first_records, latest_records, steps), 0.5
+            ),
         ]
-        common_slopes = average_priors(rows, families, view.rng(Purpose.INIT), has_own=False).centre
+        common_slopes = average_priors(rows, families, view.rng(Purpose.INIT), has_own_features=False).centre
         return common_slopes.ravel(), rows.estimate_slopes(rows.y - rows.predict(common_slopes))
 
     def refine_z_scores(self, latest_records: Mat) -> Vec:
         """Return z-scores (p,) in which the features that other tasks have found no longer mask the weaker ones."""
         return self.rows.compute_z_scores(estimate_relevance(self._read_z_scores(latest_records)))
 
-    def conclude_sealed(self, first_records: Mat, view: View) -> SealedModel:
+    def fit_sealed_model(self, first_records: Mat, view: View) -> SealedModel:
         """Return the posterior mean m from the sealed records, with the distance by which the rank may leave it."""
         rows = self.rows
         if not rows.is_informative:
             # One or two targets give no estimate of the noise. More targets that are all equal show that it is 0.
-            allowance = (0.0 if rows.dof >= 2 else np.inf) if self._task.has_noise else LEVEL_STAKE / (rows.dof + 1)
+            allowance = (
+                (0.0 if rows.dof >= 2 else np.inf) if self._task.has_noise else INTERCEPT_RISK_SHARE / (rows.dof + 1)
+            )
             return SealedModel(self._local_model, allowance, 0.0, len(first_records))
-        local_average = self._average([], view)
+        local_average = self._average_families([], view)
         sealed_average = (
-            self._average(self._propose(first_records, self._read_slopes(first_records)), view)
+            self._average_families(self._propose_families(first_records, self._read_slopes(first_records)), view)
             if len(first_records)
             else local_average
         )
         model = self._to_model(sealed_average)
         error = sealed_average.error if self._task.has_noise else 1.0
-        allowance = STAKE * rows.measure(model - self._to_model(local_average)) + LEVEL_STAKE * error / (rows.dof + 1)
+        allowance = RISKED_SHARE * rows.measure(
+            model - self._to_model(local_average)
+        ) + INTERCEPT_RISK_SHARE * error / (rows.dof + 1)
         return SealedModel(model, allowance, sealed_average.cooperation, len(first_records))
 
-    def conclude(
+    def fit_final_model(
         self,
         sealed_model: SealedModel,
         first_records: Mat,
@@ -149,16 +157,20 @@ class Judge:
         model = sealed_model.model
         log_factor = -np.inf
         if len(first_records) and self.rows.is_informative and not self._shares_rows:
-            families = self._propose(latest_records, self._remove_echo(first_records, latest_records, steps), 0.8)
-            families.append(propose_directions(self.rows, self._alone[0], self._read_slopes(first_records), 0.1))
-            average = self._average(families, view)
+            families = self._propose_families(
+                latest_records, self._remove_echo(first_records, latest_records, steps), 0.8
+            )
+            families.append(
+                propose_directions(self.rows, self._local_families[0], self._read_slopes(first_records), 0.1)
+            )
+            average = self._average_families(families, view)
             model = self._to_model(average)
             log_factor = average.log_bayes_factor
         if rival and not self._shares_rows:
             model = model + expit(rival[1] - log_factor + np.log(_PRIMAL_DUAL_ODDS)) * (rival[0] - model)
         return limit_move(sealed_model.model, model, sealed_model.allowance, self.rows.measure)
 
-    def offer_unseen(self, slopes: Vec, model: Vec, all_first_records: Mat) -> Vec:
+    def add_shared_effects(self, slopes: Vec, model: Vec, all_first_records: Mat) -> Vec:
         """Return a record's ``slopes`` (p c,) with some entries replaced by the weights of the ``model``.
 
         These are the columns that have a significant effect and vary in the rank's rows, but are constant in another
@@ -166,12 +178,12 @@ class Judge:
         """
         is_varying = self._read_z_scores(all_first_records) != 0
         sealed_slopes = self._read_slopes(all_first_records)
-        effects = estimate_clear_effects(
+        effects = estimate_significant_effects(
             sealed_slopes, sealed_slopes, is_varying, (self.rows.power > 0) & ~is_varying.all(axis=0)
         )
         return np.where(effects.ravel(), self._to_slopes(model).ravel(), slopes)
 
-    def adopt_unseen(self, model: Vec, first_records: Mat, latest_records: Mat) -> Vec:
+    def adopt_unseen_effects(self, model: Vec, first_records: Mat, latest_records: Mat) -> Vec:
         """Return the ``model`` with the significant effects that other tasks find for its constant columns.
 
         A weight only moves in the direction of the effect's sign, until it reaches the effect. The scores of the rank's
@@ -179,7 +191,7 @@ class Judge:
         """
         rows = self.rows
         is_varying = self._read_z_scores(first_records) != 0
-        effects = estimate_clear_effects(
+        effects = estimate_significant_effects(
             self._read_slopes(first_records), self._read_slopes(latest_records), is_varying, rows.power == 0
         )
         shortfalls = effects - self._to_slopes(model)
@@ -192,13 +204,17 @@ class Judge:
 
     def _read_slopes(self, records: Mat) -> Block:
         """Return the slopes (k, p, c) of the ``records``."""
-        return records[:, HEADER : HEADER + np.prod(self._shape)].astype(np.float64).reshape(-1, *self._shape)
+        return (
+            records[:, HEADER_LENGTH : HEADER_LENGTH + np.prod(self._shape)]
+            .astype(np.float64)
+            .reshape(-1, *self._shape)
+        )
 
     def _read_z_scores(self, records: Mat) -> Mat:
         """Return the z-scores (k, p) of the ``records``."""
-        return records[:, HEADER + self._task.dim :][:, : self._shape[0]].astype(np.float64)
+        return records[:, HEADER_LENGTH + self._task.dim :][:, : self._shape[0]].astype(np.float64)
 
-    def _propose(self, records: Mat, models: Block, share: float = 1.0) -> list[Family]:
+    def _propose_families(self, records: Mat, models: Block, share: float = 1.0) -> list[Family]:
         """Return the families of priors that the z-scores of ``records`` and the slopes ``models`` (k, p, c) suggest.
 
         ``share`` scales their prior probabilities.
@@ -207,8 +223,10 @@ class Judge:
         if self._shares_rows:
             # Shared noise acts as an echo that sealing cannot prevent. It would pass for a common direction, and for
             # common features where targets are alike. So only dissimilar tasks propose priors, and only of features.
-            cosines = normalise(models.reshape(len(models), -1)) @ normalise(self.rows.estimate_slopes(self.rows.y))
-            z_scores = z_scores[np.abs(cosines) < _UNLIKE]
+            cosines = normalise_vectors(models.reshape(len(models), -1)) @ normalise_vectors(
+                self.rows.estimate_slopes(self.rows.y)
+            )
+            z_scores = z_scores[np.abs(cosines) < _MAX_UNLIKE_COSINE]
             models = np.zeros_like(models[:1])
             if not len(z_scores):
                 return []
@@ -217,14 +235,14 @@ class Judge:
         ]
         sparse_families = add_directions(self.rows, supports, models, share / 4)
         return [
-            propose_directions(self.rows, self._alone[0], models, share / (4 if sparse_families else 2)),
+            propose_directions(self.rows, self._local_families[0], models, share / (4 if sparse_families else 2)),
             *sparse_families,
         ]
 
-    def _average(self, families: list[Family], view: View) -> Average:
+    def _average_families(self, families: list[Family], view: View) -> Average:
         """Return the posterior means over the local ridges and these ``families`` of priors."""
-        rng = stream(view.seed, Purpose.INIT, view.rank)
-        return average_priors(self.rows, [*self._alone, *families], rng)
+        rng = make_rng(view.seed, Purpose.INIT, view.rank)
+        return average_priors(self.rows, [*self._local_families, *families], rng)
 
     def _remove_echo(self, first_records: Mat, latest_records: Mat, steps: Mat) -> Block:
         """Return the latest slopes (k, p, c), with their moves along the rank's ``steps`` clipped at the median.
@@ -235,7 +253,7 @@ class Judge:
             self._read_slopes(records).reshape(len(first_records), -1) for records in (first_records, latest_records)
         )
         basis = np.linalg.qr(steps.T).Q
-        changes = (normalise(latest_models) - normalise(sealed_models)) @ basis
+        changes = (normalise_vectors(latest_models) - normalise_vectors(sealed_models)) @ basis
         limits = np.median(np.abs(changes), axis=0)
         excess = (changes - np.clip(changes, -limits, limits)) * np.linalg.norm(latest_models, axis=1, keepdims=True)
         clipped_models: Block = (latest_models - excess @ basis.T).reshape(-1, *self._shape)
@@ -243,11 +261,11 @@ class Judge:
 
     def _to_model(self, average: Average) -> Vec:
         """Return the task's model (d,) for an ``average``. A classifier is refitted with the average as its prior."""
-        observations = self._task._observations(keeps_sparse=True)
+        observations = self._task._get_observations(keeps_sparse=True)
         if observations is None or observations.family in ("gaussian", "poisson"):
             return self.rows.to_model(average.slopes)
         # As in discriminant analysis, log odds are the regression's scores over its unexplained share of variance.
         target_var = self.rows.squares / (self.rows.dof * self._shape[1])
-        sharpening = np.clip(target_var / average.error, 1, _MOST_SHARPENING)
-        link_variances = _LINK_VAR * self.rows.invert_ridge()[1] * np.square(average.centre).mean(axis=1)
-        return fit_classes(observations, self.rows, average.centre, average.variances + link_variances, sharpening)
+        sharpening = np.clip(target_var / average.error, 1, _MAX_SHARPENING)
+        link_variances = _LINK_VAR * self.rows.invert_ridge_kernel()[1] * np.square(average.centre).mean(axis=1)
+        return fit_classifier(observations, self.rows, average.centre, average.variances + link_variances, sharpening)

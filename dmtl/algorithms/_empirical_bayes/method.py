@@ -8,16 +8,16 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms._alone import MOST_FEATURES
+from dmtl.algorithms._alone import MAX_FEATURES
 from dmtl.algorithms._empirical_bayes.common_part import (
     Frame,
     add_information,
+    compute_primal_step,
     compute_squared_distances,
     compute_trust,
-    dual_step,
-    primal_step,
+    update_duals,
 )
-from dmtl.algorithms._empirical_bayes.hedging import choose_share, count_dof, fit_baseline
+from dmtl.algorithms._empirical_bayes.hedging import choose_posterior_share, count_dof, fit_baseline
 from dmtl.algorithms._empirical_bayes.numbers import exp, log
 from dmtl.algorithms._empirical_bayes.posterior import (
     Posterior,
@@ -28,11 +28,11 @@ from dmtl.algorithms._empirical_bayes.posterior import (
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum, find_reflector
 from dmtl.algorithms._empirical_bayes.votes import (
     ABSTAIN,
-    WIDTHS,
+    VOTE_WIDTHS,
     Hyperparameters,
     aggregate_votes,
     clip_hyperparameters,
-    validate_votes,
+    mark_valid_votes,
 )
 from dmtl.algorithms._relay._claim import CHECKED_PRIOR
 from dmtl.core._batched.values import each, number
@@ -40,26 +40,26 @@ from dmtl.core._claim import Claim
 from dmtl.core._inference import Caution
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.random import NETWORK, Purpose, make_rng
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["MOST_FEATURES", "EmpiricalBayes", "State", "compute_log_bayes_factor", "count_features"]
+__all__ = ["MAX_FEATURES", "EmpiricalBayes", "State", "compute_log_bayes_factor", "count_features"]
 
 ROUNDS = 60
-STAGE = 5
+STAGE_ROUNDS = 5
 """The number of rounds in a stage, between two updates of a rank's model and votes."""
-ALONE = 0.05
+UNRELATED_PROBABILITY = 0.05
 """The prior probability that a task has nothing in common with the others."""
-START = 0.3
+INITIAL_DIRECTION_LENGTH = 0.3
 """The initial norm of a direction, relative to the norm of a task's weights. Short directions converge sooner."""
-LOUDEST = 10.0
+MAX_NOISE_RATIO = 10.0
 """The largest factor between the typical noise variance and a rank's own. Beyond it the rank would under- or overfit.
 """
-LARGEST_MEAN_SCALE = 1.2
+MAX_AGREED_MEAN_SCALE = 1.2
 """Honest ranks rarely agree on a larger factor of the mean, which would magnify what attackers have done to it."""
-_CACHED_NUMBERS = 2**16
+_MAX_CACHED_NUMBERS = 2**16
 """Larger arrays of all edges, and their intermediate results, do not fit into the processor's cache."""
-_ROUNDING = 1e-28
+_ROUNDING_SHARE = 1e-28
 """The residual sum of squares that rounding leaves if all targets are equal, relative to their sum of squares."""
 
 
@@ -173,7 +173,7 @@ class EmpiricalBayes(Algorithm[State]):
 
     def message_votes(self, task: Task) -> int:
         """Return the number of vectors of a message that the eight votes occupy."""
-        return -(-len(WIDTHS) // task.dim)
+        return -(-len(VOTE_WIDTHS) // task.dim)
 
     def _count_fold_vectors(self, task: Task) -> int:
         """Return 1 + r, the number of vectors for the mean and the directions of one fold."""
@@ -188,9 +188,9 @@ class EmpiricalBayes(Algorithm[State]):
         if self.sealed:
             raise CompatibilityError("'empirical-bayes' with sealed=true needs the seals of a plan. Use dmtl.plan.")
         features = count_features(task)
-        if features > MOST_FEATURES:
+        if features > MAX_FEATURES:
             raise CompatibilityError(
-                f"'empirical-bayes' takes up to {MOST_FEATURES:,} features, and rank {view.rank} has {features:,}. "
+                f"'empirical-bayes' takes up to {MAX_FEATURES:,} features, and rank {view.rank} has {features:,}. "
                 f"Give it fewer, or use 'auto' without compression."
             )
         local_model, weight_var = task.alone()
@@ -237,17 +237,17 @@ class EmpiricalBayes(Algorithm[State]):
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the mean and the directions of each fold, and the votes."""
         d = len(state.x)
-        votes = np.zeros(-(-len(WIDTHS) // d) * d, state.x.dtype, like=state.x)
-        votes[: len(WIDTHS)] = state.vote
+        votes = np.zeros(-(-len(VOTE_WIDTHS) // d) * d, state.x.dtype, like=state.x)
+        votes[: len(VOTE_WIDTHS)] = state.vote
         return (*state.ahead.reshape(-1, d), *votes.reshape(-1, d))
 
     def acceptance(self, state: State, messages: Block) -> Vec:
         """Return the trust (k,) that this rank would have in each of ``messages`` (k, f, d) among honest ones."""
-        differences, votes = _unpack(state, messages)
+        differences, votes = _unpack_messages(state, messages)
         squared_distances = compute_squared_distances(
             _map_edges(differences, lambda edges: _to_frame(state, differences[edges]))
         )
-        return compute_trust(squared_distances, 0.0, state.frame) * validate_votes(votes)
+        return compute_trust(squared_distances, 0.0, state.frame) * mark_valid_votes(votes)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a primal-dual step on the common part.
@@ -257,27 +257,29 @@ class EmpiricalBayes(Algorithm[State]):
         if not view.sources:
             return state
         task = cast(Likelihood, task)
-        differences, votes = _unpack(state, inbox.messages)
+        differences, votes = _unpack_messages(state, inbox.messages)
         is_bounded = inbox.valid
-        is_valid = is_bounded & validate_votes(votes)
+        is_valid = is_bounded & mark_valid_votes(votes)
         mix.reject(is_bounded & ~is_valid)
         screen_trust = (mix.trust() * is_valid).astype(np.float64)
         if not state.round:
             is_accepted = screen_trust > 0
             if is_accepted.any():
-                state = each(_initialise, state, differences[is_accepted], votes[is_accepted], task, view)
+                state = each(_begin_first_stage, state, differences[is_accepted], votes[is_accepted], task, view)
             return state._replace(trust=screen_trust)
-        round_in_stage = state.round % STAGE
+        round_in_stage = state.round % STAGE_ROUNDS
         # Voting ends, because the bounded biases of ever more stages would add up without a bound.
         if not round_in_stage and state.round < ROUNDS:
             agreed_hyper = Hyperparameters(*aggregate_votes(state.vote, votes[screen_trust * state.trust >= 0.5]))
             if self.hedged:
-                agreed_hyper = agreed_hyper._replace(mean_scale=each(min, agreed_hyper.mean_scale, LARGEST_MEAN_SCALE))
+                agreed_hyper = agreed_hyper._replace(
+                    mean_scale=each(min, agreed_hyper.mean_scale, MAX_AGREED_MEAN_SCALE)
+                )
             state = _adopt_hyperparameters(state, agreed_hyper, task)
         differences[~is_valid] = 0
         fold = view.rank % self.folds
         state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold, self.hedged)
-        return _update_posterior(state, task, fold, self.hedged) if round_in_stage == STAGE - 1 else state
+        return _update_posterior(state, task, fold, self.hedged) if round_in_stage == STAGE_ROUNDS - 1 else state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like the others."""
@@ -292,12 +294,14 @@ def count_features(task: Task) -> int:
     return task.dim // max(task.intercepts, 1) - bool(task.intercepts)
 
 
-def _unpack(state: State, messages: Block) -> tuple[Block, Mat]:
+def _unpack_messages(state: State, messages: Block) -> tuple[Block, Mat]:
     """Return the rank's sent common part minus that of each of the ``messages`` (k, f, d), and their votes (k, 8)."""
     flat_messages = messages.reshape(len(messages), -1)
     size = state.ahead.size
     differences = np.subtract(state.ahead.ravel(), flat_messages[:, :size], dtype=np.float64)
-    return differences.reshape(-1, *state.ahead.shape), flat_messages[:, size : size + len(WIDTHS)].astype(np.float64)
+    return differences.reshape(-1, *state.ahead.shape), flat_messages[:, size : size + len(VOTE_WIDTHS)].astype(
+        np.float64
+    )
 
 
 def _to_frame(state: State, models: Block) -> Block:
@@ -309,7 +313,7 @@ def _to_frame(state: State, models: Block) -> Block:
 
 def _map_edges(out: Block, compute: Callable[[slice], Block]) -> Block:
     """Return the result (k, ...) of ``compute`` for all edges. A large result is written into ``out`` edge by edge."""
-    if out.size <= _CACHED_NUMBERS:
+    if out.size <= _MAX_CACHED_NUMBERS:
         return compute(slice(None))
     for edge in range(len(out)):
         out[edge : edge + 1] = compute(slice(edge, edge + 1))
@@ -318,7 +322,7 @@ def _map_edges(out: Block, compute: Callable[[slice], Block]) -> Block:
 
 def _compute_log_row_var(task: Likelihood) -> float:
     """Return the log noise variance of a typical row, relative to that of a row of weight 1."""
-    return log(1 / task._mean_weight()) if task.has_noise else 0.0
+    return log(1 / task._compute_mean_weight()) if task.has_noise else 0.0
 
 
 def _estimate_log_noise_var(task: Likelihood, local_model: Vec, weight_var: float) -> float:
@@ -327,19 +331,21 @@ def _estimate_log_noise_var(task: Likelihood, local_model: Vec, weight_var: floa
         return 0.0
     weights = local_model[: task.dim - task.intercepts]
     squares = 2 * task.misfit(local_model) + number(weights @ weights) / weight_var
-    if squares <= _ROUNDING * task.misfit(np.zeros(task.dim)):
+    if squares <= _ROUNDING_SHARE * task.misfit(np.zeros(task.dim)):
         return ABSTAIN
     return log(squares / max(task.training_rows - task.intercepts, 1))
 
 
-def _initialise(state: State, differences: Block, votes: Mat, task: Likelihood, view: View) -> State:
+def _begin_first_stage(state: State, differences: Block, votes: Mat, task: Likelihood, view: View) -> State:
     """Return the state at the start of the first stage, after the first messages have arrived.
 
     The variance of the intercepts comes from those of the neighbours, and all ranks draw the same random directions.
     """
     hyper = Hyperparameters(*aggregate_votes(state.vote, votes))
     slope_count = task.dim - task.intercepts
-    intercept_var = _lower_median(np.square(differences[:, 0, 0, slope_count:]).sum(axis=1)) / max(task.intercepts, 1)
+    intercept_var = _compute_lower_median(np.square(differences[:, 0, 0, slope_count:]).sum(axis=1)) / max(
+        task.intercepts, 1
+    )
     if hyper.log_noise_var == ABSTAIN:  # No rank nearby has two different targets.
         hyper = hyper._replace(log_noise_var=log(intercept_var or 1.0))
     log_ratio = log(intercept_var or 1e-300) - hyper.log_noise_var
@@ -348,18 +354,18 @@ def _initialise(state: State, differences: Block, votes: Mat, task: Likelihood, 
 
     hyper = Hyperparameters(*state.relation)
     common_part = state.common.copy()
-    draws = stream(view.seed, Purpose.START, NETWORK).standard_normal((slope_count, common_part.shape[1] - 1))
+    draws = make_rng(view.seed, Purpose.START, NETWORK).standard_normal((slope_count, common_part.shape[1] - 1))
     weights_length = np.sqrt(slope_count * exp(hyper.log_weight_var + hyper.log_noise_var))
-    common_part[:, 1:, :slope_count] = np.linalg.qr(draws).Q.T * START * weights_length
+    common_part[:, 1:, :slope_count] = np.linalg.qr(draws).Q.T * INITIAL_DIRECTION_LENGTH * weights_length
     return state._replace(round=1, vote=state.relation, common=common_part, ahead=common_part.astype(state.x.dtype))
 
 
-def _lower_median(values: Vec) -> float:
+def _compute_lower_median(values: Vec) -> float:
     """Return the lower median, so that of two neighbours the nearer one counts."""
     return number(np.sort(values)[(len(values) - 1) // 2]) if len(values) else 0.0
 
 
-def _upper_median(values: Vec) -> float:
+def _compute_upper_median(values: Vec) -> float:
     """Return the upper median, so that of two neighbours the nearer one cannot make the rank distrust the other."""
     return number(np.sort(values)[len(values) // 2]) if len(values) else 0.0
 
@@ -388,17 +394,17 @@ def _update_common_part(
     common_in_frame = extended_part[:, :-1]
     differences_in_frame = _map_edges(differences, lambda edges: _to_frame(state, differences[edges]))
     squared_distances = compute_squared_distances(differences_in_frame)
-    compute_median = _upper_median if is_hedged else _lower_median
+    compute_median = _compute_upper_median if is_hedged else _compute_lower_median
     trust = compute_trust(squared_distances, compute_median(squared_distances[screen_trust > 0]), frame) * screen_trust
     # The dual of a missing message only decays, because a single lost message must not erase it.
     dual_trust = np.where(has_arrived, trust, 1.0)
     duals = _map_edges(
         differences_in_frame,
-        lambda edges: dual_step(
+        lambda edges: update_duals(
             state.duals[edges], differences_in_frame[edges], dual_trust[edges], common_in_frame, frame
         ),
     )
-    step_in_frame = primal_step(common_in_frame, extended_part[:, -1], duals, fold, frame)
+    step_in_frame = compute_primal_step(common_in_frame, extended_part[:, -1], duals, fold, frame)
     step_in_frame *= 1 / frame.stretch
     step = state.spectrum.from_eigenbasis(step_in_frame)
     step[:, 1:, slope_count:] = 0
@@ -408,10 +414,10 @@ def _update_common_part(
 
 
 def _clip_noise_var(log_typical_var: float, log_local_var: float) -> float:
-    """Return the typical noise variance, clipped to within a factor of ``LOUDEST`` of the rank's own."""
+    """Return the typical noise variance, clipped to within a factor of ``MAX_NOISE_RATIO`` of the rank's own."""
     if log_local_var == ABSTAIN:
         return exp(log_typical_var)
-    return exp(min(max(log_typical_var, log_local_var - log(LOUDEST)), log_local_var + log(LOUDEST)))
+    return exp(min(max(log_typical_var, log_local_var - log(MAX_NOISE_RATIO)), log_local_var + log(MAX_NOISE_RATIO)))
 
 
 def compute_log_bayes_factor(state: State, task: Likelihood, fold: int) -> tuple[Posterior, float]:
@@ -426,7 +432,7 @@ def compute_log_bayes_factor(state: State, task: Likelihood, fold: int) -> tuple
     return posterior, posterior.log_evidence - local_log_evidence
 
 
-def _hedge(state: State, posterior_model: Vec, cooperation: float, task: Likelihood) -> Vec:
+def _mix_with_baseline(state: State, posterior_model: Vec, cooperation: float, task: Likelihood) -> Vec:
     """Return a model between the local baseline and the posterior, weighted by the evidence and the exact loss."""
     hyper = Hyperparameters(*state.relation)
     local_hyper = Hyperparameters(*state.own)
@@ -437,7 +443,7 @@ def _hedge(state: State, posterior_model: Vec, cooperation: float, task: Likelih
         noise_var = 1.0
         posterior_model = each(backtrack, state.spectrum, posterior_model, task)
     saved_dof = state.alone_dof - count_dof(state.spectrum)
-    share = each(min, cooperation, choose_share(task, state.alone, posterior_model, noise_var, saved_dof))
+    share = each(min, cooperation, choose_posterior_share(task, state.alone, posterior_model, noise_var, saved_dof))
     model: Vec = state.alone + share * (posterior_model - state.alone)
     return model
 
@@ -448,10 +454,10 @@ def _update_posterior(state: State, task: Likelihood, fold: int, is_hedged: bool
     hyper = Hyperparameters(*state.relation)
     local_hyper = Hyperparameters(*state.own)
     posterior, log_bayes_factor = compute_log_bayes_factor(state, task, fold)
-    log_odds_alone = state.alone_log_gain - log_bayes_factor + log(ALONE / (1 - ALONE))
+    log_odds_alone = state.alone_log_gain - log_bayes_factor + log(UNRELATED_PROBABILITY / (1 - UNRELATED_PROBABILITY))
     cooperation = number(np.exp(-np.logaddexp(0.0, log_odds_alone)))
     if is_hedged:
-        model = _hedge(state, posterior.model, cooperation, task)
+        model = _mix_with_baseline(state, posterior.model, cooperation, task)
     else:
         model = state.alone + cooperation * (posterior.model - state.alone)
         if not task.has_noise:  # The expansion is exact for least squares only.

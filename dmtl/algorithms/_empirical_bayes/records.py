@@ -20,29 +20,29 @@ from dmtl.core.types import Mat, Task, Vec
 
 __all__ = [
     "EDITIONS",
-    "HEADER",
-    "SLOTS",
+    "HEADER_LENGTH",
+    "RECORDS_PER_MESSAGE",
     "FormerSeals",
     "Store",
-    "count_numbers",
-    "read_letter",
-    "write_payload",
-    "write_record",
+    "count_record_numbers",
+    "decode_letter",
+    "encode_payload",
+    "encode_record",
 ]
 
 EDITIONS = 3
-SLOTS = 3
+RECORDS_PER_MESSAGE = 3
 """The number of records in a message."""
-MOST_ORIGINS = 41
+MAX_ORIGINS = 41
 """A rank keeps its own records and those of the first 40 other authors that reach it."""
-HEADER = 2 + SIGNATURE_BYTES
-_LARGEST = 1e10
+HEADER_LENGTH = 2 + SIGNATURE_BYTES
+_MAX_MAGNITUDE = 1e10
 """With larger entries, a record could raise the norm of an honest relay's message above the valid limit."""
 
 
-def count_numbers(task: Task) -> int:
+def count_record_numbers(task: Task) -> int:
     """Return the length of a record of this ``task``, including its header."""
-    return HEADER + task.dim + task.dim // max(task.intercepts, 1)
+    return HEADER_LENGTH + task.dim + task.dim // max(task.intercepts, 1)
 
 
 class FormerSeals(Seals):
@@ -62,15 +62,15 @@ class FormerSeals(Seals):
         return hashlib.sha256(numbers.tobytes() + letter.payload).digest()
 
 
-def write_payload(task: Task, slopes: Vec, z_scores: Vec) -> bytes:
+def encode_payload(task: Task, slopes: Vec, z_scores: Vec) -> bytes:
     """Encode ``slopes`` and ``z_scores`` as the payload of a letter, clipped and in single precision."""
-    numbers = np.zeros(count_numbers(task) - HEADER)
+    numbers = np.zeros(count_record_numbers(task) - HEADER_LENGTH)
     numbers[: len(slopes)] = slopes
     numbers[task.dim :][: len(z_scores)] = z_scores
-    return numbers.clip(-_LARGEST, _LARGEST).astype("<f4").tobytes()
+    return numbers.clip(-_MAX_MAGNITUDE, _MAX_MAGNITUDE).astype("<f4").tobytes()
 
 
-def write_record(letter: Letter) -> Vec:
+def encode_record(letter: Letter) -> Vec:
     """Encode a letter as a record, a single-precision vector."""
     signature_and_nonce = np.frombuffer(letter.signature, np.uint8).astype(np.float32)
     signature_and_nonce[:HASH_BYTES] += 256.0 * np.frombuffer(letter.nonce, np.uint8)
@@ -78,14 +78,16 @@ def write_record(letter: Letter) -> Vec:
     return np.concatenate(parts, dtype=np.float32)
 
 
-def read_letter(record: Vec) -> Letter | None:
+def decode_letter(record: Vec) -> Letter | None:
     """Decode a record into a letter whose authenticity is unchecked, or return None if it encodes no letter."""
-    if not np.abs(record).max() <= _LARGEST:
+    if not np.abs(record).max() <= _MAX_MAGNITUDE:
         return None
-    nonce, signature = (part.astype(np.uint8).tobytes() for part in np.divmod(record[2:HEADER].astype(np.int64), 256))
-    payload = record[HEADER:].astype("<f4").tobytes()
+    nonce, signature = (
+        part.astype(np.uint8).tobytes() for part in np.divmod(record[2:HEADER_LENGTH].astype(np.int64), 256)
+    )
+    payload = record[HEADER_LENGTH:].astype("<f4").tobytes()
     letter = Letter(payload, int(record[0]) - 1, int(record[1]), nonce[:HASH_BYTES], signature)
-    return letter if np.array_equal(write_record(letter), record) else None
+    return letter if np.array_equal(encode_record(letter), record) else None
 
 
 class Store(NamedTuple):
@@ -103,18 +105,18 @@ class Store(NamedTuple):
         """The author of each record."""
         return self.records[:, 0].astype(np.int64) - 1
 
-    def choose(self) -> NDArray[np.intp]:
+    def choose_next_records(self) -> NDArray[np.intp]:
         """Return the indices of the records for the next message, which are those that have been sent least often."""
-        return np.argsort(self.sent, kind="stable")[:SLOTS]
+        return np.argsort(self.sent, kind="stable")[:RECORDS_PER_MESSAGE]
 
-    def count_message(self) -> Store:
+    def mark_as_sent(self) -> Store:
         """Return the store in which the records of the next message count as sent once more."""
-        return self._replace(sent=self.sent + np.bincount(self.choose(), minlength=len(self.sent)))
+        return self._replace(sent=self.sent + np.bincount(self.choose_next_records(), minlength=len(self.sent)))
 
-    def pair(self, without: int) -> tuple[Mat, Mat]:
+    def get_first_and_latest(self, excluded_origin: int) -> tuple[Mat, Mat]:
         """Return the first and the latest records by ascending origin, without one origin and proven equivocators."""
         rows_by_origin = [
-            np.flatnonzero(self.origins == origin) for origin in np.unique(self.origins) if origin != without
+            np.flatnonzero(self.origins == origin) for origin in np.unique(self.origins) if origin != excluded_origin
         ]
         first_rows, latest_rows = ([int(rows[end]) for rows in rows_by_origin if len(rows) <= 2] for end in (0, -1))
         return self.records[first_rows], self.records[latest_rows]
@@ -132,16 +134,16 @@ class Store(NamedTuple):
             origin_rows = rows_by_origin.get(origin, [])
             row = len(records)
             if not origin_rows:
-                is_new = not edition and len(rows_by_origin) < MOST_ORIGINS
+                is_new = not edition and len(rows_by_origin) < MAX_ORIGINS
             elif edition == records[origin_rows[-1]][1]:
                 can_prove_equivocation = len(origin_rows) == 2 and not isinstance(seals, FormerSeals)
                 is_new = can_prove_equivocation and not np.array_equal(
-                    candidate[HEADER:], records[origin_rows[-1]][HEADER:]
+                    candidate[HEADER_LENGTH:], records[origin_rows[-1]][HEADER_LENGTH:]
                 )
             else:
                 is_new = len(origin_rows) <= 2 and records[origin_rows[-1]][1] < edition < EDITIONS
                 row = origin_rows[1] if len(origin_rows) == 2 else row
-            if is_new and (letter := read_letter(candidate)) and seals.is_authentic(letter):
+            if is_new and (letter := decode_letter(candidate)) and seals.is_authentic(letter):
                 rows_by_origin[origin] = sorted({*origin_rows, row})
                 records[row : row + 1] = [candidate.astype(np.float32)]
                 send_counts[row : row + 1] = [0]

@@ -19,16 +19,16 @@ from dmtl.algorithms._empirical_bayes.numbers import ROUNDING
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data.sparse import compressed, gram, is_sparse, moments
+from dmtl.data.sparse import compute_moments, compute_weighted_gram, is_sparse, to_csr
 
-__all__ = ["Rows", "fit_classes", "read_rows"]
+__all__ = ["Rows", "build_least_squares_rows", "fit_classifier"]
 
-RIDGE = 0.15
+RELATIVE_RIDGE = 0.15
 """A record's ridge, relative to a row's unexplained variance. It is weak, as averaging removes noise but not bias."""
-_LEAST_NOISE_VARS = {"bernoulli": 0.2, "categorical": 0.2, "poisson": 1.0}
+_MIN_NOISE_VARS = {"bernoulli": 0.2, "categorical": 0.2, "poisson": 1.0}
 """Floors for working responses, whose ties would pass for noiseless targets. Those of classes have the variance 1."""
-_FEW_ROWS = 4
-_CHUNK = 512
+_MIN_DENSE_ROWS = 4
+_CHUNK_COLUMNS = 512
 """The number of columns that are made dense at a time."""
 
 
@@ -83,12 +83,12 @@ class Rows(NamedTuple):
 
     def predict(self, slopes: Mat, columns: NDArray[np.intp] | None = None) -> Mat:
         """Return the scores (n, r) of r vectors of ``slopes`` (p, r), or of slopes (k, r) on k ``columns``."""
-        return self._centre(self.x @ slopes if columns is None else self._select(columns) @ slopes)
+        return self._weight_and_centre(self.x @ slopes if columns is None else self._select_columns(columns) @ slopes)
 
-    def _centre(self, scores: Mat) -> Mat:
+    def _weight_and_centre(self, scores: Mat) -> Mat:
         return scores if self.left is None else self.left @ scores
 
-    def _select(self, columns: NDArray[np.intp]) -> Any:
+    def _select_columns(self, columns: NDArray[np.intp]) -> Any:
         """Return some columns of ``x``, without a copy if they are all."""
         has_all_columns = len(columns) == len(self.power) and (np.diff(columns) == 1).all()
         return self.x if has_all_columns else self.x[:, columns]
@@ -109,48 +109,51 @@ class Rows(NamedTuple):
     def take(self, columns: NDArray[np.intp]) -> Mat:
         """Return k weighted and centred ``columns`` as a dense matrix (n, k)."""
         submatrix = self.x[:, columns]
-        return self._centre(submatrix.toarray() if is_sparse(submatrix) else submatrix)
+        return self._weight_and_centre(submatrix.toarray() if is_sparse(submatrix) else submatrix)
 
-    def decompose(self, columns: NDArray[np.intp], variances: Vec) -> tuple[Vec, Mat]:
+    def decompose_kernel(self, columns: NDArray[np.intp], variances: Vec) -> tuple[Vec, Mat]:
         """Return eigenvalues (r,) and eigenvectors (n, r) of X diag(variances) X', for these ``columns`` of X."""
         if len(columns) < len(self.y):
             eigenvectors, singular_values, _ = np.linalg.svd(
                 self.take(columns) * np.sqrt(variances), full_matrices=False
             )
             return singular_values**2, eigenvectors
-        eigenvalues, eigenvectors = np.linalg.eigh(self._compute_kernel(self._select(columns) * np.sqrt(variances)))
+        eigenvalues, eigenvectors = np.linalg.eigh(
+            self._compute_kernel(self._select_columns(columns) * np.sqrt(variances))
+        )
         return np.maximum(eigenvalues, 0), eigenvectors
 
-    def explain(self, columns: NDArray[np.intp], variances: Vec, spreads: Vec) -> tuple[Vec, Vec]:
+    def compute_evidence_terms(self, columns: NDArray[np.intp], variances: Vec, spreads: Vec) -> tuple[Vec, Vec]:
         """Return y'(I - M^-1)y and log det M, for M = I + s X diag(variances) X' and each s of the ``spreads``.
 
-        X consists of these ``columns``. A tridiagonal form serves all spreads, in a fifth of the time of ``decompose``.
+        X consists of these ``columns``. A tridiagonal form serves all spreads, in a fifth of the time of
+        ``decompose_kernel``.
         """
         if len(columns) < len(self.y):
             x = self.take(columns) * np.sqrt(variances)
-            products, log_determinants = _solve_shifted(x.T @ x, x.T @ self.y, spreads)
+            products, log_determinants = _solve_shifted_systems(x.T @ x, x.T @ self.y, spreads)
             return spreads * products, log_determinants
-        kernel = self._compute_kernel(self._select(columns) * np.sqrt(variances))
-        products, log_determinants = _solve_shifted(kernel, self.y, spreads)
+        kernel = self._compute_kernel(self._select_columns(columns) * np.sqrt(variances))
+        products, log_determinants = _solve_shifted_systems(kernel, self.y, spreads)
         return np.vdot(self.y, self.y) - products, log_determinants
 
-    def invert_ridge(self) -> tuple[Mat, float]:
+    def invert_ridge_kernel(self) -> tuple[Mat, float]:
         """Return (X damping X' + ridge)^-1 (n, n), and the share of a random model's variance that it recovers."""
         kernel = self._compute_kernel(self.x * np.sqrt(self.damping))
         row_squares = self.power @ self.damping
-        ridge = RIDGE * row_squares
+        ridge = RELATIVE_RIDGE * row_squares
         inverse = np.linalg.inv(kernel + ridge * np.eye(len(kernel)))
         # Generalised cross-validation gives the variance of a new row that the other rows leave unexplained.
         unexplained_var = self.dof / (np.trace(inverse) + (self.dof - len(kernel)) / ridge) - ridge
         rows_per_feature = min(self.dof / len(self.power), 1.0)
         # Where a few common factors make the rows long, a ridge of that size would hide all other directions.
-        ridge = RIDGE * max(unexplained_var, rows_per_feature * row_squares)
+        ridge = RELATIVE_RIDGE * max(unexplained_var, rows_per_feature * row_squares)
         inverse = np.linalg.inv(kernel + ridge * np.eye(len(kernel)))
         return inverse, max(1 - unexplained_var / row_squares, rows_per_feature / 2)
 
     def estimate_slopes(self, residuals: Mat) -> Vec:
         """Return the slopes (p c,) of a ridge regression on ``residuals`` (n, c), scaled up to undo its shrinkage."""
-        inverse, recovered_share = self.invert_ridge()
+        inverse, recovered_share = self.invert_ridge_kernel()
         slopes: Mat = self.damping[:, None] * self.correlate(inverse @ residuals) / recovered_share
         return slopes.ravel()
 
@@ -161,12 +164,12 @@ class Rows(NamedTuple):
         ``relevance``. So a feature's own relevance does not raise its z-score.
         """
         prior_variances = self.damping * relevance
-        inverse = self._replace(damping=prior_variances).invert_ridge()[0]
+        inverse = self._replace(damping=prior_variances).invert_ridge_kernel()[0]
         variances = np.ones(len(self.power))
         varying_columns = np.flatnonzero(self.power)
-        for start in range(0, len(varying_columns), _CHUNK):
-            columns = self.take(varying_columns[start : start + _CHUNK])
-            variances[varying_columns[start : start + _CHUNK]] = np.vecdot(columns.T, columns.T @ inverse)
+        for start in range(0, len(varying_columns), _CHUNK_COLUMNS):
+            columns = self.take(varying_columns[start : start + _CHUNK_COLUMNS])
+            variances[varying_columns[start : start + _CHUNK_COLUMNS]] = np.vecdot(columns.T, columns.T @ inverse)
         variances[varying_columns] *= np.maximum(1 - prior_variances * variances, ROUNDING)[varying_columns]
         z: Vec = np.linalg.norm(self.correlate(inverse @ self.y), axis=1) / np.sqrt(variances) * (self.power > 0)
         return z
@@ -183,7 +186,7 @@ class Rows(NamedTuple):
         slopes = coefficients[: len(self.power)]
         mean_score_change = self.mean_x @ slopes + coefficients[len(self.power) :].sum(axis=0)
         # Where the rows do not span the features, the columns are taken to be independent.
-        unspanned_share = 1 - self.invert_ridge()[1] if self.power.any() else 0.0
+        unspanned_share = 1 - self.invert_ridge_kernel()[1] if self.power.any() else 0.0
         observed_squares = (
             np.square(self.predict(slopes)).sum() + self.total_weight * mean_score_change @ mean_score_change
         )
@@ -193,7 +196,7 @@ class Rows(NamedTuple):
         )
 
 
-def _solve_shifted(matrix: Mat, vectors: Mat, factors: Vec) -> tuple[Vec, Vec]:
+def _solve_shifted_systems(matrix: Mat, vectors: Mat, factors: Vec) -> tuple[Vec, Vec]:
     """Return tr(V'M^-1 V) and log det M for M = I + s ``matrix`` and each s of the ``factors``; V are ``vectors``."""
     if len(matrix) > 1:
         reflectors, diagonal, off_diagonal, scales, _ = dsytrd(matrix.T, lower=True, lwork=32 * len(matrix))
@@ -213,28 +216,28 @@ def _solve_shifted(matrix: Mat, vectors: Mat, factors: Vec) -> tuple[Vec, Vec]:
     )
 
 
-def read_rows(task: Likelihood, local_model: Vec, counts_repeats: bool = True) -> Rows:
+def build_least_squares_rows(task: Likelihood, local_model: Vec, counts_repeats: bool = True) -> Rows:
     """Build the least-squares problem of a task. Counts are linearised at its ``local_model`` (d,)."""
-    observations = task._observations(keeps_sparse=True)
+    observations = task._get_observations(keeps_sparse=True)
     assert observations is not None
     has_intercept = bool(task.intercepts)
     x = observations.x[:, :-1] if has_intercept else observations.x
-    y, weights, to_scores = _linearise(observations, local_model)
+    y, weights, to_scores = _compute_working_responses(observations, local_model)
     weight_shares = has_intercept * weights / weights.sum()
     mean_x = x.T @ weight_shares
     mean_y = weight_shares @ y
     weight_roots = np.sqrt(weights)[:, None]
     y = (y - mean_y) * weight_roots * (np.ptp(y) > 0 or not has_intercept)
     dof = len(y) - has_intercept
-    is_varying = moments(x)[1] > 0 if has_intercept else True
+    is_varying = compute_moments(x)[1] > 0 if has_intercept else True
     offset = mean_x * is_sparse(x)
-    x = compressed(x).tocsc().astype(np.float64, copy=False) if is_sparse(x) else x - mean_x
+    x = to_csr(x).tocsc().astype(np.float64, copy=False) if is_sparse(x) else x - mean_x
     entry_squares = x * x
     squares = entry_squares.T @ weights
     effective_rows = squares**2 / np.maximum((entry_squares * entry_squares).T @ weights**2, 1e-300)
     squares = np.maximum(squares - weights.sum() * offset**2, 0) * is_varying
-    is_dense = (squares > 0) & (effective_rows >= min(_FEW_ROWS, len(y) / 6))
-    min_noise_var = _LEAST_NOISE_VARS.get(observations.family, ROUNDING * float(np.vdot(y, y)) / max(dof, 1))
+    is_dense = (squares > 0) & (effective_rows >= min(_MIN_DENSE_ROWS, len(y) / 6))
+    min_noise_var = _MIN_NOISE_VARS.get(observations.family, ROUNDING * float(np.vdot(y, y)) / max(dof, 1))
     means = mean_x, mean_y, float(weights.sum())
     damping = _compute_damping(squares, is_dense)
     repeats = observations.repeats if counts_repeats else 1.0
@@ -255,7 +258,7 @@ def read_rows(task: Likelihood, local_model: Vec, counts_repeats: bool = True) -
         return Rows(x, weight_roots * (np.eye(len(y)) - weight_shares), y, 0.0, *common_fields)
     lengths = np.sqrt(squares)
     inverse_lengths = np.divide(1, lengths, out=np.zeros(len(lengths)), where=lengths > 0)
-    products = gram(x, weights) - weights.sum() * np.outer(offset, offset)
+    products = compute_weighted_gram(x, weights) - weights.sum() * np.outer(offset, offset)
     eigenvalues, eigenvectors = np.linalg.eigh(products * np.outer(inverse_lengths, inverse_lengths))
     is_kept = eigenvalues > ROUNDING * len(eigenvalues)
     axes = eigenvectors.T[is_kept]
@@ -277,7 +280,7 @@ def _compute_damping(squares: Vec, is_dense: Mask) -> Vec:
     return np.where(is_dense, 1.0, median_squares / np.maximum(squares, median_squares))
 
 
-def _linearise(observations: Observations, local_model: Vec) -> tuple[Mat, Vec, Mat]:
+def _compute_working_responses(observations: Observations, local_model: Vec) -> tuple[Mat, Vec, Mat]:
     """Return working responses (m, c), their weights (m,), and the map from these c scores to those of the task.
 
     Classes are linearised at their frequencies, because a model of a wide task separates its rows, which would then
@@ -302,7 +305,7 @@ def _linearise(observations: Observations, local_model: Vec) -> tuple[Mat, Vec, 
     return responses @ helmert(class_count).T, curvature * observations.weights, helmert(class_count)
 
 
-def _estimate_levels(scores: Mat, weighted_indicators: Mat) -> Vec:
+def _estimate_intercepts(scores: Mat, weighted_indicators: Mat) -> Vec:
     """Return the intercepts of discriminant analysis for centred ``scores`` and weighted indicators (m, classes)."""
     class_sizes = weighted_indicators.sum(axis=0) + 1 / weighted_indicators.shape[1]
     discriminants = scores - scores @ class_sizes[:, None] / class_sizes.sum()
@@ -310,7 +313,7 @@ def _estimate_levels(scores: Mat, weighted_indicators: Mat) -> Vec:
     return intercepts
 
 
-def fit_classes(observations: Observations, rows: Rows, mean: Mat, variances: Vec, sharpening: float) -> Vec:
+def fit_classifier(observations: Observations, rows: Rows, mean: Mat, variances: Vec, sharpening: float) -> Vec:
     """Return the most probable classifier (d,), for slopes with this prior ``mean`` (p, c) and these ``variances``.
 
     The whole prior is stretched by ``sharpening``. Separable rows leave the intercept to its prior, which must not be
@@ -323,7 +326,7 @@ def fit_classes(observations: Observations, rows: Rows, mean: Mat, variances: Ve
     deviations = sharpening * np.sqrt(np.append(variances, np.full(int(rows.has_intercept), LEVEL_VAR)))[:, None]
     start = np.vstack((sharpening * mean, np.zeros((int(rows.has_intercept), mean.shape[1]))))
     if rows.has_intercept:
-        intercepts = _estimate_levels((observations.x @ start - centres @ start) @ to_classes, weights * indicators)
+        intercepts = _estimate_intercepts((observations.x @ start - centres @ start) @ to_classes, weights * indicators)
         start[-1] = np.diff(intercepts) if observations.family == "bernoulli" else to_classes @ intercepts
 
     def to_parameters(standard_coordinates: Vec) -> Mat:

@@ -14,21 +14,21 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl._mixed.own_task import ENOUGH_ARRIVED
+from dmtl._mixed.own_task import MIN_ARRIVED_SHARE
 from dmtl.algorithms._empirical_bayes.judging import Judge, SealedModel
 from dmtl.algorithms._empirical_bayes.method import ROUNDS, EmpiricalBayes, compute_log_bayes_factor, count_features
 from dmtl.algorithms._empirical_bayes.method import State as PrimalDualState
 from dmtl.algorithms._empirical_bayes.records import (
     EDITIONS,
-    HEADER,
-    MOST_ORIGINS,
-    SLOTS,
+    HEADER_LENGTH,
+    MAX_ORIGINS,
+    RECORDS_PER_MESSAGE,
     FormerSeals,
     Store,
-    count_numbers,
-    read_letter,
-    write_payload,
-    write_record,
+    count_record_numbers,
+    decode_letter,
+    encode_payload,
+    encode_record,
 )
 from dmtl.algorithms._relay.seal import Author, Seals
 from dmtl.core._inference import Caution
@@ -38,9 +38,9 @@ from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec,
 
 __all__ = ["Sealed", "State"]
 
-NARROW = 128
+MAX_PRIMAL_DUAL_FEATURES = 128
 """Up to this number of features the primal-dual method runs too. It decomposes matrices of all pairs of features."""
-STAGE = ROUNDS // EDITIONS
+EDITION_ROUNDS = ROUNDS // EDITIONS
 
 
 class State(NamedTuple):
@@ -82,23 +82,28 @@ class Sealed(Algorithm[State]):
     stackable: ClassVar[bool] = False
 
     @classmethod
-    def for_task(cls, method: EmpiricalBayes, seals: Seals, task: Task, shares_rows: bool) -> Sealed:
+    def from_method(cls, method: EmpiricalBayes, seals: Seals, task: Task, shares_rows: bool) -> Sealed:
         """Return the algorithm with the settings of ``method`` for tasks of this size."""
         # ``Judge`` weighs the primal-dual model against learning alone, so that model needs no hedging of its own.
         primal_dual = EmpiricalBayes(
             method.directions, method.folds, trust_majority=method.trust_majority, hedged=False
         )
-        return cls(primal_dual, seals, has_primal_dual=count_features(task) <= NARROW, shares_rows=shares_rows)
+        return cls(
+            primal_dual,
+            seals,
+            has_primal_dual=count_features(task) <= MAX_PRIMAL_DUAL_FEATURES,
+            shares_rows=shares_rows,
+        )
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the shape of a message, which holds a model or a primal-dual message, and then the records."""
         leading_vector_count = self.primal_dual.message_shape(task)[0] if self.has_primal_dual else 1
-        return leading_vector_count + _count_record_vectors(count_numbers(task), task.dim), task.dim
+        return leading_vector_count + _count_record_vectors(count_record_numbers(task), task.dim), task.dim
 
     def message_votes(self, task: Task) -> int:
         """Return the number of vectors of votes and records."""
         vote_vector_count = self.has_primal_dual * self.primal_dual.message_votes(task)
-        return vote_vector_count + _count_record_vectors(count_numbers(task), task.dim)
+        return vote_vector_count + _count_record_vectors(count_record_numbers(task), task.dim)
 
     def _message_folds(self) -> int:
         return self.has_primal_dual * self.primal_dual.folds
@@ -111,10 +116,10 @@ class Sealed(Algorithm[State]):
         """Start at the local ridge. The store is empty, so that a checkpoint may give it any length."""
         primal_dual = self.primal_dual.init(x0, task, view) if self.has_primal_dual else None
         local_model = primal_dual.alone if primal_dual else cast(Likelihood, task).alone()[0]
-        store = Store(np.zeros((0, count_numbers(task)), np.float32), np.zeros(0, np.int64))
+        store = Store(np.zeros((0, count_record_numbers(task)), np.float32), np.zeros(0, np.int64))
         steps = np.zeros((EDITIONS, task.dim))
         if view.rank in self.first_records:
-            steps[0] = self.first_records[view.rank][HEADER : HEADER + task.dim]
+            steps[0] = self.first_records[view.rank][HEADER_LENGTH : HEADER_LENGTH + task.dim]
         sealed_model = SealedModel(local_model, 0.0, 0.0, -1)
         return State(
             local_model.astype(x0.dtype),
@@ -130,10 +135,10 @@ class Sealed(Algorithm[State]):
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send all neighbours the same message, which ends with the records that have been sent least often."""
         leading_vectors = self.primal_dual.send(state.primal_dual, view) if state.primal_dual else (state.x,)
-        store = self._open_store(state, view)
-        return (*leading_vectors, *_pack(store.records[store.choose()], state.x))
+        store = self._get_initialised_store(state, view)
+        return (*leading_vectors, *_pack_records(store.records[store.choose_next_records()], state.x))
 
-    def _open_store(self, state: State, view: View) -> Store:
+    def _get_initialised_store(self, state: State, view: View) -> Store:
         """Return the state's store, with the rank's own first record added if the store has not been used yet."""
         if len(state.store.sent) or state.editions or view.rank not in self.first_records:
             return state.store
@@ -145,7 +150,7 @@ class Sealed(Algorithm[State]):
             primal_dual = self.primal_dual.step(state.primal_dual, inbox, mix, task, view)
             model = state.x if state.sealed.records >= 0 else primal_dual.x
             state = state._replace(x=model, primal_dual=primal_dual)
-        record_length = count_numbers(task)
+        record_length = count_record_numbers(task)
         record_vectors = inbox.messages[:, -_count_record_vectors(record_length, task.dim) :]
         # A rank whose rows differ from those of its neighbours has no trust in their models, and needs their records.
         is_accepted = inbox.valid if state.primal_dual or not view.sources else mix.trust() > 0
@@ -153,82 +158,82 @@ class Sealed(Algorithm[State]):
         senders = np.roll(senders, -np.searchsorted(np.array(view.sources)[senders], view.rank))
         candidates = [
             record_vectors[row].reshape(-1)[slot * record_length :][:record_length]
-            for slot in range(SLOTS)
+            for slot in range(RECORDS_PER_MESSAGE)
             for row in senders
         ]
-        store = self._open_store(state, view).count_message().add(candidates, self.seals)
+        store = self._get_initialised_store(state, view).mark_as_sent().add(candidates, self.seals)
         trust = state.primal_dual.trust if state.primal_dual else is_accepted.astype(np.float64)
         state = state._replace(store=store, trust=trust)
-        stage_count, round_in_stage = divmod(view.round + 1, STAGE)
+        stage_count, round_in_stage = divmod(view.round + 1, EDITION_ROUNDS)
         if round_in_stage or state.editions == _sum_editions(store) + 1:
             return state
         return self._end_stage(state, stage_count, cast(Likelihood, task), view)
 
     def _end_stage(self, state: State, stage_count: int, task: Likelihood, view: View) -> State:
         """Return the state at the end of a stage, with the rank's next record or, after the last, its final model."""
-        first_records, latest_records = state.store.pair(without=view.rank)
+        first_records, latest_records = state.store.get_first_and_latest(excluded_origin=view.rank)
         caution = self._choose_caution(len(first_records) + 1)
         judge = Judge(task, state.alone, self.shares_rows, isinstance(self.seals, FormerSeals))
         steps = state.steps[state.steps.any(axis=1), : judge.rows.y.shape[1] * len(judge.rows.power)]
         if state.sealed.records != len(first_records) and (stage_count >= EDITIONS or state.sealed.records < 0):
-            sealed_model = judge.conclude_sealed(first_records, view)
+            sealed_model = judge.fit_sealed_model(first_records, view)
             state = state._replace(x=sealed_model.model.astype(state.x.dtype), sealed=sealed_model)
         if stage_count >= EDITIONS:
             rival = None
             if state.primal_dual and state.primal_dual.round:
                 fold = view.rank % self.primal_dual.folds
                 rival = state.primal_dual.x, compute_log_bayes_factor(state.primal_dual, task, fold)[1]
-            model = judge.conclude(state.sealed, first_records, latest_records, steps, rival, view)
+            model = judge.fit_final_model(state.sealed, first_records, latest_records, steps, rival, view)
             if caution == Caution.UNSCREENED:
-                model = judge.adopt_unseen(model, first_records, latest_records)
+                model = judge.adopt_unseen_effects(model, first_records, latest_records)
             edition_sum = _sum_editions(state.store) + 1
             return state._replace(x=model.astype(state.x.dtype), editions=edition_sum, caution=caution.value)
         if view.rank not in self.first_records or not len(first_records) or self.shares_rows:
             return state
-        common_slopes, step = judge.refine(first_records, latest_records, steps, view)
+        common_slopes, step = judge.refine_slopes(first_records, latest_records, steps, view)
         all_steps = state.steps.copy()
         all_steps[stage_count, : len(step)] = step
         slopes: Vec = common_slopes + step
         if stage_count == EDITIONS - 1 and caution == Caution.UNSCREENED:
-            slopes = judge.offer_unseen(
+            slopes = judge.add_shared_effects(
                 slopes, state.sealed.model, np.vstack((first_records, self.first_records[view.rank]))
             )
-        record = self.issue(view.rank, stage_count, task, slopes, judge.refine_z_scores(latest_records))
+        record = self.issue_record(view.rank, stage_count, task, slopes, judge.refine_z_scores(latest_records))
         return state._replace(store=state.store.add([record], self.seals), steps=all_steps)
 
     def _choose_caution(self, author_count: int) -> Caution:
         """Return the reason why the rank limits its move, given the number of authors whose records have arrived."""
         if not self.primal_dual.trust_majority:
             return Caution.ASKED
-        is_cut_off = author_count < ENOUGH_ARRIVED * min(len(self.seals.origins), MOST_ORIGINS)
+        is_cut_off = author_count < MIN_ARRIVED_SHARE * min(len(self.seals.origins), MAX_ORIGINS)
         return Caution.CUT if is_cut_off else Caution.UNSCREENED
 
     def _get_caution(self, state: State) -> Caution:
         return Caution(state.caution)
 
-    def issue(self, rank: int, edition: int, task: Task, slopes: Vec, z_scores: Vec) -> Vec:
+    def issue_record(self, rank: int, edition: int, task: Task, slopes: Vec, z_scores: Vec) -> Vec:
         """Return a sealed or signed record with these ``slopes`` and ``z_scores``, for a rank of this process."""
-        return write_record(self.seals.issue(self.authors[rank], write_payload(task, slopes, z_scores), edition))
+        return encode_record(self.seals.issue(self.authors[rank], encode_payload(task, slopes, z_scores), edition))
 
     def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
         for rank in self.first_records.keys() & states.keys():
             if len(states[rank].store.sent):
                 self.first_records[rank] = states[rank].store.records[0]
-        self.seals.restore({rank: read_letter(record) for rank, record in self.first_records.items()}, gather)
+        self.seals.restore({rank: decode_letter(record) for rank, record in self.first_records.items()}, gather)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like some others."""
         cooperation = state.primal_dual.cooperation if state.primal_dual else state.sealed.cooperation
         return {"trust": state.trust, "cooperation": cooperation}
 
-    def _exposes_equivocation(self) -> bool:
+    def _can_expose_equivocation(self) -> bool:
         return not isinstance(self.seals, FormerSeals)
 
-    def _has_just_heard_neighbours(self, view: View) -> bool:
-        return view.round % STAGE == 2 and view.round < ROUNDS
+    def _has_fresh_records(self, view: View) -> bool:
+        return view.round % EDITION_ROUNDS == 2 and view.round < ROUNDS
 
-    def _list_latest(self, state: State) -> dict[int, tuple[int, Vec]]:
-        slopes = state.store.records[:, HEADER : HEADER + len(state.x)].astype(np.float64)
+    def _list_latest_records(self, state: State) -> dict[int, tuple[int, Vec]]:
+        slopes = state.store.records[:, HEADER_LENGTH : HEADER_LENGTH + len(state.x)].astype(np.float64)
         editions = state.store.records[:, 1].astype(np.int64).tolist()
         return dict(zip(state.store.origins.tolist(), zip(editions, slopes, strict=True), strict=True))
 
@@ -236,14 +241,20 @@ class Sealed(Algorithm[State]):
         store = state.store
         own_records = [self.first_records[view.rank]] if view.rank in self.first_records else []
         if own_records and slopes is not None:
-            edition = min(view.round // STAGE, EDITIONS - 1)
-            own_records.append(self.issue(view.rank, edition, task, slopes, own_records[0][HEADER + task.dim :]))
+            edition = min(view.round // EDITION_ROUNDS, EDITIONS - 1)
+            own_records.append(
+                self.issue_record(view.rank, edition, task, slopes, own_records[0][HEADER_LENGTH + task.dim :])
+            )
         relayed_records = [
-            store.records[index] for index in store.choose() if relays and store.origins[index] != view.rank
+            store.records[index]
+            for index in store.choose_next_records()
+            if relays and store.origins[index] != view.rank
         ]
         # Later in a stage the relayed records come first, because the rank's own need to be sent only once.
-        records = [*relayed_records, *own_records] if view.round % STAGE > 2 else [*own_records, *relayed_records]
-        return _pack(np.array(records[:SLOTS]).reshape(-1, count_numbers(task)), state.x)
+        records = (
+            [*relayed_records, *own_records] if view.round % EDITION_ROUNDS > 2 else [*own_records, *relayed_records]
+        )
+        return _pack_records(np.array(records[:RECORDS_PER_MESSAGE]).reshape(-1, count_record_numbers(task)), state.x)
 
     def _shorten_final(self, state: State) -> State:
         """Leave the records of other sites out of the folder of a finished run."""
@@ -254,10 +265,10 @@ class Sealed(Algorithm[State]):
 
 def _count_record_vectors(record_length: int, d: int) -> int:
     """Return the number of vectors of length ``d`` that the records of one message occupy."""
-    return -(-SLOTS * record_length // d)
+    return -(-RECORDS_PER_MESSAGE * record_length // d)
 
 
-def _pack(records: Mat, model: Vec) -> Mat:
+def _pack_records(records: Mat, model: Vec) -> Mat:
     """Return the last vectors of a message with these ``records``, in the length and precision of a ``model``."""
     vectors = np.zeros((_count_record_vectors(records.shape[1], len(model)), len(model)), model.dtype)
     vectors.reshape(-1)[: records.size] = records.ravel()

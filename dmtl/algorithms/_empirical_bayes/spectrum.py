@@ -23,14 +23,14 @@ from dmtl.core._batched.values import each
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec
-from dmtl.data.sparse import entries, gram, is_sparse
+from dmtl.data.sparse import compute_weighted_gram, get_stored_entries, is_sparse
 
 __all__ = ["Spectrum", "find_reflector"]
 
 _MANY_FEATURES = 200
 """With more features, one large product is so much faster than one for each vector that it is worth a copy, and the
 span of the rows is worth a reflection."""
-_MOST_ROWS = 2 / 3
+_MAX_ROWS_PER_FEATURE = 2 / 3
 """The number of rows per feature up to which a reflection saves more time than it costs."""
 
 
@@ -86,25 +86,27 @@ class Spectrum(NamedTuple):
         """Return the coordinates (..., d) of ``models`` (..., d)."""
         if self.reflector is not None:
             score_rows = self._split_scores(models * (1 / self.scale))
-            _reflect(score_rows, self.reflector)
-            _rotate_last(score_rows, self.features)
+            _reflect_in_place(score_rows, self.reflector)
+            _rotate_last_entries(score_rows, self.features)
             return _join_scores(score_rows, self.scores).reshape(models.shape)
         if self._has_many_vectors(models):
-            return _rotate(models, self.features / self.scale[:: len(self.scores), None], self.scores)
-        return _rotate(models / self.scale, self.features, self.scores)
+            return _multiply_by_kronecker(models, self.features / self.scale[:: len(self.scores), None], self.scores)
+        return _multiply_by_kronecker(models / self.scale, self.features, self.scores)
 
     def from_eigenbasis(self, coordinates: Mat) -> Mat:
         """Return the models (..., d) with these ``coordinates`` (..., d)."""
         if self.reflector is not None:
             score_rows = self._split_scores(coordinates.copy())
-            _rotate_last(score_rows, self.features.T)
-            _reflect(score_rows, self.reflector)
+            _rotate_last_entries(score_rows, self.features.T)
+            _reflect_in_place(score_rows, self.reflector)
             restored_models = _join_scores(score_rows, self.scores.T).reshape(coordinates.shape)
             restored_models *= self.scale
             return restored_models
         if self._has_many_vectors(coordinates):
-            return _rotate(coordinates, self.features.T * self.scale[:: len(self.scores)], self.scores.T.copy())
-        models: Mat = _rotate(coordinates, self.features.T, self.scores.T) * self.scale
+            return _multiply_by_kronecker(
+                coordinates, self.features.T * self.scale[:: len(self.scores)], self.scores.T.copy()
+            )
+        models: Mat = _multiply_by_kronecker(coordinates, self.features.T, self.scores.T) * self.scale
         return models
 
     def convert_from(self, source: Spectrum, coordinates: Mat) -> Mat:
@@ -119,7 +121,7 @@ class Spectrum(NamedTuple):
         ratios = (source.scale / self.scale)[:: len(self.scores)]
         null_count = len(ratios) - len(self.features)
         score_rows = self._split_scores(coordinates * ratios[0])
-        _rotate_last(score_rows, source.features.T * (ratios[null_count:] / ratios[0]) @ self.features)
+        _rotate_last_entries(score_rows, source.features.T * (ratios[null_count:] / ratios[0]) @ self.features)
         return _join_scores(score_rows, source.scores.T @ self.scores).reshape(coordinates.shape)
 
     def _split_scores(self, vectors: Mat) -> Mat:
@@ -141,8 +143,12 @@ class Spectrum(NamedTuple):
 
 def find_reflector(task: Likelihood) -> Mat | None:
     """Return the reflector (q, m) of a task's m rows, or None unless it has many features and clearly fewer rows."""
-    rows = task._observations(keeps_sparse=True)
-    if rows is None or rows.x.shape[1] <= _MANY_FEATURES or not 0 < len(rows.y) <= _MOST_ROWS * rows.x.shape[1]:
+    rows = task._get_observations(keeps_sparse=True)
+    if (
+        rows is None
+        or rows.x.shape[1] <= _MANY_FEATURES
+        or not 0 < len(rows.y) <= _MAX_ROWS_PER_FEATURE * rows.x.shape[1]
+    ):
         return None
     return _build_reflector(rows, bool(task.intercepts), len(rows.y))
 
@@ -171,17 +177,17 @@ def _expand_in_span(task: Likelihood, w: Vec, reflector: Mat) -> tuple[Vec, Mat,
 
     The reflector is rebuilt if the rows have left its span, as those of a stream do.
     """
-    rows = task._observations(keeps_sparse=True)
+    rows = task._get_observations(keeps_sparse=True)
     assert rows is not None
     has_intercept = bool(task.intercepts)
     width = reflector.shape[1]
     reflected_rows = _reflect_rows(rows.x, reflector, has_intercept)
-    squares = np.square(entries(rows.x)).sum()
+    squares = np.square(get_stored_entries(rows.x)).sum()
     if squares - np.square(reflected_rows).sum() > ROUNDING * squares:
         reflector = _build_reflector(rows, has_intercept, max(width, len(rows.y)))
         reflected_rows = _reflect_rows(rows.x, reflector, has_intercept)
     gradient, weights, score_hessian = task._expand_by_rows(w)
-    return gradient, gram(reflected_rows, weights), score_hessian, reflector
+    return gradient, compute_weighted_gram(reflected_rows, weights), score_hessian, reflector
 
 
 def _reflect_rows(x: Any, reflector: Mat, has_intercept: bool) -> Mat:
@@ -192,12 +198,12 @@ def _reflect_rows(x: Any, reflector: Mat, has_intercept: bool) -> Mat:
     return reflected_rows
 
 
-def _reflect(vectors: Mat, reflector: Mat) -> None:
+def _reflect_in_place(vectors: Mat, reflector: Mat) -> None:
     """Reflect ``vectors`` (n, q) in place."""
     vectors -= vectors @ reflector @ reflector.T
 
 
-def _rotate_last(vectors: Mat, rotation: Mat) -> None:
+def _rotate_last_entries(vectors: Mat, rotation: Mat) -> None:
     """Multiply the last s entries of ``vectors`` (n, q) by a ``rotation`` (s, s) in place."""
     vectors[:, -len(rotation) :] = vectors[:, -len(rotation) :] @ rotation
 
@@ -207,7 +213,7 @@ def _join_scores(score_rows: Mat, scores: Mat) -> Mat:
     return score_rows if len(scores) == 1 else score_rows.reshape(-1, len(scores), score_rows.shape[1]).mT @ scores
 
 
-def _rotate(vectors: Mat, features: Mat, scores: Mat) -> Mat:
+def _multiply_by_kronecker(vectors: Mat, features: Mat, scores: Mat) -> Mat:
     """Return ``vectors`` (..., q c) times the Kronecker product of two matrices, (q, q) and (c, c)."""
     q = len(features)
     c = len(scores)

@@ -14,13 +14,13 @@ from scipy.special import stdtr
 from dmtl._mixed.screen import TINY
 from dmtl.core.types import Block, Mask, Mat
 
-__all__ = ["estimate_clear_effects"]
+__all__ = ["estimate_significant_effects"]
 
 _TEST_LEVEL = 0.05
 """The nominal level of the tests of all columns together, by Bonferroni's correction."""
 
 
-def estimate_clear_effects(first_slopes: Block, latest_slopes: Block, is_varying: Mask, is_wanted: Mask) -> Mat:
+def estimate_significant_effects(first_slopes: Block, latest_slopes: Block, is_varying: Mask, is_wanted: Mask) -> Mat:
     """Return the mean (p, c) of the ``latest_slopes`` (k, p, c) over the tasks in which a column ``is_varying`` (k, p).
 
     The mean is 0 unless the column ``is_wanted`` (p,) and its ``first_slopes``, which are independent, pass a t-test.
@@ -31,7 +31,9 @@ def estimate_clear_effects(first_slopes: Block, latest_slopes: Block, is_varying
     columns = np.flatnonzero(is_wanted & (is_varying.sum(axis=0) > max(quarter, 1)))
     if not len(columns):
         return effects
-    first_slopes, latest_slopes = (_clip_rare(slopes[:, columns], quarter) for slopes in (first_slopes, latest_slopes))
+    first_slopes, latest_slopes = (
+        _winsorise_slopes(slopes[:, columns], quarter) for slopes in (first_slopes, latest_slopes)
+    )
     is_informed = is_varying[:, columns, None]
     counts = is_informed.sum(axis=0)
     standard_errors = np.sqrt(first_slopes.var(axis=0, ddof=1, where=is_informed) / counts + TINY)
@@ -40,7 +42,7 @@ def estimate_clear_effects(first_slopes: Block, latest_slopes: Block, is_varying
     return effects
 
 
-def _clip_rare(slopes: Block, count: int) -> Block:
+def _winsorise_slopes(slopes: Block, count: int) -> Block:
     """Clip the ``count`` highest and lowest ``slopes`` of each column, to a range that always includes 0."""
     lower_limits, upper_limits = np.sort(slopes, axis=0)[[count, -1 - count]]
     clipped_slopes: Block = slopes.clip(np.minimum(lower_limits, 0), np.maximum(upper_limits, 0))

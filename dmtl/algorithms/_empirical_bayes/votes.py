@@ -9,7 +9,15 @@ import numpy as np
 
 from dmtl.core.types import Mask, Mat, Vec
 
-__all__ = ["ABSTAIN", "LEAP", "WIDTHS", "Hyperparameters", "aggregate_votes", "clip_hyperparameters", "validate_votes"]
+__all__ = [
+    "ABSTAIN",
+    "MAX_MEDIAN_WIDTHS",
+    "VOTE_WIDTHS",
+    "Hyperparameters",
+    "aggregate_votes",
+    "clip_hyperparameters",
+    "mark_valid_votes",
+]
 
 
 class Hyperparameters(NamedTuple):
@@ -33,17 +41,17 @@ class Hyperparameters(NamedTuple):
     """The log variance of a weight around 0, as a typical task estimates it from its own rows."""
 
 
-WIDTHS = np.array(Hyperparameters(0.3, 0.3, 0.3, 0.06, 0.3, 0.3, 0.3, 0.3))
+VOTE_WIDTHS = np.array(Hyperparameters(0.3, 0.3, 0.3, 0.06, 0.3, 0.3, 0.3, 0.3))
 """The distances from the median at which votes are clipped. They are about the standard deviations of honest votes."""
-LEAP = 10
+MAX_MEDIAN_WIDTHS = 10
 """The number of widths by which the median may differ from a rank's own vote."""
-_LARGEST_VOTE = 600.0
+_MAX_VOTE = 600.0
 """Larger logarithms would overflow in a product, and count as abstentions."""
-ABSTAIN = -2 * _LARGEST_VOTE
+ABSTAIN = -2 * _MAX_VOTE
 """The vote of a rank that has no estimate, as for the noise variance if all its targets are equal."""
-_NEUTRAL = 0.0
+_NEUTRAL_VOTE = 0.0
 """The value that replaces an abstention where a reference is needed. It is the log variance of standardised targets."""
-_RANGE = 15.0
+_LOG_VAR_RANGE = 15.0
 """The logarithm of the factor beyond which a variance is effectively 0 or infinite."""
 _MAX_WIDENING = 1.5
 """The largest excess of log_weight_var over the local estimate. A much weaker ridge would interpolate few rows."""
@@ -52,7 +60,7 @@ _MAX_LOG_DIRECTION_VAR = 0.5
 """Directions have a length of their own, so their variance only has to be able to shrink them."""
 
 
-def validate_votes(votes: Mat) -> Mask:
+def mark_valid_votes(votes: Mat) -> Mask:
     """Return a mask (k,) of the ``votes`` (k, 8) that an honest rank could have sent."""
     columns = Hyperparameters(*votes.T)
     is_scale_valid = np.logical_and(columns.mean_scale >= 0, columns.mean_scale <= _MAX_MEAN_SCALE)
@@ -64,16 +72,16 @@ def clip_hyperparameters(
     hyper: Hyperparameters, local_hyper: Hyperparameters, parameter_count: int, has_noise: bool
 ) -> Hyperparameters:
     """Clip ``hyper`` to the plausible range for a rank whose own rows give the estimates ``local_hyper``."""
-    log_noise_var = _NEUTRAL if local_hyper.log_noise_var == ABSTAIN else local_hyper.log_noise_var
+    log_noise_var = _NEUTRAL_VOTE if local_hyper.log_noise_var == ABSTAIN else local_hyper.log_noise_var
     limits = (
-        (local_hyper.log_local_var - 2 * _RANGE, local_hyper.log_local_var + _MAX_WIDENING),
-        (-_RANGE, 2 * _RANGE),
-        (-_RANGE, _MAX_LOG_DIRECTION_VAR),
+        (local_hyper.log_local_var - 2 * _LOG_VAR_RANGE, local_hyper.log_local_var + _MAX_WIDENING),
+        (-_LOG_VAR_RANGE, 2 * _LOG_VAR_RANGE),
+        (-_LOG_VAR_RANGE, _MAX_LOG_DIRECTION_VAR),
         (0.0, _MAX_MEAN_SCALE),
-        (log_noise_var - 4 * _RANGE, log_noise_var + 4 * _RANGE) if has_noise else (0.0, 0.0),
-        (local_hyper.log_precision - 2 * _RANGE, local_hyper.log_precision + 2 * _RANGE),
+        (log_noise_var - 4 * _LOG_VAR_RANGE, log_noise_var + 4 * _LOG_VAR_RANGE) if has_noise else (0.0, 0.0),
+        (local_hyper.log_precision - 2 * _LOG_VAR_RANGE, local_hyper.log_precision + 2 * _LOG_VAR_RANGE),
         (0.0, log(parameter_count)),
-        (local_hyper.log_local_var - _RANGE, local_hyper.log_local_var + _RANGE),
+        (local_hyper.log_local_var - _LOG_VAR_RANGE, local_hyper.log_local_var + _LOG_VAR_RANGE),
     )
     return Hyperparameters(
         *(
@@ -88,20 +96,26 @@ def aggregate_votes(own_vote: Vec, received_votes: Mat) -> Vec:
 
     Between two middle votes the median is the point that is nearest to the own vote. So if b of the n votes that are
     cast are false, and 2b <= n, the median lies between two honest votes, and the result at most b / n widths beyond
-    them. However many are false, the result is within ``LEAP`` + 1 widths of the own vote.
+    them. However many are false, the result is within ``MAX_MEDIAN_WIDTHS`` + 1 widths of the own vote.
 
     A rank that abstains chooses the point that is nearest to 0, so for it the first bound holds with 0 counted among
     the honest votes. The second bound does not hold for it, because it has to learn the scale from its neighbours.
     """
     votes = np.concatenate((own_vote[None], received_votes))
-    is_cast = np.abs(votes) <= _LARGEST_VOTE
+    is_cast = np.abs(votes) <= _MAX_VOTE
     count = is_cast.sum(axis=0)
     columns = np.arange(len(own_vote))
     sorted_votes = np.sort(np.where(is_cast, votes, np.inf), axis=0)
     lower_middle = sorted_votes[np.maximum(count - 1, 0) // 2, columns]
     upper_middle = sorted_votes[count // 2, columns]
-    median = np.clip(np.where(is_cast[0], own_vote, _NEUTRAL), lower_middle, upper_middle)
-    median = np.where(is_cast[0], np.clip(median, own_vote - LEAP * WIDTHS, own_vote + LEAP * WIDTHS), median)
+    median = np.clip(np.where(is_cast[0], own_vote, _NEUTRAL_VOTE), lower_middle, upper_middle)
+    median = np.where(
+        is_cast[0],
+        np.clip(median, own_vote - MAX_MEDIAN_WIDTHS * VOTE_WIDTHS, own_vote + MAX_MEDIAN_WIDTHS * VOTE_WIDTHS),
+        median,
+    )
     median = np.where(count > 0, median, ABSTAIN)
-    mean: Vec = median + (np.clip(votes - median, -WIDTHS, WIDTHS) * is_cast).sum(axis=0) / np.maximum(count, 1)
+    mean: Vec = median + (np.clip(votes - median, -VOTE_WIDTHS, VOTE_WIDTHS) * is_cast).sum(axis=0) / np.maximum(
+        count, 1
+    )
     return mean

@@ -9,21 +9,21 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._median_pull.probe import UNRELATED, Probe, split_into_blocks
+from dmtl.algorithms._median_pull.probe import UNRELATED_AGREEMENT, Probe, split_into_blocks
 from dmtl.algorithms._median_pull.record import Obstacle, Record
-from dmtl.algorithms.coupled._bounded_pull import choose_share, drop_harmful
-from dmtl.algorithms.local_steps.steps import EPSILON, Moments, Training, adam, check_training
-from dmtl.core._decision import Circumstances, Decision
+from dmtl.algorithms.coupled._bounded_pull import choose_pull_share, drop_harmful_neighbours
+from dmtl.algorithms.local_steps.steps import EPSILON, Moments, Training, check_training, run_adam
+from dmtl.core._decision import Decision, MethodFacts
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, rate
+from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["MedianPull", "State", "choose_epsilon", "compute_gains", "weigh_gains"]
+__all__ = ["MedianPull", "State", "choose_adam_epsilon", "choose_share_from_gains", "compute_gains"]
 
-ADAM_STEP = 0.001
+ADAM_STEP_SIZE = 0.001
 """The default step size of Adam, as in Kingma and Ba."""
-_HUGE = 1e100
+_MAX_LOSS = 1e100
 
 
 class State(NamedTuple):
@@ -120,7 +120,7 @@ class MedianPull(Algorithm[State]):
         check_training("median-pull", 1, self.steps or None)
         check_schedule(self.step_size, "'median-pull' step_size")
 
-    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+    def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         if self.hold_out and run.has_stream:
             raise CompatibilityError(
                 f"{run.name!r} keeps some rows out of its training, and --stream trains on each row once. "
@@ -137,10 +137,10 @@ class MedianPull(Algorithm[State]):
     def make_state(self, x0: Vec, neighbours: int) -> State:
         """Return the state at ``x0``, before any training."""
         is_projected = self.trust_majority is not None
-        record = Record.at_start(neighbours, x0, self.lasting) if is_projected and self.steps else None
+        record = Record.make_initial(neighbours, x0, self.lasting) if is_projected and self.steps else None
         blocks = split_into_blocks(len(x0))
         probes = tuple(
-            Probe.at_start(x0[block], neighbours, self.checks, is_projected, self.lasting) for block in blocks
+            Probe.from_initial_block(x0[block], neighbours, self.checks, is_projected, self.lasting) for block in blocks
         )
         return State(x0, x0, probes, np.ones(neighbours), Moments(np.zeros_like(x0), np.zeros_like(x0), 0), record)
 
@@ -180,19 +180,21 @@ class MedianPull(Algorithm[State]):
         is_present = inbox.valid & (view.weights[1:] > 0)
         screen_trust: Vec = (mix.trust() * is_present).astype(np.float64)
         if judge and judge.held_out_rows and screen_trust.any():
-            screen_trust = drop_harmful(psi, neighbour_models, screen_trust, judge)
+            screen_trust = drop_harmful_neighbours(psi, neighbour_models, screen_trust, judge)
         blocks = split_into_blocks(len(psi))
         pairs = zip(blocks, state.probes, strict=True)
-        probes = [probe.observe(psi[block], neighbour_models[:, block], is_present) for block, probe in pairs]
+        probes = [probe.observe_blocks(psi[block], neighbour_models[:, block], is_present) for block, probe in pairs]
         record = state.record
         is_voter = is_present
         if record and record.start is not None and losses and self.strength:
             if not record.unit:
-                record = record.observe_start(losses(record.start[None])[0])
+                record = record.observe_initial_losses(losses(record.start[None])[0])
             if not record.misled_rounds:
                 # Unrelated neighbours are never refuted, so that they keep their votes for staying.
-                is_scored = is_present & np.any([probe.agreement > UNRELATED for probe in probes], axis=0)
-                record = record.observe(losses(np.vstack([psi, neighbour_models[is_scored]])), is_scored, is_present)
+                is_scored = is_present & np.any([probe.agreement > UNRELATED_AGREEMENT for probe in probes], axis=0)
+                record = record.observe_losses(
+                    losses(np.vstack([psi, neighbour_models[is_scored]])), is_scored, is_present
+                )
             screen_trust *= record.has_related_neighbours
             is_voter = is_present & ~record.refuted & (not record.misled_rounds)
         pull = np.empty_like(psi)
@@ -204,36 +206,36 @@ class MedianPull(Algorithm[State]):
                 pull[block] = probe.compute_pull(
                     own_block, neighbour_models[:, block], is_voter, screen_trust * probe.trust, self.strength
                 )
-        share = self._judge_pull(psi, pull, judge, probes[0]) if judge and pull.any() else 1.0
+        share = self._choose_pull_share(psi, pull, judge, probes[0]) if judge and pull.any() else 1.0
         x = psi + share * pull
-        restarted_probes = tuple(probe.restart(x[block]) for block, probe in zip(blocks, probes, strict=True))
+        restarted_probes = tuple(probe.restart_from(x[block]) for block, probe in zip(blocks, probes, strict=True))
         trust = screen_trust * is_voter * np.mean([probe.trust for probe in probes], axis=0)
         if record or probes[0].whole_start is not None:
             trust *= share * pull.any()
         if record:
-            record = record.conclude(trust, is_present, probes)
+            record = record.end_round(trust, is_present, probes)
             if judge and share < 1 and not record.misled_rounds:
                 record = record._replace(obstacle=Obstacle.UNCONFIRMED if judge.held_out_rows else Obstacle.NO_ROWS)
         return state._replace(x=x, probes=restarted_probes, trust=trust, record=record)
 
-    def _judge_pull(self, psi: Vec, pull: Vec, task: Task, probe: Probe) -> float:
+    def _choose_pull_share(self, psi: Vec, pull: Vec, task: Task, probe: Probe) -> float:
         """Return the share of a pull that the held-out rows support, by comparing half of it with staying."""
         needs_evidence = self.trust_majority is False
         if not task.held_out_rows:
             return float(not needs_evidence)
         if not (probe.checks or needs_evidence):
-            return choose_share(psi, pull, 1.0, task)
+            return choose_pull_share(psi, pull, 1.0, task)
         gains = compute_gains(*task.held_out_losses(np.array([psi, psi + pull / 2])))
         if len(gains) == 1:  # A single loss is the mean of many rows.
             return float(gains[0] > 0 if needs_evidence else gains[0] >= 0)
         if needs_evidence or probe.whole_start is None:
-            return weigh_gains(gains, credit=float(not needs_evidence))
-        return 1 - weigh_gains(-gains, credit=0.0)
+            return choose_share_from_gains(gains, credit=float(not needs_evidence))
+        return 1 - choose_share_from_gains(-gains, credit=0.0)
 
     def _has_checks(self) -> bool:
         return self.checks
 
-    def _finds_copies(self) -> bool:
+    def _can_find_copies(self) -> bool:
         return self.checks and self.trust_majority is not None
 
     def train(self, x: Vec, moments: Moments, task: Task, view: View, round_offset: int) -> tuple[Vec, Moments]:
@@ -241,13 +243,17 @@ class MedianPull(Algorithm[State]):
         if not self.steps:
             return x, moments
         if isinstance(task, Smooth):
-            return Training(self.step_size, epochs=1, steps=self.steps).after(x, task, view, round_offset), moments
-        step_size = ADAM_STEP if self.step_size is None else rate(self.step_size, view.round + round_offset)
-        epsilon = choose_epsilon(self, task, step_size, moments)
-        return adam(task.grad, x, view.batch(round_offset), step_size, self.steps, 0.0, moments, epsilon)
+            return Training(self.step_size, epochs=1, steps=self.steps).train_model(
+                x, task, view, round_offset
+            ), moments
+        step_size = (
+            ADAM_STEP_SIZE if self.step_size is None else evaluate_schedule(self.step_size, view.round + round_offset)
+        )
+        epsilon = choose_adam_epsilon(self, task, step_size, moments)
+        return run_adam(task.grad, x, view.batch(round_offset), step_size, self.steps, 0.0, moments, epsilon)
 
 
-def weigh_gains(gains: Vec, noise: float = 0.0, credit: float = 1.0) -> float:
+def choose_share_from_gains(gains: Vec, noise: float = 0.0, credit: float = 1.0) -> float:
     """Return the weight in [0, 1] of a cooperative model, from its ``gains`` in loss on single rows.
 
     The gains are measured against the rank's own model. The weight is (credit + t) / 2, clipped. Here t is the sum of
@@ -264,12 +270,12 @@ def weigh_gains(gains: Vec, noise: float = 0.0, credit: float = 1.0) -> float:
 
 def compute_gains(own_losses: Vec, other_losses: Vec) -> Vec:
     """Return ``own_losses`` minus ``other_losses``, both clipped to finite numbers. NaN counts as a huge loss."""
-    losses = np.nan_to_num([own_losses, other_losses], nan=np.inf).clip(-_HUGE, _HUGE)
+    losses = np.nan_to_num([own_losses, other_losses], nan=np.inf).clip(-_MAX_LOSS, _MAX_LOSS)
     gains: Vec = losses[0] - losses[1]
     return gains
 
 
-def choose_epsilon(method: MedianPull, task: Task, step_size: float, moments: Moments) -> float:
+def choose_adam_epsilon(method: MedianPull, task: Task, step_size: float, moments: Moments) -> float:
     """Return the epsilon of Adam with which the ridge takes at most the share 1 / (2 n) of a weight in step n.
 
     Adam divides by the size of the gradient. Once the rank's rows are fitted, the gradient is mostly that of the ridge,

@@ -12,21 +12,21 @@ import numpy as np
 
 from dmtl.core.types import Mask, Mat, Vec
 
-__all__ = ["MEMORY", "Checks"]
+__all__ = ["HISTORY_DECAY", "Checks"]
 
-MOST_PACE = 1.4
+MAX_PACE_RATIO = 1.4
 """The largest ratio of a neighbour's pace to the rank's own or the median pace, whichever is larger.
 
 An attack that is aimed anew in each round makes the model jump.
 """
-LEAST_LAG = 0.15
+MIN_LAG_COSINE = 0.15
 """The smallest cosine between the sum of the rank's updates and a neighbour's lag. Honest neighbours reach about
 0.5, and an altered copy of the rank's own model about 0."""
-LEAST_RELATIVE_LAG = 0.6
+MIN_RELATIVE_LAG = 0.6
 """The smallest ratio of a neighbour's lag along the rank's updates to the lag of other neighbours."""
-FEWEST_PARAMETERS = 64
-"""With fewer parameters, a cosine's standard error is about ``LEAST_LAG``, and honest neighbours would fail."""
-MEMORY = 0.7
+MIN_PARAMETERS = 64
+"""With fewer parameters, a cosine's standard error is about ``MIN_LAG_COSINE``, and honest neighbours would fail."""
+HISTORY_DECAY = 0.7
 """The weight of the earlier rounds in each sum."""
 
 
@@ -38,29 +38,29 @@ class Checks(NamedTuple):
     spare_pace: Vec
     """(k,) The discounted sum of the allowed distance minus the distance that each neighbour has moved."""
     spare_lag: Vec
-    """(k,) The discounted sum of the margin by which the cosine of each neighbour's lag exceeds ``LEAST_LAG``."""
+    """(k,) The discounted sum of the margin by which the cosine of each neighbour's lag exceeds ``MIN_LAG_COSINE``."""
 
     @classmethod
-    def at_start(cls, origins: Mat) -> Checks | None:
+    def from_origins(cls, origins: Mat) -> Checks | None:
         """Return the checks for the initial models ``origins`` (1 + k, n), or None if n is too small."""
-        if origins.shape[1] < FEWEST_PARAMETERS:
+        if origins.shape[1] < MIN_PARAMETERS:
             return None
         return cls(np.zeros_like(origins), np.zeros(len(origins) - 1), np.zeros(len(origins) - 1))
 
     @property
-    def passed(self) -> Mask:
+    def passes_checks(self) -> Mask:
         """The mask (k,) of the neighbours that pass both checks."""
         return (self.spare_pace >= 0) & (self.spare_lag > 0)
 
-    def keep_up(self, enough_distance: float) -> Mask:
+    def find_fast_neighbours(self, enough_distance: float) -> Mask:
         """Return a mask (k,) of the neighbours that have moved nearly as far as the rank, or ``enough_distance``.
 
         A pull towards slower neighbours would mostly undo the rank's training. ``enough_distance`` is the distance that
         the rank would have covered at its present pace. So once it has little left to learn, slower neighbours no
         longer hold it back.
         """
-        distances = _compute_lengths(self.positions)
-        return np.asarray(distances[1:] >= min(distances[0] / MOST_PACE, enough_distance))
+        distances = _compute_row_norms(self.positions)
+        return np.asarray(distances[1:] >= min(distances[0] / MAX_PACE_RATIO, enough_distance))
 
     def find_copies(self, is_related: Mask, update_sum: Vec) -> Mask:
         """Return a mask (k,) of the related neighbours that lag much less than others along the rank's ``update_sum``.
@@ -68,11 +68,11 @@ class Checks(NamedTuple):
         More than a third of the neighbours, and at least two, must lag more. So the honest ones need not be a majority,
         and fewer Byzantine ones cannot raise the threshold.
         """
-        lags = _compute_lacking(self.positions) @ update_sum
-        reference_lags = np.sort(lags[is_related & self.keep_up(np.inf)])[: -max(len(lags) // 3, 1)]
-        return np.asarray(is_related & (lags < LEAST_RELATIVE_LAG * reference_lags.max(initial=-np.inf)))
+        lags = _compute_lag_vectors(self.positions) @ update_sum
+        reference_lags = np.sort(lags[is_related & self.find_fast_neighbours(np.inf)])[: -max(len(lags) // 3, 1)]
+        return np.asarray(is_related & (lags < MIN_RELATIVE_LAG * reference_lags.max(initial=-np.inf)))
 
-    def observe(self, positions: Mat, present: Mask, learnt: Vec) -> Checks:
+    def observe_positions(self, positions: Mat, present: Mask, learnt: Vec) -> Checks:
         """Return the checks updated with the ``positions`` (1 + k, n) after a round.
 
         Of the neighbours' positions, only those in the mask ``present`` are read. ``learnt`` (n,) is the sum of the
@@ -80,25 +80,25 @@ class Checks(NamedTuple):
         """
         is_seen = np.append(True, present)
         positions = np.where(is_seen[:, None], positions, self.positions)
-        moves = _compute_lengths(positions - self.positions)
-        allowed_move = MOST_PACE * max(moves[0], np.sort(moves[is_seen])[present.sum() // 2])
-        lag_vectors = _compute_lacking(positions)
-        lengths = _compute_lengths(lag_vectors) * float(np.linalg.norm(learnt))
-        cosines = np.divide(lag_vectors @ learnt, lengths, out=np.full_like(lengths, LEAST_LAG), where=lengths > 0)
-        spare_pace = MEMORY * self.spare_pace + allowed_move - moves[1:]
-        return Checks(positions, spare_pace, MEMORY * self.spare_lag + present * (cosines - LEAST_LAG))
+        moves = _compute_row_norms(positions - self.positions)
+        allowed_move = MAX_PACE_RATIO * max(moves[0], np.sort(moves[is_seen])[present.sum() // 2])
+        lag_vectors = _compute_lag_vectors(positions)
+        lengths = _compute_row_norms(lag_vectors) * float(np.linalg.norm(learnt))
+        cosines = np.divide(lag_vectors @ learnt, lengths, out=np.full_like(lengths, MIN_LAG_COSINE), where=lengths > 0)
+        spare_pace = HISTORY_DECAY * self.spare_pace + allowed_move - moves[1:]
+        return Checks(positions, spare_pace, HISTORY_DECAY * self.spare_lag + present * (cosines - MIN_LAG_COSINE))
 
 
-def _compute_lacking(positions: Mat) -> Mat:
+def _compute_lag_vectors(positions: Mat) -> Mat:
     """Return the lag (k, n) of each neighbour, which is the rank's position minus the neighbour's."""
     # A neighbour that trains faster is ahead in the common direction, so it is scaled back to the rank's own distance.
-    distances = _compute_lengths(positions)
+    distances = _compute_row_norms(positions)
     shrinkage = np.divide(distances[0], distances, out=np.ones_like(distances), where=distances > distances[0])
     lag_vectors: Mat = positions[0] - shrinkage[1:, None].astype(positions.dtype) * positions[1:]
     return lag_vectors
 
 
-def _compute_lengths(rows: Mat) -> Vec:
+def _compute_row_norms(rows: Mat) -> Vec:
     """Return the norm of each row, in double precision because a malicious one may be huge."""
     lengths: Vec = np.sqrt(np.einsum("ij,ij->i", rows, rows, dtype=np.float64))
     return lengths

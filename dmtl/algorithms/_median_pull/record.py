@@ -30,17 +30,17 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl.algorithms._median_pull.probe import Probe
-from dmtl.algorithms._median_pull.pull_checks import MEMORY
+from dmtl.algorithms._median_pull.pull_checks import HISTORY_DECAY
 from dmtl.core.types import Mask, Mat, Vec
 
-__all__ = ["NEGLIGIBLE", "Obstacle", "Record", "bound_losses"]
+__all__ = ["NEGLIGIBLE_SHARE", "Obstacle", "Record", "bound_losses"]
 
-NEGLIGIBLE = 0.1
+NEGLIGIBLE_SHARE = 0.1
 """The share of a loss, or of one wrong class, below which a difference between two networks hardly counts."""
-SINGLE_PROGRESS = 0.5
+MIN_SINGLE_PROGRESS = 0.5
 """The share of the fall of a rank's own score that its only neighbour must reach. A related task reaches 0.6 to 0.9,
 and one that only has its most frequent class in common 0.2 to 0.4."""
-JOINT_PROGRESS = 0.75
+MIN_JOINT_PROGRESS = 0.75
 """The share that the best of several neighbours on each row must reach. Related tasks reach about 1, and others 0.4."""
 
 
@@ -90,7 +90,7 @@ class Record(NamedTuple):
     """
 
     @classmethod
-    def at_start(cls, neighbour_count: int, start: Vec | None = None, selects_rows: bool = False) -> Record:
+    def make_initial(cls, neighbour_count: int, start: Vec | None = None, selects_rows: bool = False) -> Record:
         """Return the record before the first round.
 
         If ``selects_rows`` is true, each neighbour is scored only on the rows that it has learnt by itself.
@@ -108,9 +108,9 @@ class Record(NamedTuple):
     @property
     def has_related_neighbours(self) -> bool:
         """Whether the neighbours' models together have learnt enough of the rank's rows."""
-        return self.shortfall <= NEGLIGIBLE / 2
+        return self.shortfall <= NEGLIGIBLE_SHARE / 2
 
-    def observe_start(self, losses: Vec) -> Record:
+    def observe_initial_losses(self, losses: Vec) -> Record:
         """Return the record updated with the ``losses`` (rows,) of the initial model."""
         record = self._replace(unit=abs(float(losses.mean())) or 1.0)
         if self.learnt_rows is None:
@@ -118,17 +118,17 @@ class Record(NamedTuple):
         learnt_rows = np.zeros((len(self.scores), len(losses)), np.bool_)
         return record._replace(start_losses=losses.astype(np.float64), learnt_rows=learnt_rows)
 
-    def observe(self, losses: Mat, scored: Mask, present: Mask) -> Record:
+    def observe_losses(self, losses: Mat, scored: Mask, present: Mask) -> Record:
         """Return the record updated with the ``losses`` (m, rows) of one round.
 
         The first of the m models is the rank's, and the others are those of the neighbours in the mask ``scored``. The
         mask ``present`` marks the neighbours whose messages have arrived.
         """
         row_scores = bound_losses(losses, self.unit)
-        weight = 1 - MEMORY if self.rounds else 1
+        weight = 1 - HISTORY_DECAY if self.rounds else 1
         shortfall = self.shortfall
         if scored.any():
-            min_progress_share = JOINT_PROGRESS if present.sum() > 1 else SINGLE_PROGRESS
+            min_progress_share = MIN_JOINT_PROGRESS if present.sum() > 1 else MIN_SINGLE_PROGRESS
             required_progress = min_progress_share * (1 - row_scores[0].mean())
             achieved_progress = 1 - row_scores[1:].min(axis=0).mean()
             shortfall += weight * (float(required_progress - achieved_progress) - shortfall)
@@ -138,8 +138,8 @@ class Record(NamedTuple):
         scores = self.scores.copy()
         scores[scored] += weight * (row_scores[1:].mean(axis=1) - scores[scored])
         best_scores = np.minimum(self.best + (scores - self.best) / (self.rounds + 1), scores)
-        is_refuted = scored & (scores > best_scores + NEGLIGIBLE)
-        is_misled = 2 * is_refuted.sum() > len(is_refuted) and self.followed >= NEGLIGIBLE
+        is_refuted = scored & (scores > best_scores + NEGLIGIBLE_SHARE)
+        is_misled = 2 * is_refuted.sum() > len(is_refuted) and self.followed >= NEGLIGIBLE_SHARE
         misled_rounds = self.rounds if is_misled else 0
         return self._replace(
             scores=scores,
@@ -150,12 +150,12 @@ class Record(NamedTuple):
             learnt_rows=learnt_rows,
         )
 
-    def conclude(self, trust: Vec, is_present: Mask, probes: Sequence[Probe]) -> Record:
+    def end_round(self, trust: Vec, is_present: Mask, probes: Sequence[Probe]) -> Record:
         """Return the record after a pull with this ``trust`` (k,)."""
         rounds = self.rounds + 1
         if self.misled_rounds:
             return self._replace(rounds=rounds, followed=0.0, obstacle=int(Obstacle.REFUTED))
-        has_passed = np.any([probe.passed for probe in probes], axis=0)
+        has_passed = np.any([probe.passes_checks for probe in probes], axis=0)
         is_copy = np.all(
             [np.zeros_like(is_present) if probe.copies is None else probe.copies for probe in probes], axis=0
         )

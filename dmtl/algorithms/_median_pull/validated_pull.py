@@ -30,25 +30,25 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 import numpy as np
 
 from dmtl.algorithms._median_pull.method import (
-    ADAM_STEP,
+    ADAM_STEP_SIZE,
     MedianPull,
-    choose_epsilon,
+    choose_adam_epsilon,
+    choose_share_from_gains,
     compute_gains,
-    weigh_gains,
 )
 from dmtl.algorithms._median_pull.method import State as PullState
 from dmtl.algorithms._median_pull.probe import Probe, split_into_blocks
-from dmtl.algorithms._median_pull.record import NEGLIGIBLE, Obstacle, Record
-from dmtl.algorithms.local_steps.steps import Moments, adam
+from dmtl.algorithms._median_pull.record import NEGLIGIBLE_SHARE, Obstacle, Record
+from dmtl.algorithms.local_steps.steps import Moments, run_adam
 from dmtl.algorithms.wrappers.personal import Cut, Shared, select_parameters
 from dmtl.core.errors import CompatibilityError
-from dmtl.core.schedules import rate
+from dmtl.core.schedules import evaluate_schedule
 from dmtl.core.task import Weighted
 from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["Divisible", "ValidatedPull", "prepare_trial"]
+__all__ = ["Divisible", "ValidatedPull", "split_for_trial"]
 
-MEMORY = 0.8
+SLOPE_DECAY = 0.8
 """The weight of the earlier rounds in the running mean of the held-out loss's slope towards each neighbour."""
 SLOPE_MARGIN = 0.04
 """The margin by which a neighbour's slope may exceed that of the best third. Honest slopes differ by about as much."""
@@ -118,15 +118,17 @@ class ValidatedPull(Algorithm[State]):
         """Return the task of the shared layers, with the private layers fixed at those of the cooperative network."""
         if not self.private:
             return task
-        return Shared(task, self.private, select_parameters(state.cooperative.w, Cut.of(task, self.private).private))
+        return Shared(
+            task, self.private, select_parameters(state.cooperative.w, Cut.from_task(task, self.private).private)
+        )
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start all networks at ``x0``, and train the cooperative one and the control once."""
         training_task = self._divide_rows(task)[0] if self.method.hold_out else task
         initial_network = Network(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0))
-        trained_network = self._train_briefly(initial_network, training_task, view, 0)
-        pull_state = self.method.make_state(self._select_shared(x0, task), len(view.sources))
-        shared_layers = self._select_shared(trained_network.w, task)
+        trained_network = self._train_one_round(initial_network, training_task, view, 0)
+        pull_state = self.method.make_state(self._select_shared_layers(x0, task), len(view.sources))
+        shared_layers = self._select_shared_layers(trained_network.w, task)
         return State(
             x0,
             initial_network,
@@ -156,10 +158,10 @@ class ValidatedPull(Algorithm[State]):
         if not self.method.hold_out:
             sent_model = state.cooperative.w
             state = self._pull_to_median(state, inbox, mix, task, view)
-            trained_network = self._train_briefly(state.cooperative, task, view, 1)
+            trained_network = self._train_one_round(state.cooperative, task, view, 1)
             model = self.method.choose_model(sent_model, state.cooperative.w, trained_network.w)
             return state._replace(
-                x=model, cooperative=trained_network, psi=self._select_shared(trained_network.w, task)
+                x=model, cooperative=trained_network, psi=self._select_shared_layers(trained_network.w, task)
             )
         local_network = Network(*self.method.train(*state.alone, task, view, 0))
         state = state._replace(x=local_network.w, alone=local_network, followed=0.0)
@@ -170,27 +172,27 @@ class ValidatedPull(Algorithm[State]):
             state = self._pull_to_median(state, inbox, mix, training_task, view)
         else:
             state = self._pull_to_mean(state, inbox, mix, held_out_task, view)
-        cooperative_network = self._train_briefly(state.cooperative, training_task, view, 1)
-        control_network = self._train_briefly(state.control, training_task, view, 1)
+        cooperative_network = self._train_one_round(state.cooperative, training_task, view, 1)
+        control_network = self._train_one_round(state.control, training_task, view, 1)
         state = state._replace(
             cooperative=cooperative_network,
             control=control_network,
-            psi=self._select_shared(cooperative_network.w, task),
+            psi=self._select_shared_layers(cooperative_network.w, task),
         )
-        return _follow(state, task, held_out_task, view)
+        return _mix_in_cooperative(state, task, held_out_task, view)
 
     def _has_checks(self) -> bool:
         return self.method.checks
 
-    def _finds_copies(self) -> bool:
-        return self.method._finds_copies()
+    def _can_find_copies(self) -> bool:
+        return self.method._can_find_copies()
 
     def _pull_to_median(self, state: State, inbox: Inbox, mix: Mix, task: Any, view: View) -> State:
         """Pull the cooperative network towards the median of the neighbours, by ``MedianPull.move``."""
 
         def compute_losses(models: Mat) -> Any:
             return task._sample_losses(
-                np.array([self._add_private(shared_layers, state, task) for shared_layers in models])
+                np.array([self._add_private_layers(shared_layers, state, task) for shared_layers in models])
             )
 
         validation_task = None if self.method.hold_out else self.message_task(state, task)
@@ -198,7 +200,7 @@ class ValidatedPull(Algorithm[State]):
         pull_state = self.method.move(
             pull_state, inbox, mix, view, validation_task, compute_losses if hasattr(task, "_sample_losses") else None
         )
-        cooperative_network = state.cooperative._replace(w=self._add_private(pull_state.x, state, task))
+        cooperative_network = state.cooperative._replace(w=self._add_private_layers(pull_state.x, state, task))
         return state._replace(
             cooperative=cooperative_network, probes=pull_state.probes, trust=pull_state.trust, record=pull_state.record
         )
@@ -211,27 +213,31 @@ class ValidatedPull(Algorithm[State]):
         screen_trust = mix.trust() * is_present
         blocks = split_into_blocks(len(psi))
         pairs = zip(blocks, state.probes, strict=True)
-        probes = [probe.observe(psi[block], neighbour_models[:, block], is_present) for block, probe in pairs]
+        probes = [probe.observe_blocks(psi[block], neighbour_models[:, block], is_present) for block, probe in pairs]
         slopes = state.slopes.copy()
         # The training rows would prefer a copy of the rank's model, which fits them, to any honest neighbour.
         if held_out_task.training_rows:
-            unit_gradient = _normalise(
-                self._select_shared(held_out_task.grad(state.control.w, view.batch()), held_out_task)
+            unit_gradient = _normalise_vector(
+                self._select_shared_layers(held_out_task.grad(state.control.w, view.batch()), held_out_task)
             )
             for row in np.flatnonzero(is_present):
-                slopes[row] += (1 - MEMORY) * (_normalise(neighbour_models[row] - psi) @ unit_gradient - slopes[row])
+                slopes[row] += (1 - SLOPE_DECAY) * (
+                    _normalise_vector(neighbour_models[row] - psi) @ unit_gradient - slopes[row]
+                )
         trust = screen_trust * np.mean([probe.trust for probe in probes], axis=0)
-        is_voter = is_present & _is_gentle(slopes, trust > 0)
+        is_voter = is_present & _has_low_slope(slopes, trust > 0)
         pulled_layers = psi.copy()
         for block, probe in zip(blocks, probes, strict=True):
             shares = self.method.strength * screen_trust * probe.trust
-            pulled_layers[block] += _average_clipped(
-                psi[block], neighbour_models[:, block], shares, is_voter & probe.passed, probe
+            pulled_layers[block] += _average_clipped_differences(
+                psi[block], neighbour_models[:, block], shares, is_voter & probe.passes_checks, probe
             )
         restarted_probes = tuple(
-            probe.restart(pulled_layers[block]) for block, probe in zip(blocks, probes, strict=True)
+            probe.restart_from(pulled_layers[block]) for block, probe in zip(blocks, probes, strict=True)
         )
-        cooperative_network = state.cooperative._replace(w=self._add_private(pulled_layers, state, held_out_task))
+        cooperative_network = state.cooperative._replace(
+            w=self._add_private_layers(pulled_layers, state, held_out_task)
+        )
         return state._replace(
             cooperative=cooperative_network, probes=restarted_probes, slopes=slopes, trust=trust * is_voter
         )
@@ -245,35 +251,35 @@ class ValidatedPull(Algorithm[State]):
             )
         return task._divide_rows(self.method.hold_out, by_groups=self.method.trust_majority is not None)
 
-    def _add_private(self, shared_layers: Vec, state: State, task: Task) -> Vec:
+    def _add_private_layers(self, shared_layers: Vec, state: State, task: Task) -> Vec:
         """Return the full model that has these shared layers and the private layers of the cooperative network."""
         if not self.private:
             return shared_layers
-        cut = Cut.of(task, self.private)
-        return cut.whole(shared_layers, select_parameters(state.cooperative.w, cut.private))
+        cut = Cut.from_task(task, self.private)
+        return cut.assemble_model(shared_layers, select_parameters(state.cooperative.w, cut.private))
 
-    def _select_shared(self, w: Vec, task: Task) -> Vec:
-        return select_parameters(w, Cut.of(task, self.private).shared) if self.private else w
+    def _select_shared_layers(self, w: Vec, task: Task) -> Vec:
+        return select_parameters(w, Cut.from_task(task, self.private).shared) if self.private else w
 
-    def _train_briefly(self, network: Network, task: Task, view: View, round_offset: int) -> Network:
+    def _train_one_round(self, network: Network, task: Task, view: View, round_offset: int) -> Network:
         """Return a network after a round of training. With hold_out it takes half as many steps of twice the size."""
         if not self.method.hold_out:
             return Network(*self.method.train(*network, task, view, round_offset))
         steps = max(self.method.steps // 2, 1)
-        schedule = ADAM_STEP if self.method.step_size is None else self.method.step_size
-        step_size = rate(schedule, view.round + round_offset) * self.method.steps / steps
-        epsilon = choose_epsilon(self.method, task, step_size, network.moments)
+        schedule = ADAM_STEP_SIZE if self.method.step_size is None else self.method.step_size
+        step_size = evaluate_schedule(schedule, view.round + round_offset) * self.method.steps / steps
+        epsilon = choose_adam_epsilon(self.method, task, step_size, network.moments)
         batches = view.batch(round_offset)
-        return Network(*adam(task.grad, network.w, batches, step_size, steps, 0.0, network.moments, epsilon))
+        return Network(*run_adam(task.grad, network.w, batches, step_size, steps, 0.0, network.moments, epsilon))
 
 
-def prepare_trial(task: Divisible, share: float, start: Vec) -> tuple[Weighted, Weighted, float]:
+def split_for_trial(task: Divisible, share: float, start: Vec) -> tuple[Weighted, Weighted, float]:
     """Return the task without a ``share`` of its rows, the task of these rows, and the loss's size at ``start``."""
     training_task, held_out_task = task._divide_rows(share, by_groups=True)
     return training_task, held_out_task, abs(float(task._sample_losses(start[None]).mean())) or 1.0
 
 
-def _follow(state: State, task: Task, held_out_task: Weighted, view: View) -> State:
+def _mix_in_cooperative(state: State, task: Task, held_out_task: Weighted, view: View) -> State:
     """Return the state whose model has as large a share of the cooperative network as the held-out rows support."""
     local_model = state.alone.w
     cooperative_model = state.cooperative.w
@@ -292,10 +298,10 @@ def _follow(state: State, task: Task, held_out_task: Weighted, view: View) -> St
         return -np.expm1(-losses.clip(0)) if has_classes else losses
 
     control_scores = compute_row_scores(state.control.w)
-    noise = NEGLIGIBLE * max(hypot(*control_scores), float(has_classes))
+    noise = NEGLIGIBLE_SHARE * max(hypot(*control_scores), float(has_classes))
     # A prior preference for cooperation needs a bounded loss, and a false majority can abuse it.
     credit = float(has_classes and not state.record)
-    share = weigh_gains(compute_gains(control_scores, compute_row_scores(cooperative_model)), noise, credit)
+    share = choose_share_from_gains(compute_gains(control_scores, compute_row_scores(cooperative_model)), noise, credit)
     if not share:
         return state
     x = (1 - share) * local_model + share * cooperative_model
@@ -306,13 +312,15 @@ def _follow(state: State, task: Task, held_out_task: Weighted, view: View) -> St
     return state._replace(x=x, followed=share)
 
 
-def _is_gentle(slopes: Vec, is_trusted: Mask) -> Mask:
+def _has_low_slope(slopes: Vec, is_trusted: Mask) -> Mask:
     """Return a mask (k,) of the neighbours whose slope is hardly above that of the best third of the trusted ones."""
     sorted_slopes = np.sort(slopes[is_trusted])
     return slopes <= (sorted_slopes[(len(sorted_slopes) - 1) // 3] + SLOPE_MARGIN if len(sorted_slopes) else np.inf)
 
 
-def _average_clipped(own_block: Vec, neighbour_blocks: Mat, shares: Vec, is_voter: Mask, probe: Probe) -> Vec:
+def _average_clipped_differences(
+    own_block: Vec, neighbour_blocks: Mat, shares: Vec, is_voter: Mask, probe: Probe
+) -> Vec:
     """Return the mean of 0 and the voters' differences, each scaled by its share and clipped at the probe's radius."""
     radius = probe.compute_radius(own_block)
     total = np.zeros_like(own_block)
@@ -321,6 +329,6 @@ def _average_clipped(own_block: Vec, neighbour_blocks: Mat, shares: Vec, is_vote
     return total / (1 + int(is_voter.sum()))
 
 
-def _normalise(vector: Vec) -> Vec:
+def _normalise_vector(vector: Vec) -> Vec:
     with np.errstate(over="ignore"):  # A malicious message may be huge.
         return vector / (float(np.linalg.norm(vector)) or 1.0)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from dmtl._mixed.evidence import normalise
+from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.fit import Fit, Prior
 from dmtl._mixed.groups import pack_sums, unpack_sums
 from dmtl._mixed.own_model import OwnModel
@@ -19,15 +19,15 @@ from dmtl.algorithms._relay.store import Store
 from dmtl.core._summary import Conduct, Forgery, Rehearsal, Summary
 from dmtl.core.types import Block, Mat, Task, Vec, View
 
-__all__ = ["ByzantineGossip", "FitRehearsal", "falsify"]
+__all__ = ["ByzantineGossip", "FitRehearsal", "falsify_summary"]
 
 DEVIATION_RIDGE = 0.3
 """A ridge, relative to the mean curvature, that keeps an honest task's deviation finite in undetermined directions."""
-REHEARSED_TASKS = 32
+MAX_REHEARSED_TASKS = 32
 """The largest number of honest tasks on which forgeries are tried. The colluders are subsampled in the same ratio."""
 
 
-def falsify(summary: Summary, forgery: Forgery, mean: Vec, noise: float, design: Design) -> Summary:
+def falsify_summary(summary: Summary, forgery: Forgery, mean: Vec, noise: float, design: Design) -> Summary:
     """Return a forged summary that real rows could have produced, but that supports another model.
 
     ``mean`` and ``noise`` are the mean model and the noise variance of the population.
@@ -76,9 +76,9 @@ class FitRehearsal(Rehearsal):
         self.is_slope = design.is_slope
         self._design = design
         honest_ranks = [rank for rank in summaries if rank not in colluders]
-        share = min(REHEARSED_TASKS / max(len(honest_ranks), 1), 1.0)
+        share = min(MAX_REHEARSED_TASKS / max(len(honest_ranks), 1), 1.0)
         self._own = {rank: summaries[rank] for rank in colluders[: int(np.ceil(share * len(colluders)))]}
-        self.honest = tuple((honest_ranks or colluders)[:REHEARSED_TASKS])
+        self.honest = tuple((honest_ranks or colluders)[:MAX_REHEARSED_TASKS])
         honest_summaries = [summaries[rank] for rank in self.honest]
         valid_pairs = [(summary, rows) for summary in honest_summaries if (rows := factorise(summary, design))]
         self._honest = [rows for _, rows in valid_pairs]
@@ -86,7 +86,7 @@ class FitRehearsal(Rehearsal):
             make_tasks_from_sums([summary for summary, _ in valid_pairs], design) if design.is_exact else []
         )
         self._clean_fit = Fit(self._honest, design)
-        population = self._clean_fit.prior_for(None)
+        population = self._clean_fit.compute_prior(None)
         self.mean = population.mean
         self.noise = population.noise
         self.curvature = np.mean([summary.curvature for summary in honest_summaries], axis=0)
@@ -104,17 +104,17 @@ class FitRehearsal(Rehearsal):
     def measure_harm(self, forgeries: Mapping[int, Forgery]) -> float:
         """Return the mean squared change of the honest ranks' scores that the ``forgeries`` cause."""
         forged_summaries = (
-            falsify(true_summary, forgeries[rank], self.mean, self.noise, self._design)
+            falsify_summary(true_summary, forgeries[rank], self.mean, self.noise, self._design)
             for rank, true_summary in self._own.items()
         )
         forged_rows = [rows for rows in (factorise(summary, self._design) for summary in forged_summaries) if rows]
-        fit = Fit([*self._honest, *forged_rows], self._design, known=self._clean_fit)
+        fit = Fit([*self._honest, *forged_rows], self._design, previous_fit=self._clean_fit)
         changes = self._fit_honest_models(fit) - self._clean_models
         return float(np.vecdot(changes @ self.curvature, changes).mean())
 
     def _fit_honest_models(self, fit: Fit) -> Mat:
         """Return the models that the honest ranks would take after all their checks, so that forgeries evade these."""
-        priors = [fit.prior_for(task) for task in range(len(self._honest))]
+        priors = [fit.compute_prior(task) for task in range(len(self._honest))]
         if self._own_tasks:
             return np.array([posterior.model for posterior in fit_own_tasks(self._own_tasks, priors, 1.0)])
         return np.array([_find_posterior_mean(rows, prior) for rows, prior in zip(self._honest, priors, strict=True)])
@@ -131,7 +131,7 @@ def _find_posterior_mean(rows: PseudoRows, main_prior: Prior) -> Vec:
         innovation = np.linalg.solve(covariance, residuals)
         models.append(prior.mean + gain @ innovation)
         log_evidence.append(-(residuals @ innovation + np.linalg.slogdet(covariance)[1]) / 2)
-    model: Vec = normalise(np.array([log_evidence]))[0][0] @ np.array(models)
+    model: Vec = normalise_log_weights(np.array([log_evidence]))[0][0] @ np.array(models)
     return model
 
 
@@ -148,8 +148,8 @@ class ByzantineGossip(Gossip):
         state = super().init(x0, task, view)
         if self.conduct.relay != "equivocate":
             return state
-        true_summaries = self.session.summarise_first(view.rank)
-        return state._replace(store=state.store.add(self.session.issue(view.rank, true_summaries, 0)))
+        true_summaries = self.session.compute_first_summaries(view.rank)
+        return state._replace(store=state.store.add(self.session.issue_record(view.rank, true_summaries, 0)))
 
     def send(self, state: State, view: View) -> Block:
         """Send each neighbour the records that the attack's ``conduct`` lets it see."""
@@ -177,10 +177,12 @@ class ByzantineGossip(Gossip):
             messages[index] = self.pack([record for record in next_records if record not in hidden_records], width)
         return messages
 
-    def summarise(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
+    def summarise_subset(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
         """Return a new forgery around the current population, and also the true summary if the rank equivocates."""
-        (true_summary,) = super().summarise(rank, index, posterior)
+        (true_summary,) = super().summarise_subset(rank, index, posterior)
         forged_summary = self.session.first_summaries[rank][index]
         if posterior and (forgery := self.forgeries[index]):
-            forged_summary = falsify(true_summary, forgery, posterior[0].mean, posterior[0].noise, self.session.design)
+            forged_summary = falsify_summary(
+                true_summary, forgery, posterior[0].mean, posterior[0].noise, self.session.design
+            )
         return (forged_summary, true_summary) if self.conduct.relay == "equivocate" else (forged_summary,)

@@ -13,7 +13,7 @@ from dmtl._mixed.effect_table import tabulate_effects
 from dmtl._mixed.findings import Findings
 from dmtl._mixed.fit import Fit, Prior
 from dmtl._mixed.own_model import OwnModel
-from dmtl._mixed.own_task import ENOUGH_ARRIVED, to_classes
+from dmtl._mixed.own_task import MIN_ARRIVED_SHARE, make_class_map
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed_model.records import Record
 from dmtl.core._inference import Caution, Flag, Inference
@@ -56,22 +56,22 @@ class Conclusions:
         """The share of the announced summaries that have arrived and are valid."""
         return len(self._chosen) / self._expected
 
-    def prior_for(self, rank: int) -> Prior:
+    def compute_prior(self, rank: int) -> Prior:
         """Return the prior of a rank's model, which is estimated from the other tasks."""
         assert self.fit
-        return self.fit.prior_for(self._index.get(rank))
+        return self.fit.compute_prior(self._index.get(rank))
 
     @property
-    def trustworthy(self) -> Conclusions:
+    def safe_conclusions(self) -> Conclusions:
         """These conclusions, or those of the sealed first summaries alone if there is no reliable majority.
 
         A later summary may copy a rank's own, and so inflate the evidence on that rank's rows. Only the screen prevents
         this, and the screen needs a majority.
         """
-        is_screened = self.fit and self.fit.has_majority and self.arrived_share >= ENOUGH_ARRIVED
+        is_screened = self.fit and self.fit.has_majority and self.arrived_share >= MIN_ARRIVED_SHARE
         if is_screened or not self._design.robust or self._design.is_exact:
             return self
-        return self._sealed if self._sealed.fit else self
+        return self._sealed_conclusions if self._sealed_conclusions.fit else self
 
     @property
     def _caution(self) -> Caution:
@@ -81,19 +81,19 @@ class Conclusions:
         reasons = {
             Caution.UNSTATED: fit.design.is_classical,
             Caution.ASKED: not fit.design.trust_majority,
-            Caution.CUT: self.arrived_share < ENOUGH_ARRIVED,
+            Caution.CUT: self.arrived_share < MIN_ARRIVED_SHARE,
             Caution.NONE: fit.has_majority,
             Caution.CAMPS: fit.camps,
         }
         return next((reason for reason, applies in reasons.items() if applies), Caution.REJECTED)
 
     @cached_property
-    def _sealed(self) -> Conclusions:
+    def _sealed_conclusions(self) -> Conclusions:
         """The conclusions from the records of the first pass, which were sealed before any other was seen."""
         records = [record for record in self._records if record.pass_number == 0 and record.origin in self._chosen]
         return Conclusions(records, self._wanted, self._design, self._withholding)
 
-    def weight_of(self, rank: int) -> float:
+    def get_weight(self, rank: int) -> float:
         """Return the weight that the screen gives to a rank's summary in the fit, or 0 if it has no valid summary."""
         return float(self._weights[self._index[rank]]) if rank in self._index else 0.0
 
@@ -106,23 +106,25 @@ class Conclusions:
         if rank in self._index and not self._design.is_classical:
             dof += float(self._residual_dof[self._index[rank]])
         noise = own.noise * (1 + self.fit.dispersion)
-        return shared_report._replace(own_covariance=self._convert(own.covariance), own_noise=noise, own_freedom=dof)
+        return shared_report._replace(
+            own_covariance=self._expand_covariance(own.covariance), own_noise=noise, own_freedom=dof
+        )
 
     @cached_property
     def _weights(self) -> Mat:
         assert self.fit
-        return self.fit.spread_over_all(self.fit.estimate.weights, 0.0)
+        return self.fit.expand_to_all_tasks(self.fit.estimate.weights, 0.0)
 
     @cached_property
     def _residual_dof(self) -> Mat:
         assert self.fit
-        return self.fit.spread_over_all(self.fit.estimate.residual_dof, 0.0)
+        return self.fit.expand_to_all_tasks(self.fit.estimate.residual_dof, 0.0)
 
-    def _convert(self, covariance: Mat) -> Mat:
+    def _expand_covariance(self, covariance: Mat) -> Mat:
         """Convert a covariance from class contrasts to all classes. That of any other family is returned unchanged."""
         if self._design.family != "categorical":
             return covariance
-        expansion = to_classes(self._design)
+        expansion = make_class_map(self._design)
         converted: Mat = expansion @ covariance @ expansion.T
         return converted
 
@@ -133,14 +135,14 @@ class Conclusions:
         fit = self.fit
         findings = Findings(fit)
         design = self._design
-        expansion = to_classes(design)
+        expansion = make_class_map(design)
         ranks = np.array(self._wanted)
         present_indices = np.searchsorted(ranks, list(self._chosen))
         mean = expansion @ (fit.origin + fit.to_model @ fit.estimate.mean.value)
-        between_covariance = self._convert(fit.convert(fit.estimate.covariance()))
+        between_covariance = self._expand_covariance(fit.convert_covariance(fit.estimate.covariance()))
         task_models = np.tile(mean, (len(ranks), 1))
         task_errors = np.tile(np.sqrt(np.maximum(np.diagonal(between_covariance), 0.0)), (len(ranks), 1))
-        task_models[present_indices], task_errors[present_indices] = findings.estimate_tasks(expansion)
+        task_models[present_indices], task_errors[present_indices] = findings.estimate_task_effects(expansion)
         flags = np.array([self._refused.get(rank, Flag.MISSING) for rank in self._wanted], np.int64)
         flagged_columns = np.full((len(ranks), 2), -1)
         flags[present_indices], flagged_columns[present_indices] = findings.flags
@@ -157,10 +159,10 @@ class Conclusions:
         float32_max = np.finfo(np.float32).max
         return Inference(
             effects=expansion @ findings.effects.values,
-            effects_covariance=self._convert(findings.effects.covariance),
+            effects_covariance=self._expand_covariance(findings.effects.covariance),
             effects_freedom=dof,
             mean=mean,
-            mean_covariance=self._convert(fit.convert(fit.estimate.mean.covariance)),
+            mean_covariance=self._expand_covariance(fit.convert_covariance(fit.estimate.mean.covariance)),
             between=between_covariance,
             noise=float(fit.estimate.noise),
             noise_freedom=float(fit.estimate.noise_dof),

@@ -24,11 +24,11 @@ from dmtl.algorithms._mixed_model.session import Session
 from dmtl.algorithms._mixed_model.shared_folds import SharedFolds
 from dmtl.algorithms._mixed_model.state import State
 from dmtl.core._joint import JointRounds, Member, Swap
-from dmtl.network.weights import linked
+from dmtl.network.weights import build_links
 
 __all__ = ["ProcessFlooding"]
 
-INBOX_BYTES = 2**25
+MAX_INBOX_BYTES = 2**25
 """The largest total size of the messages from all neighbouring processes. More data takes more exchanges."""
 
 
@@ -41,18 +41,18 @@ class ProcessFlooding(JointRounds):
         own_process = int(process_of_rank[members[0].view.rank])
         links = self._session.selection.links
         pairs = np.column_stack((process_of_rank[links.source], process_of_rank[links.target]))
-        process_links = linked(pairs, int(process_of_rank.max()) + 1, directed=False)
-        max_bytes = INBOX_BYTES // max(int(process_links.degree.max()), 1)
+        process_links = build_links(pairs, int(process_of_rank.max()) + 1, directed=False)
+        max_bytes = MAX_INBOX_BYTES // max(int(process_links.degree.max()), 1)
         self._relay = Relay(self._session, process_of_rank, process_links, own_process, max_bytes)
         self._folds = SharedFolds(self._session, process_of_rank, process_links, own_process, max_bytes)
         self.message_bytes = max(self._relay.message_bytes, self._folds.message_bytes)
 
-    def play(self, states: Sequence[State], round: int, swap: Swap) -> Sequence[State]:
+    def run_round(self, states: Sequence[State], round: int, swap: Swap) -> Sequence[State]:
         """Flood the records and fit, if a pass ends in this round."""
         passes = self._session.schedule.count_passes_ending(round)
         if passes <= self._relay.passes.stop:
             return states
-        self._relay.spread([record for state in states for record in state.store.records], passes, swap)
+        self._relay.spread_records([record for state in states for record in state.store.records], passes, swap)
         next_states = list(states)
         groups = self._group_by_records(states, passes)
         is_last = passes == self._session.schedule.passes
@@ -61,12 +61,12 @@ class ProcessFlooding(JointRounds):
             self._folds.fit((), (), swap)  # The neighbours wait for this process's messages.
         for (kept_tasks, reachable_tasks), indices in groups.items():
             records = [record for record in self._relay.store.records if record.origin in reachable_tasks]
-            records = self._session.keep_connected(self._members[indices[0]].view.rank, records)
+            records = self._session.select_connected_records(self._members[indices[0]].view.rank, records)
             subsets = range(len(self._session.subsets))
             models = self._folds.fit(records, kept_tasks, swap) if is_last and is_one_group else {}
             # A generator keeps one fit in memory at a time.
             conclusions = (
-                models.get(subset) or self._session.conclude(records, kept_tasks, subset) for subset in subsets
+                models.get(subset) or self._session.fit_subset(records, kept_tasks, subset) for subset in subsets
             )
             members = [self._members[index] for index in indices]
             ended_states = members[0].algorithm.end_pass(
@@ -84,5 +84,5 @@ class ProcessFlooding(JointRounds):
         for index, (member, state) in enumerate(zip(self._members, states, strict=True)):
             if state.passes < passes:
                 rank = member.view.rank
-                groups[self._session.selection.find_kept(rank), self._session.find_reachable(rank)].append(index)
+                groups[self._session.selection.find_kept(rank), self._session.find_reachable_tasks(rank)].append(index)
         return groups

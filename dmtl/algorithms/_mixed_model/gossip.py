@@ -16,7 +16,7 @@ from dmtl.algorithms._mixed_model.flooding import ProcessFlooding
 from dmtl.algorithms._mixed_model.method import MixedModel
 from dmtl.algorithms._mixed_model.records import Record
 from dmtl.algorithms._mixed_model.session import Session
-from dmtl.algorithms._mixed_model.state import NO_INFERENCE, State, keep_own_part
+from dmtl.algorithms._mixed_model.state import NO_INFERENCE, State, select_rank_inference
 from dmtl.algorithms._relay.store import Store
 from dmtl.core._inference import EffectRow, Inference
 from dmtl.core._joint import GatherHashes, JointRounds, Member
@@ -57,7 +57,7 @@ class Gossip(Algorithm[State]):
         local_fold_models = [
             model for model, subset in zip(local_models, session.subsets, strict=True) if subset.kind == "fold"
         ]
-        store = Store(session.codec, tuple(session.issue_first(view.rank)))
+        store = Store(session.codec, tuple(session.issue_first_record(view.rank)))
         has_complete = any(subset.kind == "complete" for subset in session.subsets)
         complete_inference = NO_INFERENCE._replace(own_model=np.zeros(0)) if has_complete else None
         fold_models = np.array(local_fold_models) if local_fold_models else None
@@ -88,7 +88,7 @@ class Gossip(Algorithm[State]):
         passes = schedule.count_passes_ending(view.round)
         if passes <= state.passes:
             return state
-        conclusions = session.conclude_all(view.rank, state.store.records, passes)
+        conclusions = session.fit_all_subsets(view.rank, state.store.records, passes)
         return self.end_pass([Member(self, task, view)], [state], passes, conclusions)[0]
 
     def end_pass(
@@ -112,69 +112,69 @@ class Gossip(Algorithm[State]):
         for index, conclusions in enumerate(subset_conclusions):
             if isinstance(conclusions, list):
                 next_states = [
-                    self._keep_fold_model(state, index, model)
+                    self._store_fold_model(state, index, model)
                     for state, model in zip(next_states, conclusions, strict=True)
                 ]
                 continue
             is_issuing &= index > 0 or conclusions.fit is not None
-            posteriors = session.fit_own(session.subsets[index], conclusions, ranks, passes)
+            posteriors = session.fit_posteriors(session.subsets[index], conclusions, ranks, passes)
             for position, ((algorithm, _, view), posterior) in enumerate(zip(members, posteriors, strict=True)):
-                next_states[position] = self._learn(
+                next_states[position] = self._apply_fit(
                     next_states[position], index, conclusions, posterior and posterior[1], view
                 )
                 if is_issuing and view.rank in session.first_summaries:
-                    versions[position].append(algorithm.summarise(view.rank, index, posterior))
+                    versions[position].append(algorithm.summarise_subset(view.rank, index, posterior))
         if is_last:
             return [state._replace(store=Store(session.codec), sent=0) for state in next_states]
         for position, rank in enumerate(ranks):
             for summaries in zip(*versions[position], strict=True):
                 next_states[position] = next_states[position]._replace(
-                    store=next_states[position].store.add(session.issue(rank, summaries, passes))
+                    store=next_states[position].store.add(session.issue_record(rank, summaries, passes))
                 )
         return next_states
 
-    def _learn(
+    def _apply_fit(
         self, state: State, index: int, conclusions: Conclusions, posterior: OwnModel | None, view: View
     ) -> State:
         """Return the state with the trust, the model and the inference from the fit of the subset at ``index``."""
         session = self.session
         kind = session.subsets[index].kind
         if kind == "all":
-            state = state._replace(trust=np.array([conclusions.weight_of(source) for source in view.sources]))
+            state = state._replace(trust=np.array([conclusions.get_weight(source) for source in view.sources]))
         if posterior is None or conclusions.fit is None:
             return state
-        has_other_tasks = len(conclusions.fit.used) > 1 or any(map(conclusions.weight_of, view.sources))
+        has_other_tasks = len(conclusions.fit.used) > 1 or any(map(conclusions.get_weight, view.sources))
         if has_other_tasks or session.design.is_classical:
             model = (session.to_classes @ posterior.model).astype(state.x.dtype)
             if kind == "all":
                 state = state._replace(x=model, cooperation=posterior.cooperation)
             elif kind == "fold":
-                state = self._keep_fold_model(state, index, model)
+                state = self._store_fold_model(state, index, model)
         if kind == "fold" or state.passes < session.schedule.passes:
             return state
         inference = conclusions.report(view.rank, posterior)
         if kind == "all":
-            keeps_all = session.keeps_population(view.rank, conclusions)
-            return state._replace(inference=inference if keeps_all else keep_own_part(inference, view.rank))
+            keeps_all = session.claim_population_report(view.rank, conclusions)
+            return state._replace(inference=inference if keeps_all else select_rank_inference(inference, view.rank))
         errors = inference.effect_table[:, EffectRow._fields.index("error")]
         if len(errors) and np.isinf(errors).all():
             return state
-        inference = inference if len(state.inference.mean) else keep_own_part(inference, view.rank)
+        inference = inference if len(state.inference.mean) else select_rank_inference(inference, view.rank)
         return state._replace(complete=inference._replace(own_model=session.to_classes @ posterior.model))
 
-    def _keep_fold_model(self, state: State, index: int, model: Vec) -> State:
+    def _store_fold_model(self, state: State, index: int, model: Vec) -> State:
         if state.fold_models is None:
             return state
         fold_models = state.fold_models.copy()
         fold_models[index - len(self.session.subsets)] = model  # The folds are the last subsets.
         return state._replace(fold_models=fold_models)
 
-    def summarise(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
+    def summarise_subset(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
         """Return the rank's summary of a subset for a later pass, in a tuple. An equivocating rank has several."""
         subset = self.session.subsets[index]
-        if posterior and (shared_task := subset.find_shared(rank)):
+        if posterior and (shared_task := subset.get_disclosed_task(rank)):
             return (shared_task.summarise(posterior[0], posterior[1].model),)
-        return (subset.summarise_first(rank),)
+        return (subset.compute_first_summary(rank),)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the weight of each neighbour's summary, and the probability that the task is like the others."""

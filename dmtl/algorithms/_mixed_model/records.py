@@ -17,7 +17,7 @@ from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Vec
 
-__all__ = ["Codec", "Record", "digest_rows", "factorise_records", "write_summaries"]
+__all__ = ["Codec", "Record", "encode_summaries", "extract_secret_material", "factorise_records"]
 
 SECRET_ROWS = 1000
 """The approximate number of rows from which a rank's secrets are derived."""
@@ -33,12 +33,12 @@ class Record(Envelope):
     """The authentic summaries of one task in one pass."""
 
     summary: Summary
-    """The summary of all rows, or that of another subset in a record that ``select`` has returned."""
+    """The summary of all rows, or that of another subset in a record that ``select_subset`` has returned."""
     design: Design
     further: tuple[bytes, ...] = ()
     """The encoded summaries of the other subsets, which are parsed only while they are fitted."""
 
-    def select(self, index: int) -> Record:
+    def select_subset(self, index: int) -> Record:
         """Return the record with the summary of the subset at ``index``."""
         return replace(self, summary=_parse_summary(self.further[index - 1], self.design)) if index else self
 
@@ -48,12 +48,12 @@ class Record(Envelope):
         return factorise(self.summary, self.design)
 
 
-def write_summaries(summaries: Sequence[Summary]) -> bytes:
+def encode_summaries(summaries: Sequence[Summary]) -> bytes:
     """Encode ``summaries`` as the payload of a record."""
-    return b"".join(map(_write_summary, summaries))
+    return b"".join(map(_encode_summary, summaries))
 
 
-def _write_summary(summary: Summary) -> bytes:
+def _encode_summary(summary: Summary) -> bytes:
     upper_triangle = summary.curvature[_index_upper_triangle(len(summary.linear))]
     numbers = np.concatenate((upper_triangle, summary.linear, summary.dispersion_sums, [summary.squares, summary.rows]))
     return numbers.astype("<f8").tobytes()
@@ -80,7 +80,7 @@ def factorise_records(records: Iterable[Record]) -> None:
             vars(record)["pseudo_rows"] = rows
 
 
-def digest_rows(rows: Observations, is_exact: bool) -> bytes:
+def extract_secret_material(rows: Observations, is_exact: bool) -> bytes:
     """Return the bytes of a rank's rows from which its secrets are derived.
 
     They are a rounded sample of the rows or, if ``is_exact`` is true, all rows without rounding, as in format 4.

@@ -28,7 +28,7 @@ from dmtl.algorithms._mixed_model.session import Session
 from dmtl.algorithms._relay.schedule import TURNS, count_hops
 from dmtl.algorithms._relay.store import Store
 from dmtl.core._joint import Swap
-from dmtl.network.weights import Links, eccentricity
+from dmtl.network.weights import Links, compute_eccentricity
 
 __all__ = ["Relay", "hash_records"]
 
@@ -57,7 +57,7 @@ class Relay:
         self._process: list[int] = process_of_rank.tolist()
         self._own = own_process
         self._neighbours = int(links.degree[own_process])
-        self._hops = min(count_hops(2 * eccentricity(links, [0])), links.size - 1)
+        self._hops = min(count_hops(2 * compute_eccentricity(links, [0])), links.size - 1)
         senders = session.selection.senders
         largest_share = int(np.bincount(process_of_rank[list(senders)]).max())
         self._origins_on_a_link = largest_share if links.size == 2 else len(senders)
@@ -71,19 +71,19 @@ class Relay:
         self._hashes: dict[int, bytes] = {}
         self._grown: set[int] = set()
 
-    def spread(self, own_records: Iterable[Record], passes: int, swap: Swap) -> None:
+    def spread_records(self, own_records: Iterable[Record], passes: int, swap: Swap) -> None:
         """Spread ``own_records``, and store the records of all processes for the new passes below ``passes``."""
         self.passes = range(self.passes.stop, passes)
         self._bundles.clear()
         self._hashes.clear()
         self._grown.clear()
-        self._keep(own_records)
+        self._store_records(own_records)
         for _ in range(self._hops):
-            offers = self._swap_offers(swap)
-            self._fetch(self._choose_holders(offers, asks_all=False), swap)
-            self._fetch(self._choose_holders(offers, asks_all=True), swap)
+            offers = self._exchange_offers(swap)
+            self._fetch_bundles(self._choose_requests(offers, asks_all=False), swap)
+            self._fetch_bundles(self._choose_requests(offers, asks_all=True), swap)
 
-    def _keep(self, records: Iterable[Record]) -> None:
+    def _store_records(self, records: Iterable[Record]) -> None:
         """Store the new ``records`` of the current passes, and update the hashes of the bundles that have grown."""
         previous_count = len(self.store.records)
         self.store = self.store.add(record for record in records if record.pass_number in self.passes)
@@ -94,17 +94,17 @@ class Relay:
         self._hashes |= {bundle: hash_records(self._bundles[bundle]) for bundle in grown_bundles}
         self._grown |= grown_bundles
 
-    def _swap_offers(self, swap: Swap) -> dict[int, dict[int, bytes]]:
+    def _exchange_offers(self, swap: Swap) -> dict[int, dict[int, bytes]]:
         """Exchange offers with the neighbours, and return the offered hashes by bundle and then by neighbour."""
         own_offers = b"".join(_OFFER.pack(bundle, self._hashes[bundle]) for bundle in sorted(self._grown))
         self._grown.clear()
         offers = defaultdict[int, dict[int, bytes]](dict)
         for neighbour, message in enumerate(swap([own_offers] * self._neighbours)):
-            for bundle, digest in _unpack(_OFFER, message[: self._offer_bytes]):
+            for bundle, digest in _unpack_entries(_OFFER, message[: self._offer_bytes]):
                 offers[bundle][neighbour] = digest
         return offers
 
-    def _choose_holders(self, offers: dict[int, dict[int, bytes]], asks_all: bool) -> list[list[int]]:
+    def _choose_requests(self, offers: dict[int, dict[int, bytes]], asks_all: bool) -> list[list[int]]:
         """Return the bundles to fetch from each neighbour, and remove these from the ``offers``.
 
         A bundle whose hash differs from the local one is fetched from one neighbour, or from all if ``asks_all`` is
@@ -120,27 +120,29 @@ class Relay:
                 del hashes[neighbour]
         return requests
 
-    def _fetch(self, wanted_bundles: Sequence[Sequence[int]], swap: Swap) -> None:
+    def _fetch_bundles(self, wanted_bundles: Sequence[Sequence[int]], swap: Swap) -> None:
         """Fetch the ``wanted_bundles`` from each neighbour, and send each neighbour the bundles that it requests."""
         queues = []
         for request in swap([b"".join(map(_REQUEST.pack, bundles)) for bundles in wanted_bundles]):
-            bundles = self._bundles.keys() & {bundle for (bundle,) in _unpack(_REQUEST, request)}
+            bundles = self._bundles.keys() & {bundle for (bundle,) in _unpack_entries(_REQUEST, request)}
             queues.append([record for bundle in sorted(bundles) for record in self._bundles[bundle]])
         # An attacker can sign two versions of a record, but can seal only one.
         max_versions = sum(2 if pass_number else 1 for pass_number in self.passes)
         for start in range(0, max_versions * self._origins_on_a_link, self._slots):
             parts = [queue[start : start + self._slots] for queue in queues]
             for message in swap([b"".join(record.words.data for record in part) for part in parts]):
-                self._read(message)
+                self._read_records(message)
 
-    def _read(self, message: bytes) -> None:
+    def _read_records(self, message: bytes) -> None:
         """Store the new authentic records of a ``message``."""
         session = self._session
         if count := len(message) // session.codec.record_bytes:
             slots = np.frombuffer(message, session.codec.dtype, count * session.codec.record_words).reshape(count, -1)
-            self._keep(session.codec.read_new(slots, session.selection.senders, self.passes, self.store.headers))
+            self._store_records(
+                session.codec.read_new(slots, session.selection.senders, self.passes, self.store.headers)
+            )
 
 
-def _unpack(layout: struct.Struct, message: bytes) -> Iterator[tuple[Any, ...]]:
+def _unpack_entries(layout: struct.Struct, message: bytes) -> Iterator[tuple[Any, ...]]:
     """Yield the complete entries of a message from another process, which may have any length."""
     return layout.iter_unpack(message[: len(message) - len(message) % layout.size])

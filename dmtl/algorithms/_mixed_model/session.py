@@ -12,9 +12,15 @@ from typing import cast
 
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.own_model import OwnModel
-from dmtl._mixed.own_task import ENOUGH_ARRIVED, OwnTask, make_own_tasks, to_classes
+from dmtl._mixed.own_task import MIN_ARRIVED_SHARE, OwnTask, make_class_map, make_own_tasks
 from dmtl.algorithms._mixed_model.conclusions import Conclusions
-from dmtl.algorithms._mixed_model.records import Codec, Record, digest_rows, factorise_records, write_summaries
+from dmtl.algorithms._mixed_model.records import (
+    Codec,
+    Record,
+    encode_summaries,
+    extract_secret_material,
+    factorise_records,
+)
 from dmtl.algorithms._mixed_model.subsets import Subset
 from dmtl.algorithms._relay.schedule import Schedule
 from dmtl.algorithms._relay.seal import Author
@@ -26,8 +32,8 @@ from dmtl.core.types import Inbox, Task
 
 __all__ = ["Session"]
 
-REMEMBERED_FITS = 3
-POPULATION_BYTES = 2**20
+MAX_CACHED_FITS = 3
+MAX_POPULATION_BYTES = 2**20
 """Every rank keeps the inference on all tasks as long as the copies of all ranks together stay below this size."""
 
 
@@ -37,7 +43,7 @@ class Session:
     def __init__(self, codec: Codec, schedule: Schedule, selection: Selection) -> None:
         self.codec = codec
         self.design = codec.design
-        self.to_classes = to_classes(codec.design)
+        self.to_classes = make_class_map(codec.design)
         self.schedule = schedule
         self.selection = selection
         self.subsets = [Subset("all", codec.design)]
@@ -65,55 +71,57 @@ class Session:
         """The local task of each rank of this process, which is computed from all its rows."""
         return self.subsets[0].own_tasks
 
-    def prepare(self, tasks: Mapping[int, Task], site_secret: bytes = b"", has_exact_secrets: bool = False) -> None:
+    def prepare_tasks(
+        self, tasks: Mapping[int, Task], site_secret: bytes = b"", has_exact_secrets: bool = False
+    ) -> None:
         """Check the ``tasks`` of this process's ranks, derive their secrets, and build their ``own_tasks``.
 
-        ``has_exact_secrets`` is the argument ``is_exact`` of ``digest_rows``.
+        ``has_exact_secrets`` is the argument ``is_exact`` of ``extract_secret_material``.
         """
         for rank, task in tasks.items():
-            rows = task._observations() if isinstance(task, Likelihood) else None
+            rows = task._get_observations() if isinstance(task, Likelihood) else None
             if rows is None or (rows.family, rows.x.shape[1]) != (self.design.family, self.design.features):
                 raise CompatibilityError(
                     f"'mixed-model' needs the same loss and features on all ranks, and rank {rank} has others. "
                     f"Give all ranks the same."
                 )
-            self._authors[rank] = Author(rank, digest_rows(rows, has_exact_secrets), site_secret)
+            self._authors[rank] = Author(rank, extract_secret_material(rows, has_exact_secrets), site_secret)
         likelihoods = cast(list[Likelihood], list(tasks.values()))
         self.own_tasks.update(zip(tasks, make_own_tasks(likelihoods, self.design, compares_alone=False), strict=True))
 
-    def summarise_first(self, rank: int) -> list[Summary]:
+    def compute_first_summaries(self, rank: int) -> list[Summary]:
         """Return the true first summary of each subset of a rank's rows."""
-        return [subset.summarise_first(rank) for subset in self.subsets]
+        return [subset.compute_first_summary(rank) for subset in self.subsets]
 
-    def announce(self, rank: int, forged_summaries: list[Summary] | None = None) -> bytes:
+    def seal_first_summaries(self, rank: int, forged_summaries: list[Summary] | None = None) -> bytes:
         """Seal a rank's first summaries, or a Byzantine rank's ``forged_summaries``, and return the announcement."""
-        self.first_summaries[rank] = forged_summaries or self.summarise_first(rank)
-        payload = write_summaries(self.first_summaries[rank])
+        self.first_summaries[rank] = forged_summaries or self.compute_first_summaries(rank)
+        payload = encode_summaries(self.first_summaries[rank])
         return self.codec.seals.announce(self._authors[rank], payload, signs=self.schedule.passes > 1)
 
-    def accept(self, announcements: Sequence[bytes]) -> None:
+    def accept_announcements(self, announcements: Sequence[bytes]) -> None:
         """Store the announcements of all ranks before round 0. An empty one means that no summary follows."""
         self.codec.seals.accept(announcements)
         self.withholding = frozenset(rank for rank, announcement in enumerate(announcements) if not announcement)
 
-    def issue_first(self, rank: int) -> list[Record]:
+    def issue_first_record(self, rank: int) -> list[Record]:
         """Return a list with the record of a rank's sealed summaries, or an empty list if it shares nothing."""
-        records = self.issue(rank, self.first_summaries.get(rank, ()), 0)
+        records = self.issue_record(rank, self.first_summaries.get(rank, ()), 0)
         self._first_headers.update(record.header for record in records)
         return records
 
-    def issue(self, rank: int, summaries: Sequence[Summary], pass_number: int) -> list[Record]:
+    def issue_record(self, rank: int, summaries: Sequence[Summary], pass_number: int) -> list[Record]:
         """Return a list with the record of a rank of this process, or an empty list if the rank shares nothing."""
         if rank not in self.codec.seals.origins:
             return []
-        return [self.codec.write(self.codec.seals.issue(self._authors[rank], write_summaries(summaries), pass_number))]
+        return [self.codec.write(self.codec.seals.issue(self._authors[rank], encode_summaries(summaries), pass_number))]
 
     def receive(self, rank: int, inbox: Inbox, known_headers: Collection[bytes]) -> list[Record]:
         """Return the authentic records with new headers in a rank's ``inbox``, of the tasks that the rank keeps."""
         slots = self.codec.unpack(inbox, self.schedule.slots)
         return self.codec.read_new(slots, self.selection.find_kept(rank), range(self.schedule.passes), known_headers)
 
-    def find_reachable(self, rank: int) -> frozenset[int]:
+    def find_reachable_tasks(self, rank: int) -> frozenset[int]:
         """Return the tasks that a rank keeps and whose records can reach it despite the ``droppers``."""
         kept_tasks = self.selection.find_kept(rank)
         if not self.droppers:
@@ -122,12 +130,12 @@ class Session:
             colluders = self.byzantine - self.silent
             if rank in self.droppers:  # It receives all that its neighbours do, whose results may be cached.
                 neighbours = set(self.selection.links.sources_of(rank)) - self.droppers
-                return frozenset().union(kept_tasks & colluders, *map(self.find_reachable, neighbours))
+                return frozenset().union(kept_tasks & colluders, *map(self.find_reachable_tasks, neighbours))
             relays = self.selection.find_linked(rank, set(range(self.selection.links.size)) - self.droppers)
             self._reachable.update(dict.fromkeys(relays, kept_tasks & (relays | colluders)))
         return self._reachable[rank]
 
-    def keep_connected(self, rank: int, records: list[Record]) -> list[Record]:
+    def select_connected_records(self, rank: int, records: list[Record]) -> list[Record]:
         """Return all ``records``, or, if many are missing, only those of the tasks that are connected to the rank.
 
         Attackers that cut a graph can pass on the records of all other attackers, who would then outnumber the honest
@@ -136,44 +144,44 @@ class Session:
         """
         kept_tasks = self.selection.find_kept(rank)
         origins = {record.origin for record in records}
-        if len(origins) / max(len(kept_tasks - self.withholding), 1) >= ENOUGH_ARRIVED or self.selection.is_sample:
+        if len(origins) / max(len(kept_tasks - self.withholding), 1) >= MIN_ARRIVED_SHARE or self.selection.is_sample:
             return records
         connected_tasks = self.selection.find_linked(rank, origins | self.withholding)
         return [record for record in records if record.origin in connected_tasks]
 
-    def conclude(self, records: Sequence[Record], kept_tasks: Collection[int], index: int) -> Conclusions:
+    def fit_subset(self, records: Sequence[Record], kept_tasks: Collection[int], index: int) -> Conclusions:
         """Fit the population to the summaries of the subset at ``index``, for ranks that keep the ``kept_tasks``."""
         subset = self.subsets[index]
-        records = [record.select(index) for record in records]
+        records = [record.select_subset(index) for record in records]
         withholding_ranks = {
             record.origin for record in records if index and not (record.pass_number or record.summary.rows)
         }
         records = [record for record in records if record.origin not in withholding_ranks]
         for record in records:
-            local_task = subset.find_shared(record.origin) if record.header in self._first_headers else None
+            local_task = subset.get_disclosed_task(record.origin) if record.header in self._first_headers else None
             is_unforged = local_task and self.first_summaries[record.origin][index] is local_task.rows
             if local_task and is_unforged and local_task.pseudo_rows and local_task.pseudo_rows.x.any():
                 vars(record)["pseudo_rows"] = local_task.pseudo_rows  # It need not be factorised again.
         factorise_records(records)
         return Conclusions(records, sorted(kept_tasks), subset.design, self.withholding | withholding_ranks)
 
-    def conclude_all(self, rank: int, records: Sequence[Record], passes: int) -> list[Conclusions]:
+    def fit_all_subsets(self, rank: int, records: Sequence[Record], passes: int) -> list[Conclusions]:
         """Return the conclusions for each subset from the ``records`` that a rank holds of the first ``passes``.
 
         The latest results are cached, so that ranks with the same records share them.
         """
-        records = self.keep_connected(rank, [record for record in records if record.pass_number < passes])
+        records = self.select_connected_records(rank, [record for record in records if record.pass_number < passes])
         kept_tasks = self.selection.find_kept(rank)
         key = (frozenset(record.header for record in records), kept_tasks)
         conclusions = self._conclusions.pop(key, None) or [
-            self.conclude(records, kept_tasks, index) for index in range(len(self.subsets))
+            self.fit_subset(records, kept_tasks, index) for index in range(len(self.subsets))
         ]
         self._conclusions[key] = conclusions
-        if len(self._conclusions) > REMEMBERED_FITS:
+        if len(self._conclusions) > MAX_CACHED_FITS:
             del self._conclusions[next(iter(self._conclusions))]
         return conclusions
 
-    def fit_own(
+    def fit_posteriors(
         self, subset: Subset, conclusions: Conclusions, ranks: Sequence[int], passes: int
     ) -> Sequence[tuple[Prior, OwnModel] | None]:
         """Return the prior and the posterior of each of these ranks, or None for each if the population has no fit."""
@@ -181,17 +189,17 @@ class Session:
             return [None] * len(ranks)
         is_last = passes == self.schedule.passes
         priors = self.list_priors(conclusions, ranks, is_last)
-        posteriors = subset.fit_own(ranks, priors, conclusions.arrived_share, is_last)
+        posteriors = subset.fit_posteriors(ranks, priors, conclusions.arrived_share, is_last)
         return [(posterior.prior, posterior) for posterior in posteriors]
 
     def list_priors(self, conclusions: Conclusions, ranks: Sequence[int], is_last: bool) -> list[Prior]:
         """Return the prior of each of these ranks, which may be those of another process."""
         fit = conclusions.fit
         assert fit
-        priors = map((conclusions.trustworthy if is_last else conclusions).prior_for, ranks)
+        priors = map((conclusions.safe_conclusions if is_last else conclusions).compute_prior, ranks)
         return [prior._replace(dispersion=fit.dispersion, has_majority=fit.has_majority) for prior in priors]
 
-    def keeps_population(self, rank: int, conclusions: Conclusions) -> bool:
+    def claim_population_report(self, rank: int, conclusions: Conclusions) -> bool:
         """Return whether a rank keeps the inference on all tasks, whose size grows with their number.
 
         In a large run, an honest rank keeps it only if more summaries have reached it than any earlier rank of its
@@ -199,7 +207,7 @@ class Session:
         """
         size = self.to_classes.shape[0]
         population_bytes = 24 * size**2 + (8 * size + 44) * self.selection.count
-        if len(self.own_tasks) == 1 or self.selection.links.size * population_bytes <= POPULATION_BYTES:
+        if len(self.own_tasks) == 1 or self.selection.links.size * population_bytes <= MAX_POPULATION_BYTES:
             return True
         if rank in self.byzantine or (conclusions.arrived_share, -rank) < self._best_informed:
             return False

@@ -21,7 +21,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._mixed.fit import MOST_CAMPS, Prior
+from dmtl._mixed.fit import MAX_CAMPS, Prior
 from dmtl.algorithms._mixed_model.conclusions import Conclusions
 from dmtl.algorithms._mixed_model.records import Record
 from dmtl.algorithms._mixed_model.relay import hash_records
@@ -32,7 +32,7 @@ from dmtl.network.weights import Links
 
 __all__ = ["SharedFolds"]
 
-_VECTORS = 7
+_PRIOR_VECTORS = 7
 """The vectors of a ``Prior``: the mean, the attested sizes, the reaches, three common slopes and the column variances.
 """
 _OTHER_BYTES = 256
@@ -54,11 +54,11 @@ class SharedFolds:
         self._own = own_process
         self._neighbours = links.sources_of(own_process)
         size = session.design.parameters
-        prior_bytes = int(np.bincount(process_of_rank).max()) * (8 * size * (2 * size + _VECTORS) + _OTHER_BYTES)
+        prior_bytes = int(np.bincount(process_of_rank).max()) * (8 * size * (2 * size + _PRIOR_VECTORS) + _OTHER_BYTES)
         is_shared = session.shares_folds and links.size > 1 and prior_bytes <= max_bytes
         self._folds = [index for index, subset in enumerate(session.subsets) if subset.kind == "fold" and is_shared]
         self._period = max(min(len(self._folds), links.size), 1)
-        self.message_bytes = min((1 + MOST_CAMPS) * prior_bytes, max_bytes) if self._folds else 0
+        self.message_bytes = min((1 + MAX_CAMPS) * prior_bytes, max_bytes) if self._folds else 0
         self._example: Prior | None = None
         """A prior of this process, whose shapes those of its neighbours must have."""
 
@@ -81,19 +81,19 @@ class SharedFolds:
             folds = dict(enumerate(self._folds[start : start + self._period]))
             answers = {}
             if records and (index := folds.get(self._own % self._period)):
-                conclusions = self._session.conclude(records, kept, index)
+                conclusions = self._session.fit_subset(records, kept, index)
                 if conclusions.fit and len(conclusions.fit.used) > 1:
                     priors = self._list_priors(conclusions, self._own)
                     self._example = priors[0]
                     models[index] = self._fit_models(index, priors, conclusions.arrived_share)
-                    answers = {client: self._write_priors(conclusions, client) for client in clients}
+                    answers = {client: self._encode_priors(conclusions, client) for client in clients}
                 del conclusions  # Only one fit is in memory at a time.
             replies = swap([answers.get(neighbour, b"") for neighbour in self._neighbours])
             for neighbour, answer in zip(self._neighbours, replies, strict=True):
                 if neighbour in helpers and (index := folds.get(neighbour % self._period)):
                     # Hostile numbers can break the arithmetic.
                     with suppress(ValueError, ArithmeticError, np.linalg.LinAlgError), np.errstate(all="ignore"):
-                        fold_models = self._fit_models(index, *self._read_priors(answer))
+                        fold_models = self._fit_models(index, *self._decode_priors(answer))
                         models[index] = list(np.asarray_chkfinite(fold_models))
         return models
 
@@ -116,23 +116,25 @@ class SharedFolds:
     def _fit_models(self, index: int, priors: Sequence[Prior], arrived_share: float) -> list[Vec]:
         """Return the models of this process's ranks for the subset at ``index``, under these ``priors``."""
         session = self._session
-        posteriors = session.subsets[index].fit_own(self._list_ranks(self._own), priors, arrived_share, is_last=True)
+        posteriors = session.subsets[index].fit_posteriors(
+            self._list_ranks(self._own), priors, arrived_share, is_last=True
+        )
         return [session.to_classes @ posterior.model for posterior in posteriors]
 
-    def _write_priors(self, conclusions: Conclusions, process: int) -> bytes:
+    def _encode_priors(self, conclusions: Conclusions, process: int) -> bytes:
         """Encode the arrived share and the priors of a process's ranks, or return no bytes if they exceed a message."""
         assert self._example
-        rows = [row for prior in self._list_priors(conclusions, process) for row in _flatten(prior)]
-        table = np.array(rows, _describe_row(self._example))
+        rows = [row for prior in self._list_priors(conclusions, process) for row in _flatten_prior(prior)]
+        table = np.array(rows, _make_prior_dtype(self._example))
         message = np.float64(conclusions.arrived_share).tobytes() + table.tobytes()
         return message if len(message) <= self.message_bytes else b""
 
-    def _read_priors(self, message: bytes) -> tuple[list[Prior], float]:
+    def _decode_priors(self, message: bytes) -> tuple[list[Prior], float]:
         """Decode the priors of this process's ranks and the arrived share. Raise ValueError if that fails."""
         if self._example is None:
             raise ValueError("the shapes of a prior are unknown")
         numbers = np.asarray_chkfinite(np.frombuffer(message))
-        table = numbers[1:].view(_describe_row(self._example))
+        table = numbers[1:].view(_make_prior_dtype(self._example))
         columns = [
             map(type(field), table[name]) if isinstance(field, int | float) else table[name].copy()
             for name, field in self._example._replace(rivals=0)._asdict().items()  # type: ignore[arg-type]
@@ -149,14 +151,14 @@ class SharedFolds:
         return priors, float(numbers[0])
 
 
-def _flatten(prior: Any) -> Iterator[tuple[Any, ...]]:
+def _flatten_prior(prior: Any) -> Iterator[tuple[Any, ...]]:
     """Yield the rivals of a prior and then the prior itself, each with ``rivals`` replaced by their number."""
     for rival in prior.rivals:
-        yield from _flatten(rival)
+        yield from _flatten_prior(rival)
     yield prior._replace(rivals=len(prior.rivals))
 
 
-def _describe_row(example: Prior) -> np.dtype[np.void]:
+def _make_prior_dtype(example: Prior) -> np.dtype[np.void]:
     """Return the structured dtype of a flattened prior that has the shapes of ``example``."""
-    fields = zip(Prior._fields, next(_flatten(example)), strict=True)
+    fields = zip(Prior._fields, next(_flatten_prior(example)), strict=True)
     return np.dtype([(name, np.float64, np.shape(field)) for name, field in fields])

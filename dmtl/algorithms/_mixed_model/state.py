@@ -12,7 +12,7 @@ from dmtl.algorithms._relay.store import Store
 from dmtl.core._inference import Inference
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["NO_INFERENCE", "State", "keep_own_part"]
+__all__ = ["NO_INFERENCE", "State", "select_rank_inference"]
 
 
 class State(NamedTuple):
@@ -69,7 +69,7 @@ def _make_empty_inference() -> Inference:
 NO_INFERENCE = _make_empty_inference()
 
 
-def keep_own_part(inference: Inference, rank: int) -> Inference:
+def select_rank_inference(inference: Inference, rank: int) -> Inference:
     """Return the part of an ``inference`` that concerns one rank.
 
     For ``State.relation`` it also has the variances between tasks, as a single row.

@@ -44,19 +44,19 @@ class Subset:
     pooled: Vec | None = None
     """For a fold, one model for the training rows of all tasks, or None if the tasks have different scales."""
 
-    def fit_own(
+    def fit_posteriors(
         self, ranks: Sequence[int], priors: Sequence[Prior], arrived_share: float, is_last: bool
     ) -> list[OwnModel]:
         """Return the posterior of each of these ranks under its prior; see ``fit_own_tasks``."""
         return fit_own_tasks([self.own_tasks[rank] for rank in ranks], priors, arrived_share, is_last)
 
-    def find_shared(self, rank: int) -> OwnTask | None:
+    def get_disclosed_task(self, rank: int) -> OwnTask | None:
         """Return the local task whose summary a rank sends, or None if the rank withholds this subset."""
         return self.substitutes.get(rank, self.own_tasks[rank])
 
-    def summarise_first(self, rank: int) -> Summary:
+    def compute_first_summary(self, rank: int) -> Summary:
         """Return the summary of a rank's first pass, which has no rows if the rank withholds it."""
-        if disclosed_task := self.find_shared(rank):
+        if disclosed_task := self.get_disclosed_task(rank):
             return disclosed_task.first_summary
         size = self.design.parameters
         return Summary(np.zeros((size, size)), np.zeros(size), 0.0, 0, np.zeros(self.design.dispersion_numbers))

@@ -63,7 +63,7 @@ class LetterCodec(ABC, Generic[R]):
         )
         words = np.concatenate(parts).astype(self.dtype)
         header = words[: self.header_words].tobytes()
-        return self._recall(header, words) or self._make_record(letter, header, words)
+        return self._find_verified(header, words) or self._make_record(letter, header, words)
 
     def open(self, words: Vec) -> Letter | None:
         """Decode the letter in ``words`` without verifying it, or return None if the words do not encode bytes."""
@@ -114,14 +114,14 @@ class LetterCodec(ABC, Generic[R]):
             origin, pass_number = headers[index, :2].tolist()
             if origin - 1 not in origins or not passes.start <= pass_number < passes.stop:
                 continue
-            if record := self._recall(keys[index], slots[index]) or self.read(slots[index]):
+            if record := self._find_verified(keys[index], slots[index]) or self.read(slots[index]):
                 new_records[record.header] = record
                 self._checked.setdefault(record.header, record)
         while len(self._checked) > 4 * len(passes) * len(self.seals.origins):  # Attackers can sign without end.
             del self._checked[next(iter(self._checked))]
         return list(new_records.values())
 
-    def _recall(self, header: bytes, words: Vec) -> R | None:
+    def _find_verified(self, header: bytes, words: Vec) -> R | None:
         """Return the record with these ``words`` if this process has already verified it, or else None."""
         record = self._checked.get(header)
         return record if record and record.words.tobytes() == words.tobytes() else None

@@ -15,9 +15,9 @@ import numpy as np
 
 from dmtl.core.types import Vec
 
-__all__ = ["STAKE", "limit_move"]
+__all__ = ["RISKED_SHARE", "limit_move"]
 
-STAKE = 0.7
+RISKED_SHARE = 0.7
 """The share of the gain from the sealed records that a rank risks on unsealed records."""
 
 

@@ -24,9 +24,9 @@ ALL_INBOX_BYTES = 2**28
 """The limit on the bytes that all ranks together receive in a round, because one process may run them all."""
 TURNS = 6
 """The number of messages over which all records are spread if the links are reliable."""
-MOST_LOSS = 0.95
+MAX_LOSS_RATE = 0.95
 """The largest share of lost messages for which rounds are planned. At 1, no number of rounds would be enough."""
-MISSED = 0.01
+MISS_PROBABILITY = 0.01
 """The probability that all spare repetitions of a record on one link are lost."""
 LONGEST_DETOUR = 10
 PASSES = 3
@@ -111,8 +111,8 @@ def plan_schedule(
     hops = count_hops(depth)
     period = hops + turns
     if loss_rate:
-        loss_rate = min(loss_rate, MOST_LOSS)
-        repetitions = hops * loss_rate / (1 - loss_rate) + log(MISSED) / log(loss_rate)
+        loss_rate = min(loss_rate, MAX_LOSS_RATE)
+        repetitions = hops * loss_rate / (1 - loss_rate) + log(MISS_PROBABILITY) / log(loss_rate)
         period += ceil(turns * passes * repetitions) + depth * conditions.link.age
     delay = max([*conditions.joins.values(), *(split.end for split in conditions.splits)], default=0)
     if delay:

@@ -12,7 +12,7 @@ from dmtl.core.types import Task, Vec
 
 __all__ = ["estimate_rate", "extrapolate"]
 
-_FLAT = 1e-3
+_MIN_CURVATURE = 1e-3
 """The smallest curvature for which the momentum is tuned. It is scaled by the Lipschitz constant if that is below 1."""
 
 
@@ -21,7 +21,7 @@ def estimate_rate(task: Task, rho: float, ridge: float = 0.0) -> float:
 
     ``ridge`` is the curvature that the coupling adds in every direction.
     """
-    modulus = ridge + np.maximum(task.strong_convexity, _FLAT * np.minimum(cast(Smooth, task).smoothness, 1.0))
+    modulus = ridge + np.maximum(task.strong_convexity, _MIN_CURVATURE * np.minimum(cast(Smooth, task).smoothness, 1.0))
     return number(np.sqrt(modulus / (modulus + rho)))
 
 

@@ -10,10 +10,10 @@ from dmtl.core._batched.ragged import find_layout
 from dmtl.core._batched.values import Batched, count_nodes, either, number
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["into_ball", "into_balls"]
+__all__ = ["project_onto_ball", "project_onto_balls"]
 
 
-def into_ball(y: Vec, radius: float) -> Vec:
+def project_onto_ball(y: Vec, radius: float) -> Vec:
     """Project ``y`` (d,) onto the ball of this ``radius`` around 0.
 
     The projection of -y is exactly the negative, so both ends of an edge agree.
@@ -23,13 +23,13 @@ def into_ball(y: Vec, radius: float) -> Vec:
     return y * either(is_inside, 1.0, radius / either(is_inside, 1.0, norm))
 
 
-def into_balls(rows: Mat, radius: Vec) -> Mat:
+def project_onto_balls(rows: Mat, radius: Vec) -> Mat:
     """Project each of the ``rows`` (k, d) onto the ball of its ``radius`` (k,). Rows inside stay bitwise unchanged."""
     if node_count := count_nodes((rows, radius)):  # The edges of all nodes form one batch.
         layout = find_layout(rows, node_count)
         if layout.total:
             vectors: Any = Batched(layout.flatten(rows))
-            projected_vectors: Any = into_ball(vectors, number(Batched(layout.flatten(radius))))
+            projected_vectors: Any = project_onto_ball(vectors, number(Batched(layout.flatten(radius))))
             return cast(Mat, layout.unflatten(projected_vectors.rows))
-    projected_rows = [into_ball(row, number(r)) for row, r in zip(rows, radius, strict=True)]
+    projected_rows = [project_onto_ball(row, number(r)) for row, r in zip(rows, radius, strict=True)]
     return np.array(projected_rows, rows.dtype, like=rows).reshape(rows.shape)

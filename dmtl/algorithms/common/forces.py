@@ -13,11 +13,11 @@ from typing import Any, ClassVar, Self, cast
 import numpy as np
 
 from dmtl.core._claim import ForceLimit
-from dmtl.core._decision import Circumstances, Decision, list_changes
+from dmtl.core._decision import Decision, MethodFacts, list_changes
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs, Task, Vec, View
 
-__all__ = ["CAP", "BoundedForce", "Capped", "radii"]
+__all__ = ["CAP", "BoundedForce", "Capped", "compute_radii"]
 
 CAP = 0.1
 """The bound on a neighbour's force if a screen needs one and none is given. It is the default of 'network-lasso'."""
@@ -56,7 +56,7 @@ class BoundedForce(Method):
     def _force_limit(self) -> ForceLimit:
         return ForceLimit(self.limit, self.force, self.curvature)
 
-    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+    def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         reason = f"{run.name!r} limits its neighbours as the screen and the known attackers require."
         return [
             *super()._decide_settings(run),
@@ -104,7 +104,7 @@ class Capped(BoundedForce):
         return inf if self.largest == inf else self.largest * float(couplings.sum())
 
 
-def radii(cap: float, trust: Vec, view: View) -> Vec:
+def compute_radii(cap: float, trust: Vec, view: View) -> Vec:
     """Return the radius cap a_j trust_j (k,) of each edge's ball, where a_j is the weight of the edge.
 
     A trust of 0 gives the radius 0, even for an infinite cap.

@@ -6,13 +6,13 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from dmtl.algorithms.common.refit import refit
+from dmtl.algorithms.common.refit import refit_on_subspace
 from dmtl.core.task import Curved
 from dmtl.core.types import Mat, Task, Vec
 
-__all__ = ["recentred"]
+__all__ = ["refit_intercepts"]
 
-_DISTANCE = 1e-3
+_DIFFERENCE_STEP = 1e-3
 """The step of the central differences of gradients that approximate a Hessian."""
 
 
@@ -28,26 +28,26 @@ class _Intercepts(Curved):
     def dim(self) -> int:
         return self.task.intercepts
 
-    def whole(self, b: Vec) -> Vec:
+    def join_parameters(self, b: Vec) -> Vec:
         """Return all parameters (d,), with the intercepts ``b`` (k,)."""
         return np.concatenate((self.others, b))
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
-        return self.task.loss(self.whole(w))
+        return self.task.loss(self.join_parameters(w))
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
-        return self.task.grad(self.whole(w))[-len(w) :]
+        return self.task.grad(self.join_parameters(w))[-len(w) :]
 
     def curvature(self, w: Vec) -> Mat:
         # This uses finite differences, because the Hessian of all parameters may be too large for the memory.
         forward_gradients, backward_gradients = (
-            [self.grad(w + step) for step in sign * _DISTANCE * np.eye(len(w))] for sign in (1, -1)
+            [self.grad(w + step) for step in sign * _DIFFERENCE_STEP * np.eye(len(w))] for sign in (1, -1)
         )
-        hessian: Mat = (np.array(forward_gradients) - np.array(backward_gradients)) / (2 * _DISTANCE)
+        hessian: Mat = (np.array(forward_gradients) - np.array(backward_gradients)) / (2 * _DIFFERENCE_STEP)
         return (hessian + hessian.T) / 2
 
 
-def recentred(task: Task, w: Vec) -> Vec:
+def refit_intercepts(task: Task, w: Vec) -> Vec:
     """Return ``w`` (d,) with the intercepts that minimise the loss.
 
     ``w`` itself is returned if the task has no intercepts, or its gradient at ``w`` is not finite.
@@ -56,4 +56,4 @@ def recentred(task: Task, w: Vec) -> Vec:
     if not (k and np.isfinite(task.grad(w)).all()):
         return w
     intercept_task = _Intercepts(task, w[:-k].astype(np.float64))
-    return intercept_task.whole(refit(intercept_task, np.eye(k), w[-k:])).astype(w.dtype)
+    return intercept_task.join_parameters(refit_on_subspace(intercept_task, np.eye(k), w[-k:])).astype(w.dtype)

@@ -6,14 +6,14 @@ from typing import cast
 
 import numpy as np
 
-from dmtl.core._newton import Function, newton
+from dmtl.core._newton import Function, minimise_by_newton
 from dmtl.core.task import Curved
 from dmtl.core.types import Mat, Task, Vec
 
-__all__ = ["refit"]
+__all__ = ["refit_on_subspace"]
 
 
-def refit(task: Task, basis: Mat, start: Vec, ridge: float = 0.0) -> Vec:
+def refit_on_subspace(task: Task, basis: Mat, start: Vec, ridge: float = 0.0) -> Vec:
     """Return the v (r,) that minimises f(B v) + ridge / 2 |v|^2 for the ``basis`` B, in double precision.
 
     Of several minimisers, the result is the one nearest to ``start``.
@@ -33,7 +33,7 @@ def refit(task: Task, basis: Mat, start: Vec, ridge: float = 0.0) -> Vec:
         return np.linalg.lstsq(compute_hessian(v), grad)[0]
 
     start = start.astype(np.float64)
-    return newton(
+    return minimise_by_newton(
         Function(compute_loss, compute_gradient, solve_newton_step, float(np.linalg.norm(compute_hessian(start)))),
         start,
     )

@@ -7,46 +7,52 @@ from typing import TypeVar
 
 import numpy as np
 
-from dmtl.algorithms.common.recentred import recentred
-from dmtl.algorithms.consensus.typical import largest_typical
+from dmtl.algorithms.common.recentred import refit_intercepts
+from dmtl.algorithms.consensus.typical import compute_robust_maximum
 from dmtl.core._component import Component
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.core.strengths import absolute, is_relative
+from dmtl.core.strengths import is_relative, resolve_relative_strengths
 from dmtl.core.types import Mat, Task, Vec
 
-__all__ = ["descent", "in_numbers", "slope", "slopes", "stacked"]
+__all__ = [
+    "compute_null_gradient",
+    "compute_null_gradients",
+    "descend_from_null_model",
+    "resolve_method_strengths",
+    "stack_task_vectors",
+]
 
-_SHORT = 1e-4
+_DIFFERENCE_STEP = 1e-4
 """The length of the step over which a difference of gradients estimates the curvature."""
 
 P = TypeVar("P", bound=Component)
 
 
-def slope(task: Task) -> Vec:
+def compute_null_gradient(task: Task) -> Vec:
     """Return the gradient (d - k,) of the loss at the null model, without the entries of the k intercepts.
 
     In the null model, all parameters are 0 except the intercepts, which minimise the loss.
     """
-    return task.grad(recentred(task, np.zeros(task.dim)))[: task.dim - task.intercepts]
+    return task.grad(refit_intercepts(task, np.zeros(task.dim)))[: task.dim - task.intercepts]
 
 
-def descent(task: Task) -> Vec:
+def descend_from_null_model(task: Task) -> Vec:
     """Return the weights (d - k,) after one gradient step from the null model, which has only intercepts.
 
     The step has the length that minimises a quadratic approximation of the loss.
     """
-    w = recentred(task, np.zeros(task.dim))
+    w = refit_intercepts(task, np.zeros(task.dim))
     g = task.grad(w)
     g[task.dim - task.intercepts :] = 0
     gradient_norm = float(np.linalg.norm(g))
     if not (gradient_norm and np.isfinite(gradient_norm)):
         return g[: task.dim - task.intercepts]
-    step = _SHORT / gradient_norm * g
-    curvature = float((task.grad(w + step) - task.grad(w - step)) @ step) / (2 * _SHORT**2)
+    step = _DIFFERENCE_STEP / gradient_norm * g
+    curvature = float((task.grad(w + step) - task.grad(w - step)) @ step) / (2 * _DIFFERENCE_STEP**2)
     return -g[: task.dim - task.intercepts] / max(curvature, np.finfo(np.float64).eps)
 
 
-def stacked(vectors: Sequence[Vec]) -> Mat:
+def stack_task_vectors(vectors: Sequence[Vec]) -> Mat:
     """Return one vector per task as the columns of a matrix (d - k, n).
 
     Raise a ConfigError if the vectors differ in length or are not finite.
@@ -65,13 +71,15 @@ def stacked(vectors: Sequence[Vec]) -> Mat:
     return np.stack(vectors, axis=1)
 
 
-def slopes(tasks: Iterable[Task]) -> Mat:
+def compute_null_gradients(tasks: Iterable[Task]) -> Mat:
     """Return the gradients of all tasks at their null models, as the columns of a matrix (d - k, n)."""
     with np.errstate(all="ignore"):
-        return stacked([slope(task) for task in tasks])
+        return stack_task_vectors([compute_null_gradient(task) for task in tasks])
 
 
-def in_numbers(method: P, map_over_tasks: Callable[[Callable[[Task], Vec]], Sequence[Vec]], robust: bool = True) -> P:
+def resolve_method_strengths(
+    method: P, map_over_tasks: Callable[[Callable[[Task], Vec]], Sequence[Vec]], robust: bool = True
+) -> P:
     """Return the method with every relative strength replaced by a number.
 
     ``map_over_tasks`` applies a function to the tasks of all ranks. With ``robust``, the vector of an outlying task is
@@ -81,9 +89,9 @@ def in_numbers(method: P, map_over_tasks: Callable[[Callable[[Task], Vec]], Sequ
         return method
 
     def columns(function: Callable[[Task], Vec]) -> Mat:
-        columns = stacked(map_over_tasks(function))
+        columns = stack_task_vectors(map_over_tasks(function))
         lengths = np.hypot.reduce(columns.astype(np.float64), axis=0, initial=0.0)  # no square can overflow
-        max_length = largest_typical(lengths.tolist())
+        max_length = compute_robust_maximum(lengths.tolist())
         return (
             columns * np.where(lengths > max_length, max_length / lengths, 1).astype(columns.dtype)
             if robust
@@ -91,4 +99,6 @@ def in_numbers(method: P, map_over_tasks: Callable[[Callable[[Task], Vec]], Sequ
         )
 
     with np.errstate(all="ignore"):
-        return absolute(method, columns(slope), lambda: columns(descent))
+        return resolve_relative_strengths(
+            method, columns(compute_null_gradient), lambda: columns(descend_from_null_model)
+        )

@@ -7,14 +7,14 @@ from typing import cast
 import numpy as np
 
 from dmtl.core._batched.values import each, number
-from dmtl.core.schedules import Schedule, rate
+from dmtl.core.schedules import Schedule, evaluate_schedule
 from dmtl.core.task import Smooth
 from dmtl.core.types import Mask, Task, Vec
 
-__all__ = ["largest", "local_constant", "step"]
+__all__ = ["choose_step_size", "compute_local_smoothness", "merge_smoothness"]
 
 
-def local_constant(schedule: Schedule | None, task: Task, x0: Vec, unit: float = 1.0) -> float:
+def compute_local_smoothness(schedule: Schedule | None, task: Task, x0: Vec, unit: float = 1.0) -> float:
     """Return the Lipschitz constant of the task's gradient divided by ``unit``, or 0 if a step size is given.
 
     The constant is rounded to the precision of ``x0``, in which messages carry it.
@@ -22,7 +22,7 @@ def local_constant(schedule: Schedule | None, task: Task, x0: Vec, unit: float =
     return float(x0.dtype.type(cast(Smooth, task).smoothness / unit)) if schedule is None else 0.0
 
 
-def largest(constant: float, neighbour_constants: Vec, valid: Mask) -> float:
+def merge_smoothness(constant: float, neighbour_constants: Vec, valid: Mask) -> float:
     """Return the maximum of the Lipschitz ``constant`` and the valid constants (k,) from the neighbours.
 
     After as many rounds as the graph's diameter, this is the maximum over all ranks.
@@ -31,11 +31,11 @@ def largest(constant: float, neighbour_constants: Vec, valid: Mask) -> float:
     return maximum
 
 
-def step(schedule: Schedule | None, round: int, constant: float) -> float:
+def choose_step_size(schedule: Schedule | None, round: int, constant: float) -> float:
     """Return the schedule's step size for a round or, without a schedule, the inverse of the Lipschitz ``constant``.
 
     A constant that is not positive and finite gives the step size 0.
     """
     if schedule is None:
         return 1 / constant if constant > 0 and np.isfinite(constant) else 0.0
-    return rate(schedule, round)
+    return evaluate_schedule(schedule, round)

@@ -7,9 +7,9 @@ from dataclasses import replace
 from typing import Any, ClassVar, Literal, Self, cast, get_args
 
 from dmtl.core._convergence import Convergence
-from dmtl.core._decision import METHOD, Circumstances, Decision, Notice
+from dmtl.core._decision import METHOD_PREFIX, Decision, MethodFacts, Notice
 from dmtl.core._needs import Sharing
-from dmtl.core.errors import unknown
+from dmtl.core.errors import make_unknown_name_error
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Method, S, Task, Vec, View
 
@@ -20,13 +20,13 @@ __all__ = [
     "Formed",
     "Solver",
     "allows_fast_solver",
+    "can_take_proximal_steps",
     "check_solver",
     "is_accelerated",
     "is_asynchronous",
-    "takes_proximal_steps",
 ]
 
-SOLVER = METHOD + "solver"
+SOLVER = METHOD_PREFIX + "solver"
 
 Solver = Literal["auto", "fast", "gradient"]
 """The solver 'fast' uses the task's proximal map or Hessian if it has one, and 'gradient' uses only gradients.
@@ -52,11 +52,11 @@ class Accelerable(Method):
         """Whether the settings ask for the fast solver. A task that cannot support it still gets gradient steps."""
         return self.solver == "fast"
 
-    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+    def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         decisions = super()._decide_settings(run)
         return decisions if self.solver == "gradient" else [*decisions, self._decide_solver(run)]
 
-    def _decide_solver(self, run: Circumstances) -> Decision:
+    def _decide_solver(self, run: MethodFacts) -> Decision:
         """Take the fast solver only if every message is honest, exact and on time.
 
         Momentum multiplies any persistent error in the messages by up to 1 / (1 - beta): the bias of a screen, the pull
@@ -98,13 +98,13 @@ class Formed(Accelerable):
         """Whether the method runs in its replicated form with the fast solver, which is ADMM."""
         return self.solver == "fast" and self.form == "replicated"
 
-    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+    def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         decisions = super()._decide_settings(run)
         if run.has_complete_rounds or (form := self.for_unreliable_links().form) == self.form:
             return decisions
         reason = f"{run.name!r} runs in its asynchronous form, because exact averages need every message."
         notice = Notice.CHECK if self._sharing is Sharing.SIGNED_MODELS else Notice.LOG
-        return [*decisions, Decision(METHOD + "form", form, reason, notice)]
+        return [*decisions, Decision(METHOD_PREFIX + "form", form, reason, notice)]
 
 
 class Accelerated(Algorithm[S]):
@@ -142,7 +142,7 @@ class Accelerated(Algorithm[S]):
 def check_solver(method: str, solver: str) -> None:
     """Raise ConfigError for an unknown solver."""
     if solver not in get_args(Solver):
-        raise unknown(f"solver of '{method}'", solver, get_args(Solver))
+        raise make_unknown_name_error(f"solver of '{method}'", solver, get_args(Solver))
 
 
 def allows_fast_solver(method: Method) -> bool:
@@ -157,7 +157,7 @@ def is_accelerated(method: Method) -> bool:
     return isinstance(method, Accelerable) and method.accelerated
 
 
-def takes_proximal_steps(method: Method, task: Task) -> bool:
+def can_take_proximal_steps(method: Method, task: Task) -> bool:
     """Return whether a method has solver=proximal, and the task has the closed form that this solver needs."""
     is_requested = getattr(method, "solver", "") == "proximal" and method.step_size is None
     return is_requested and isinstance(task, Proximable) and task.direct_prox

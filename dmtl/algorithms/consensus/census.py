@@ -27,14 +27,14 @@ from numpy.typing import NDArray
 
 from dmtl.core.types import Inbox, Mask, Mat
 
-__all__ = ["Census", "Report", "capacity", "reports"]
+__all__ = ["Census", "Report", "compute_link_capacity", "decode_reports"]
 
 Numbers = NDArray[np.int64]
 
 _MARK = {4: 0x7FC0CE25, 8: 0x7FF8CE25CE25CE25}
 """The bit patterns of the quiet NaNs that mark a census message, by the item size of the message."""
 _WORD = np.dtype(np.uint32)
-_MOST = 256
+_MAX_LINKS = 256
 """The maximum number of links in one message."""
 
 
@@ -58,47 +58,50 @@ class Census(NamedTuple):
     """The silent links that this rank has not yet passed on."""
 
     @classmethod
-    def begun(cls, changed: int, joined: int, silent: Sequence[int] | Numbers = ()) -> Census:
+    def begin(cls, changed: int, joined: int, silent: Sequence[int] | Numbers = ()) -> Census:
         """Return the census of a rank that knows its own ``silent`` links only."""
         silent_links = np.array(silent, np.int64)
         return cls(changed, joined, silent_links, silent_links)
 
-    def message(self, shape: tuple[int, int], dtype: np.dtype[Any]) -> Mat:
+    def encode_message(self, shape: tuple[int, int], dtype: np.dtype[Any]) -> Mat:
         """Return the message (f, d) with the round of the change and as many unsent links as fit."""
-        message, links = np.zeros(shape, dtype), self.unsent[: capacity(shape, dtype)]
+        message, links = np.zeros(shape, dtype), self.unsent[: compute_link_capacity(shape, dtype)]
         flat_message = message.reshape(-1)
         flat_message.view(_WORD)[: 1 + len(links)] = self.changed, *(links + 1)
         flat_message.view(f"u{dtype.itemsize}")[-1] = _MARK[dtype.itemsize]
         return message
 
-    def sent(self, max_links: int) -> Census:
+    def mark_as_sent(self, max_links: int) -> Census:
         """Return the census after sending a message with at most ``max_links`` links."""
         return self._replace(unsent=self.unsent[max_links:])
 
-    def updated(self, neighbour_reports: Sequence[Report]) -> Census:
+    def merge_reports(self, neighbour_reports: Sequence[Report]) -> Census:
         """Return the census with the links that neighbours report for the same change."""
         reported_links = [report.silent for report in neighbour_reports if report.changed == self.changed]
         new_links = np.setdiff1d(np.concatenate((self.silent, *reported_links)), self.silent)
         return self._replace(silent=np.union1d(self.silent, new_links), unsent=np.union1d(self.unsent, new_links))
 
-    def end(self, diameter: int, max_links: int) -> int:
+    def compute_end_round(self, diameter: int, max_links: int) -> int:
         """Return the round after which all ranks know the same links, or a later one if this rank joined late."""
         return max(self.changed + diameter, self.joined) + 2 * diameter + -(-len(self.silent) // max_links)
 
 
-def capacity(shape: tuple[int, int], dtype: np.dtype[Any]) -> int:
+def compute_link_capacity(shape: tuple[int, int], dtype: np.dtype[Any]) -> int:
     """Return the number of links that fit into a message. Below 1, the message is too short for a census."""
-    return min((shape[0] * shape[1] - 1) * dtype.itemsize // _WORD.itemsize - 1, _MOST)
+    return min((shape[0] * shape[1] - 1) * dtype.itemsize // _WORD.itemsize - 1, _MAX_LINKS)
 
 
-def reports(inbox: Inbox, round: int, link_count: int) -> tuple[Mask, list[Report]]:
+def decode_reports(inbox: Inbox, round: int, link_count: int) -> tuple[Mask, list[Report]]:
     """Return a mask (k,) of the messages that belong to a census, and their reports.
 
     A report of a change after this ``round`` is dropped, and so is any index that is not below the number of
     ``link_count``.
     """
     flat_messages = inbox.flat[1:]
-    item_size, max_links = flat_messages.itemsize, capacity((1, flat_messages.shape[1]), flat_messages.dtype)
+    item_size, max_links = (
+        flat_messages.itemsize,
+        compute_link_capacity((1, flat_messages.shape[1]), flat_messages.dtype),
+    )
     is_census: Mask = (flat_messages[:, -1].copy().view(f"u{item_size}") == _MARK[item_size]) & (inbox.age >= 0)
     words = [
         flat_messages[row, : 1 + max_links].copy().view(_WORD)[: 1 + max_links].astype(np.int64)

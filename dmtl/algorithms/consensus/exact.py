@@ -8,7 +8,7 @@ import numpy as np
 
 from dmtl.core.types import Mask, Mat, Vec
 
-__all__ = ["Averaging", "laplacian_row"]
+__all__ = ["Averaging", "apply_laplacian"]
 
 
 class Averaging(NamedTuple):
@@ -18,8 +18,8 @@ class Averaging(NamedTuple):
     of the Laplacian. After all of them the product of the factors I - L / lambda_i is 11'/n, so x is the average, up to
     rounding: 1e-14 on a ring of 100 in Leja order. A ring of n ranks takes n // 2 rounds, a complete graph 1, a star 2,
     and a hypercube log2 n. Where rounding would spoil the product, or far fewer other roots suffice,
-    ``averaging_roots`` replaces the lambda_i. Every round keeps the sum over all ranks. On a complete graph, the
-    remaining ranks get their exact average if one rank is silent. Elsewhere a missing message counts as the local
+    ``compute_averaging_roots`` replaces the lambda_i. Every round keeps the sum over all ranks. On a complete graph,
+    the remaining ranks get their exact average if one rank is silent. Elsewhere a missing message counts as the local
     vector: the average is then inexact, and if it is missing at only one end of a link, the sum changes too.
 
     Kibangou, "Finite-time average consensus based protocol for distributed estimation over AWGN channels", CDC 2011;
@@ -32,19 +32,19 @@ class Averaging(NamedTuple):
     done: int = 0
     """The number of completed rounds."""
 
-    def updated(self, messages: Mat, valid: Mask, roots: tuple[float, ...]) -> Averaging:
+    def advance(self, messages: Mat, valid: Mask, roots: tuple[float, ...]) -> Averaging:
         """Return the state after a round with the neighbours' vectors (k, q)."""
         root = roots[self.done]
         if len(roots) == 1 and not valid.all():  # Without some of its ranks, a complete graph is still complete.
             root = 1.0 + int(valid.sum())
-        return Averaging(self.x - laplacian_row(self.x, messages, valid) / root, self.done + 1)
+        return Averaging(self.x - apply_laplacian(self.x, messages, valid) / root, self.done + 1)
 
-    def complete(self, roots: tuple[float, ...]) -> bool:
+    def is_complete(self, roots: tuple[float, ...]) -> bool:
         """Return whether ``x`` is the average. For a single rank, that is true from the start."""
         return self.done >= len(roots)
 
 
-def laplacian_row(x: Vec, messages: Mat, valid: Mask) -> Vec:
+def apply_laplacian(x: Vec, messages: Mat, valid: Mask) -> Vec:
     """Return sum_j (x - x_j) over the valid ``messages`` (k, q), which is this rank's row of the Laplacian product.
 
     All edges have the weight 1.

@@ -25,12 +25,12 @@ class Largest(NamedTuple):
     done: int = 0
     """The number of completed rounds."""
 
-    def updated(self, messages: Mat, valid: Mask) -> Largest:
+    def advance(self, messages: Mat, valid: Mask) -> Largest:
         """Return the state after a round with the neighbours' numbers (k, q)."""
         neighbour_maxima = np.where(valid[:, None], messages, -np.inf).max(axis=0, initial=-np.inf)
         return Largest(np.maximum(self.x, neighbour_maxima), self.done + 1)
 
-    def complete(self, diameter: int) -> bool:
+    def is_complete(self, diameter: int) -> bool:
         """Return whether ``x`` is the maximum. For a single rank, that is true from the start."""
         return self.done >= diameter
 
@@ -62,7 +62,7 @@ class Least(NamedTuple):
         """The rank with the smallest value."""
         return int(self.x[1])
 
-    def updated(self, messages: Mat, valid: Mask) -> Least:
+    def advance(self, messages: Mat, valid: Mask) -> Least:
         """Return the state after a round with the neighbours' vectors (k, 2 + q)."""
         smallest_row = self.x
         for row in messages[valid]:
@@ -70,6 +70,6 @@ class Least(NamedTuple):
                 smallest_row = row
         return Least(smallest_row.copy(), self.done + 1)
 
-    def complete(self, diameter: int) -> bool:
+    def is_complete(self, diameter: int) -> bool:
         """Return whether ``x`` holds the minimum over all ranks. For a single rank, that is true from the start."""
         return self.done >= diameter

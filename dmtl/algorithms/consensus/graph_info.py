@@ -11,17 +11,17 @@ from typing import Any, ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms.consensus.roots import averaging_roots, stabilise_roots
+from dmtl.algorithms.consensus.roots import compute_averaging_roots, stabilise_roots
 from dmtl.core._needs import Sharing
 from dmtl.core.types import Algorithm, Method, Task, Vec
 from dmtl.network.spectrum import Laplacian
 from dmtl.network.survivors import Survivors
 from dmtl.network.topology import Topology
-from dmtl.network.weights import Graph, couplings_of, eccentricity, metropolis
+from dmtl.network.weights import Graph, compute_eccentricity, get_couplings, metropolis
 
-__all__ = ["CentralMethod", "GraphInfo", "GraphMethod", "graph_info"]
+__all__ = ["CentralMethod", "GraphInfo", "GraphMethod", "make_graph_info"]
 
-_LARGE = 300
+_MAX_EXACT_RANKS = 300
 """Above this number of ranks, bounds replace the exact diameter and the smallest eigenvalue."""
 
 
@@ -51,12 +51,16 @@ class GraphInfo:
     def diameter(self) -> int:
         """The number of rounds in which a message reaches every rank. On a large graph it may be up to twice that."""
         links = self.topology.mixing.links
-        return eccentricity(links, range(self.ranks)) if self.ranks <= _LARGE else 2 * eccentricity(links, [0])
+        return (
+            compute_eccentricity(links, range(self.ranks))
+            if self.ranks <= _MAX_EXACT_RANKS
+            else 2 * compute_eccentricity(links, [0])
+        )
 
     @cached_property
     def roots(self) -> tuple[float, ...]:
-        """The step parameter of each round of an exact average; see ``averaging_roots``."""
-        roots = averaging_roots(self.laplacian(np.ones(len(self.edges))), self.dtype)
+        """The step parameter of each round of an exact average; see ``compute_averaging_roots``."""
+        roots = compute_averaging_roots(self.laplacian(np.ones(len(self.edges))), self.dtype)
         return stabilise_roots(roots) if self.is_attacked else roots
 
     def laplacian(self, weights: Vec) -> Laplacian:
@@ -71,7 +75,7 @@ class GraphInfo:
     @cached_property
     def couplings(self) -> Vec:
         """The graph's own edge weights (m,), which are 1 if it has none."""
-        return np.array(couplings_of(self.topology.given, self.edges.tolist()), np.float64)
+        return np.array(get_couplings(self.topology.given, self.edges.tolist()), np.float64)
 
     @cached_property
     def mixing(self) -> Vec:
@@ -84,7 +88,7 @@ class GraphInfo:
     def lowest(self) -> float:
         """The smallest eigenvalue of the symmetric mixing matrix. On a large graph it may be up to 0.02 too low."""
         # The result is rounded, because eigenvalues differ in their last bits between machines.
-        if self.ranks <= _LARGE:
+        if self.ranks <= _MAX_EXACT_RANKS:
             return round(float(np.linalg.eigvalsh(self.topology.matrix)[0]), 9)
         from scipy.sparse import csr_array, diags_array
         from scipy.sparse.linalg import eigsh
@@ -130,7 +134,7 @@ class CentralMethod(Method):
         return "sees the data of all ranks: malicious messages change nothing, and false data affect every model."
 
 
-def graph_info(graph: Graph, mixing: NDArray[np.float64] | None = None, changes: bool = False) -> GraphInfo:
+def make_graph_info(graph: Graph, mixing: NDArray[np.float64] | None = None, changes: bool = False) -> GraphInfo:
     """Return the ``GraphInfo`` of a connected, undirected graph with the nodes 0 to n - 1.
 
     ``mixing`` (n, n) are its mixing weights, by default 'metropolis'.

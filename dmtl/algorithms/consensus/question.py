@@ -12,7 +12,7 @@ from dmtl.algorithms.consensus.extrema import Largest
 from dmtl.core._batched.values import number
 from dmtl.core.types import Inbox
 
-__all__ = ["VOTE", "Question", "Reach", "vote"]
+__all__ = ["VOTE", "Question", "Reach", "compute_vote"]
 
 VOTE = 0.25
 """The largest magnitude of a vote, so that a loss that changes by more than about a quarter has no more influence.
@@ -20,14 +20,14 @@ VOTE = 0.25
 The number is exact in any precision.
 """
 
-_FEW = 1e-6
+_MIN_SHARE = 1e-6
 """The lower bound on the share of ranks that have a number, which prevents a division by 0."""
-_MOST = 1e10
+_MAX_VALUE = 1e10
 """This replaces larger numbers, because a message with an infinite number is invalid."""
 _HUGE = 1e300
 
 
-def vote(loss: float, reference_loss: float, max_magnitude: float = VOTE) -> float:
+def compute_vote(loss: float, reference_loss: float, max_magnitude: float = VOTE) -> float:
     """Return log(``loss`` / ``reference_loss``), clipped to the magnitude ``max_magnitude``.
 
     NaN counts as the largest loss.
@@ -61,28 +61,32 @@ class Question(NamedTuple):
     """(1,) The running maximum, which becomes the answer."""
 
     @classmethod
-    def begun(cls, value: float, has_value: bool, dtype: DTypeLike) -> Question:
+    def begin(cls, value: float, has_value: bool, dtype: DTypeLike) -> Question:
         """Return the initial state with this rank's ``value``. ``has_value`` says whether the rank has a value."""
-        local_value = np.array([min(value, _MOST)], dtype)
+        local_value = np.array([min(value, _MAX_VALUE)], dtype)
         return cls(Averaging(local_value), Averaging(np.array([float(has_value)], dtype)), Largest(local_value))
 
-    def number(self, reach: Reach) -> float:
+    def get_number_to_send(self, reach: Reach) -> float:
         """Return the number that this rank sends in the current round."""
         averages = (self.sum, self.known)
-        return number(next((average.x for average in averages if not average.complete(reach.roots)), self.most.x)[0])
+        return number(next((average.x for average in averages if not average.is_complete(reach.roots)), self.most.x)[0])
 
-    def updated(self, inbox: Inbox, reach: Reach) -> Question:
+    def advance(self, inbox: Inbox, reach: Reach) -> Question:
         """Return the state after a round with the messages in ``inbox``."""
         numbers, valid, roots = inbox.messages[:, 0, :1], inbox.valid, reach.roots
-        if not self.sum.complete(roots):
-            return self._replace(sum=self.sum.updated(numbers, valid, roots))
-        if self.known.complete(roots):
-            return self._replace(most=self.most.updated(numbers, valid))
-        share_averaging = self.known.updated(numbers, valid, roots)
-        mean = self.sum.x / np.maximum(share_averaging.x, _FEW) if share_averaging.complete(roots) else self.most.x
-        return self._replace(known=share_averaging, most=Largest(np.minimum(mean, _MOST).astype(mean.dtype)))
+        if not self.sum.is_complete(roots):
+            return self._replace(sum=self.sum.advance(numbers, valid, roots))
+        if self.known.is_complete(roots):
+            return self._replace(most=self.most.advance(numbers, valid))
+        share_averaging = self.known.advance(numbers, valid, roots)
+        mean = (
+            self.sum.x / np.maximum(share_averaging.x, _MIN_SHARE)
+            if share_averaging.is_complete(roots)
+            else self.most.x
+        )
+        return self._replace(known=share_averaging, most=Largest(np.minimum(mean, _MAX_VALUE).astype(mean.dtype)))
 
-    def answer(self, reach: Reach) -> float | None:
+    def get_answer(self, reach: Reach) -> float | None:
         """Return the result of the reduction, or None if it needs more rounds."""
-        is_averaged = self.sum.complete(reach.roots) and self.known.complete(reach.roots)
-        return number(self.most.x[0]) if is_averaged and self.most.complete(reach.diameter) else None
+        is_averaged = self.sum.is_complete(reach.roots) and self.known.is_complete(reach.roots)
+        return number(self.most.x[0]) if is_averaged and self.most.is_complete(reach.diameter) else None

@@ -25,34 +25,34 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Vec
 from dmtl.network.spectrum import Laplacian
 
-__all__ = ["averaging_roots", "stabilise_roots"]
+__all__ = ["compute_averaging_roots", "stabilise_roots"]
 
-_SAME = 1e-9
+_EQUALITY_TOLERANCE = 1e-9
 """Eigenvalues count as equal if they differ by less than this share of the largest."""
-_DIGITS = 9
+_ORDERING_DECIMALS = 9
 """The number of decimals that decide the order of the roots."""
-_LOST = 0.4
+_MAX_LOST_DIGIT_SHARE = 0.4
 """The share of its digits that an average may lose if the roots are the eigenvalues."""
-_ZERO = 1e-12
+_ZERO_TOLERANCE = 1e-12
 """An eigenvalue below this share of the largest counts as 0."""
-_MOST = 100_000
+_MAX_ROUNDS = 100_000
 """The maximum number of rounds of an average with Chebyshev roots."""
-_CHECKED = 2000
+_MAX_CHECKED_ROOTS = 2000
 """The maximum number of roots whose stability is checked, which takes a time quadratic in their number."""
 _ORDERED = 2**14
 """The maximum number of Chebyshev roots that are put into Leja order, which is more exact but takes seconds here."""
 
 
-def averaging_roots(laplacian: Laplacian, dtype: str) -> tuple[float, ...]:
+def compute_averaging_roots(laplacian: Laplacian, dtype: str) -> tuple[float, ...]:
     """Return the roots r, one for each round x <- x - L x / r of an exact average in the precision ``dtype``.
 
     Raises CompatibilityError if the graph is not connected, or so weakly that an average would take too many rounds.
     """
     if laplacian.size < 2:
         return ()
-    eigenvalues = None if laplacian.values is None else _distinct(laplacian.values)
+    eigenvalues = None if laplacian.values is None else _merge_close_values(laplacian.values)
     (low, high), eps = laplacian.bounds if eigenvalues is None else eigenvalues[[0, -1]], float(np.finfo(dtype).eps)
-    if low <= _ZERO * high:
+    if low <= _ZERO_TOLERANCE * high:
         raise CompatibilityError(
             "the graph is not connected, and the method or its stop needs an average of all ranks. "
             "Connect the parts, or run each of them alone."
@@ -62,14 +62,18 @@ def averaging_roots(laplacian: Laplacian, dtype: str) -> tuple[float, ...]:
     centre, half_width = (high + low) / 2, (high - low) / 2
     count = ceil(acosh(1 / eps) / acosh(centre / half_width))
     # Where both take about as many rounds, the eigenvalues are preferred, as in the published protocol.
-    if eigenvalues is not None and len(eigenvalues) <= 2 * count and _log_slope(eigenvalues) <= -_LOST * log(eps):
-        return _leja(eigenvalues)
-    if count > _MOST:
+    if (
+        eigenvalues is not None
+        and len(eigenvalues) <= 2 * count
+        and _compute_log_sensitivity(eigenvalues) <= -_MAX_LOST_DIGIT_SHARE * log(eps)
+    ):
+        return _sort_in_leja_order(eigenvalues)
+    if count > _MAX_ROUNDS:
         raise CompatibilityError(
-            f"an average of all ranks would take {count:,} rounds on this graph; {_MOST:,} are allowed. "
+            f"an average of all ranks would take {count:,} rounds on this graph; {_MAX_ROUNDS:,} are allowed. "
             f"Add links between its distant parts, or raise its smallest edge weights."
         )
-    return _chebyshev(centre, half_width, count)
+    return _compute_chebyshev_roots(centre, half_width, count)
 
 
 def stabilise_roots(roots: tuple[float, ...]) -> tuple[float, ...]:
@@ -81,35 +85,39 @@ def stabilise_roots(roots: tuple[float, ...]) -> tuple[float, ...]:
     """
     sorted_roots = np.sort(roots)
     test_points = np.linspace(sorted_roots[:-1], sorted_roots[1:], 16)[1:-1].ravel()
-    if len(roots) > _CHECKED or all(np.log(np.abs(1 - value / sorted_roots)).sum() < _SAME for value in test_points):
+    if len(roots) > _MAX_CHECKED_ROOTS or all(
+        np.log(np.abs(1 - value / sorted_roots)).sum() < _EQUALITY_TOLERANCE for value in test_points
+    ):
         return roots
-    return _chebyshev((sorted_roots[-1] + sorted_roots[0]) / 2, (sorted_roots[-1] - sorted_roots[0]) / 2, len(roots))
+    return _compute_chebyshev_roots(
+        (sorted_roots[-1] + sorted_roots[0]) / 2, (sorted_roots[-1] - sorted_roots[0]) / 2, len(roots)
+    )
 
 
-def _chebyshev(centre: float, half_width: float, count: int) -> tuple[float, ...]:
+def _compute_chebyshev_roots(centre: float, half_width: float, count: int) -> tuple[float, ...]:
     """Return at least ``count`` roots of a Chebyshev polynomial on ``centre`` +- ``half_width``, in a stable order.
 
     Leja's order takes a time quadratic in their number. A large set of roots is therefore derived from one of half the
     size, by T_2m = T_m(T_2): Lebedev and Finogenov, USSR Computational Mathematics and Mathematical Physics 11, 1971.
     """
     if count <= _ORDERED:
-        return _leja(centre + half_width * np.cos(np.pi * (np.arange(count) + 0.5) / count))
-    distances = half_width * np.sqrt(1 - np.array(_chebyshev(0.5, 0.5, ceil(count / 2))))
+        return _sort_in_leja_order(centre + half_width * np.cos(np.pi * (np.arange(count) + 0.5) / count))
+    distances = half_width * np.sqrt(1 - np.array(_compute_chebyshev_roots(0.5, 0.5, ceil(count / 2))))
     return tuple(np.column_stack((centre + distances, centre - distances)).ravel().tolist())
 
 
-def _distinct(values: Vec) -> Vec:
+def _merge_close_values(values: Vec) -> Vec:
     """Return the mean of each group of the ascending ``values`` (m,) that differ only by rounding."""
-    cuts = np.flatnonzero(np.diff(values) > _SAME * values[-1]) + 1
+    cuts = np.flatnonzero(np.diff(values) > _EQUALITY_TOLERANCE * values[-1]) + 1
     return np.array([group.mean() for group in np.split(values, cuts)])
 
 
-def _log_slope(roots: Vec) -> float:
+def _compute_log_sensitivity(roots: Vec) -> float:
     """Return the log of the largest |r p'(r)|, the factor by which a root's relative error enters the average."""
     return max(float(np.log(np.abs(1 - root / roots[roots != root])).sum()) for root in roots)
 
 
-def _leja(values: Vec) -> tuple[float, ...]:
+def _sort_in_leja_order(values: Vec) -> tuple[float, ...]:
     """Return the values in Leja order: each has the largest product of distances to all before it.
 
     The order keeps rounding errors small. Reichel, "Newton interpolation at Leja points", BIT 30, 1990.
@@ -118,7 +126,7 @@ def _leja(values: Vec) -> tuple[float, ...]:
     log_distances = np.zeros(len(candidates))
     """The logarithm of the product of each candidate's distances to all values in ``sequence``."""
     while len(candidates):
-        index = int(np.argmax(np.round(log_distances if sequence else candidates, _DIGITS)))
+        index = int(np.argmax(np.round(log_distances if sequence else candidates, _ORDERING_DECIMALS)))
         sequence.append(float(candidates[index]))
         candidates, log_distances = np.delete(candidates, index), np.delete(log_distances, index)
         log_distances += np.log(np.abs(candidates - sequence[-1]))

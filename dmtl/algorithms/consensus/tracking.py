@@ -34,7 +34,7 @@ class Tracking(NamedTuple):
         """Return the state before the first round."""
         return cls(q, q)
 
-    def updated(self, messages: Mat, valid: Mask, weights: Vec, q: Vec) -> Tracking:
+    def advance(self, messages: Mat, valid: Mask, weights: Vec, q: Vec) -> Tracking:
         """Return the state after a round with the neighbours' estimates (k, q), their weights (k,), and the new q."""
         differences = np.where(valid[:, None], messages - self.s, self.s.dtype.type(0))
         return Tracking(self.s + weights @ differences + (q - self.q), q)

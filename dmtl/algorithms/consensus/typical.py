@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from math import inf, isnan
 
-__all__ = ["SPREAD", "largest_typical"]
+__all__ = ["SPREAD", "compute_robust_maximum"]
 
 SPREAD = 4.0
 """A number above this multiple of the median is an outlier. For squares, that means twice the usual size."""
 
 
-def largest_typical(numbers: Iterable[float]) -> float:
+def compute_robust_maximum(numbers: Iterable[float]) -> float:
     """Return the largest of the ranks' ``numbers`` that is at most ``SPREAD`` times their lower median.
 
     Numbers that are not above 0 are ignored, and the result is 0 if none remains. NaN counts as infinite. If fewer than

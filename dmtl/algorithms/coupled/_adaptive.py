@@ -18,8 +18,8 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms._alone import LocalFits, fit_alone, fit_once
-from dmtl.algorithms.coupled._couplings import use_couplings
+from dmtl.algorithms._alone import LocalFits, fit_alone, fit_alone_with_cache
+from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.algorithms.coupled._posteriors import (
     FIRST_VOTE,
     OwnPosterior,
@@ -36,7 +36,7 @@ __all__ = ["AdaptiveGossip", "State"]
 
 _TIME_SCALE = 20
 """The number of rounds after which the centre's steps are halved. Models from about then get the most weight."""
-_ODDS = 8.0
+_COOPERATION_ODDS = 8.0
 """The prior odds of the models of all rounds together, against learning alone."""
 _SHARING_TASKS = 10
 """The assumed number of tasks that share the centre's zero-mean normal prior. Each rank applies one share."""
@@ -97,7 +97,7 @@ class AdaptiveGossip(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Screen the proposals, and update the rank with the resulting centre."""
-        use_couplings(mix, inbox, view)
+        apply_edge_weights(mix, inbox, view)
         return each(self._update, state, mix(0), inbox.messages, inbox.valid, task)
 
     @np.errstate(all="ignore")  # A false centre may overflow, and then has no evidence.
@@ -123,21 +123,21 @@ class AdaptiveGossip(Algorithm[State]):
         step = (mode - centre - _compute_shrinkage(centre, mode, task.intercepts)) / (1 + state.updates / _TIME_SCALE)
 
         updates = state.updates + 1
-        log_weight = log_evidence + log(_ODDS * 2 * _TIME_SCALE * updates / (updates + _TIME_SCALE) ** 3)
+        log_weight = log_evidence + log(_COOPERATION_ODDS * 2 * _TIME_SCALE * updates / (updates + _TIME_SCALE) ** 3)
         log_total = float(np.logaddexp(state.log_weight, log_weight))
         average = state.x + exp(log_weight - log_total) * (model - state.x)
         vectors = (average, centre + step, _fill_ballot(own_vote, state.x), echo + step, mode, scales)
         return State._make((*(vector.astype(state.x.dtype, copy=False) for vector in vectors), log_total, updates))
 
     def _prepare(self, tasks: Sequence[Task]) -> None:
-        fit_once([task for task in tasks if not task.held_out_rows], self.local_fits)
+        fit_alone_with_cache([task for task in tasks if not task.held_out_rows], self.local_fits)
 
     def _get_posterior(self, task: Task, scales: Vec) -> OwnPosterior:
         """Return the task's posterior for these ``scales`` (p,), which is created and cached on first use."""
         key = id(task), scales.tobytes()
         if key not in self.posteriors:
             # A screen may judge on held-out rows, and the shared fits have learnt from them.
-            (local,) = fit_alone([task]) if task.held_out_rows else fit_once([task], self.local_fits)
+            (local,) = fit_alone([task]) if task.held_out_rows else fit_alone_with_cache([task], self.local_fits)
             self.posteriors[key] = make_posterior(cast(Likelihood, task), local, scales.astype(np.float64))
         return self.posteriors[key]
 

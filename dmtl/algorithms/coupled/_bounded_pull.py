@@ -13,20 +13,20 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["BoundedPull", "State", "choose_share", "drop_harmful"]
+__all__ = ["BoundedPull", "State", "choose_pull_share", "drop_harmful_neighbours"]
 
 RADIUS = 2.0
 """The trust radius in lengths of the rank's own path. Two ranks that move in opposite directions are this far apart."""
-BEYOND = 2.0
+CUTOFF_RADII = 2.0
 """The distance, as a multiple of the radius, from which on a message is ignored."""
-ERRORS = 2.0
+STANDARD_ERRORS = 2.0
 """The number of standard errors by which a loss must rise to count as clearly higher."""
-CLEAR = 0.05
-"""The relative rise of a loss that counts as clear if there are fewer than ``_ROWS`` held-out rows."""
-_ROWS = 8
+CLEAR_RISE = 0.05
+"""The relative rise of a loss that counts as clear if there are fewer than ``_MIN_ROWS`` held-out rows."""
+_MIN_ROWS = 8
 HALVINGS = 3
 """The most halvings of the strength in a round. Ranks that stop pulling drift apart, and then every pull does harm."""
-_WORST = 1e100
+_MAX_LOSS = 1e100
 
 
 class State(NamedTuple):
@@ -102,26 +102,28 @@ class BoundedPull(Algorithm[State]):
 
     def acceptance(self, state: State, messages: Block) -> Vec:
         """Return this rank's trust (k,) in each of the ``messages`` (k, 1, d), judged only by the radius."""
-        return _trust(_distances(messages[:, 0], state.psi), RADIUS * float(np.linalg.norm(_path(state))))
+        return _convert_distances_to_trust(
+            _compute_distances(messages[:, 0], state.psi), RADIUS * float(np.linalg.norm(_compute_path(state)))
+        )
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Move towards the neighbours, then train for the next round."""
         psi = state.psi
-        path = _path(state)
+        path = _compute_path(state)
         models = inbox.messages[:, 0]
         trust: Vec = (mix.trust() * inbox.valid * (view.weights[1:] > 0)).astype(np.float64)
-        trust *= _trust_by_distance(psi, path, models, trust > 0)
+        trust *= _compute_neighbour_trust(psi, path, models, trust > 0)
         can_validate = bool(task.held_out_rows and trust.any())
-        trust = drop_harmful(psi, models, trust, task) if can_validate else trust
+        trust = drop_harmful_neighbours(psi, models, trust, task) if can_validate else trust
         pull = np.zeros_like(psi)
         for neighbour in np.flatnonzero(trust):
             pull += float(view.weights[1 + neighbour] * trust[neighbour]) * (models[neighbour] - psi)
-        share = choose_share(psi, pull, self.strength, task) if can_validate and self.adapts else self.strength
+        share = choose_pull_share(psi, pull, self.strength, task) if can_validate and self.adapts else self.strength
         x = psi + share * pull
         trained_model = self._train(x, task, view, 1) if self.steps else psi
         return State(x, trained_model, path, trust, share * float(view.weights[1:] @ trust))
 
-    def _finds_copies(self) -> bool:
+    def _can_find_copies(self) -> bool:
         return False
 
     def _has_checks(self) -> bool:
@@ -129,47 +131,49 @@ class BoundedPull(Algorithm[State]):
 
     def _train(self, x: Vec, task: Task, view: View, round_offset: int) -> Vec:
         """Return the model (d,) after ``steps`` local gradient steps from ``x``."""
-        return Training(self.step_size, epochs=1, steps=self.steps).after(x, task, view, round_offset)
+        return Training(self.step_size, epochs=1, steps=self.steps).train_model(x, task, view, round_offset)
 
 
-def _path(state: State) -> Vec:
+def _compute_path(state: State) -> Vec:
     """Return the sum e (d,) of the rank's updates that the pull has not undone, or the trained model if e is zero."""
     path = (1 - state.undone) * state.path + (state.psi - state.x)
     return path if path.any() else state.psi
 
 
-def _distances(models: Mat, psi: Vec) -> Vec:
+def _compute_distances(models: Mat, psi: Vec) -> Vec:
     """Return the Euclidean distances (k,) of the ``models`` (k, d) from the trained model ``psi`` (d,)."""
     with np.errstate(over="ignore"):  # A malicious message may be huge.
         return np.array([np.linalg.norm(model - psi) for model in models], np.float64)
 
 
-def _trust_by_distance(psi: Vec, path: Vec, models: Mat, is_present: Mask) -> Vec:
+def _compute_neighbour_trust(psi: Vec, path: Vec, models: Mat, is_present: Mask) -> Vec:
     """Return the trust (k,) in the neighbours' ``models`` (k, d), which is zero unless ``is_present``.
 
     The radius is ``RADIUS`` times the length of the ``path``, but at most the median distance of the present models.
     """
-    distances = np.where(is_present, _distances(models, psi), np.inf)
+    distances = np.where(is_present, _compute_distances(models, psi), np.inf)
     sorted_distances = np.sort(distances[is_present])
     radius = min(
         RADIUS * float(np.linalg.norm(path)),
         sorted_distances[(len(sorted_distances) - 1) // 2] if len(sorted_distances) else 0.0,
     )
-    return _trust(distances, radius)
+    return _convert_distances_to_trust(distances, radius)
 
 
-def _trust(distances: Vec, radius: float) -> Vec:
-    """Return the share (k,) of each difference that is used: 1 within the radius, and 0 from ``BEYOND`` radii on."""
+def _convert_distances_to_trust(distances: Vec, radius: float) -> Vec:
+    """Return the share (k,) used of each difference: 1 within the radius, and 0 from ``CUTOFF_RADII`` radii on."""
     if not radius > 0:
         return np.zeros(len(distances))
-    ratios = np.clip(np.nan_to_num(distances / radius, nan=np.inf), 1.0, BEYOND)
-    trust: Vec = np.clip(2 * (BEYOND - ratios) / (BEYOND - 1), 0.0, 1.0) / ratios
+    ratios = np.clip(np.nan_to_num(distances / radius, nan=np.inf), 1.0, CUTOFF_RADII)
+    trust: Vec = np.clip(2 * (CUTOFF_RADII - ratios) / (CUTOFF_RADII - 1), 0.0, 1.0) / ratios
     return trust
 
 
-def _losses(model: Vec, task: Task) -> Vec:
+def _compute_held_out_losses(model: Vec, task: Task) -> Vec:
     """Return the losses (rows,) of a model on the held-out rows, capped so that all are finite."""
-    losses: Vec = np.nan_to_num(task.held_out_losses(model[None])[0], nan=_WORST, posinf=_WORST).clip(max=_WORST)
+    losses: Vec = np.nan_to_num(task.held_out_losses(model[None])[0], nan=_MAX_LOSS, posinf=_MAX_LOSS).clip(
+        max=_MAX_LOSS
+    )
     return losses
 
 
@@ -177,21 +181,24 @@ def _is_worse(losses: Vec, reference_losses: Vec) -> bool:
     """Return whether the ``losses`` (rows,) are clearly higher on average than the ``reference_losses``."""
     rise = losses - reference_losses
     margin = (
-        ERRORS * rise.std(ddof=1) / np.sqrt(len(rise)) if len(rise) >= _ROWS else CLEAR * abs(reference_losses.mean())
+        STANDARD_ERRORS * rise.std(ddof=1) / np.sqrt(len(rise))
+        if len(rise) >= _MIN_ROWS
+        else CLEAR_RISE * abs(reference_losses.mean())
     )
     return bool(rise.mean() > min(margin, abs(reference_losses.mean())))
 
 
-def drop_harmful(psi: Vec, models: Mat, trust: Vec, task: Task) -> Vec:
+def drop_harmful_neighbours(psi: Vec, models: Mat, trust: Vec, task: Task) -> Vec:
     """Return the ``trust`` (k,), with zeros for the neighbours whose ``models`` (k, d) harm the held-out loss.
 
     A neighbour is harmful if the loss after half of the trusted move towards it is clearly higher than the loss at
     ``psi``, and also than the loss after such a move towards the median neighbour.
     """
-    own_losses = _losses(psi, task)
+    own_losses = _compute_held_out_losses(psi, task)
     trusted_indices = np.flatnonzero(trust)
     halfway_losses = [
-        _losses(psi + float(trust[neighbour] / 2) * (models[neighbour] - psi), task) for neighbour in trusted_indices
+        _compute_held_out_losses(psi + float(trust[neighbour] / 2) * (models[neighbour] - psi), task)
+        for neighbour in trusted_indices
     ]
     median_losses = sorted(halfway_losses, key=np.mean)[(len(halfway_losses) - 1) // 2]
     new_trust = trust.copy()
@@ -201,11 +208,11 @@ def drop_harmful(psi: Vec, models: Mat, trust: Vec, task: Task) -> Vec:
     return new_trust
 
 
-def choose_share(psi: Vec, pull: Vec, share: float, task: Task) -> float:
+def choose_pull_share(psi: Vec, pull: Vec, share: float, task: Task) -> float:
     """Return the ``share`` of the ``pull``, halved while that clearly lowers the held-out loss, up to three times."""
-    losses = _losses(psi + share * pull, task)
+    losses = _compute_held_out_losses(psi + share * pull, task)
     for _ in range(HALVINGS):
-        halved_share_losses = _losses(psi + share / 2 * pull, task)
+        halved_share_losses = _compute_held_out_losses(psi + share / 2 * pull, task)
         if not _is_worse(losses, halved_share_losses):
             break
         share = share / 2

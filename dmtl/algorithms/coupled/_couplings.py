@@ -8,13 +8,13 @@ from dmtl.core._batched.ragged import find_layout
 from dmtl.core._batched.values import count_nodes, number
 from dmtl.core.types import Inbox, Mix, View
 
-__all__ = ["largest", "use_couplings"]
+__all__ = ["apply_edge_weights", "find_max_edge_weight"]
 
-_NONE = (1.0,)
+_DEFAULT_WEIGHTS = (1.0,)
 """The edge weights that stand in for a rank without neighbours. ``max`` with a default would take twice as long."""
 
 
-def largest(view: View) -> float:
+def find_max_edge_weight(view: View) -> float:
     """Return the largest edge weight c of this rank, or 1 if it has no neighbours."""
     return _find_range(view)[1]
 
@@ -27,11 +27,11 @@ def _find_range(view: View) -> tuple[float, float]:
         if len(entries) and entries.min() < entries.max():
             return number(couplings.min()), number(couplings.max())
         couplings = entries[:1]  # All edges of the batch have the same weight, as in most graphs.
-    weights = couplings.tolist() or _NONE
+    weights = couplings.tolist() or _DEFAULT_WEIGHTS
     return min(weights), max(weights)
 
 
-def use_couplings(mix: Mix, inbox: Inbox, view: View) -> float:
+def apply_edge_weights(mix: Mix, inbox: Inbox, view: View) -> float:
     """Multiply the mixing weights w of ``mix`` by the edge weights a, and return the largest edge weight c.
 
     The new weights are w a / c, so that c (x - mix()) = sum_l w_l a_l (x - x_l). No neighbour's weight is larger than

@@ -7,14 +7,16 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-__all__ = ["best_weights"]
+__all__ = ["optimise_edge_weights"]
 
 HALVINGS = 64
 """The number of bisection steps."""
 Numbers = NDArray[np.floating[Any]]
 
 
-def best_weights(cost: Numbers, own_degree: Numbers, peer_degree: Numbers, barrier: float, spread: float) -> Numbers:
+def optimise_edge_weights(
+    cost: Numbers, own_degree: Numbers, peer_degree: Numbers, barrier: float, spread: float
+) -> Numbers:
     """Return argmin over w >= 0 of cost w + barrier (spread w^2 / 2 - log(a + w) - log(b + w)) for each edge.
 
     Here a = ``own_degree`` and b = ``peer_degree`` are the degrees of the two ends without this edge, and are at least
@@ -22,7 +24,7 @@ def best_weights(cost: Numbers, own_degree: Numbers, peer_degree: Numbers, barri
     ``barrier`` and ``spread`` are above 0. The derivative rises with w, and bisection finds its zero.
     """
     cost, own_degree, peer_degree = (np.asarray(numbers, np.float64) for numbers in (cost, own_degree, peer_degree))
-    low, high = np.zeros_like(cost), _upper_bound(cost, 2 * barrier, barrier * spread)
+    low, high = np.zeros_like(cost), _compute_upper_bound(cost, 2 * barrier, barrier * spread)
     for _ in range(HALVINGS):
         middle = (low + high) / 2
         slope = cost + barrier * spread * middle - barrier * (1 / (middle + own_degree) + 1 / (middle + peer_degree))
@@ -33,7 +35,7 @@ def best_weights(cost: Numbers, own_degree: Numbers, peer_degree: Numbers, barri
     return np.where(rises_at_zero, 0.0, (low + high) / 2)
 
 
-def _upper_bound(cost: Numbers, pull: float, stiffness: float) -> Numbers:
+def _compute_upper_bound(cost: Numbers, pull: float, stiffness: float) -> Numbers:
     """Return the positive root of stiffness w^2 + cost w = pull, the best weight if neither end has another edge."""
     root = np.sqrt(cost**2 + 4 * stiffness * pull)
     # Of two equivalent expressions, take the one without cancellation.

@@ -11,7 +11,14 @@ from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Mask, Mix, Task, Vec, View
 
-__all__ = ["LastMessages", "average", "check_peers", "confidence", "none_received", "updated"]
+__all__ = [
+    "LastMessages",
+    "average_last_messages",
+    "check_strength_and_rows",
+    "compute_confidence",
+    "init_last_messages",
+    "update_last_messages",
+]
 
 
 class LastMessages(NamedTuple):
@@ -25,13 +32,13 @@ class LastMessages(NamedTuple):
     """(k,) The number of rounds since each neighbour's last message."""
 
 
-def none_received(shape: tuple[int, int], x0: Vec, view: View) -> LastMessages:
+def init_last_messages(shape: tuple[int, int], x0: Vec, view: View) -> LastMessages:
     """Return an empty store for messages of the ``shape`` (f, d), with the dtype of ``x0``."""
     neighbours = len(view.sources)
     return LastMessages(np.zeros((neighbours, *shape), x0.dtype), np.zeros(neighbours, np.bool_), start_silence(view))
 
 
-def updated(last: LastMessages, inbox: Inbox, view: View) -> LastMessages:
+def update_last_messages(last: LastMessages, inbox: Inbox, view: View) -> LastMessages:
     """Return the store with its old messages replaced by the valid ones of this round."""
     valid = inbox.valid
     silence = count_silence(last.silence, valid)
@@ -39,7 +46,7 @@ def updated(last: LastMessages, inbox: Inbox, view: View) -> LastMessages:
     return LastMessages(np.where(valid[:, None, None], inbox.messages, last.messages), is_present, silence)
 
 
-def average(last: LastMessages, mix: Mix, view: View) -> Vec:
+def average_last_messages(last: LastMessages, mix: Mix, view: View) -> Vec:
     """Return the screen's average (d,) of the neighbours' last messages, with the weights S_kl / D_k of the edges.
 
     The rank's own vector gets only the weight of the neighbours from which no message was received.
@@ -49,12 +56,12 @@ def average(last: LastMessages, mix: Mix, view: View) -> Vec:
     return mix()
 
 
-def confidence(task: Task, full_rows: int) -> float:
+def compute_confidence(task: Task, full_rows: int) -> float:
     """Return the confidence min(1, m / ``full_rows``) in a task with m training rows, or 1 if either number is 0."""
     return min(1.0, task.training_rows / full_rows) if full_rows and task.training_rows else 1.0
 
 
-def check_peers(name: str, strength: float, full_rows: int) -> None:
+def check_strength_and_rows(name: str, strength: float, full_rows: int) -> None:
     """Raise ConfigError if ``strength`` or ``full_rows`` of the method called ``name`` is out of range."""
     if not (math.isfinite(strength) and strength >= 0):
         raise ConfigError(f"'{name}' has strength={strength}. It must be a finite number of at least 0.")

@@ -17,15 +17,15 @@ from typing import NamedTuple, cast
 
 import numpy as np
 
-from dmtl._mixed.alone import CANCELLATION
-from dmtl._mixed.evidence import normalise
+from dmtl._mixed.alone import CANCELLATION_TOLERANCE
+from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.ridge_prior import compute_log_prior
 from dmtl.algorithms._alone import LocalFit
 from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Block, Mat, Vec
-from dmtl.data.sparse import dense
+from dmtl.data.sparse import to_dense
 
 __all__ = ["FIRST_VOTE", "OwnPosterior", "count_features", "estimate_scales", "make_posterior"]
 
@@ -41,7 +41,7 @@ _VOTE_SPREAD = 3 * 1.5**2
 _SIGNAL_RATIOS = np.geomspace(1e-3, 1e6, 37)
 _CHOICE_GAIN = 0.7
 """The approximate log evidence that a ridge gains by choosing its strength. ``LocalFit.log_gain`` has subtracted it."""
-_LEAST_SPREAD = 0.01
+_MIN_SPREAD = 0.01
 """The smallest prior variance of a slope, as a share of the mean spread of all slopes among the tasks."""
 _USUAL_SPREAD = 3.0
 """Up to this multiple of the median, the spread of a slope among a few tasks counts as chance."""
@@ -55,13 +55,13 @@ Classification tries only these multiples of the voted variances, because each n
 """
 _ALONE_VARIANCES = np.geomspace(0.1, 300, 6)
 """The prior variances among which a classification task chooses its ridge when it learns alone."""
-_LEAST_LEVEL_VARIANCE = 0.4
+_MIN_LEVEL_VARIANCE = 0.4
 _LARGEST_CLASS_VARIANCE = 1000.0
 _SHARPENING = 0.5
 """The share of the difference between the local model and a ridge's mode that is added to the mode around a centre."""
 _NEWTON_STEPS = 2
 _ALONE_SEARCHES = 3
-_MOST_ROTATED = 200
+_MAX_ROTATED_AXES = 200
 """With more axes, the Hessian counts as diagonal along them. That changes the evidence, but not the mode."""
 _STEP_LENGTHS = np.array([0.0, 1.0, 0.3, 0.05, 0.005])
 """The multiples of a Newton step that the line search tries."""
@@ -86,19 +86,21 @@ class OwnPosterior(ABC):
     """The log evidence of the model learnt alone, on the scale of ``Conditioned.log_evidence``, if all scales are 1."""
 
     def __init__(self, task: Likelihood, local: LocalFit, scales: Vec) -> None:
-        rows = cast(Observations, task._observations(keeps_sparse=True))
+        rows = cast(Observations, task._get_observations(keeps_sparse=True))
         self.task = task  # A cache uses the task's id as a key, and this reference keeps the id unique.
         self.local = local
         self._rows = rows
         self._weights = rows.weights / rows.weights.mean() if task.has_noise else rows.weights
         self._has_level = bool(task.intercepts)
         self._features = len(scales)
-        table = dense(rows.x, "strength=auto")[:, : self._features]
+        table = to_dense(rows.x, "strength=auto")[:, : self._features]
         self._mean_row = self._has_level * np.average(table, axis=0, weights=self._weights)
         self._scales = scales[:, None]
         centred_rows = (table - self._mean_row) * scales
         _, singular_values, axes = np.linalg.svd(centred_rows * np.sqrt(self._weights)[:, None], full_matrices=False)
-        self._axes = axes[singular_values**2 > CANCELLATION * self._weights @ np.square(table * scales).sum(axis=1)]
+        self._axes = axes[
+            singular_values**2 > CANCELLATION_TOLERANCE * self._weights @ np.square(table * scales).sum(axis=1)
+        ]
         self._prepare(centred_rows @ self._axes.T)
 
     @abstractmethod
@@ -137,10 +139,10 @@ class _OfNumbers(OwnPosterior):
         self._squares = weights @ coordinates**2
         self._fitted = (weights * targets) @ coordinates / self._squares
         residual_squares = weights @ (targets - coordinates @ self._fitted) ** 2
-        self._unexplained = residual_squares + CANCELLATION * weights @ self._rows.y**2 + _TINY
+        self._unexplained = residual_squares + CANCELLATION_TOLERANCE * weights @ self._rows.y**2 + _TINY
         self._residual_shares = self._compute_residual_shares(np.exp(_SLOPE_GRID) / max(self._features, 1))
         self._level_variances = np.exp(_LEVEL_GRID) + 1 / self._count
-        self._log_volumes = self._compute_log_volumes(self._residual_shares)
+        self._log_volumes = self._compute_log_determinants(self._residual_shares)
         self.alone_evidence = self._compute_ridge_evidence() + max(self.local.log_gain + _CHOICE_GAIN, 0.0)
 
     def _compute_residual_shares(self, variances: Vec) -> Mat:
@@ -148,7 +150,7 @@ class _OfNumbers(OwnPosterior):
         shares: Mat = 1 / (1 + variances[:, None] * self._squares)
         return shares
 
-    def _compute_log_volumes(self, residual_shares: Mat) -> Mat:
+    def _compute_log_determinants(self, residual_shares: Mat) -> Mat:
         """Return the log determinants (g, l) of the targets' covariance, for the variances of slopes and of level."""
         log_determinants: Mat = np.log(self._level_variances) - np.log(residual_shares).sum(axis=1)[:, None]
         return log_determinants
@@ -167,9 +169,11 @@ class _OfNumbers(OwnPosterior):
     def _compute_ridge_evidence(self) -> float:
         """Return the log evidence of a ridge around zero, with the prior of ``l2=auto`` on its strength."""
         shares = self._compute_residual_shares(_SIGNAL_RATIOS * self._count / (self._squares.sum() or 1.0))
-        log_evidence = self._compute_log_evidence(shares, self._compute_log_volumes(shares), self._fitted, self._level)
+        log_evidence = self._compute_log_evidence(
+            shares, self._compute_log_determinants(shares), self._fitted, self._level
+        )
         log_evidence += compute_log_prior(_SIGNAL_RATIOS)[:, None] - log(len(_LEVEL_GRID))
-        return float(normalise(log_evidence.reshape(1, -1))[1][0])
+        return float(normalise_log_weights(log_evidence.reshape(1, -1))[1][0])
 
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
         coordinates, (level,) = self._to_coordinates(centre)
@@ -177,8 +181,8 @@ class _OfNumbers(OwnPosterior):
         level_residual = self._level - level
         log_evidence = self._compute_log_evidence(self._residual_shares, self._log_volumes, residuals, level_residual)
         max_log_evidence = log_evidence.max()
-        weights = np.exp(log_evidence - max_log_evidence) * _weigh_grid(_LEVEL_GRID, vote[1])
-        weights *= _weigh_grid(_SLOPE_GRID, vote[0])[:, None]
+        weights = np.exp(log_evidence - max_log_evidence) * _compute_grid_prior(_LEVEL_GRID, vote[1])
+        weights *= _compute_grid_prior(_SLOPE_GRID, vote[0])[:, None]
         total = weights.sum()
         slope_weights = weights.sum(axis=1) / total
         level_weights = weights.sum(axis=0) / total
@@ -189,7 +193,7 @@ class _OfNumbers(OwnPosterior):
         return Conditioned(model, model, own_vote, float(max_log_evidence + np.log(total)))
 
 
-def _weigh_grid(grid: Vec, vote: float) -> Vec:
+def _compute_grid_prior(grid: Vec, vote: float) -> Vec:
     """Return the prior probabilities of a ``grid`` of log variances, which are centred on the ``vote``."""
     densities: Vec = (_VOTE_SPREAD + (grid - vote) ** 2) ** -2
     probabilities: Vec = densities / densities.sum()
@@ -239,11 +243,11 @@ class _OfClasses(OwnPosterior):
 
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
         scores = self._rows.x @ centre.reshape(self._rows.x.shape[1], -1)
-        min_variances = np.array([self._least_variance, _LEAST_LEVEL_VARIANCE])
+        min_variances = np.array([self._least_variance, _MIN_LEVEL_VARIANCE])
         variances = np.maximum(np.minimum(np.exp(vote), _LARGEST_CLASS_VARIANCE), min_variances)
         factors = np.maximum(_FACTORS, min_variances[0] / variances[0])
         modes = self._find_modes(scores, variances, factors, np.vstack(self._to_coordinates(last_mode - centre)))
-        (weights,), (log_evidence,) = normalise((modes.log_evidence + _LOG_FACTOR_PRIOR)[None])
+        (weights,), (log_evidence,) = normalise_log_weights((modes.log_evidence + _LOG_FACTOR_PRIOR)[None])
         deviation = np.tensordot(weights, modes.deviations, 1)
         mode = centre + self._to_model(deviation[:-1], deviation[-1])
         level_variance = weights @ (np.square(modes.deviations[:, -1]).mean(axis=1) + modes.level_variances)
@@ -266,7 +270,7 @@ class _OfClasses(OwnPosterior):
         points = np.array([point] * len(factors))
         for _ in range(_NEWTON_STEPS):
             point_scores = scores + design @ points
-            errors = self._weights[:, None] * (self._predict(point_scores) - self._labels)
+            errors = self._weights[:, None] * (self._predict_probabilities(point_scores) - self._labels)
             gradients = row_axes.T @ (design.T @ errors + precisions * points) @ class_axes
             steps = row_axes @ (gradients / (precisions + curvatures)) @ class_axes.T
             trials = points - lengths * steps
@@ -278,13 +282,13 @@ class _OfClasses(OwnPosterior):
 
     def _decompose_hessian(self, design: Mat, scores: Mat) -> tuple[Mat, Mat, Mat]:
         """Return the eigenvectors of the Hessian's row factor and class factor, and its eigenvalues (r + 1, c)."""
-        probabilities = np.nan_to_num(self._predict(scores))  # A decomposition must get finite numbers.
+        probabilities = np.nan_to_num(self._predict_probabilities(scores))  # A decomposition must get finite numbers.
         weighted_probabilities = self._weights[:, None] * probabilities
         row_curvatures = (weighted_probabilities * (1 - probabilities)).sum(axis=1)
         class_factor = (np.diag(weighted_probabilities.sum(axis=0)) - weighted_probabilities.T @ probabilities) / (
             row_curvatures.sum() + _TINY
         )
-        if design.shape[1] > _MOST_ROTATED:
+        if design.shape[1] > _MAX_ROTATED_AXES:
             row_values = row_curvatures @ design**2
             row_axes = np.eye(design.shape[1])
         else:
@@ -292,7 +296,7 @@ class _OfClasses(OwnPosterior):
         class_values, class_axes = np.linalg.eigh(class_factor)
         return row_axes, class_axes, np.outer(np.maximum(row_values, 0), class_values.clip(0, 1))
 
-    def _predict(self, scores: Block) -> Block:
+    def _predict_probabilities(self, scores: Block) -> Block:
         """Return the class probabilities (..., m, c). With two classes, only the second one's is returned."""
         probabilities: Block = np.exp(scores - _compute_log_normalisers(scores)[..., None])
         return probabilities
@@ -315,7 +319,7 @@ def _compute_log_normalisers(scores: Block) -> Mat:
 
 def count_features(task: Likelihood) -> int:
     """Return the number p of a task's features, without the constant."""
-    return int(cast(Observations, task._observations(keeps_sparse=True)).x.shape[1]) - bool(task.intercepts)
+    return int(cast(Observations, task._get_observations(keeps_sparse=True)).x.shape[1]) - bool(task.intercepts)
 
 
 def estimate_scales(own_slopes: Vec, neighbour_slopes: Mat) -> Vec:
@@ -328,7 +332,7 @@ def estimate_scales(own_slopes: Vec, neighbour_slopes: Mat) -> Vec:
     spreads = compute_median(np.square(neighbour_slopes - centre, dtype=np.float64))
     if not 0 < spreads.sum() < np.inf:
         return np.ones(len(spreads))
-    variances = np.maximum(spreads, np.fmax(_USUAL_SPREAD * compute_median(spreads), _LEAST_SPREAD * spreads.mean()))
+    variances = np.maximum(spreads, np.fmax(_USUAL_SPREAD * compute_median(spreads), _MIN_SPREAD * spreads.mean()))
     scales: Vec = np.sqrt(variances / variances.mean())
     return scales
 

@@ -20,7 +20,7 @@ import numpy as np
 from dmtl.core.random import Purpose
 from dmtl.core.types import Vec, View
 
-__all__ = ["draw_noise_from", "noise", "scale", "sensitivity", "spent"]
+__all__ = ["compute_noise_scale", "compute_privacy_loss", "compute_sensitivity", "draw_noise", "draw_noise_from"]
 
 _KEY: ContextVar[bytes | None] = ContextVar("key of the privacy noise", default=None)
 
@@ -38,23 +38,23 @@ def draw_noise_from(key: bytes | None) -> Iterator[None]:
         _KEY.reset(token)
 
 
-def sensitivity(clip: float, rows: int) -> float:
+def compute_sensitivity(clip: float, rows: int) -> float:
     """Return the largest change of a mean over ``rows`` vectors of length at most ``clip`` when one is replaced."""
     return 2 * clip / rows
 
 
-def scale(clip: float, rows: int, epsilon: float, delta: float) -> float:
+def compute_noise_scale(clip: float, rows: int, epsilon: float, delta: float) -> float:
     """Return the scale of the noise that makes one clipped mean gradient (epsilon, delta)-private.
 
     For delta = 0 this is the scale s / epsilon of the Laplace mechanism, where s is the sensitivity in the 1-norm.
     Otherwise it is the standard deviation s sqrt(2 log(1.25 / delta)) / epsilon of the Gaussian mechanism, where s is
     the sensitivity in the 2-norm, and epsilon must be below 1.
     """
-    max_change = sensitivity(clip, rows)
+    max_change = compute_sensitivity(clip, rows)
     return max_change / epsilon if delta == 0 else max_change * math.sqrt(2 * math.log(1.25 / delta)) / epsilon
 
 
-def noise(view: View, width: float, delta: float, x: Vec, gradient: Vec) -> Vec:
+def draw_noise(view: View, width: float, delta: float, x: Vec, gradient: Vec) -> Vec:
     """Draw the noise (d,) of scale ``width`` for a ``gradient`` at ``x``: Laplace if delta = 0, or else Gaussian."""
     key = _KEY.get()
     if key == b"":
@@ -72,7 +72,7 @@ def noise(view: View, width: float, delta: float, x: Vec, gradient: Vec) -> Vec:
     return (width * unit_noise).astype(x.dtype)
 
 
-def spent(epsilon: float, delta: float, updates: int, slack: float = 0.0) -> tuple[float, float]:
+def compute_privacy_loss(epsilon: float, delta: float, updates: int, slack: float = 0.0) -> tuple[float, float]:
     """Return the total (epsilon, delta) of ``updates`` releases, each of which is (``epsilon``, ``delta``)-private.
 
     For slack = 0 the result is the two sums (basic composition). For slack > 0 and u updates it is epsilon sqrt(2 u

@@ -8,9 +8,9 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.coupled._couplings import use_couplings
+from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["AMTL", "State"]
@@ -89,17 +89,17 @@ class AMTL(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a relaxed gradient step on the loss and the regulariser together."""
         x, delays, age = state.x, state.delays, inbox.age
-        strength = self.strength * use_couplings(mix, inbox, view)
+        strength = self.strength * apply_edge_weights(mix, inbox, view)
         if self.staleness:
             is_late = age > self.staleness
             mix.reject(is_late)
             age = age[~is_late]
         if self.dynamic:
             delays = np.append(delays[1:], age.max(initial=0).astype(delays.dtype))
-        mu = step_size(self.step_size, view.round, task, 2 * strength)
-        share = min(1.0, self._factor(delays) * self.relaxation)
+        mu = compute_step_size(self.step_size, view.round, task, 2 * strength)
+        share = min(1.0, self._compute_delay_factor(delays) * self.relaxation)
         return State(x - share * mu * (task.grad(x, view.batch()) + strength * (x - mix())), delays)
 
-    def _factor(self, delays: Vec) -> float:
+    def _compute_delay_factor(self, delays: Vec) -> float:
         """Return the factor c by which the mean delay lengthens a dynamic step, or 1 without ``dynamic``."""
         return math.log(max(float(delays.mean()), 10.0)) if self.dynamic else 1.0

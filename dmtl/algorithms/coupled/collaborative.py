@@ -8,8 +8,8 @@ from typing import ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
-from dmtl.algorithms.coupled._last_messages import check_peers, confidence
-from dmtl.algorithms.one_model.pairwise_gossip import proposal
+from dmtl.algorithms.coupled._last_messages import check_strength_and_rows, compute_confidence
+from dmtl.algorithms.one_model.pairwise_gossip import propose_partner
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
@@ -74,7 +74,7 @@ class Collaborative(Algorithm[State]):
     recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
     def __post_init__(self) -> None:
-        check_peers("collaborative", self.strength, self.full_rows)
+        check_strength_and_rows("collaborative", self.strength, self.full_rows)
         if not (self.rho > 0 and np.isfinite(self.rho)):
             raise ConfigError(f"'collaborative' has rho={self.rho}. It must be a finite number above 0.")
         if not 0 < self.theta <= 1:
@@ -98,7 +98,7 @@ class Collaborative(Algorithm[State]):
         reflections = 2 * models - state.anchors
         if not self.gossip:
             return reflections
-        partner_flags = np.equal(view.targets, proposal(view)).astype(reflections.dtype)
+        partner_flags = np.equal(view.targets, propose_partner(view)).astype(reflections.dtype)
         flag_column = np.broadcast_to(partner_flags[:, None, None], (len(reflections), 2, 1))
         return np.concatenate((reflections, flag_column), axis=2)
 
@@ -106,7 +106,7 @@ class Collaborative(Algorithm[State]):
         """Move the anchors of the edges with a message, then solve the local problem."""
         is_used, reflections = inbox.valid, inbox.messages
         if self.gossip:
-            is_used = is_used & np.equal(view.sources, proposal(view)) & (reflections[:, 0, -1] == 1)
+            is_used = is_used & np.equal(view.sources, propose_partner(view)) & (reflections[:, 0, -1] == 1)
             reflections = reflections[:, :, :-1]
         anchors = state.anchors.copy()
         # The order is reversed, because the sender's model comes first in its message and second in the anchors.
@@ -125,7 +125,7 @@ class Collaborative(Algorithm[State]):
         """(k,) The weight of each neighbour's anchor once the copies are eliminated."""
         weight = float(anchor_weights.sum()) + self.rho * len(anchors)
         centre = (anchor_weights @ anchors[:, 1] + self.rho * anchors[:, 0].sum(axis=0)) / weight
-        loss_weight = float(view.couplings.sum()) * confidence(task, self.full_rows)
+        loss_weight = float(view.couplings.sum()) * compute_confidence(task, self.full_rows)
         x = prox(centre.astype(x.dtype, copy=False), weight / loss_weight)
         share = (half_couplings / (half_couplings + self.rho))[:, None]
         return State(x, share * x + (1 - share) * anchors[:, 1], anchors, silence)

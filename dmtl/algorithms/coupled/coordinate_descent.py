@@ -8,16 +8,16 @@ from typing import NamedTuple, cast
 
 from dmtl.algorithms.coupled._last_messages import (
     LastMessages,
-    average,
-    check_peers,
-    confidence,
-    none_received,
-    updated,
+    average_last_messages,
+    check_strength_and_rows,
+    compute_confidence,
+    init_last_messages,
+    update_last_messages,
 )
-from dmtl.algorithms.coupled._privacy import noise, scale
+from dmtl.algorithms.coupled._privacy import compute_noise_scale, draw_noise
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
-from dmtl.core.schedules import Schedule, check_schedule, rate
+from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.task import Clipping, Smooth
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, View
 
@@ -95,7 +95,7 @@ class PrivateCoordinateDescent(Algorithm[State]):
     def __post_init__(self) -> None:
         name = "private-coordinate-descent"
         check_schedule(self.step_size, f"'{name}' step_size")
-        check_peers(name, self.strength, self.full_rows)
+        check_strength_and_rows(name, self.strength, self.full_rows)
         if not 0 < self.wake <= 1:
             raise ConfigError(f"'{name}' has wake={self.wake}. It is a probability above 0.")
         if self.updates < 0:
@@ -133,32 +133,34 @@ class PrivateCoordinateDescent(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` before any message."""
-        return State(x0, none_received(self.message_shape(task), x0, view), 0)
+        return State(x0, init_last_messages(self.message_shape(task), x0, view), 0)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Store the messages and, if the rank is awake, take a gradient step on its own model."""
-        last_messages = updated(state.received, inbox, view)
+        last_messages = update_last_messages(state.received, inbox, view)
         is_exhausted = 0 < self.updates <= state.updates
         if is_exhausted or (self.wake < 1 and view.rng(Purpose.WAKE).random() >= self.wake):
             return state._replace(received=last_messages)
-        c = confidence(task, self.full_rows)
-        gradient, strength = c * self._gradient(state.x, task, view), 0.0
+        c = compute_confidence(task, self.full_rows)
+        gradient, strength = c * self._compute_gradient(state.x, task, view), 0.0
         if view.couplings.any():
             strength = self.strength
-            gradient = gradient + strength * (state.x - average(last_messages, mix, view))
-        return State(state.x - self._step(strength, c, task, view) * gradient, last_messages, state.updates + 1)
+            gradient = gradient + strength * (state.x - average_last_messages(last_messages, mix, view))
+        return State(
+            state.x - self._compute_step_size(strength, c, task, view) * gradient, last_messages, state.updates + 1
+        )
 
-    def _gradient(self, x: Vec, task: Task, view: View) -> Vec:
+    def _compute_gradient(self, x: Vec, task: Task, view: View) -> Vec:
         """Return the gradient (d,) of the loss. With an epsilon, each row's gradient is clipped and noise is added."""
         if self.epsilon is None:
             return task.grad(x, view.batch())
         clipping_task = cast(Clipping, task)
-        noise_scale = scale(self.clip, clipping_task.training_rows, self.epsilon, self.delta)
+        noise_scale = compute_noise_scale(self.clip, clipping_task.training_rows, self.epsilon, self.delta)
         clipped_gradient = clipping_task.clipped_grad(x, self.clip, 2 if self.delta else 1)
-        return clipped_gradient + noise(view, noise_scale, self.delta, x, clipped_gradient)
+        return clipped_gradient + draw_noise(view, noise_scale, self.delta, x, clipped_gradient)
 
-    def _step(self, strength: float, c: float, task: Task, view: View) -> float:
+    def _compute_step_size(self, strength: float, c: float, task: Task, view: View) -> float:
         """Return the scheduled step size, or by default 1 / (strength + c L) for the confidence ``c``."""
         if self.step_size is not None:
-            return rate(self.step_size, view.round)
+            return evaluate_schedule(self.step_size, view.round)
         return 1 / (strength + c * cast(Smooth, task).smoothness)

@@ -10,7 +10,7 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["CrossStitch", "State"]
@@ -83,7 +83,7 @@ class CrossStitch(Algorithm[State]):
         )
         with np.errstate(divide="ignore"):  # A share of 0 gets the logit -inf, and so stays 0.
             logits = np.tile(np.log(shares), (len(_list_slices(task)), 1))
-        return State(x0, x0 - self._mu(task, view, 0) * task.grad(x0, view.batch()), logits)
+        return State(x0, x0 - self._compute_step_size(task, view, 0) * task.grad(x0, view.batch()), logits)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the adapted model."""
@@ -98,7 +98,7 @@ class CrossStitch(Algorithm[State]):
         weights /= weights.sum(axis=1, keepdims=True)
         x = np.concatenate([share @ u[:, layer] for share, layer in zip(weights, slices, strict=True)])
         x = x.astype(state.x.dtype)
-        g, mu, logits = task.grad(x, view.batch(1)), self._mu(task, view, 1), state.logits.copy()
+        g, mu, logits = task.grad(x, view.batch(1)), self._compute_step_size(task, view, 1), state.logits.copy()
         logit_gradients = np.array([(u[:, layer] - x[layer]) @ g[layer] for layer in slices], np.float64, like=x)
         logits[:, trusted_indices] -= self.rate * mu * weights * logit_gradients
         return State(x, x - mu * g, logits)
@@ -112,8 +112,8 @@ class CrossStitch(Algorithm[State]):
         mean = weights.mean(axis=0)
         return {"weights": weights, "trust": mean[1:] / mean.max()}
 
-    def _mu(self, task: Task, view: View, round_offset: int) -> float:
-        return step_size(self.step_size, view.round + round_offset, task)
+    def _compute_step_size(self, task: Task, view: View, round_offset: int) -> float:
+        return compute_step_size(self.step_size, view.round + round_offset, task)
 
 
 def _list_slices(task: Task) -> list[slice]:

@@ -8,11 +8,11 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.coupled._edge_weights import best_weights
-from dmtl.algorithms.coupled._last_messages import check_peers, confidence
+from dmtl.algorithms.coupled._edge_weights import optimise_edge_weights
+from dmtl.algorithms.coupled._last_messages import check_strength_and_rows, compute_confidence
 from dmtl.core._batched.values import each
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Dada", "State"]
@@ -88,7 +88,7 @@ class Dada(Algorithm[State]):
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'dada' step_size")
-        check_peers("dada", self.strength, self.full_rows)
+        check_strength_and_rows("dada", self.strength, self.full_rows)
         for name, value in (("barrier", self.barrier), ("spread", self.spread)):
             if not (value > 0 and np.isfinite(value)):
                 raise ConfigError(f"'dada' has {name}={value}. It must be a finite number above 0.")
@@ -107,42 +107,42 @@ class Dada(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with the graph's own weights."""
-        return self._state(x0, view.couplings.astype(x0.dtype), task, view.round)
+        return self._make_state(x0, view.couplings.astype(x0.dtype), task, view.round)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the model, and the three numbers from which the neighbours compute their edge weights."""
-        return (_message(state),)
+        return (_make_message(state),)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Update the graph or the model."""
-        if self._updates_graph(view.round):
-            return self._state(state.x, self._weights(state, inbox), task, view.round + 1)
-        return self._state(self._model(state, inbox, task, view), state.weights, task, view.round + 1)
+        if self._is_graph_round(view.round):
+            return self._make_state(state.x, self._update_edge_weights(state, inbox), task, view.round + 1)
+        return self._make_state(self._update_model(state, inbox, task, view), state.weights, task, view.round + 1)
 
-    def _updates_graph(self, round: int) -> bool:
+    def _is_graph_round(self, round: int) -> bool:
         return round >= self.warm_up and (round - self.warm_up) % (self.pace + 1) == self.pace
 
-    def _state(self, x: Vec, weights: Vec, task: Task, round: int) -> State:
+    def _make_state(self, x: Vec, weights: Vec, task: Task, round: int) -> State:
         """Return the state at the start of a ``round``. The loss is only computed if that round updates the graph."""
-        loss = confidence(task, self.full_rows) * task.loss(x) if self._updates_graph(round) else 0.0
+        loss = compute_confidence(task, self.full_rows) * task.loss(x) if self._is_graph_round(round) else 0.0
         return State(x, weights, np.array([loss], x.dtype, like=x))
 
-    def _model(self, state: State, inbox: Inbox, task: Task, view: View) -> Vec:
+    def _update_model(self, state: State, inbox: Inbox, task: Task, view: View) -> Vec:
         """Return the model (d,) after a gradient step. The local model stands in for a missing message."""
         x, weights = state.x, state.weights
-        c, strength, degree = confidence(task, self.full_rows), 0.0, weights.sum()
+        c, strength, degree = compute_confidence(task, self.full_rows), 0.0, weights.sum()
         gradient = c * task.grad(x, view.batch())
         if view.round >= self.warm_up and degree > 0:
             strength, is_valid = self.strength, inbox.valid
             difference = weights[is_valid] @ (x - inbox.messages[is_valid, 0, :-3])
             gradient = gradient + strength / degree * difference
         if self.step_size is None:
-            return x - step_size(None, view.round, task, strength / c) / c * gradient
-        return x - step_size(self.step_size, view.round, task) * gradient
+            return x - compute_step_size(None, view.round, task, strength / c) / c * gradient
+        return x - compute_step_size(self.step_size, view.round, task) * gradient
 
-    def _weights(self, state: State, inbox: Inbox) -> Vec:
+    def _update_edge_weights(self, state: State, inbox: Inbox) -> Vec:
         """Return the edge weights (k,) after a step towards their optimum. An edge without a message is unchanged."""
-        is_valid, own_message, weights = inbox.valid, _message(state), state.weights.copy()
+        is_valid, own_message, weights = inbox.valid, _make_message(state), state.weights.copy()
         messages, old_weights = inbox.messages[is_valid, 0], weights[is_valid]
         difference = messages[:, :-3] - own_message[:-3]
         cost = messages[:, -3] + own_message[-3] + self.strength / 2 * np.vecdot(difference, difference)
@@ -150,14 +150,14 @@ class Dada(Algorithm[State]):
             np.maximum(own_message[-2] - old_weights, 0),
             np.maximum(messages[:, -2] - old_weights, 0),
         )
-        optimal_weights = each(best_weights, cost, own_degrees, peer_degrees, self.barrier, self.spread)
+        optimal_weights = each(optimise_edge_weights, cost, own_degrees, peer_degrees, self.barrier, self.spread)
         weights[is_valid] = old_weights + (optimal_weights - old_weights) / np.maximum(
             np.maximum(messages[:, -1], own_message[-1]), 1
         )
         return weights
 
 
-def _message(state: State) -> Vec:
+def _make_message(state: State) -> Vec:
     """Return the message (d + 3,): the model, the weighted loss, the degree and the number of neighbours."""
     weights = state.weights
     degrees = np.array([weights.sum(), len(weights)], state.x.dtype, like=weights)

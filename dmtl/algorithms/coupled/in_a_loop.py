@@ -28,7 +28,7 @@ from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
 from dmtl.algorithms._median_pull.method import MedianPull
 from dmtl.algorithms._mixed_model.method import Auto
 from dmtl.algorithms.coupled._bounded_pull import BoundedPull
-from dmtl.algorithms.coupled.laplacian import Laplacian, learns_strength
+from dmtl.algorithms.coupled.laplacian import Laplacian, has_auto_strength
 from dmtl.algorithms.coupled.network_lasso import NetworkLasso
 from dmtl.algorithms.local_steps.apfl import APFL
 from dmtl.algorithms.local_steps.ditto import Ditto
@@ -37,10 +37,10 @@ from dmtl.algorithms.local_steps.pfedme import PFedMe
 from dmtl.algorithms.online.resilient_mtl import ResilientMTL
 from dmtl.algorithms.regularised.mean_regularised import MeanRegularised
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import rate
+from dmtl.core.schedules import evaluate_schedule
 from dmtl.core.types import Algorithm, Vec
 
-__all__ = ["FORMS", "STEPS", "Coupling", "Form", "Pace", "form_of", "has_form"]
+__all__ = ["FORMS", "STEPS", "Coupling", "Form", "Pace", "get_loop_form", "has_loop_form"]
 
 STEPS = 10
 """The default number of optimiser steps between two exchanges."""
@@ -75,38 +75,38 @@ class Round(NamedTuple):
     """The names of the settings that the user has given."""
 
 
-def _strength(method: Any, round_facts: Round, default: float) -> float:
+def _choose_strength(method: Any, round_facts: Round, default: float) -> float:
     """Return the method's strength if the user has set it or the step size is known, or else the ``default``."""
     return float(method.strength) if "strength" in round_facts.given or round_facts.known else default
 
 
-def _pull_settings(method: Any, round_facts: Round) -> dict[str, Any]:
+def _make_pull_settings(method: Any, round_facts: Round) -> dict[str, Any]:
     """Return a strength, and a step size with which one exchange removes at most ``SHARE`` of a distance."""
-    strength = _strength(method, round_facts, SHARE / round_facts.pace.coupling)
+    strength = _choose_strength(method, round_facts, SHARE / round_facts.pace.coupling)
     return {
         "strength": strength,
         "step_size": round_facts.mu / max(1.0, round_facts.mu * strength * round_facts.pace.coupling / SHARE),
     }
 
 
-def _proximal_settings(method: Any, round_facts: Round, default: float = SHARE / (1 - SHARE)) -> dict[str, Any]:
+def _make_proximal_settings(method: Any, round_facts: Round, default: float = SHARE / (1 - SHARE)) -> dict[str, Any]:
     """Return the settings of a method that shortens its steps by itself."""
-    return {"strength": _strength(method, round_facts, default), "step_size": round_facts.mu, "steps": 1}
+    return {"strength": _choose_strength(method, round_facts, default), "step_size": round_facts.mu, "steps": 1}
 
 
-def _mixture_settings(method: Any, round_facts: Round) -> dict[str, Any]:
+def _make_mixture_settings(method: Any, round_facts: Round) -> dict[str, Any]:
     """Return the settings of a method whose model is already mixed with the shared one, and needs little pull."""
-    return _proximal_settings(method, round_facts, 0.25)
+    return _make_proximal_settings(method, round_facts, 0.25)
 
 
-def _lasso_settings(method: Any, round_facts: Round) -> dict[str, Any]:
+def _make_lasso_settings(method: Any, round_facts: Round) -> dict[str, Any]:
     """Return the settings of 'network-lasso': the radius of the duals, a stable dual step size, and mu."""
     unit = 1.0 if round_facts.known else round_facts.pace.length / round_facts.pace.degree
     sigma = method.sigma if "sigma" in round_facts.given else _SIGMA / (round_facts.mu * round_facts.pace.degree)
-    return {"strength": _strength(method, round_facts, 1.0) * unit, "sigma": sigma, "step_size": round_facts.mu}
+    return {"strength": _choose_strength(method, round_facts, 1.0) * unit, "sigma": sigma, "step_size": round_facts.mu}
 
 
-def _bounded_pull_settings(method: Any, round_facts: Round) -> dict[str, Any]:
+def _make_bounded_pull_settings(method: Any, round_facts: Round) -> dict[str, Any]:
     """Return the settings of 'bounded-pull': the loop does the training, and a given strength is kept fixed."""
     return {"adapts": "strength" not in round_facts.given, "steps": 0}
 
@@ -130,7 +130,7 @@ class Form(NamedTuple):
     """Whether the method uses mixing weights, and therefore the weights of the sites."""
 
 
-_BOUNDED_PULL = Form(BoundedPull, _bounded_pull_settings, ("strength",), sends_trained=True)
+_BOUNDED_PULL = Form(BoundedPull, _make_bounded_pull_settings, ("strength",), sends_trained=True)
 _MEDIAN_PULL = Form(
     MedianPull, lambda *_: {}, ("strength", "checks", "trust_majority", "lasting"), {"steps": 0}, sends_trained=True
 )
@@ -141,14 +141,14 @@ FORMS: Mapping[type, Form] = MappingProxyType(
         MedianPull: _MEDIAN_PULL,
         BoundedPull: _BOUNDED_PULL,
         EmpiricalBayes: _BOUNDED_PULL,  # It needs Hessians, which a training loop does not provide.
-        Laplacian: Form(Laplacian, _pull_settings, defaults={"solver": "gradient"}),
-        NetworkLasso: Form(NetworkLasso, _lasso_settings, ("strength", "sigma", "step_size"), weighs=False),
+        Laplacian: Form(Laplacian, _make_pull_settings, defaults={"solver": "gradient"}),
+        NetworkLasso: Form(NetworkLasso, _make_lasso_settings, ("strength", "sigma", "step_size"), weighs=False),
         # The shared model of 'ditto' moves by the mean of the personal gradients, and so is the mean of the models.
-        MeanRegularised: Form(Ditto, _proximal_settings, defaults={"strength": 1.0}),
-        Ditto: Form(Ditto, _proximal_settings),
-        APFL: Form(APFL, _mixture_settings, ("strength", "share", "step_size")),
-        PFedMe: Form(PFedMe, _pull_settings, ("strength", "share", "step_size"), {"share": 1.0, "steps": 1}),
-        FedALA: Form(FedALA, _mixture_settings, model="psi"),
+        MeanRegularised: Form(Ditto, _make_proximal_settings, defaults={"strength": 1.0}),
+        Ditto: Form(Ditto, _make_proximal_settings),
+        APFL: Form(APFL, _make_mixture_settings, ("strength", "share", "step_size")),
+        PFedMe: Form(PFedMe, _make_pull_settings, ("strength", "share", "step_size"), {"share": 1.0, "steps": 1}),
+        FedALA: Form(FedALA, _make_mixture_settings, model="psi"),
         ResilientMTL: Form(
             *(ResilientMTL, lambda *_: {}, ("rule", "gamma", "warm_up", "start", "worst", "guard", "f")),
             defaults={"gamma": 0.5, "warm_up": 0, "guard": 0.0, "step_size": 1.0},
@@ -160,7 +160,7 @@ FORMS: Mapping[type, Form] = MappingProxyType(
 """The form of each registered method in a training loop, by the method's class."""
 
 
-def form_of(kind: type) -> Form | None:
+def get_loop_form(kind: type) -> Form | None:
     """Return the ``Form`` of a method class, or None if it keeps no model for each rank in a training loop.
 
     Subclasses of ``EmpiricalBayes`` without a form of their own run as it does. Any other subclass may have changed the
@@ -169,9 +169,9 @@ def form_of(kind: type) -> Form | None:
     return FORMS.get(kind, _BOUNDED_PULL if issubclass(kind, EmpiricalBayes) else None)
 
 
-def has_form(kind: type) -> bool:
+def has_loop_form(kind: type) -> bool:
     """Return whether the methods of a class keep a model for each rank in a user's own loop."""
-    return form_of(kind) is not None
+    return get_loop_form(kind) is not None
 
 
 @dataclass(frozen=True)
@@ -185,28 +185,28 @@ class Coupling:
     form: Form = field(repr=False)
 
     def __post_init__(self) -> None:
-        if learns_strength(self.algorithm):
+        if has_auto_strength(self.algorithm):
             raise ConfigError(
                 "'laplacian' has strength=auto, which needs the rows of a linear task, and your own loop shows dmtl "
                 "only its parameters. Give a number, or use the method 'auto'."
             )
 
     @property
-    def judges(self) -> bool:
+    def needs_judge(self) -> bool:
         """Whether the method needs a function that computes losses, without which it hardly uses its neighbours."""
         return isinstance(self.algorithm, ResilientMTL) and self.algorithm.rule == "loss"
 
-    def revert_choice(self) -> Coupling:
+    def revert_to_bounded_pull(self) -> Coupling:
         """Return this coupling with 'bounded-pull' and the user's settings, which 'auto' chose up to release 0.4.0."""
         user_settings = {setting: getattr(self.algorithm, setting) for setting in self.given}
         return replace(self, algorithm=BoundedPull(**user_settings), form=_BOUNDED_PULL)
 
-    def in_round(self, pace: Pace) -> tuple[Algorithm[Any], float]:
+    def configure_round(self, pace: Pace) -> tuple[Algorithm[Any], float]:
         """Return the method with its settings for one round, and the step size mu."""
         method: Any = self.algorithm
         mu = 0.0
         if "step_size" in self.given:
-            mu = rate(method.step_size, pace.round)
+            mu = evaluate_schedule(method.step_size, pace.round)
         elif "strength" in self.given:
             mu = pace.step_size
         return replace(method, **self.form.in_round(method, Round(pace, mu or 1.0, mu > 0, self.given))), mu or 1.0
@@ -215,11 +215,11 @@ class Coupling:
         """Return the pseudo-gradient (d,), given the ``update`` (d,) that training has subtracted from the model."""
         return np.zeros_like(update) if isinstance(self.algorithm, ResilientMTL) else update / update.dtype.type(mu)
 
-    def before(self, state: Any, trained_model: Vec) -> Any:
+    def prepare_state(self, state: Any, trained_model: Vec) -> Any:
         """Return the method's state for an exchange. It contains the ``trained_model`` if the method sends that."""
         return state._replace(psi=trained_model) if self.form.sends_trained else state
 
-    def model(self, state: Any) -> Vec:
+    def get_model(self, state: Any) -> Vec:
         """Return the model (d,) from which the loop continues training."""
         model: Vec = getattr(state, self.form.model)
         return model

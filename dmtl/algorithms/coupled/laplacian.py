@@ -10,20 +10,20 @@ from typing import Any, Literal, NamedTuple, cast, get_args
 import numpy as np
 
 from dmtl.algorithms.common._momentum import estimate_rate, extrapolate
-from dmtl.algorithms.common.solvers import SOLVER, Accelerable, Accelerated, takes_proximal_steps
-from dmtl.algorithms.coupled._couplings import use_couplings
+from dmtl.algorithms.common.solvers import SOLVER, Accelerable, Accelerated, can_take_proximal_steps
+from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.core._batched.values import number
-from dmtl.core._decision import Circumstances, Decision, Notice
-from dmtl.core.errors import ConfigError, unknown
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core._decision import Decision, MethodFacts, Notice
+from dmtl.core.errors import ConfigError, make_unknown_name_error
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Inbox, Method, Mix, Needs, Task, Vec, View
 
-__all__ = ["Laplacian", "State", "learns_strength"]
+__all__ = ["Laplacian", "State", "has_auto_strength"]
 
 _Solver = Literal["auto", "fast", "gradient", "proximal"]
 
-_STIFF = 100
+_STIFFNESS_THRESHOLD = 100
 """The ratio L / rho above which an iterative proximal map pays off.
 
 It costs some 40 gradients, and saves 9 rounds of 10.
@@ -32,7 +32,7 @@ _TRIAL, _SHORTEST = 12, 8
 """The rounds that the models need to follow a change of the settings at strength 1, and the minimum at any strength."""
 _ADAPTIVE_ROUNDS = 60
 """The default number of rounds with strength=auto."""
-_LOOSE = 1e-6
+_MIN_RELATIVE_RHO = 1e-6
 """The smallest rho, relative to L. A rank without neighbours or without strength would otherwise have rho = 0."""
 
 
@@ -115,7 +115,7 @@ class Laplacian(Accelerated[State], Accelerable):
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'laplacian' step_size")
         if self.solver not in get_args(_Solver):
-            raise unknown("solver of 'laplacian'", self.solver, get_args(_Solver))
+            raise make_unknown_name_error("solver of 'laplacian'", self.solver, get_args(_Solver))
         if self.strength != "auto" and not self.strength >= 0:
             raise ConfigError(f"'laplacian' has strength={self.strength}. It must be at least 0, or auto.")
         if self.strength == "auto" and (self.step_size is not None or self.solver in ("fast", "gradient")):
@@ -153,7 +153,7 @@ class Laplacian(Accelerated[State], Accelerable):
         """Whether the method uses a momentum for the tasks that allow it."""
         return self.solver == "fast" and self.step_size is None
 
-    def _decide_solver(self, run: Circumstances) -> Decision:
+    def _decide_solver(self, run: MethodFacts) -> Decision:
         if self.strength == "auto":
             return Decision(SOLVER, "proximal", "with strength=auto a rank solves its local problem in each round.")
         is_wanted = self.solver == "proximal" or run.prefers_local_solves
@@ -177,15 +177,15 @@ class Laplacian(Accelerated[State], Accelerable):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a step on the loss and the regulariser together."""
         x = state.x
-        strength = self._fixed_strength * use_couplings(mix, inbox, view)
+        strength = self._fixed_strength * apply_edge_weights(mix, inbox, view)
         if self.accelerated and state.ahead is not None:
             z = state.ahead
-            return self._with_momentum(x, z, strength * (z - mix()), task, view)
-        if self.solver == "proximal" and takes_proximal_steps(self, task):
+            return self._step_with_momentum(x, z, strength * (z - mix()), task, view)
+        if self.solver == "proximal" and can_take_proximal_steps(self, task):
             centre = mix()
             prox = cast(Proximable, task).prox
-            return State(prox(centre, strength) if self.strength else prox(x, _LOOSE))
-        mu = step_size(self.step_size, view.round, task, 2 * strength)
+            return State(prox(centre, strength) if self.strength else prox(x, _MIN_RELATIVE_RHO))
+        mu = compute_step_size(self.step_size, view.round, task, 2 * strength)
         return State(x - mu * (task.grad(x, view.batch()) + strength * (x - mix())))
 
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
@@ -195,7 +195,7 @@ class Laplacian(Accelerated[State], Accelerable):
         """
         if not self.accelerated or state.ahead is None:
             return 0.0
-        return float(view.round * estimate_rate(task, self._metric(task, view)[0]) < 1)
+        return float(view.round * estimate_rate(task, self._choose_step(task, view)[0]) < 1)
 
     def trial(self, task: Task, warm: bool) -> int:
         """Return the number of rounds of a tuning trial, or 0 if the method does not use a momentum.
@@ -207,27 +207,27 @@ class Laplacian(Accelerated[State], Accelerable):
         rounds = max(_SHORTEST, _TRIAL * sqrt(self._fixed_strength))
         return ceil(rounds * (1 if warm else 1.5) * (1 if task.direct_prox else 4))
 
-    def _with_momentum(self, x: Vec, z: Vec, pull: Vec, task: Task, view: View) -> State:
+    def _step_with_momentum(self, x: Vec, z: Vec, pull: Vec, task: Task, view: View) -> State:
         """Take an accelerated step from the extrapolated model ``z``, where the regulariser has the gradient ``pull``.
 
         diag(rho) is an upper bound on the regulariser's Hessian. So the objective plus the squared length of the last
         step, in the metric of the steps, falls for any beta_k below 1: ranks need not agree on the momenta, nor on the
         kind of step.
         """
-        rho, is_proximal = self._metric(task, view)
+        rho, is_proximal = self._choose_step(task, view)
         new_model = cast(Proximable, task).prox(z - pull / rho, rho) if is_proximal else z - (task.grad(z) + pull) / rho
         return State(new_model, extrapolate(x, new_model, estimate_rate(task, rho), view.round))
 
-    def _metric(self, task: Task, view: View) -> tuple[float, bool]:
+    def _choose_step(self, task: Task, view: View) -> tuple[float, bool]:
         """Return the inverse of the step size, and whether the step is a proximal one."""
         smoothness = cast(Smooth, task).smoothness
         coupling_curvature = 2 * self._fixed_strength * number(view.weights[1:] @ view.couplings)
-        rho = number(np.maximum(coupling_curvature, _LOOSE * smoothness))
-        if cast(Proximable, task).direct_prox or smoothness > _STIFF * rho:
+        rho = number(np.maximum(coupling_curvature, _MIN_RELATIVE_RHO * smoothness))
+        if cast(Proximable, task).direct_prox or smoothness > _STIFFNESS_THRESHOLD * rho:
             return rho, True
         return rho + smoothness, False
 
 
-def learns_strength(method: Method) -> bool:
+def has_auto_strength(method: Method) -> bool:
     """Return whether a method is 'laplacian' with strength=auto."""
     return isinstance(method, Laplacian) and method.strength == "auto"

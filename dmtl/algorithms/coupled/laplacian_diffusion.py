@@ -9,10 +9,10 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.coupled._couplings import largest, use_couplings
+from dmtl.algorithms.coupled._couplings import apply_edge_weights, find_max_edge_weight
 from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["LaplacianDiffusion", "State"]
@@ -73,7 +73,7 @@ class LaplacianDiffusion(Algorithm[State]):
         if not (math.isfinite(self.strength) and self.strength >= 0):
             raise ConfigError(f"'laplacian-diffusion' has strength={self.strength}. It must be at least 0.")
         try:
-            coefficients = _coefficients(self.polynomial)
+            coefficients = _parse_coefficients(self.polynomial)
         except ValueError:
             coefficients = ()
         if not (
@@ -89,7 +89,7 @@ class LaplacianDiffusion(Algorithm[State]):
     @property
     def alternates(self) -> bool:
         """Whether a step takes several rounds, each of which sends a different vector."""
-        return len(_coefficients(self.polynomial)) > 1
+        return len(_parse_coefficients(self.polynomial)) > 1
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` and adapt once."""
@@ -106,27 +106,28 @@ class LaplacianDiffusion(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Apply the Laplacian once more. After the polynomial's last term, combine the models and adapt again."""
-        coefficients = _coefficients(self.polynomial)
-        term = use_couplings(mix, inbox, view) * (state.term - mix())
+        coefficients = _parse_coefficients(self.polynomial)
+        term = apply_edge_weights(mix, inbox, view) * (state.term - mix())
         total = state.total + coefficients[state.hop] * term
         if state.hop + 1 < len(coefficients):
             return state._replace(term=term, total=total, hop=state.hop + 1)
-        x = state.psi - self._rate(task, view, 0) * self.strength * total
+        x = state.psi - self._compute_step_size(task, view, 0) * self.strength * total
         return self._adapt(x, task, view, 1)
 
     def _adapt(self, x: Vec, task: Task, view: View, round_offset: int) -> State:
         """Take a local gradient step from ``x``, and start a new evaluation of the polynomial."""
-        psi = x - self._rate(task, view, round_offset) * task.grad(x, view.batch(round_offset))
+        psi = x - self._compute_step_size(task, view, round_offset) * task.grad(x, view.batch(round_offset))
         return State(x, psi, psi, np.zeros_like(x), 0)
 
-    def _rate(self, task: Task, view: View, round_offset: int) -> float:
-        eigenvalue_bound = 2.0 * largest(view)
+    def _compute_step_size(self, task: Task, view: View, round_offset: int) -> float:
+        eigenvalue_bound = 2.0 * find_max_edge_weight(view)
         bound = sum(
-            coefficient * eigenvalue_bound**power for power, coefficient in enumerate(_coefficients(self.polynomial), 1)
+            coefficient * eigenvalue_bound**power
+            for power, coefficient in enumerate(_parse_coefficients(self.polynomial), 1)
         )  # r(2 a)
-        return step_size(self.step_size, view.round + round_offset, task, self.strength * bound)
+        return compute_step_size(self.step_size, view.round + round_offset, task, self.strength * bound)
 
 
 @cache
-def _coefficients(text: str) -> tuple[float, ...]:
+def _parse_coefficients(text: str) -> tuple[float, ...]:
     return tuple(float(word) for word in text.split())

@@ -7,13 +7,13 @@ from typing import ClassVar, Literal, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training, steps_of
+from dmtl.algorithms.local_steps.steps import Moments, Training, check_training, count_local_steps, run_adam
 from dmtl.core._batched.values import each
-from dmtl.core._claim import UNHEARD, Claim
-from dmtl.core._decision import Circumstances, Decision
+from dmtl.core._claim import NO_INFLUENCE, Claim
+from dmtl.core._decision import Decision, MethodFacts
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.solved import Solved
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Algorithm, Inbox, Method, Mix, Needs, Task, Vec, View
@@ -22,7 +22,7 @@ __all__ = ["Local", "State", "is_plain_local"]
 
 _CONTRACTION = 1e-3
 """The weight of a proximal step relative to the least curvature, which is about the share of the error that remains."""
-_MOST_PROXIMAL_STEPS = 200
+_MAX_PROXIMAL_STEPS = 200
 
 
 class State(NamedTuple):
@@ -89,9 +89,9 @@ class Local(Algorithm[State | AdamState]):
             if self.momentum:
                 raise ConfigError("'local' has a momentum, and optimizer=adam its own. Leave momentum out.")
             if self.step_size is None:
-                from dmtl.algorithms._median_pull.method import ADAM_STEP  # Only neural networks need it.
+                from dmtl.algorithms._median_pull.method import ADAM_STEP_SIZE  # Only neural networks need it.
 
-                object.__setattr__(self, "step_size", ADAM_STEP)
+                object.__setattr__(self, "step_size", ADAM_STEP_SIZE)
 
     @property
     def _default_rounds(self) -> int:  # type: ignore[override]
@@ -101,7 +101,7 @@ class Local(Algorithm[State | AdamState]):
 
         return MedianPull._default_rounds
 
-    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+    def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         if self.exact and run.needs_gradients:
             raise CompatibilityError(
                 "'local' has exact=true, which is not for mini-batches, streams or private layers. Leave it out."
@@ -109,7 +109,7 @@ class Local(Algorithm[State | AdamState]):
         return []
 
     def _declare_bound(self) -> Claim:
-        return UNHEARD
+        return NO_INFLUENCE
 
     def exposure(self) -> str:
         """Return an empty string, because the method receives no messages and so cannot be attacked."""
@@ -124,9 +124,9 @@ class Local(Algorithm[State | AdamState]):
         if self.exact:
             return State(_minimise(task, x0))
         if self.best:
-            from dmtl.algorithms._alone import learn_alone  # Other runs need not load it.
+            from dmtl.algorithms._alone import fit_baseline_models  # Other runs need not load it.
 
-            return State(learn_alone([task])[0].astype(x0.dtype))
+            return State(fit_baseline_models([task])[0].astype(x0.dtype))
         if self.optimizer == "adam":
             return AdamState(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0))
         return State(x0)
@@ -144,13 +144,17 @@ class Local(Algorithm[State | AdamState]):
                 return State(task.solution.astype(state.x.dtype))
             if self.exact:  # The run may continue from the states of another run.
                 return State(each(_minimise, task, state.x))
-            return State(state.x - step_size(self.step_size, view.round, task) * task.grad(state.x, view.batch()))
-        steps = steps_of(task, view, self.epochs, self.steps) if self.epochs else self.steps or 1
+            return State(
+                state.x - compute_step_size(self.step_size, view.round, task) * task.grad(state.x, view.batch())
+            )
+        steps = count_local_steps(task, view, self.epochs, self.steps) if self.epochs else self.steps or 1
         decay = self.weight_decay or 0.0
         if isinstance(state, AdamState):
-            mu = step_size(self.step_size, view.round, task)
-            return AdamState(*adam(task.grad, state.x, view.batch(), mu, steps, decay, state.moments))
-        return State(Training(self.step_size, 1, steps, self.momentum or 0.0, decay).after(state.x, task, view, 0))
+            mu = compute_step_size(self.step_size, view.round, task)
+            return AdamState(*run_adam(task.grad, state.x, view.batch(), mu, steps, decay, state.moments))
+        return State(
+            Training(self.step_size, 1, steps, self.momentum or 0.0, decay).train_model(state.x, task, view, 0)
+        )
 
 
 def is_plain_local(method: Method) -> bool:
@@ -174,7 +178,7 @@ def _minimise(task: Task, model: Vec) -> Vec:
         # The least curvature is lost in rounding errors, which a smaller weight would turn into long steps.
         weight = precision**0.6 * (smoothness or 1.0)
     loss = task.loss(model)
-    for _ in range(_MOST_PROXIMAL_STEPS):
+    for _ in range(_MAX_PROXIMAL_STEPS):
         model = cast(Proximable, task).prox(model, weight).astype(model.dtype, copy=False)
         previous_loss = loss
         loss = task.loss(model)

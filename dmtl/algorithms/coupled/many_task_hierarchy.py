@@ -9,10 +9,10 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.coupled._last_messages import LastMessages, none_received, updated
-from dmtl.algorithms.local_steps.steps import check_training, descent, near
+from dmtl.algorithms.coupled._last_messages import LastMessages, init_last_messages, update_last_messages
+from dmtl.algorithms.local_steps.steps import check_training, make_proximal_gradient, run_sgd
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mask, Mix, Recovery, Task, Vec, View
 
 __all__ = ["ManyTaskHierarchy", "State"]
@@ -84,25 +84,25 @@ class ManyTaskHierarchy(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` without a model of any neighbour."""
-        return State(x0, none_received((1, task.dim), x0, view))
+        return State(x0, init_last_messages((1, task.dim), x0, view))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the models of earlier neighbours, then train close to that average."""
-        last_messages = updated(state.latest, inbox, view)
-        is_used = last_messages.received & self._earlier(view)
-        mix.use(last_messages.messages, is_used, _equal_weights(is_used, state.x))
+        last_messages = update_last_messages(state.latest, inbox, view)
+        is_used = last_messages.received & self._mark_earlier_neighbours(view)
+        mix.use(last_messages.messages, is_used, _make_equal_weights(is_used, state.x))
         strength = self.strength if is_used.any() else 0.0
-        gradient = near(task, mix(), strength)
-        mu = step_size(self.step_size, view.round, task, self.strength)
-        return State(descent(gradient, state.x, view.batch(), mu, self.steps), last_messages)
+        gradient = make_proximal_gradient(task, mix(), strength)
+        mu = compute_step_size(self.step_size, view.round, task, self.strength)
+        return State(run_sgd(gradient, state.x, view.batch(), mu, self.steps), last_messages)
 
-    def _earlier(self, view: View) -> Mask:
+    def _mark_earlier_neighbours(self, view: View) -> Mask:
         """Return a mask (k,) of the neighbours that precede this rank in the order."""
         position = _find_position(str(self.order), view.rank)
         return np.array([_find_position(str(self.order), source) < position for source in view.sources], np.bool_)
 
 
-def _equal_weights(is_used: Mask, x: Vec) -> Vec:
+def _make_equal_weights(is_used: Mask, x: Vec) -> Vec:
     """Return weights (1 + k,) that are equal on the used neighbours. Without any, the local model has all weight."""
     count = int(is_used.sum())
     return np.concatenate(([not count], is_used / max(count, 1))).astype(x.dtype)

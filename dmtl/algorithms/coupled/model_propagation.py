@@ -7,13 +7,13 @@ from typing import ClassVar, NamedTuple
 
 from dmtl.algorithms.coupled._last_messages import (
     LastMessages,
-    average,
-    check_peers,
-    confidence,
-    none_received,
-    updated,
+    average_last_messages,
+    check_strength_and_rows,
+    compute_confidence,
+    init_last_messages,
+    update_last_messages,
 )
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["ModelPropagation", "State"]
@@ -67,18 +67,20 @@ class ModelPropagation(Algorithm[State]):
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'model-propagation' step_size")
-        check_peers("model-propagation", self.strength, self.full_rows)
+        check_strength_and_rows("model-propagation", self.strength, self.full_rows)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` without a model of any neighbour."""
-        return State(x0, x0, none_received(self.message_shape(task), x0, view))
+        return State(x0, x0, init_last_messages(self.message_shape(task), x0, view))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a local gradient step, then average the result with the neighbours' models."""
-        local_model = state.local - step_size(self.step_size, view.round, task) * task.grad(state.local, view.batch())
-        last_messages = updated(state.latest, inbox, view)
-        c = confidence(task, self.full_rows)
+        local_model = state.local - compute_step_size(self.step_size, view.round, task) * task.grad(
+            state.local, view.batch()
+        )
+        last_messages = update_last_messages(state.latest, inbox, view)
+        c = compute_confidence(task, self.full_rows)
         if not view.couplings.any():
             return State(local_model, local_model, last_messages)
-        x = (self.strength * average(last_messages, mix, view) + c * local_model) / (self.strength + c)
+        x = (self.strength * average_last_messages(last_messages, mix, view) + c * local_model) / (self.strength + c)
         return State(x, local_model, last_messages)

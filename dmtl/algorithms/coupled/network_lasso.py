@@ -7,12 +7,12 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.ball import into_ball, into_balls
+from dmtl.algorithms.common.ball import project_onto_ball, project_onto_balls
 from dmtl.algorithms.common.forces import BoundedForce
-from dmtl.algorithms.coupled._couplings import largest
+from dmtl.algorithms.coupled._couplings import find_max_edge_weight
 from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, rate
+from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -98,7 +98,7 @@ class NetworkLasso(Algorithm[State], BoundedForce):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Take one primal step from ``x0`` with duals of 0."""
         y = np.zeros((len(view.sources), task.dim), x0.dtype)
-        return self._primal(x0, y, task, view, 0)
+        return self._take_primal_step(x0, y, task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the extrapolated model."""
@@ -109,25 +109,27 @@ class NetworkLasso(Algorithm[State], BoundedForce):
         radius = self.strength * view.couplings * mix.trust()
         is_valid = inbox.valid[:, None]
         unprojected_duals = state.y + self.sigma * (state.ahead - np.where(is_valid, inbox.messages[:, 0], 0))
-        y = np.where(is_valid, into_balls(unprojected_duals, radius), state.y)
-        return self._primal(state.x, y, task, view, 1)
+        y = np.where(is_valid, project_onto_balls(unprojected_duals, radius), state.y)
+        return self._take_primal_step(state.x, y, task, view, 1)
 
-    def _primal(self, x: Vec, y: Mat, task: Task, view: View, round_offset: int) -> State:
+    def _take_primal_step(self, x: Vec, y: Mat, task: Task, view: View, round_offset: int) -> State:
         """Return the state after a gradient step from ``x`` on the loss, the duals ``y`` (k, d) and the guard."""
-        gradient, ridge = task.grad(x, view.batch(round_offset)) + y.sum(axis=0), self._ridge(task)
+        gradient, ridge = task.grad(x, view.batch(round_offset)) + y.sum(axis=0), self._compute_guard_ridge(task)
         if ridge:
             features = slice(task.dim - task.intercepts)
-            gradient[features] += into_ball(ridge * x[features], cast(int, self.guard) * self.strength * largest(view))
-        new_model = x - self._tau(task, view, view.round + round_offset) * gradient
+            gradient[features] += project_onto_ball(
+                ridge * x[features], cast(int, self.guard) * self.strength * find_max_edge_weight(view)
+            )
+        new_model = x - self._compute_primal_step_size(task, view, view.round + round_offset) * gradient
         return State(new_model, 2 * new_model - x, y)
 
-    def _ridge(self, task: Task) -> float:
+    def _compute_guard_ridge(self, task: Task) -> float:
         """Return the guard's ridge, which is one row's curvature along the steepest direction, or 0 without a guard."""
         rows = task.training_rows if self.guard else 0
         return task.smoothness / rows if rows and isinstance(task, Smooth) else 0.0
 
-    def _tau(self, task: Task, view: View, round: int) -> float:
+    def _compute_primal_step_size(self, task: Task, view: View, round: int) -> float:
         if self.step_size is not None:
-            return rate(self.step_size, round)
+            return evaluate_schedule(self.step_size, round)
         degree: int = view.couplings.shape[0]
-        return 1 / (cast(Smooth, task).smoothness + self._ridge(task) + 2 * self.sigma * degree)
+        return 1 / (cast(Smooth, task).smoothness + self._compute_guard_ridge(task) + 2 * self.sigma * degree)

@@ -13,9 +13,9 @@ from numpy.typing import NDArray
 from dmtl.algorithms.common.power import check_count
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.coupled._couplings import largest
+from dmtl.algorithms.coupled._couplings import find_max_edge_weight
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["OnGraph", "RelationshipNetwork", "State"]
@@ -36,7 +36,7 @@ class MatrixLayer(NamedTuple):
     rows: int
     columns: int
 
-    def matrix(self, w: Vec) -> Mat:
+    def extract_matrix(self, w: Vec) -> Mat:
         """Return the layer (rows, columns) of the parameters ``w`` (d,)."""
         return w[self.where].reshape(self.rows, self.columns)
 
@@ -135,11 +135,11 @@ class OnGraph(Algorithm[State]):
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, d + p), for the model and a chunk of the moments."""
-        return 1, task.dim + self._chunk_length(task)
+        return 1, task.dim + self._compute_chunk_length(task)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with S1 = S2 = I; the first period has no moments."""
-        layers, length = _list_layers(task, self.settings.by_tensors), self._chunk_length(task)
+        layers, length = _list_layers(task, self.settings.by_tensors), self._compute_chunk_length(task)
         left = tuple(np.eye(layer.rows) for layer in layers)
         right = tuple(np.eye(layer.columns) for layer in layers)
         moments = np.zeros(length * self._chunk_count, x0.dtype)
@@ -154,11 +154,11 @@ class OnGraph(Algorithm[State]):
         is_valid, messages = inbox.valid, inbox.messages[:, 0]
         models, layers = messages[:, : task.dim], _list_layers(task, self.settings.by_tensors)
         weights = (view.weights[1:] * view.couplings)[is_valid]
-        new_model = self._move(state, models[is_valid], weights, layers, task, view)
+        new_model = self._update_model(state, models[is_valid], weights, layers, task, view)
         state = self._average_chunk(state, messages[:, task.dim :], is_valid)
         if state.age >= max(self.settings.period, self._chunk_count * len(self.info.roots)):
             state = self._learn_metrics(state, layers)
-            own_moments = self._moments(state, models[is_valid], weights, layers)
+            own_moments = self._compute_moments(state, models[is_valid], weights, layers)
             moments = np.zeros_like(state.moments)
             moments[: len(own_moments)] = own_moments
             state = state._replace(moments=moments, mean=moments[: len(state.mean)], age=0)
@@ -169,7 +169,7 @@ class OnGraph(Algorithm[State]):
         """The number of chunks of the moments that are averaged in a period, one after the other."""
         return max(1, self.settings.period // max(1, len(self.info.roots)))
 
-    def _chunk_length(self, task: Task) -> int:
+    def _compute_chunk_length(self, task: Task) -> int:
         """Return the number of moments in one message. Raise ConfigError if a layer's covariance would be too large."""
         sizes = [max(layer.rows, layer.columns) for layer in _list_layers(task, self.settings.by_tensors)]
         if max(sizes) > _LONGEST_SIDE:
@@ -179,14 +179,16 @@ class OnGraph(Algorithm[State]):
             )
         return -(-sum(size * (size + 1) // 2 for size in sizes) // self._chunk_count)
 
-    def _move(self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer], task: Task, view: View) -> Vec:
+    def _update_model(
+        self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer], task: Task, view: View
+    ) -> Vec:
         """Return the model after a gradient step."""
         x, delta, strength = state.x, self.settings.delta, self.settings.strength
         difference = weights.sum() * x - weights @ models + x.dtype.type(delta) * x
         pull = np.empty_like(x)
         for layer, left, right in zip(layers, state.left, state.right, strict=True):
-            pull[layer.where] = (left @ layer.matrix(difference) @ right).ravel()
-        mu = step_size(self.step_size, view.round, task, strength * (2 * largest(view) + delta))
+            pull[layer.where] = (left @ layer.extract_matrix(difference) @ right).ravel()
+        mu = compute_step_size(self.step_size, view.round, task, strength * (2 * find_max_edge_weight(view) + delta))
         new_model: Vec = x - x.dtype.type(mu) * (task.grad(x, view.batch()) + x.dtype.type(strength) * pull)
         return new_model
 
@@ -196,24 +198,26 @@ class OnGraph(Algorithm[State]):
         chunk_index, completed_rounds = divmod(state.age, rounds) if rounds else (self._chunk_count, 0)
         if chunk_index >= self._chunk_count:
             return state._replace(age=state.age + 1)
-        mean = Averaging(state.mean, completed_rounds).updated(chunks, is_valid, self.info.roots)
-        if not mean.complete(self.info.roots):
+        mean = Averaging(state.mean, completed_rounds).advance(chunks, is_valid, self.info.roots)
+        if not mean.is_complete(self.info.roots):
             return state._replace(mean=mean.x, age=state.age + 1)
         moments = state.moments.copy()
         moments[chunk_index * size : (chunk_index + 1) * size] = mean.x
         next_chunk = moments[(chunk_index + 1) * size : (chunk_index + 2) * size]
         return state._replace(moments=moments, mean=next_chunk if len(next_chunk) else mean.x, age=state.age + 1)
 
-    def _moments(self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer]) -> Vec:
+    def _compute_moments(self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer]) -> Vec:
         """Return this rank's term of the moment matrix A, as the concatenated upper triangles of all layers.
 
         The moments are for S1 or S2, whichever is updated next.
         """
         triangles, updates_rows = [], state.turns % 2 == 0
         for layer, left, right in zip(layers, state.left, state.right, strict=True):
-            own_matrix, metric = layer.matrix(state.x).astype(np.float64), right if updates_rows else left
+            own_matrix, metric = layer.extract_matrix(state.x).astype(np.float64), right if updates_rows else left
             terms = [(self.settings.delta, own_matrix)]
-            terms += [(w / 2, own_matrix - layer.matrix(model)) for w, model in zip(weights, models, strict=True)]
+            terms += [
+                (w / 2, own_matrix - layer.extract_matrix(model)) for w, model in zip(weights, models, strict=True)
+            ]
             parts = [
                 weight * (v if updates_rows else v.T) @ metric @ (v.T if updates_rows else v) for weight, v in terms
             ]
@@ -231,12 +235,12 @@ class OnGraph(Algorithm[State]):
             triangle, offset = state.moments[offset : offset + size * (size + 1) // 2], offset + size * (size + 1) // 2
             matrix = np.zeros((size, size))
             matrix[np.triu_indices(size)] = triangle
-            metrics.append(precision(matrix + np.triu(matrix, 1).T, self.settings.eps))
+            metrics.append(compute_scaled_precision(matrix + np.triu(matrix, 1).T, self.settings.eps))
         state = state._replace(turns=state.turns + 1)
         return state._replace(left=tuple(metrics)) if updates_rows else state._replace(right=tuple(metrics))
 
 
-def precision(a: Mat, eps: float) -> Mat:
+def compute_scaled_precision(a: Mat, eps: float) -> Mat:
     """Return (A D / tr A + eps I)^-1 of A = ``a`` (D, D), divided by its largest eigenvalue, or I if A is 0."""
     values, vectors = np.linalg.eigh(a)
     values = np.maximum(values, 0)  # Only rounding or malicious messages make them negative.

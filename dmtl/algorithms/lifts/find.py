@@ -16,30 +16,30 @@ from dmtl.algorithms.penalties.spectral import Clustered, LowRank, Relationship,
 from dmtl.algorithms.penalties.sums import Dirty, Parted, Robust, RobustFeatures
 from dmtl.core.errors import ConfigError
 
-__all__ = ["check_lift", "lift_of"]
+__all__ = ["check_lift", "make_lift"]
 
 
-def _compose(penalty: Parted, ranks: int) -> Lift:
+def _compose_lift(penalty: Parted, ranks: int) -> Lift:
     shared_penalty, private_penalty = penalty.parts
-    return Composed(lift_of(shared_penalty, ranks), private_penalty)
+    return Composed(make_lift(shared_penalty, ranks), private_penalty)
 
 
 _LIFTS: dict[type, tuple[str, Callable[[Any, int], Lift]]] = {
     Clustered: ("clustered", lambda g, ranks: Fraction(g.cost, g.eta, 1 + g.eta, float(g.k))),
-    Dirty: ("dirty", _compose),
+    Dirty: ("dirty", _compose_lift),
     Peaks: ("l1inf", lambda g, ranks: RowPeaks(g.strength, ranks)),
     Rows: ("l21", lambda g, ranks: RowNorms(g.strength, ranks)),
     Mean: ("mean", lambda g, ranks: NearMean(g.strength)),
     Relationship: ("mtrl", lambda g, ranks: Fraction(g.strength / 2, ridge=g.ridge)),
     LowRank: ("nuclear", lambda g, ranks: Trace(g.strength, ranks)),
-    Robust: ("robust", _compose),
-    RobustFeatures: ("robust-features", _compose),
+    Robust: ("robust", _compose_lift),
+    RobustFeatures: ("robust-features", _compose_lift),
     SquaredNuclear: ("squared-nuclear", lambda g, ranks: Fraction(g.strength / 2)),
 }
 """For each penalty with a lift: its name, and a function that makes the lift from it and the number of ranks."""
 
 
-def lift_of(penalty: Penalty | None, ranks: int, is_common: bool = False) -> Lift:
+def make_lift(penalty: Penalty | None, ranks: int, is_common: bool = False) -> Lift:
     """Return the lift of a penalty that couples ``ranks`` tasks.
 
     With ``is_common``, or without a penalty, the lift has one model for all ranks.

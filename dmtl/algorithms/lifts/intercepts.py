@@ -8,10 +8,10 @@ import numpy as np
 
 from dmtl.algorithms.lifts.lift import Lift, Pair
 from dmtl.algorithms.lifts.vector import Common
-from dmtl.algorithms.penalties.intercepts import free
+from dmtl.algorithms.penalties.intercepts import exclude_intercepts
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Free", "free_lift"]
+__all__ = ["Free", "exclude_lift_intercepts"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +36,9 @@ class Free(Lift):
         """Whether the inner lift is smooth."""
         return self.lift.smooth
 
-    def sizes(self, d: int) -> tuple[int, int]:
+    def count_variables(self, d: int) -> tuple[int, int]:
         """Return the lengths of u and z: those of the inner lift, with the intercepts appended to u."""
-        private_size, shared_size = self.lift.sizes(d - self.intercepts)
+        private_size, shared_size = self.lift.count_variables(d - self.intercepts)
         return private_size + self.intercepts, shared_size
 
     def start(self, x0: Vec) -> Pair:
@@ -46,14 +46,14 @@ class Free(Lift):
         u, z = self.lift.start(x0[: -self.intercepts])
         return np.concatenate((u, x0[-self.intercepts :] * x0.dtype.type(self.lift.unit))), z
 
-    def model(self, u: Vec, z: Mat) -> Vec:
+    def extract_model(self, u: Vec, z: Mat) -> Vec:
         """Return the inner lift's model, followed by the intercepts."""
-        return np.concatenate((self.lift.model(u[: -self.intercepts], z), self._bare(u)))
+        return np.concatenate((self.lift.extract_model(u[: -self.intercepts], z), self._extract_intercepts(u)))
 
-    def column(self, u: Vec, z: Mat) -> Vec:
+    def extract_column(self, u: Vec, z: Mat) -> Vec:
         """Return the inner lift's column, with the intercepts after its upper part and zeros after any lower part."""
-        intercepts, inner_u = self._bare(u), u[: -self.intercepts]
-        column, d = self.lift.column(inner_u, z), len(self.lift.model(inner_u, z))
+        intercepts, inner_u = self._extract_intercepts(u), u[: -self.intercepts]
+        column, d = self.lift.extract_column(inner_u, z), len(self.lift.extract_model(inner_u, z))
         lower_part = (column[d:], np.zeros_like(intercepts)) if len(column) > d else ()
         return np.concatenate((column[:d], intercepts, *lower_part))
 
@@ -71,15 +71,15 @@ class Free(Lift):
         new_u, new_z = self.lift.prox(u[: -self.intercepts], z, step)
         return np.concatenate((new_u, u[-self.intercepts :])), new_z
 
-    def _bare(self, u: Vec) -> Vec:
+    def _extract_intercepts(self, u: Vec) -> Vec:
         intercepts: Vec = u[-self.intercepts :] / u.dtype.type(self.lift.unit)
         return intercepts
 
 
-def free_lift(lift: Lift, intercepts: int) -> Lift:
+def exclude_lift_intercepts(lift: Lift, intercepts: int) -> Lift:
     """Return a form of the lift whose penalty does not apply to the last ``intercepts`` parameters."""
     if not intercepts:
         return lift
     if isinstance(lift, Common):  # All ranks share one model, including its intercepts.
-        return lift if lift.penalty is None else replace(lift, penalty=free(lift.penalty, intercepts))
+        return lift if lift.penalty is None else replace(lift, penalty=exclude_intercepts(lift.penalty, intercepts))
     return Free(lift, intercepts)

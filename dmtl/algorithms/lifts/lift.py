@@ -41,7 +41,7 @@ class Lift(Component, ABC):
         """The factor by which the model is multiplied in u."""
         return 1.0
 
-    def sizes(self, d: int) -> tuple[int, int]:
+    def count_variables(self, d: int) -> tuple[int, int]:
         """Return the lengths p of u and q of one copy of z, for a model with ``d`` parameters."""
         return d, d
 
@@ -49,13 +49,13 @@ class Lift(Component, ABC):
     def start(self, x0: Vec) -> Pair:
         """Return u (p,) and z (copies, q) for the initial model ``x0`` (d,), which is the same on all ranks."""
 
-    def model(self, u: Vec, z: Mat) -> Vec:
+    def extract_model(self, u: Vec, z: Mat) -> Vec:
         """Return the model (d,) that ``u`` and ``z`` represent."""
         return u
 
-    def column(self, u: Vec, z: Mat) -> Vec:
+    def extract_column(self, u: Vec, z: Mat) -> Vec:
         """Return the rank's column (D,) of W as it is reported: the model, or its two parts stacked."""
-        return self.model(u, z)
+        return self.extract_model(u, z)
 
     def smoothness(self, loss_smoothness: float) -> float:
         """Return the Lipschitz constant of the smooth part's gradient, given that of the loss's gradient."""

@@ -10,10 +10,10 @@ import numpy as np
 
 from dmtl.algorithms.consensus.extrema import Largest
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.lifts.intercepts import free_lift
+from dmtl.algorithms.lifts.intercepts import exclude_lift_intercepts
 from dmtl.algorithms.lifts.lift import Lift, Pair
 from dmtl.algorithms.lifts.vector import Common
-from dmtl.algorithms.penalties.penalty import columns
+from dmtl.algorithms.penalties.penalty import sum_parts
 from dmtl.core._component import Component
 from dmtl.core._needs import Payload
 from dmtl.core.task import Smooth
@@ -35,7 +35,7 @@ class Local(NamedTuple):
 
     def grad(self, u: Vec, z: Mat) -> Pair:
         """Return the gradient of the smooth part."""
-        return self.lift.grad(u, z, self.task.grad(self.lift.model(u, z)))
+        return self.lift.grad(u, z, self.task.grad(self.lift.extract_model(u, z)))
 
 
 class Engine(Component, ABC):
@@ -54,7 +54,7 @@ class Engine(Component, ABC):
         """Return the state before the first exchange. ``here`` is this rank's term of the problem."""
 
     @abstractmethod
-    def message(self, state: Any) -> Mat:
+    def get_message(self, state: Any) -> Mat:
         """Return the matrix (copies, q) that is averaged with the neighbours."""
 
     @abstractmethod
@@ -95,16 +95,20 @@ class Lifted(Algorithm[State]):
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, q), where q is the length of the shared variable z."""
-        return 1, self._free(task).sizes(task.dim)[1]
+        return 1, self._make_task_lift(task).count_variables(task.dim)[1]
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``."""
-        local_smoothness = self._free(task).smoothness(cast(Smooth, task).smoothness)
-        return self._start(x0, Largest(np.full(self.message_shape(task)[1], local_smoothness, x0.dtype)), task)
+        local_smoothness = self._make_task_lift(task).smoothness(cast(Smooth, task).smoothness)
+        return self._start_engine(x0, Largest(np.full(self.message_shape(task)[1], local_smoothness, x0.dtype)), task)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the mean row of the engine's matrix or, in the first rounds, the largest Lipschitz constant so far."""
-        return (self.engine.message(state.inner).mean(axis=0) if self._ready(state) else state.smoothness.x,)
+        return (
+            self.engine.get_message(state.inner).mean(axis=0)
+            if self._has_global_smoothness(state)
+            else state.smoothness.x,
+        )
 
     @property
     def _payload(self) -> Payload:
@@ -113,34 +117,34 @@ class Lifted(Algorithm[State]):
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat | None:
         """Return the neighbours' copies of the common model, or None while messages hold Lipschitz constants."""
-        return messages[:, 0] if self._ready(state) else None
+        return messages[:, 0] if self._has_global_smoothness(state) else None
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take one step of the engine, once the largest Lipschitz constant is known."""
-        if not self._ready(state):
-            state = state._replace(smoothness=state.smoothness.updated(inbox.messages[:, 0], inbox.valid))
-            return self._start(state.x, state.smoothness, task) if self._ready(state) else state
-        mixed_message = (self.engine.message(state.inner) + mix()) / 2
-        engine_state = self.engine.step(state.inner, mixed_message, self._local(state.smoothness, task))
-        column = self._free(task).column(engine_state.u, engine_state.z)
-        return state._replace(x=columns(column, len(column) // task.dim), inner=engine_state)
+        if not self._has_global_smoothness(state):
+            state = state._replace(smoothness=state.smoothness.advance(inbox.messages[:, 0], inbox.valid))
+            return self._start_engine(state.x, state.smoothness, task) if self._has_global_smoothness(state) else state
+        mixed_message = (self.engine.get_message(state.inner) + mix()) / 2
+        engine_state = self.engine.step(state.inner, mixed_message, self._make_local_problem(state.smoothness, task))
+        column = self._make_task_lift(task).extract_column(engine_state.u, engine_state.z)
+        return state._replace(x=sum_parts(column, len(column) // task.dim), inner=engine_state)
 
-    def column(self, state: State, task: Task) -> Vec:
+    def extract_column(self, state: State, task: Task) -> Vec:
         """Return the rank's column of W (D,): the model, or its two parts."""
-        return self._free(task).column(state.inner.u, state.inner.z)
+        return self._make_task_lift(task).extract_column(state.inner.u, state.inner.z)
 
-    def _ready(self, state: State) -> bool:
+    def _has_global_smoothness(self, state: State) -> bool:
         """Return whether all ranks know the largest Lipschitz constant."""
-        return state.smoothness.complete(self.info.diameter)
+        return state.smoothness.is_complete(self.info.diameter)
 
-    def _local(self, smoothness: Largest, task: Task) -> Local:
-        return Local(self._free(task), task, float(smoothness.x[0]))
+    def _make_local_problem(self, smoothness: Largest, task: Task) -> Local:
+        return Local(self._make_task_lift(task), task, float(smoothness.x[0]))
 
-    def _start(self, x: Vec, smoothness: Largest, task: Task) -> State:
+    def _start_engine(self, x: Vec, smoothness: Largest, task: Task) -> State:
         """Start the engine at ``x`` with the largest Lipschitz constant so far."""
-        local_problem = self._local(smoothness, task)
+        local_problem = self._make_local_problem(smoothness, task)
         return State(x, smoothness, self.engine.start(*local_problem.lift.start(x), local_problem))
 
-    def _free(self, task: Task) -> Lift:
+    def _make_task_lift(self, task: Task) -> Lift:
         """Return the lift that leaves the task's intercepts unpenalised."""
-        return free_lift(self.lift, task.intercepts)
+        return exclude_lift_intercepts(self.lift, task.intercepts)

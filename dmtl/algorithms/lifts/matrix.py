@@ -9,43 +9,43 @@ from typing import Any, ClassVar
 import numpy as np
 
 from dmtl.algorithms.lifts.lift import Lift, Pair
-from dmtl.algorithms.penalties.symmetric import length, order, square, triangle
-from dmtl.core.strengths import Strength, amount
+from dmtl.algorithms.penalties.symmetric import count_triangle_entries, from_triangle, infer_matrix_size, to_triangle
+from dmtl.core.strengths import Strength, get_numeric_strength
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Fraction", "Trace", "clipped", "pack", "projected", "unpack"]
+__all__ = ["Fraction", "Trace", "pack_symmetric", "project_capped_simplex", "project_semidefinite", "unpack_symmetric"]
 
-_ROOT = sqrt(2)
+_SQRT_2 = sqrt(2)
 
 
-def pack(matrix: Mat) -> Vec:
+def pack_symmetric(matrix: Mat) -> Vec:
     """Return the upper triangle of a symmetric matrix (d, d), row by row.
 
     Entries off the diagonal are multiplied by sqrt 2, so that inner products and lengths are those of matrices.
     """
-    return triangle(matrix) * _weights(len(matrix), matrix.dtype)
+    return to_triangle(matrix) * _make_triangle_weights(len(matrix), matrix.dtype)
 
 
-def unpack(packed: Vec) -> Mat:
-    """Return the symmetric matrix (d, d) that ``pack`` turned into the vector ``packed``."""
-    return square(packed / _weights(order(packed), packed.dtype))
+def unpack_symmetric(packed: Vec) -> Mat:
+    """Return the symmetric matrix (d, d) that ``pack_symmetric`` turned into the vector ``packed``."""
+    return from_triangle(packed / _make_triangle_weights(infer_matrix_size(packed), packed.dtype))
 
 
-def _weights(d: int, dtype: np.dtype[Any]) -> Vec:
-    return triangle(np.where(np.eye(d, dtype=bool), 1.0, _ROOT)).astype(dtype)
+def _make_triangle_weights(d: int, dtype: np.dtype[Any]) -> Vec:
+    return to_triangle(np.where(np.eye(d, dtype=bool), 1.0, _SQRT_2)).astype(dtype)
 
 
-def projected(u: Vec, z: Vec) -> Pair:
+def project_semidefinite(u: Vec, z: Vec) -> Pair:
     """Project ((D, w), (w', s)) on the positive semidefinite matrices, where u = (sqrt 2 w, s) and z is D, packed."""
     d = len(u) - 1
     block_matrix = np.empty((d + 1, d + 1), u.dtype)
-    block_matrix[:d, :d] = unpack(z)
-    block_matrix[d, :d] = block_matrix[:d, d] = u[:d] / _ROOT
+    block_matrix[:d, :d] = unpack_symmetric(z)
+    block_matrix[d, :d] = block_matrix[:d, d] = u[:d] / _SQRT_2
     block_matrix[d, d] = u[d]
     values, vectors = np.linalg.eigh(block_matrix)
     positive_vectors = vectors[:, values > 0]
     block_matrix = (positive_vectors * values[values > 0]) @ positive_vectors.T
-    return np.append(block_matrix[:d, d] * _ROOT, block_matrix[d, d]), pack(block_matrix[:d, :d])
+    return np.append(block_matrix[:d, d] * _SQRT_2, block_matrix[d, d]), pack_symmetric(block_matrix[:d, :d])
 
 
 class _Bordered(Lift):
@@ -56,15 +56,15 @@ class _Bordered(Lift):
 
     __slots__ = ()
 
-    unit: ClassVar[float] = _ROOT
+    unit: ClassVar[float] = _SQRT_2
 
-    def sizes(self, d: int) -> tuple[int, int]:
+    def count_variables(self, d: int) -> tuple[int, int]:
         """Return (d + 1, d (d + 1) / 2)."""
-        return d + 1, length(d)
+        return d + 1, count_triangle_entries(d)
 
-    def model(self, u: Vec, z: Mat) -> Vec:
+    def extract_model(self, u: Vec, z: Mat) -> Vec:
         """Return the model w."""
-        return u[:-1] / _ROOT
+        return u[:-1] / _SQRT_2
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class Trace(_Bordered):
     def start(self, x0: Vec) -> Pair:
         """Return the initial u and z, with the D that is optimal if all models equal ``x0``."""
         size = float(np.linalg.norm(x0))
-        return np.append(x0 * _ROOT, x0.dtype.type(size)), pack(np.outer(x0, x0 / (size or 1)))[None]
+        return np.append(x0 * _SQRT_2, x0.dtype.type(size)), pack_symmetric(np.outer(x0, x0 / (size or 1)))[None]
 
     def smoothness(self, loss_smoothness: float) -> float:
         """Return half of the Lipschitz constant of the loss."""
@@ -89,15 +89,15 @@ class Trace(_Bordered):
 
     def grad(self, u: Vec, z: Mat, g: Vec) -> Pair:
         """Return the gradient of the loss, which is 0 with respect to s and D."""
-        return np.append(g / _ROOT, g.dtype.type(0)), np.zeros_like(z)
+        return np.append(g / _SQRT_2, g.dtype.type(0)), np.zeros_like(z)
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
         """Subtract the costs of s and tr D, then project: one eigendecomposition."""
-        cost = step * amount(self.strength) / (2 * sqrt(self.ranks))
+        cost = step * get_numeric_strength(self.strength) / (2 * sqrt(self.ranks))
         d = len(u) - 1
-        shifted_u, shifted_z = u.copy(), z[0] - cost * pack(np.eye(d, dtype=z.dtype))
+        shifted_u, shifted_z = u.copy(), z[0] - cost * pack_symmetric(np.eye(d, dtype=z.dtype))
         shifted_u[d] -= cost
-        w, packed_matrix = projected(shifted_u, shifted_z)
+        w, packed_matrix = project_semidefinite(shifted_u, shifted_z)
         return w, packed_matrix[None]
 
 
@@ -124,8 +124,8 @@ class Fraction(_Bordered):
 
     def start(self, x0: Vec) -> Pair:
         """Return the initial u and z, in which both copies of A are a multiple of I."""
-        packed_identity = pack(np.eye(len(x0), dtype=x0.dtype))
-        return np.append(x0 * _ROOT, x0.dtype.type(float(x0 @ x0))), np.stack([packed_identity, packed_identity])
+        packed_identity = pack_symmetric(np.eye(len(x0), dtype=x0.dtype))
+        return np.append(x0 * _SQRT_2, x0.dtype.type(float(x0 @ x0))), np.stack([packed_identity, packed_identity])
 
     def smoothness(self, loss_smoothness: float) -> float:
         """Return half of the Lipschitz constant of the loss plus the ridge."""
@@ -133,25 +133,25 @@ class Fraction(_Bordered):
 
     def grad(self, u: Vec, z: Mat, g: Vec) -> Pair:
         """Return the gradient of the loss and the ridge, which is 0 with respect to s and A."""
-        return np.append(g / _ROOT + self.ridge / 2 * u[:-1], g.dtype.type(0)), np.zeros_like(z)
+        return np.append(g / _SQRT_2 + self.ridge / 2 * u[:-1], g.dtype.type(0)), np.zeros_like(z)
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
         """Project one copy on the positive semidefinite matrices, and the eigenvalues of the other on their bounds."""
-        unit = self._unit(len(u) - 1)
+        unit = self._compute_matrix_unit(len(u) - 1)
         shifted_u = u.copy()
         shifted_u[-1] -= step * self.cost / unit
-        w, packed_matrix = projected(shifted_u, z[0])
-        values, vectors = np.linalg.eigh(unpack(z[1]))
+        w, packed_matrix = project_semidefinite(shifted_u, z[0])
+        values, vectors = np.linalg.eigh(unpack_symmetric(z[1]))
         low, high = self.low / unit, self.high / unit
-        bounded_values = low + clipped(values - low, high - low, self.room / unit)
-        return w, np.stack([packed_matrix, pack((vectors * bounded_values) @ vectors.T)])
+        bounded_values = low + project_capped_simplex(values - low, high - low, self.room / unit)
+        return w, np.stack([packed_matrix, pack_symmetric((vectors * bounded_values) @ vectors.T)])
 
-    def _unit(self, d: int) -> float:
+    def _compute_matrix_unit(self, d: int) -> float:
         """Return the unit of A: the largest a for which a I (d, d) meets the bounds."""
         return self.low + min(self.high - self.low, self.room / d)
 
 
-def clipped(values: Vec, high: float, max_sum: float) -> Vec:
+def project_capped_simplex(values: Vec, high: float, max_sum: float) -> Vec:
     """Return the nearest vector to ``values`` (d,) with entries in [0, high] and a sum of at most ``max_sum``."""
     box_projection: Vec = np.clip(values, 0, high)
     if float(box_projection.sum()) <= max_sum:

@@ -10,12 +10,12 @@ import numpy as np
 
 from dmtl.algorithms.lifts.lift import Lift, Pair
 from dmtl.algorithms.penalties.penalty import Penalty
-from dmtl.core.strengths import Strength, amount
+from dmtl.core.strengths import Strength, get_numeric_strength
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Common", "NearMean", "RowNorms", "RowPeaks", "perspective"]
+__all__ = ["Common", "NearMean", "RowNorms", "RowPeaks", "prox_perspective"]
 
-_NEWTON = 60
+_MAX_NEWTON_STEPS = 60
 """Enough Newton steps for any start: each cuts the error by at least a third, until the convergence is quadratic."""
 
 
@@ -31,7 +31,7 @@ class Common(Lift):
         """Whether there is no penalty."""
         return self.penalty is None
 
-    def sizes(self, d: int) -> tuple[int, int]:
+    def count_variables(self, d: int) -> tuple[int, int]:
         """Return (0, d), since there is no private variable."""
         return 0, d
 
@@ -39,7 +39,7 @@ class Common(Lift):
         """Return an empty u, and z = x0."""
         return x0[:0], x0[None]
 
-    def model(self, u: Vec, z: Mat) -> Vec:
+    def extract_model(self, u: Vec, z: Mat) -> Vec:
         """Return z."""
         x: Vec = z[0]
         return x
@@ -96,7 +96,7 @@ class RowNorms(Lift):
         """Return u = x0, and the z that is optimal if all models equal ``x0``."""
         return x0, np.abs(x0)[None]
 
-    def column(self, u: Vec, z: Mat) -> Vec:
+    def extract_column(self, u: Vec, z: Mat) -> Vec:
         """Return u, with 0 in the entries where both u and z are negligible beside the largest z."""
         threshold = sqrt(float(np.finfo(z.dtype).eps)) * float(z[0].max(initial=0.0))
         return np.where(np.maximum(z[0], np.abs(u)) > threshold, u, u.dtype.type(0))
@@ -106,10 +106,10 @@ class RowNorms(Lift):
 
         That is the case where u_j^2 <= c (c - 2 z_j), with c = step strength / sqrt T.
         """
-        force = step * amount(self.strength) / sqrt(self.ranks)
+        force = step * get_numeric_strength(self.strength) / sqrt(self.ranks)
         if force == 0:
             return u, np.maximum(z, 0)
-        w, s = perspective(u, z[0] - force / 2, force)
+        w, s = prox_perspective(u, z[0] - force / 2, force)
         return w, s[None]
 
 
@@ -129,13 +129,13 @@ class RowPeaks(Lift):
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
         """Project (w_j, z_j - step strength / T) on the cone |w_j| <= z_j."""
-        magnitude, height = np.abs(u), z[0] - step * amount(self.strength) / self.ranks
+        magnitude, height = np.abs(u), z[0] - step * get_numeric_strength(self.strength) / self.ranks
         midpoint = np.maximum((magnitude + height) / 2, 0)
         is_in_cone = magnitude <= height
         return np.where(is_in_cone, u, np.sign(u) * midpoint), np.where(is_in_cone, height, midpoint)[None]
 
 
-def perspective(a: Vec, b: Vec, force: float) -> Pair:
+def prox_perspective(a: Vec, b: Vec, force: float) -> Pair:
     """Return argmin over w and s >= 0 of force w^2 / (2 s) + |w - a|^2 / 2 + |s - b|^2 / 2, elementwise, ``force`` > 0.
 
     force w^2 / (2 s) is the support function of force times {(p, r): r <= -p^2 / 2}. So the map subtracts the
@@ -143,7 +143,7 @@ def perspective(a: Vec, b: Vec, force: float) -> Pair:
     """
     constant_term, linear_term = np.abs(a) / force, 1 + b / force
     p = (2 * constant_term) ** (1 / 3) + np.sqrt(2 * np.maximum(-linear_term, 0))
-    for _ in range(_NEWTON):  # The cubic is convex for p > 0, so a step from above the root stays above it.
+    for _ in range(_MAX_NEWTON_STEPS):  # The cubic is convex for p > 0, so a step from above the root stays above it.
         derivative = 1.5 * p * p + linear_term
         next_p = p - np.divide(
             p**3 / 2 + linear_term * p - constant_term, derivative, out=np.zeros_like(p), where=derivative > 0

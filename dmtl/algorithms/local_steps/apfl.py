@@ -8,9 +8,16 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.local_steps.steps import check_strength, check_training, common_step, descent, shorter, steps_of
+from dmtl.algorithms.local_steps.steps import (
+    check_strength,
+    check_training,
+    choose_common_step_size,
+    count_local_steps,
+    run_sgd,
+    shorten_step_size,
+)
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Task, Vec, View
 
 __all__ = ["APFL", "State"]
@@ -93,15 +100,15 @@ class APFL(Algorithm[State]):
     def _train(self, v: Vec, w: Vec, alpha: float, task: Task, view: View, round_offset: int) -> State:
         rng = view.batch(round_offset)
         target_round = view.round + round_offset
-        step_count = steps_of(task, view, self.epochs, self.steps)
-        mu, difference = step_size(self.step_size, target_round, task), v - w
+        step_count = count_local_steps(task, view, self.epochs, self.steps)
+        mu, difference = compute_step_size(self.step_size, target_round, task), v - w
         if squared_distance := float(difference @ difference):
             slope = float(task.grad(w + alpha * difference, rng) @ difference)
             alpha = float(np.clip(alpha - mu * slope / squared_distance, 0, 1))
-        mu = shorter(mu, self.strength)
+        mu = shorten_step_size(mu, self.strength)
         for _ in range(step_count):
             v = v - mu * (alpha * task.grad(w + alpha * (v - w), rng) + self.strength * (v - w))
-        shared_model = descent(
-            task.grad, w, rng, common_step(self.step_size, target_round, task, self.smoothness), step_count
+        shared_model = run_sgd(
+            task.grad, w, rng, choose_common_step_size(self.step_size, target_round, task, self.smoothness), step_count
         )
         return State(w + alpha * (v - w), v, shared_model, alpha)

@@ -8,13 +8,13 @@ from typing import ClassVar, NamedTuple
 from dmtl.algorithms.local_steps.steps import (
     check_strength,
     check_training,
-    common_step,
-    descent,
-    near,
-    shorter,
-    steps_of,
+    choose_common_step_size,
+    count_local_steps,
+    make_proximal_gradient,
+    run_sgd,
+    shorten_step_size,
 )
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Task, Vec, View
 
 __all__ = ["Ditto", "State"]
@@ -87,9 +87,16 @@ class Ditto(Algorithm[State]):
     def _train(self, v: Vec, w: Vec, task: Task, view: View, round_offset: int) -> State:
         rng = view.batch(round_offset)
         target_round = view.round + round_offset
-        step_count = steps_of(task, view, self.epochs, self.steps)
-        mu = shorter(step_size(self.step_size, target_round, task), self.strength)
-        v = descent(near(task, w, self.strength), v, rng, mu, step_count)
+        step_count = count_local_steps(task, view, self.epochs, self.steps)
+        mu = shorten_step_size(compute_step_size(self.step_size, target_round, task), self.strength)
+        v = run_sgd(make_proximal_gradient(task, w, self.strength), v, rng, mu, step_count)
         return State(
-            v, descent(task.grad, w, rng, common_step(self.step_size, target_round, task, self.smoothness), step_count)
+            v,
+            run_sgd(
+                task.grad,
+                w,
+                rng,
+                choose_common_step_size(self.step_size, target_round, task, self.smoothness),
+                step_count,
+            ),
         )

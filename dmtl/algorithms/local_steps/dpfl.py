@@ -13,7 +13,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Task, Vec, View
 
-__all__ = ["DPFL", "State", "chosen"]
+__all__ = ["DPFL", "State", "choose_partners"]
 
 
 class State(NamedTuple):
@@ -86,17 +86,19 @@ class DPFL(Algorithm[State]):
         """Choose partners and average with them, then train for the next round."""
         partners = state.partners
         if task.held_out_rows and view.round % self.period == 0:
-            partners = chosen(task, state.psi, inbox.messages[:, 0], inbox.valid, self.budget)
+            partners = choose_partners(task, state.psi, inbox.messages[:, 0], inbox.valid, self.budget)
         is_present_partner = partners & inbox.valid
         weights = np.append(True, is_present_partner) / (1 + is_present_partner.sum())
         mix.use(inbox.messages, is_present_partner, weights.astype(view.weights.dtype))
         return self._train(mix(), partners, task, view, 1)
 
     def _train(self, x: Vec, partners: Mask, task: Task, view: View, round_offset: int) -> State:
-        return State(x, Training(self.step_size, self.epochs, self.steps).after(x, task, view, round_offset), partners)
+        return State(
+            x, Training(self.step_size, self.epochs, self.steps).train_model(x, task, view, round_offset), partners
+        )
 
 
-def chosen(task: Task, local_model: Vec, models: Mat, valid: Mask, budget: int) -> Mask:
+def choose_partners(task: Task, local_model: Vec, models: Mat, valid: Mask, budget: int) -> Mask:
     """Return a mask of the ``models`` (k, d) to average with the rank's own model (d,).
 
     Up to ``budget`` partners are added greedily, for as long as the loss of the average on the held-out rows falls.

@@ -8,9 +8,16 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.local_steps.steps import check_strength, check_training, descent, near, shorter, steps_of
+from dmtl.algorithms.local_steps.steps import (
+    check_strength,
+    check_training,
+    count_local_steps,
+    make_proximal_gradient,
+    run_sgd,
+    shorten_step_size,
+)
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Task, Vec, View
 
 __all__ = ["FedALA", "State"]
@@ -88,13 +95,16 @@ class FedALA(Algorithm[State]):
         local_model, mean = state.psi, mix()
         layer_starts = [layer.where.start for layer in task.layers.values()]
         weighted_slice = slice(layer_starts[-self.layers :][0] if layer_starts else 0, None)
-        mu, rng = shorter(step_size(self.step_size, view.round + 1, task), self.strength), view.batch(1)
+        mu, rng = (
+            shorten_step_size(compute_step_size(self.step_size, view.round + 1, task), self.strength),
+            view.batch(1),
+        )
         x, low, high = (
             local_model + state.weights * (mean - local_model),
             np.minimum(local_model, mean),
             np.maximum(local_model, mean),
         )
-        gradient = near(task, mean, self.strength)
+        gradient = make_proximal_gradient(task, mean, self.strength)
         for _ in range(self.weight_steps):
             x[weighted_slice] = np.clip(x - mu * gradient(x, rng), low, high)[weighted_slice]
         difference = mean - local_model
@@ -102,6 +112,10 @@ class FedALA(Algorithm[State]):
         return self._train(x, mean, weights, task, view, 1)
 
     def _train(self, x: Vec, mean: Vec, weights: Vec, task: Task, view: View, round_offset: int) -> State:
-        mu = shorter(step_size(self.step_size, view.round + round_offset, task), self.strength)
-        step_count = steps_of(task, view, self.epochs, self.steps)
-        return State(x, descent(near(task, mean, self.strength), x, view.batch(round_offset), mu, step_count), weights)
+        mu = shorten_step_size(compute_step_size(self.step_size, view.round + round_offset, task), self.strength)
+        step_count = count_local_steps(task, view, self.epochs, self.steps)
+        return State(
+            x,
+            run_sgd(make_proximal_gradient(task, mean, self.strength), x, view.batch(round_offset), mu, step_count),
+            weights,
+        )

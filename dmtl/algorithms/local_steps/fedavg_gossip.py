@@ -7,10 +7,10 @@ from typing import ClassVar, Literal, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training, steps_of
+from dmtl.algorithms.local_steps.steps import Moments, Training, check_training, count_local_steps, run_adam
 from dmtl.algorithms.one_model.diffusion import AdaptThenCombine
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Task, Vec, View
 
 __all__ = ["FedAvgGossip", "State"]
@@ -86,8 +86,8 @@ class FedAvgGossip(AdaptThenCombine[State]):
         """Take the local steps."""
         if self.optimizer == "adam":
             moments = Moments(np.zeros_like(x), np.zeros_like(x), 0) if state is None else state.moments
-            mu = step_size(self.step_size, view.round + ahead, task)
-            step_count = steps_of(task, view, self.epochs, self.steps)
-            return State(x, *adam(task.grad, x, view.batch(ahead), mu, step_count, self.weight_decay, moments))
+            mu = compute_step_size(self.step_size, view.round + ahead, task)
+            step_count = count_local_steps(task, view, self.epochs, self.steps)
+            return State(x, *run_adam(task.grad, x, view.batch(ahead), mu, step_count, self.weight_decay, moments))
         training = Training(self.step_size, self.epochs, self.steps, self.momentum, self.weight_decay)
-        return State(x, training.after(x, task, view, ahead))
+        return State(x, training.train_model(x, task, view, ahead))

@@ -8,8 +8,8 @@ from typing import ClassVar, NamedTuple
 import numpy as np
 
 from dmtl.algorithms.local_steps.outer import Inner, InnerOuter, Outer, Steps
-from dmtl.algorithms.local_steps.steps import MOST_STEPS, check_training, steps_of
-from dmtl.core._decision import METHOD, Circumstances, Decision
+from dmtl.algorithms.local_steps.steps import MOST_STEPS, check_training, count_local_steps
+from dmtl.core._decision import METHOD_PREFIX, Decision, MethodFacts
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.types import Task, Vec, View
@@ -35,7 +35,7 @@ class Normalised(Outer[Length]):
 
     opens: ClassVar[bool] = True
 
-    def length(self, dim: int) -> int:
+    def get_vector_length(self, dim: int) -> int:
         """Return d + 1, for the model and the number of steps tau."""
         return dim + 1
 
@@ -43,7 +43,7 @@ class Normalised(Outer[Length]):
         """Start with the local number of steps."""
         return Length(float(steps))
 
-    def message(self, memory: Length, inner: Inner) -> tuple[Vec, ...]:
+    def make_message(self, memory: Length, inner: Inner) -> tuple[Vec, ...]:
         """Return the model that tau local steps of average length would reach, with tau appended."""
         rescaled_model = inner.start + memory.tau / inner.steps * (inner.end - inner.start)
         return (np.append(rescaled_model, rescaled_model.dtype.type(memory.tau)),)
@@ -91,11 +91,11 @@ class FedNovaGossip(InnerOuter):
         if self.most_steps is not None and self.most_steps < 0:
             raise ConfigError(f"'fednova-gossip' has most_steps={self.most_steps}. Give at least 1, or 0 for no limit.")
 
-    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+    def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         if self.most_steps is not None or not run.has_screen:
             return []
         reason = "under a screen no message may claim more local steps than the largest rank takes."
-        return [Decision(METHOD + "most_steps", self.steps or self.epochs * run.batches, reason)]
+        return [Decision(METHOD_PREFIX + "most_steps", self.steps or self.epochs * run.batches, reason)]
 
     def outer(self, task: Task | None = None) -> Normalised:
         """Return the outer step, which averages normalised updates."""
@@ -109,4 +109,4 @@ class FedNovaGossip(InnerOuter):
 
     def inner(self, task: Task, view: View) -> Steps:
         """Return the settings of the local steps."""
-        return Steps(steps_of(task, view, self.epochs, self.steps), self.step_size)
+        return Steps(count_local_steps(task, view, self.epochs, self.steps), self.step_size)

@@ -63,4 +63,4 @@ class FedProxGossip(AdaptThenCombine[State]):
     def adapt(self, x: Vec, state: State | None, task: Task, view: View, ahead: int) -> State:
         """Take the local steps."""
         training = Training(self.step_size, self.epochs, self.steps, self.momentum, self.weight_decay, self.strength)
-        return State(x, training.after(x, task, view, ahead))
+        return State(x, training.train_model(x, task, view, ahead))

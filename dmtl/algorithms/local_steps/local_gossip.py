@@ -7,7 +7,7 @@ from typing import ClassVar, Literal, NamedTuple, get_args
 
 import numpy as np
 
-from dmtl.algorithms.local_steps.outer import LEAST, Inner, InnerOuter, Outer, Steps, towards
+from dmtl.algorithms.local_steps.outer import LEAST, Inner, InnerOuter, Outer, Steps, move_towards
 from dmtl.algorithms.local_steps.steps import EPSILON, check_training
 from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
@@ -73,7 +73,7 @@ class Nesterov(Outer[Velocity]):
         if not self.corrected:
             return -1.0, 1.0
         eigenvalues = np.linspace(-1, 1, 301)
-        unstable_indices = np.flatnonzero(self._growth(eigenvalues) > 1 + 1e-9)
+        unstable_indices = np.flatnonzero(self._compute_spectral_radii(eigenvalues) > 1 + 1e-9)
         negative_indices, positive_indices = (
             unstable_indices[eigenvalues[unstable_indices] <= 0],
             unstable_indices[eigenvalues[unstable_indices] >= 0],
@@ -82,7 +82,7 @@ class Nesterov(Outer[Velocity]):
             eigenvalues[positive_indices.min(initial=len(eigenvalues)) - 1]
         )
 
-    def length(self, dim: int) -> int:
+    def get_vector_length(self, dim: int) -> int:
         """Return the length of the longest part; raise ConfigError if there are more parts than parameters."""
         if self.parts > dim:
             raise ConfigError(f"'local-gossip' has parts={self.parts}, and the model {dim} parameters. Give fewer.")
@@ -94,24 +94,24 @@ class Nesterov(Outer[Velocity]):
         squares, drift = (np.zeros_like(x if is_needed else x[:0]) for is_needed in (self.adapts, self.corrected))
         return Velocity(np.zeros_like(x), squares, x if stores_common_point else x[:0], drift)
 
-    def offset(self, memory: Velocity) -> Vec | None:
+    def get_model_offset(self, memory: Velocity) -> Vec | None:
         """Return a step against the expected drift."""
         return -memory.drift if self.corrected else None
 
-    def model(self, memory: Velocity, x: Vec) -> Vec:
+    def get_model(self, memory: Velocity, x: Vec) -> Vec:
         """Return ``x``, or without ``lookahead`` the point from which the momentum extrapolates to it."""
         return x if self.lookahead else x - self.outer_step * self.momentum * memory.v
 
-    def squares(self, memory: Velocity) -> Vec:
+    def get_mean_squares(self, memory: Velocity) -> Vec:
         """Return the neighbours' average of Adam's mean squares."""
         return memory.squares
 
-    def message(self, memory: Velocity, inner: Inner) -> tuple[Vec, ...]:
+    def make_message(self, memory: Velocity, inner: Inner) -> tuple[Vec, ...]:
         """Return the trained model and any shared mean squares, or only this round's part of each, padded with 0."""
         vectors = (inner.end, inner.squares) if len(inner.squares) else (inner.end,)
         if self.parts == 1:
             return vectors
-        part_slice, length = self._part(inner), self.length(len(inner.end))
+        part_slice, length = self._select_part(inner), self.get_vector_length(len(inner.end))
         return tuple(
             [np.pad(vector[part_slice], (0, length - (part_slice.stop - part_slice.start))) for vector in vectors]
         )
@@ -121,13 +121,13 @@ class Nesterov(Outer[Velocity]):
         previous_point = memory.common if len(memory.common) else inner.start
         squares = memory.squares
         if self.parts == 1:
-            x, v = self._move(previous_point, memory.v, mean[0])
+            x, v = self._take_momentum_step(previous_point, memory.v, mean[0])
             squares = np.maximum(mean[1], LEAST * inner.squares) if self.adapts else squares
             drift = self.corrected * (memory.drift + inner.end - mean[0]) if self.corrected else memory.drift
             return x, Velocity(v, squares, x if len(memory.common) else memory.common, drift)
-        part_slice = self._part(inner)
+        part_slice = self._select_part(inner)
         means = [vector[: part_slice.stop - part_slice.start] for vector in mean]
-        new_part, v = self._move(previous_point[part_slice], memory.v[part_slice], means[0])
+        new_part, v = self._take_momentum_step(previous_point[part_slice], memory.v[part_slice], means[0])
         if self.adapts:
             squares = _replace_part(inner.squares, part_slice, np.maximum(means[1], LEAST * inner.squares[part_slice]))
         new_memory = Velocity(
@@ -138,15 +138,15 @@ class Nesterov(Outer[Velocity]):
         )
         return _replace_part(inner.end, part_slice, new_part), new_memory
 
-    def _move(self, x: Vec, v: Vec, mean: Vec) -> tuple[Vec, Vec]:
+    def _take_momentum_step(self, x: Vec, v: Vec, mean: Vec) -> tuple[Vec, Vec]:
         """Return the parameters and the momentum after a step from ``x`` towards ``mean``."""
-        new_x = towards(x, mean, self.outer_step)
+        new_x = move_towards(x, mean, self.outer_step)
         if self.momentum:
             v = self.momentum * v + (mean - x)
             new_x = new_x + self.outer_step * self.momentum * v
         return new_x, v
 
-    def _growth(self, eigenvalues: Vec) -> Vec:
+    def _compute_spectral_radii(self, eigenvalues: Vec) -> Vec:
         """Return the largest factor (m,) by which a round multiplies (x, v, c), for each of m mixing eigenvalues."""
         x, v, c = np.eye(3)
         # The inner steps leave the share q of x. A single step leaves all of c, and many steps leave less.
@@ -154,11 +154,11 @@ class Nesterov(Outer[Velocity]):
             (q, c_share) for q in np.linspace(0.01, 1, 12) for c_share in (1, np.mean(q ** np.linspace(0, 1, 50)))
         ]
         psi, w = np.array([q * x - c_share * c for q, c_share in shares]), eigenvalues[:, None, None]
-        rows = (*self._move(x, v, w * psi), self.corrected * (c + psi - w * psi))
+        rows = (*self._take_momentum_step(x, v, w * psi), self.corrected * (c + psi - w * psi))
         growth: Vec = np.abs(np.linalg.eigvals(np.stack(np.broadcast_arrays(*rows), axis=-2))).max(axis=(1, 2))
         return growth
 
-    def _part(self, inner: Inner) -> slice:
+    def _select_part(self, inner: Inner) -> slice:
         """Return the slice of the parameters that are exchanged in this round."""
         part, dim = inner.round % self.parts, len(inner.end)
         return slice(part * dim // self.parts, (part + 1) * dim // self.parts)
@@ -316,7 +316,7 @@ class LocalGossip(InnerOuter):
 
     def outer(self, task: Task | None = None) -> Nesterov:
         """Return the outer step, which moves towards the average with Nesterov momentum."""
-        shares_squares = self.share_squares and self._rule(task) == "adam"
+        shares_squares = self.share_squares and self._choose_optimiser(task) == "adam"
         momentum = MOMENTUM if self.momentum is None else self.momentum
         return Nesterov(
             self.outer_step, momentum, shares_squares, self.parts, self.overlap, self.correction, self.lookahead
@@ -330,9 +330,9 @@ class LocalGossip(InnerOuter):
 
     def inner(self, task: Task, view: View) -> Steps:
         """Return the settings of the inner steps."""
-        rule = self._rule(task)
+        rule = self._choose_optimiser(task)
         learning_rate = 0.001 if rule == "adam" and self.step_size is None else self.step_size
         return Steps(self.steps, learning_rate, rule, self.weight_decay, self.epsilon)
 
-    def _rule(self, task: Task | None) -> Literal["adam", "sgd"]:
+    def _choose_optimiser(self, task: Task | None) -> Literal["adam", "sgd"]:
         return "sgd" if self.optimizer == "sgd" or (self.optimizer == "auto" and isinstance(task, Smooth)) else "adam"

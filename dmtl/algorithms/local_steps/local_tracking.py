@@ -39,11 +39,11 @@ class Tracking(Outer[Correction]):
         """Start without a correction."""
         return Correction(np.zeros_like(x))
 
-    def correction(self, memory: Correction) -> Vec:
+    def get_gradient_correction(self, memory: Correction) -> Vec:
         """Return the vector c that is added to each local gradient."""
         return memory.c
 
-    def message(self, memory: Correction, inner: Inner) -> tuple[Vec, ...]:
+    def make_message(self, memory: Correction, inner: Inner) -> tuple[Vec, ...]:
         """Return the trained model and the mean of the corrected gradients."""
         return inner.end, inner.gradient
 

@@ -16,12 +16,12 @@ from typing import Any, ClassVar, Generic, Literal, NamedTuple, TypeVar
 
 import numpy as np
 
-from dmtl.algorithms.local_steps.steps import EPSILON, Moments, adam, descent, steady_adam
+from dmtl.algorithms.local_steps.steps import EPSILON, Moments, run_adam, run_sgd, run_steady_adam
 from dmtl.core._needs import Payload
-from dmtl.core.schedules import Schedule, step_size
+from dmtl.core.schedules import Schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Task, Vec, View
 
-__all__ = ["LEAST", "Inner", "InnerOuter", "Outer", "State", "Steps", "merged_late", "towards"]
+__all__ = ["LEAST", "Inner", "InnerOuter", "Outer", "State", "Steps", "apply_delayed_outer_step", "move_towards"]
 
 M = TypeVar("M", bound=tuple[Any, ...])
 LEAST = 0.1
@@ -67,7 +67,7 @@ class Outer(ABC, Generic[M]):
 
     @property
     def by_coordinate(self) -> bool:
-        """Whether ``message`` and ``step`` may be given the same slice of all vectors, one slice after the other."""
+        """Whether ``make_message`` and ``step`` may be given the same slice of all vectors, slice by slice."""
         return False
 
     @property
@@ -85,7 +85,7 @@ class Outer(ABC, Generic[M]):
         """The range of the mixing matrix's eigenvalues, other than 1, in which the method does not diverge."""
         return -1.0, 1.0
 
-    def length(self, dim: int) -> int:
+    def get_vector_length(self, dim: int) -> int:
         """Return the length of each vector of a message, for models of ``dim`` parameters."""
         return dim
 
@@ -93,23 +93,23 @@ class Outer(ABC, Generic[M]):
     def start(self, x: Vec, steps: int) -> M:
         """Return the initial memory for the model ``x`` (d,) and for rounds of ``steps`` inner steps."""
 
-    def correction(self, memory: M) -> Vec | None:
+    def get_gradient_correction(self, memory: M) -> Vec | None:
         """Return the vector (d,) that is added to each gradient of the next inner steps, or None."""
         return None
 
-    def offset(self, memory: M) -> Vec | None:
+    def get_model_offset(self, memory: M) -> Vec | None:
         """Return the vector (d,) that is added to the model in equal shares after the next inner steps, or None."""
         return None
 
-    def model(self, memory: M, x: Vec) -> Vec:
+    def get_model(self, memory: M, x: Vec) -> Vec:
         """Return the model (d,) that is evaluated, saved and used while the rank continues training from ``x``."""
         return x
 
-    def squares(self, memory: M) -> Vec:
+    def get_mean_squares(self, memory: M) -> Vec:
         """Return the mean squares (d,) with which Adam continues. This is called only if ``adapts`` is true."""
         raise NotImplementedError
 
-    def message(self, memory: M, inner: Inner) -> tuple[Vec, ...]:
+    def make_message(self, memory: M, inner: Inner) -> tuple[Vec, ...]:
         """Return the f vectors that are sent after the inner steps."""
         return (inner.end,)
 
@@ -172,7 +172,7 @@ class InnerOuter(Algorithm[State]):
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (f, d), with the additional numbers of the outer step."""
         outer = self.outer(task)
-        return outer.vectors, outer.length(task.dim)
+        return outer.vectors, outer.get_vector_length(task.dim)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` and train once."""
@@ -197,27 +197,29 @@ class InnerOuter(Algorithm[State]):
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the message of the outer step."""
-        return self.outer().message(state.memory, state.inner)
+        return self.outer().make_message(state.memory, state.inner)
 
     def meanwhile(self, state: State, task: Task, view: View) -> State:
         """Continue training from the model that was sent, if the outer step overlaps training and communication."""
-        return state._replace(ahead=self._ahead(state, task, view)) if self.outer(task).overlaps else state
+        return (
+            state._replace(ahead=self._train_during_exchange(state, task, view)) if self.outer(task).overlaps else state
+        )
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average, take the outer step, then train for the next round."""
         outer = self.outer(task)
         mean = tuple([mix(row) for row in range(outer.vectors)])
         if outer.overlaps:
-            next_inner, moments = state.ahead or self._ahead(state, task, view)
-            x, inner, memory = merged_late(outer, state.memory, state.inner, next_inner, mean)
+            next_inner, moments = state.ahead or self._train_during_exchange(state, task, view)
+            x, inner, memory = apply_delayed_outer_step(outer, state.memory, state.inner, next_inner, mean)
             moments = moments._replace(square=inner.squares) if outer.adapts else moments
-            return State(outer.model(memory, x), inner, memory, moments)
+            return State(outer.get_model(memory, x), inner, memory, moments)
         x, memory = outer.step(state.memory, state.inner, mean)
-        moments = state.moments._replace(square=outer.squares(memory)) if outer.adapts else state.moments
+        moments = state.moments._replace(square=outer.get_mean_squares(memory)) if outer.adapts else state.moments
         inner, moments = self._train(x, memory, moments, task, view, 1)
-        return State(outer.model(memory, x), inner, memory, moments)
+        return State(outer.get_model(memory, x), inner, memory, moments)
 
-    def _ahead(self, state: State, task: Task, view: View) -> tuple[Inner, Moments]:
+    def _train_during_exchange(self, state: State, task: Task, view: View) -> tuple[Inner, Moments]:
         """Take the next inner steps, starting from the model that was sent."""
         return self._train(state.inner.end, state.memory, state.moments, task, view, 1)
 
@@ -226,7 +228,7 @@ class InnerOuter(Algorithm[State]):
     ) -> tuple[Inner, Moments]:
         """Take the inner steps from ``x``."""
         outer, steps, rng = self.outer(task), self.inner(task, view), view.batch(round_offset)
-        correction = outer.correction(memory)
+        correction = outer.get_gradient_correction(memory)
         gradient_sum = np.zeros_like(x) if outer.tracks else x[:0]
         decay = 0.0 if steps.rule == "adam" else steps.weight_decay
 
@@ -238,18 +240,18 @@ class InnerOuter(Algorithm[State]):
                 np.add(gradient_sum, grad, out=gradient_sum)
             return grad + decay * w if decay else grad
 
-        mu = step_size(steps.step_size, view.round + round_offset, task, decay)
+        mu = compute_step_size(steps.step_size, view.round + round_offset, task, decay)
 
         def take_steps(w: Vec, step_count: int, current_moments: Moments) -> tuple[Vec, Moments]:
             if steps.rule == "adam":
-                return adam(
+                return run_adam(
                     compute_gradient, w, rng, mu, step_count, steps.weight_decay, current_moments, steps.epsilon
                 )
             if steps.rule == "steady-adam":
-                return steady_adam(compute_gradient, w, rng, mu, step_count, current_moments)
-            return descent(compute_gradient, w, rng, mu, step_count), current_moments
+                return run_steady_adam(compute_gradient, w, rng, mu, step_count, current_moments)
+            return run_sgd(compute_gradient, w, rng, mu, step_count), current_moments
 
-        offset = outer.offset(memory)
+        offset = outer.get_model_offset(memory)
         if offset is None:
             end, moments = take_steps(x, steps.number, moments)
         else:
@@ -261,7 +263,7 @@ class InnerOuter(Algorithm[State]):
         return Inner(x, end, gradient_sum / steps.number, steps.number, view.round + round_offset, squares), moments
 
 
-def merged_late(
+def apply_delayed_outer_step(
     outer: Outer[M], memory: M, sent_inner: Inner, next_inner: Inner, mean: tuple[Vec, ...]
 ) -> tuple[Vec, Inner, M]:
     """Apply the outer step for ``sent_inner`` after further inner steps, ``next_inner``, have continued from it.
@@ -273,11 +275,11 @@ def merged_late(
     x, memory = outer.step(memory, sent_inner, mean)
     next_inner = next_inner._replace(end=next_inner.end + (x - sent_inner.end) / 2)
     if outer.adapts:
-        merged_squares = outer.squares(memory) + (next_inner.squares - sent_inner.squares)
+        merged_squares = outer.get_mean_squares(memory) + (next_inner.squares - sent_inner.squares)
         next_inner = next_inner._replace(squares=np.maximum(merged_squares, LEAST * next_inner.squares))
     return x, next_inner, memory
 
 
-def towards(x: Vec, mean: Vec, share: float) -> Vec:
+def move_towards(x: Vec, mean: Vec, share: float) -> Vec:
     """Return the point at ``share`` of the way from ``x`` to ``mean``. A share of 1 gives exactly ``mean``."""
     return mean if share == 1 else x + share * (mean - x)

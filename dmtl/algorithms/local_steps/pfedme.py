@@ -6,9 +6,9 @@ import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from dmtl.algorithms.local_steps.steps import check_training, descent, near
+from dmtl.algorithms.local_steps.steps import check_training, make_proximal_gradient, run_sgd
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, rate, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size, evaluate_schedule
 from dmtl.core.types import Algorithm, Inbox, Mix, Task, Vec, View
 
 __all__ = ["PFedMe", "State"]
@@ -64,7 +64,7 @@ class PFedMe(Algorithm[State]):
         check_training("pfedme", 1, self.steps)
         if not (math.isfinite(self.strength) and self.strength >= 0):
             raise ConfigError(f"'pfedme' has strength={self.strength}. It must be a finite number of at least 0.")
-        if not 0 < rate(self.share, 0) <= 1:
+        if not 0 < evaluate_schedule(self.share, 0) <= 1:
             raise ConfigError(f"'pfedme' has share={self.share}. It must be above 0 and at most 1.")
         if self.local_rounds < 1:
             raise ConfigError(f"'pfedme' has local_rounds={self.local_rounds}. It must be at least 1.")
@@ -84,8 +84,11 @@ class PFedMe(Algorithm[State]):
     def _train(self, state: State, task: Task, view: View, round_offset: int) -> State:
         theta, w = state
         rng, target_round = view.batch(round_offset), view.round + round_offset
-        mu, share = step_size(self.step_size, target_round, task, self.strength), rate(self.share, target_round)
+        mu, share = (
+            compute_step_size(self.step_size, target_round, task, self.strength),
+            evaluate_schedule(self.share, target_round),
+        )
         for _ in range(self.local_rounds):
-            theta = descent(near(task, w, self.strength), theta, rng, mu, self.steps)
+            theta = run_sgd(make_proximal_gradient(task, w, self.strength), theta, rng, mu, self.steps)
             w = w - share * (w - theta)
         return State(theta, w)

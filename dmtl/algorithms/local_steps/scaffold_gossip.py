@@ -8,7 +8,7 @@ from typing import ClassVar
 import numpy as np
 
 from dmtl.algorithms.local_steps.local_tracking import SHARE, Correction, Tracking
-from dmtl.algorithms.local_steps.outer import Inner, InnerOuter, Steps, towards
+from dmtl.algorithms.local_steps.outer import Inner, InnerOuter, Steps, move_towards
 from dmtl.algorithms.local_steps.steps import check_training
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule
@@ -26,14 +26,14 @@ class Variates(Tracking):
 
     outer_step: float
 
-    def message(self, memory: Correction, inner: Inner) -> tuple[Vec, ...]:
+    def make_message(self, memory: Correction, inner: Inner) -> tuple[Vec, ...]:
         """Return the trained model and the mean local gradient, which is the next control variate."""
         return inner.end, inner.gradient - memory.c
 
     def step(self, memory: Correction, inner: Inner, mean: tuple[Vec, ...]) -> tuple[Vec, Correction]:
         """Take the outer step, and correct by the average of the neighbours' gradients."""
-        local_variate = self.message(memory, inner)[1]
-        return towards(inner.start, mean[0], self.outer_step), Correction(mean[1] - local_variate)
+        local_variate = self.make_message(memory, inner)[1]
+        return move_towards(inner.start, mean[0], self.outer_step), Correction(mean[1] - local_variate)
 
 
 @dataclass(frozen=True, slots=True)

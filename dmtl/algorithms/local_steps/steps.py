@@ -9,12 +9,21 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, step_size
+from dmtl.core.schedules import Schedule, compute_step_size
 from dmtl.core.types import Task, Vec, View
 
 __all__ = [
-    *("EPSILON", "MOST_STEPS", "Gradient", "Moments", "Training", "adam"),
-    *("check_strength", "check_training", "common_step", "descent", "near", "shorter", "steady_adam", "steps_of"),
+    *("EPSILON", "MOST_STEPS", "Gradient", "Moments", "Training", "run_adam"),
+    *(
+        "check_strength",
+        "check_training",
+        "choose_common_step_size",
+        "run_sgd",
+        "make_proximal_gradient",
+        "shorten_step_size",
+        "run_steady_adam",
+        "count_local_steps",
+    ),
 ]
 
 MOST_STEPS = 1_000_000
@@ -38,29 +47,29 @@ class Training(NamedTuple):
     proximal: float = 0.0
     """The weight of the proximal term."""
 
-    def after(self, w: Vec, task: Task, view: View, round_offset: int) -> Vec:
+    def train_model(self, w: Vec, task: Task, view: View, round_offset: int) -> Vec:
         """Return the model (d,) after training from ``w`` on f + proximal / 2 |. - w|^2 + weight_decay / 2 |.|^2.
 
         ``round_offset`` is 0 before round 0, and 1 in a round, which trains for the next. The momentum starts at zero.
         """
-        mu = step_size(self.step_size, view.round + round_offset, task, self.weight_decay + self.proximal)
+        mu = compute_step_size(self.step_size, view.round + round_offset, task, self.weight_decay + self.proximal)
         if not mu:
             return w
-        step_count = steps_of(task, view, self.epochs, self.steps)
-        gradient = near(task, w, self.proximal, self.weight_decay)
-        return descent(gradient, w, view.batch(round_offset), mu, step_count, self.momentum)
+        step_count = count_local_steps(task, view, self.epochs, self.steps)
+        gradient = make_proximal_gradient(task, w, self.proximal, self.weight_decay)
+        return run_sgd(gradient, w, view.batch(round_offset), mu, step_count, self.momentum)
 
 
-def common_step(schedule: Schedule | None, round: int, task: Task, smoothness: float | None) -> float:
+def choose_common_step_size(schedule: Schedule | None, round: int, task: Task, smoothness: float | None) -> float:
     """Return the step size for a model that all ranks share, in a method that also trains personal models.
 
     This is the schedule's value. Without a schedule it is 1 / ``smoothness``, the inverse of the largest Lipschitz
     constant of all ranks, or the inverse of the local constant if ``smoothness`` is None too.
     """
-    return 1 / smoothness if schedule is None and smoothness else step_size(schedule, round, task)
+    return 1 / smoothness if schedule is None and smoothness else compute_step_size(schedule, round, task)
 
 
-def shorter(mu: float, strength: float) -> float:
+def shorten_step_size(mu: float, strength: float) -> float:
     """Return the step size ``mu``, shortened for a loss to which ``strength`` / 2 |w - anchor|^2 is added.
 
     For mu = 1 / L the result is 1 / (L + strength).
@@ -68,7 +77,7 @@ def shorter(mu: float, strength: float) -> float:
     return mu / (1 + mu * strength)
 
 
-def steps_of(task: Task, view: View, epochs: int, steps: int | None) -> int:
+def count_local_steps(task: Task, view: View, epochs: int, steps: int | None) -> int:
     """Return the number of local steps, which is ``steps`` or, if that is None, the number of steps in ``epochs``.
 
     An epoch has ceil(rows / batch) steps, and one step on full batches.
@@ -78,14 +87,14 @@ def steps_of(task: Task, view: View, epochs: int, steps: int | None) -> int:
     return epochs * (task.batches if view.stochastic else 1)
 
 
-def near(task: Task, anchor: Vec, proximal: float, decay: float = 0.0) -> Gradient:
+def make_proximal_gradient(task: Task, anchor: Vec, proximal: float, decay: float = 0.0) -> Gradient:
     """Return the gradient function of the task's loss + proximal / 2 |w - anchor|^2 + decay / 2 |w|^2."""
     if not (proximal or decay):
         return task.grad
     return lambda w, rng: task.grad(w, rng) + proximal * (w - anchor) + decay * w
 
 
-def descent(
+def run_sgd(
     gradient: Gradient, w: Vec, rng: np.random.Generator | None, mu: float, steps: int, momentum: float = 0.0
 ) -> Vec:
     """Return ``w`` (d,) after ``steps`` of v+ = momentum v + gradient, w+ = w - mu v, with v = 0 at the start."""
@@ -108,7 +117,7 @@ class Moments(NamedTuple):
     """The number of gradients so far."""
 
 
-def adam(
+def run_adam(
     gradient: Gradient,
     w: Vec,
     rng: np.random.Generator | None,
@@ -133,7 +142,7 @@ def adam(
     return w, Moments(mean, square, count)
 
 
-def steady_adam(
+def run_steady_adam(
     gradient: Gradient, w: Vec, rng: np.random.Generator | None, base_step_size: float, steps: int, moments: Moments
 ) -> tuple[Vec, Moments]:
     """Return ``w`` (d,) and the new moments after ``steps`` of a variant of Adam whose steps vanish with the gradient.

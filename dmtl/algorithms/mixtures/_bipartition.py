@@ -6,10 +6,10 @@ import numpy as np
 
 from dmtl.core.types import Mask, Mat
 
-__all__ = ["bipartition", "cosines"]
+__all__ = ["bipartition", "compute_cosines"]
 
 
-def cosines(rows: Mat) -> Mat:
+def compute_cosines(rows: Mat) -> Mat:
     """Return the cosine similarities (m, m) of the ``rows`` (m, d) in double precision; a zero row has the cosine 0."""
     unit_rows = rows.astype(np.float64)
     for order in (np.inf, 2):  # Scale by the largest entry first, so that no square overflows or underflows.

@@ -31,7 +31,7 @@ class Division:
         """The shares (k, m) of the models in the held-out rows."""
         return self.divide(self.task.held_out_losses(self.models))
 
-    def parts(self, indices: Iterable[int], halves: bool = False) -> tuple[Task, ...]:
+    def make_weighted_tasks(self, indices: Iterable[int], halves: bool = False) -> tuple[Task, ...]:
         """Return the weighted task of each model in ``indices``. With ``halves`` its rows can be split into halves."""
         part_class: type[Part] = HalvedPart if halves else Part
         if isinstance(self.task, Smooth):

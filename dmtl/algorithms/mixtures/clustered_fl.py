@@ -10,7 +10,7 @@ import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.local_steps.steps import Training, check_training
-from dmtl.algorithms.mixtures._bipartition import bipartition, cosines
+from dmtl.algorithms.mixtures._bipartition import bipartition, compute_cosines
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.types import Algorithm, Inbox, Mask, Mix, Needs, Task, Vec, View
@@ -144,10 +144,10 @@ class Clusters(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Split the cluster if the rule says so, average in it, then train for the next round."""
-        state = self._split(state, inbox, view)
-        return self._train(state._replace(x=self._average(state.linked, inbox, mix, view)), task, view, 1)
+        state = self._split_cluster(state, inbox, view)
+        return self._train(state._replace(x=self._average_cluster(state.linked, inbox, mix, view)), task, view, 1)
 
-    def _split(self, state: State, inbox: Inbox, view: View) -> State:
+    def _split_cluster(self, state: State, inbox: Inbox, view: View) -> State:
         """Return the state with the norms of the updates, and without links to the other half if the cluster splits."""
         valid_slots = np.flatnonzero(inbox.valid & state.linked)
         # Sort the updates by rank. All members then have the same order and rounding errors, and so agree.
@@ -157,12 +157,12 @@ class Clusters(Algorithm[State]):
         state = state._replace(sizes=norms)
         if len(updates) < 2 or not (norms[0] < self.settings.tol1 and norms[1] > self.settings.tol2):
             return state
-        is_in_first_group = bipartition(cosines(updates), self.settings.linkage == "complete")
+        is_in_first_group = bipartition(compute_cosines(updates), self.settings.linkage == "complete")
         is_linked = state.linked.copy()
         is_linked[valid_slots[np.delete(is_in_first_group != is_in_first_group[own_index], own_index)]] = False
         return state._replace(linked=is_linked)
 
-    def _average(self, is_linked: Mask, inbox: Inbox, mix: Mix, view: View) -> Vec:
+    def _average_cluster(self, is_linked: Mask, inbox: Inbox, mix: Mix, view: View) -> Vec:
         """Return the screened average of the trained models over the remaining links."""
         if self.complete and not is_linked.all():
             weights = np.concatenate(([True], is_linked)) * view.weights
@@ -174,5 +174,5 @@ class Clusters(Algorithm[State]):
     def _train(self, state: State, task: Task, view: View, round_offset: int) -> State:
         """Return the state with the model after local training, and with its update."""
         training = Training(self.settings.step_size, self.settings.epochs, self.settings.steps)
-        psi = training.after(state.x, task, view, round_offset)
+        psi = training.train_model(state.x, task, view, round_offset)
         return state._replace(psi=psi, update=psi - state.x)

@@ -9,9 +9,16 @@ from typing import Any, ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.mixtures._division import Division
-from dmtl.algorithms.mixtures.mixture import check_mixture, fit_shares, responsibilities, starts, trained, turn
+from dmtl.algorithms.mixtures.mixture import (
+    check_mixture,
+    compute_responsibilities,
+    draw_component,
+    fit_shares,
+    make_initial_models,
+    train_components,
+)
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, step_size
+from dmtl.core.schedules import Schedule, compute_step_size
 from dmtl.core.task import Weighted
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -125,18 +132,18 @@ class FedEM(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the first component at ``x0`` and the others near it, with equal shares; make one E and M step."""
-        thetas = starts(x0, self.components, self.spread, task, view)
+        thetas = make_initial_models(x0, self.components, self.spread, task, view)
         return self._adapt(thetas, np.full(self.components, 1 / self.components), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the components, or the one of this round."""
-        return (state.psi[turn(self.components, view)],) if self.one else tuple(state.psi)
+        return (state.psi[draw_component(self.components, view)],) if self.one else tuple(state.psi)
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat:
         """Return the neighbours' components, averaged with this rank's shares."""
         if not self.one:
             return state.pi @ messages
-        component = turn(self.components, view)
+        component = draw_component(self.components, view)
         models: Mat = state.x + state.pi[component] * (messages[:, 0] - state.thetas[component])
         return models
 
@@ -144,7 +151,7 @@ class FedEM(Algorithm[State]):
         """Combine, then make an E and an M step for the next round."""
         if self.one:
             thetas = state.psi.copy()
-            thetas[turn(self.components, view)] = mix()
+            thetas[draw_component(self.components, view)] = mix()
         else:
             thetas = np.array([mix(row) for row in range(self.components)])
         return self._adapt(thetas, state.pi, task, view, 1)
@@ -159,8 +166,12 @@ class FedEM(Algorithm[State]):
 
     def judging_tasks(self, state: State, task: Task, view: View) -> tuple[Task, ...]:
         """Return for each component in a message the task with rows weighted by its responsibilities."""
-        division = Division(task, state.thetas, lambda losses: self._sparse(responsibilities(losses, state.pi)))
-        return division.parts(self._current(view, 0), self.halves)
+        division = Division(
+            task,
+            state.thetas,
+            lambda losses: self._drop_small_responsibilities(compute_responsibilities(losses, state.pi)),
+        )
+        return division.make_weighted_tasks(self._list_active_components(view, 0), self.halves)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the shares of the components."""
@@ -172,17 +183,19 @@ class FedEM(Algorithm[State]):
         if self.learners and view.rank >= self.learners:
             pi = fit_shares(losses).astype(thetas.dtype)
             return State(pi @ thetas, thetas, thetas, pi)
-        q = responsibilities(losses, pi)
+        q = compute_responsibilities(losses, pi)
         pi = q.mean(axis=1).astype(thetas.dtype)
-        mu = step_size(self.step_size, view.round + round_offset, task)
-        active_components = self._current(view, round_offset)
-        psi = trained(thetas, active_components, self._sparse(q), mu, self.epochs, task, view, round_offset)
+        mu = compute_step_size(self.step_size, view.round + round_offset, task)
+        active_components = self._list_active_components(view, round_offset)
+        psi = train_components(
+            thetas, active_components, self._drop_small_responsibilities(q), mu, self.epochs, task, view, round_offset
+        )
         return State(pi @ thetas, thetas, psi, pi)
 
-    def _sparse(self, q: Mat) -> Mat:
+    def _drop_small_responsibilities(self, q: Mat) -> Mat:
         """Return the responsibilities ``q`` (M, m) for gradients, with those below ``sparse`` set to 0."""
         return np.where(q < self.sparse, 0, q) if self.sparse else q
 
-    def _current(self, view: View, round_offset: int) -> Sequence[int]:
+    def _list_active_components(self, view: View, round_offset: int) -> Sequence[int]:
         """Return the indices of the components that are sent in the round ``view.round + round_offset``."""
-        return [turn(self.components, view, round_offset)] if self.one else range(self.components)
+        return [draw_component(self.components, view, round_offset)] if self.one else range(self.components)

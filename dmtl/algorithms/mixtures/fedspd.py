@@ -9,12 +9,12 @@ from typing import Any, ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.mixtures._division import Division
-from dmtl.algorithms.mixtures.mixture import check_mixture, starts, trained, turn
+from dmtl.algorithms.mixtures.mixture import check_mixture, draw_component, make_initial_models, train_components
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, step_size
+from dmtl.core.schedules import Schedule, compute_step_size
 from dmtl.core.task import Weighted
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
-from dmtl.legacy import warn
+from dmtl.legacy import warn_deprecated
 
 __all__ = ["FedSPD", "State"]
 
@@ -87,20 +87,22 @@ class FedSPD(Algorithm[State]):
         if self.merge_from < 0:
             raise ConfigError(f"'fedspd' has merge_from={self.merge_from}. It is a round, or 0: never.")
         if self.merge_from:
-            warn("'merge_from' of algorithm 'fedspd'", "'local_steps', which needs no known last round")
+            warn_deprecated("'merge_from' of algorithm 'fedspd'", "'local_steps', which needs no known last round")
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the first model at ``x0`` and the others near it; train once."""
-        state, merged_model = self._adapt(starts(x0, self.components, self.spread, task, view), task, view, 0)
+        state, merged_model = self._adapt(
+            make_initial_models(x0, self.components, self.spread, task, view), task, view, 0
+        )
         return state._replace(x=merged_model)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the model of this round's cluster."""
-        return (state.psi[turn(self.components, view)],)
+        return (state.psi[draw_component(self.components, view)],)
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat:
         """Return the merged model, with each neighbour's model for this round's cluster."""
-        cluster = turn(self.components, view)
+        cluster = draw_component(self.components, view)
         models: Mat = state.share @ state.psi + state.share[cluster] * (messages[:, 0] - state.psi[cluster])
         return models
 
@@ -109,7 +111,7 @@ class FedSPD(Algorithm[State]):
         if 0 < self.merge_from <= view.round:
             return state._replace(x=self._train(state.x, task, view))
         thetas = state.psi.copy()
-        thetas[turn(self.components, view)] = mix()
+        thetas[draw_component(self.components, view)] = mix()
         next_state, merged_model = self._adapt(thetas, task, view, 1)
         if self.merge_from or not self.local_steps:
             return next_state._replace(x=merged_model)
@@ -118,7 +120,7 @@ class FedSPD(Algorithm[State]):
 
     def judging_tasks(self, state: State, task: Task, view: View) -> tuple[Task, ...]:
         """Return the task with the rows of this round's cluster."""
-        return Division(task, state.psi, self._assign_rows).parts([turn(self.components, view)])
+        return Division(task, state.psi, self._assign_rows).make_weighted_tasks([draw_component(self.components, view)])
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the share of the local rows in each cluster."""
@@ -126,18 +128,18 @@ class FedSPD(Algorithm[State]):
 
     def _train(self, x: Vec, task: Task, view: View) -> Vec:
         """Return a model after the epochs of one round on all local rows."""
-        mu = step_size(self.step_size, view.round + 1, task)
+        mu = compute_step_size(self.step_size, view.round + 1, task)
         ones = np.ones((1, cast(Weighted, task).training_rows))
-        trained_model: Vec = trained(x[None], [0], ones, mu, self.epochs, task, view, 1)[0]
+        trained_model: Vec = train_components(x[None], [0], ones, mu, self.epochs, task, view, 1)[0]
         return trained_model
 
     def _adapt(self, thetas: Mat, task: Task, view: View, round_offset: int) -> tuple[State, Vec]:
         """Return the state after training a cluster, still without the rank's model, and the merged model."""
         q = self._assign_rows(cast(Weighted, task).row_losses(thetas)).astype(thetas.dtype)
         share = q.mean(axis=1)
-        mu = step_size(self.step_size, view.round + round_offset, task)
-        cluster = turn(self.components, view, round_offset)
-        psi = trained(thetas, [cluster], q, mu, self.epochs, task, view, round_offset)
+        mu = compute_step_size(self.step_size, view.round + round_offset, task)
+        cluster = draw_component(self.components, view, round_offset)
+        psi = train_components(thetas, [cluster], q, mu, self.epochs, task, view, round_offset)
         return State(thetas[0], psi, share), share @ thetas
 
     def _assign_rows(self, losses: Mat) -> Mat:

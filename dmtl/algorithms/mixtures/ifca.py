@@ -8,8 +8,8 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.mixtures.mixture import check_mixture, starts, trained
-from dmtl.core.schedules import Schedule, step_size
+from dmtl.algorithms.mixtures.mixture import check_mixture, make_initial_models, train_components
+from dmtl.core.schedules import Schedule, compute_step_size
 from dmtl.core.task import Weighted
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -73,7 +73,7 @@ class IFCA(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the first model at ``x0`` and the others near it; choose one and train it."""
-        return self._adapt(starts(x0, self.components, self.spread, task, view), task, view, 0)
+        return self._adapt(make_initial_models(x0, self.components, self.spread, task, view), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send all models."""
@@ -95,6 +95,6 @@ class IFCA(Algorithm[State]):
         """Choose the model with the least mean training loss, and return the state after training that model."""
         losses = cast(Weighted, task).row_losses(thetas)
         cluster = int(losses.mean(axis=1).argmin())
-        mu = step_size(self.step_size, view.round + round_offset, task)
-        psi = trained(thetas, [cluster], np.ones_like(losses), mu, self.epochs, task, view, round_offset)
+        mu = compute_step_size(self.step_size, view.round + round_offset, task)
+        psi = train_components(thetas, [cluster], np.ones_like(losses), mu, self.epochs, task, view, round_offset)
         return State(thetas[cluster], psi, cluster)

@@ -9,18 +9,25 @@ from typing import cast
 
 import numpy as np
 
-from dmtl.algorithms.local_steps.steps import descent
+from dmtl.algorithms.local_steps.steps import run_sgd
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.random import NETWORK, Purpose, make_rng
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.task import Weighted
 from dmtl.core.types import Mat, Task, Vec, View
 
-__all__ = ["check_mixture", "fit_shares", "responsibilities", "starts", "trained", "turn"]
+__all__ = [
+    "check_mixture",
+    "compute_responsibilities",
+    "draw_component",
+    "fit_shares",
+    "make_initial_models",
+    "train_components",
+]
 
-_CLOSE = 1e-7
+_SHARE_TOLERANCE = 1e-7
 """The largest change in one E step with which shares count as converged."""
-_MOST = 500
+_MAX_E_STEPS = 500
 """The largest number of E steps with which shares are fitted."""
 
 
@@ -35,7 +42,7 @@ def check_mixture(name: str, components: int, step: Schedule | None, epochs: int
         raise ConfigError(f"'{name}' has spread={spread}. It must be above 0: components with equal starts stay equal.")
 
 
-def starts(x0: Vec, components: int, spread: float, task: Task, view: View) -> Mat:
+def make_initial_models(x0: Vec, components: int, spread: float, task: Task, view: View) -> Mat:
     """Return the initial models (components, d), which differ from each other and are the same on all ranks.
 
     The first is ``x0``. The others are starts of the task from different random streams; if the task starts at zero
@@ -43,7 +50,7 @@ def starts(x0: Vec, components: int, spread: float, task: Task, view: View) -> M
     """
     models = [x0]
     for component in range(1, components):
-        rng = stream(view.seed, Purpose.START, NETWORK, component)
+        rng = make_rng(view.seed, Purpose.START, NETWORK, component)
         start = task.start(rng).astype(x0.dtype)
         if not start.any():
             start = x0 + (spread / math.sqrt(len(x0)) * rng.standard_normal(len(x0))).astype(x0.dtype)
@@ -51,7 +58,7 @@ def starts(x0: Vec, components: int, spread: float, task: Task, view: View) -> M
     return np.array(models)
 
 
-def responsibilities(losses: Mat, shares: Vec) -> Mat:
+def compute_responsibilities(losses: Mat, shares: Vec) -> Mat:
     """Return q (k, m) with q_i(j) = p_j exp(-losses[j, i]) / sum_l p_l exp(-losses[l, i]), for ``shares`` p (k,)."""
     with np.errstate(divide="ignore"):  # A share of 0 has the logarithm -inf, and stays 0.
         scores = np.log(shares)[:, None] - losses
@@ -65,14 +72,14 @@ def fit_shares(losses: Mat) -> Vec:
     """Return the maximum-likelihood shares (k,) for rows with these ``losses`` (k, m), by E steps from equal shares."""
     likelihoods = np.exp(losses.min(axis=0) - losses)
     shares = np.full(len(losses), 1 / len(losses))
-    for _ in range(_MOST):
+    for _ in range(_MAX_E_STEPS):
         previous_shares, shares = shares, shares * (likelihoods / (shares @ likelihoods)).mean(axis=1)
-        if np.abs(shares - previous_shares).max() < _CLOSE:
+        if np.abs(shares - previous_shares).max() < _SHARE_TOLERANCE:
             break
     return shares
 
 
-def trained(
+def train_components(
     models: Mat, indices: Sequence[int], weights: Mat, mu: float, epochs: int, task: Task, view: View, round_offset: int
 ) -> Mat:
     """Return the ``models`` (k, d) after training those in ``indices`` on the rows' losses times ``weights`` (k, m).
@@ -84,15 +91,17 @@ def trained(
     if mu:
         for row in indices:
             shares = weights[row].astype(models.dtype)
-            trained_models[row] = descent(partial(_weigh_gradient, task, shares), models[row], rng, mu, steps)
+            trained_models[row] = run_sgd(
+                partial(_compute_weighted_gradient, task, shares), models[row], rng, mu, steps
+            )
     return trained_models
 
 
-def _weigh_gradient(task: Task, weights: Vec, w: Vec, rng: np.random.Generator | None) -> Vec:
+def _compute_weighted_gradient(task: Task, weights: Vec, w: Vec, rng: np.random.Generator | None) -> Vec:
     return cast(Weighted, task).weighted_grad(w, weights, rng)
 
 
-def turn(components: int, view: View, round_offset: int = 0) -> int:
+def draw_component(components: int, view: View, round_offset: int = 0) -> int:
     """Draw the component of the round ``view.round + round_offset``, the same on all ranks."""
-    rng = stream(view.seed, Purpose.WAKE, NETWORK, view.round + round_offset)
+    rng = make_rng(view.seed, Purpose.WAKE, NETWORK, view.round + round_offset)
     return int(rng.integers(components))

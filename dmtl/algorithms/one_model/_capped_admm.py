@@ -7,13 +7,13 @@ from typing import Any, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.ball import into_balls
-from dmtl.algorithms.common.forces import radii
-from dmtl.algorithms.lifts.intercepts import free_lift
+from dmtl.algorithms.common.ball import project_onto_balls
+from dmtl.algorithms.common.forces import compute_radii
+from dmtl.algorithms.lifts.intercepts import exclude_lift_intercepts
 from dmtl.algorithms.lifts.lift import Lift
 from dmtl.algorithms.lifts.lifted import NEEDS, Engine, Local
 from dmtl.algorithms.lifts.vector import Common
-from dmtl.algorithms.penalties.penalty import columns
+from dmtl.algorithms.penalties.penalty import sum_parts
 from dmtl.core._needs import Payload
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
@@ -75,16 +75,19 @@ class CappedADMM(Algorithm[State]):
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, q), where q is the number of shared variables."""
-        return 1, free_lift(self.lift, task.intercepts).sizes(task.dim)[1]
+        return 1, exclude_lift_intercepts(self.lift, task.intercepts).count_variables(task.dim)[1]
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with duals of 0."""
-        local_term, edge_duals = self._local(task), np.zeros((len(view.sources), self.message_shape(task)[1]), x0.dtype)
+        local_term, edge_duals = (
+            self._make_local_term(task),
+            np.zeros((len(view.sources), self.message_shape(task)[1]), x0.dtype),
+        )
         return State(x0, edge_duals, self.engine.start(*local_term.lift.start(x0), local_term))
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the shared variable z, averaged over the engine's copies of it."""
-        return (self.engine.message(state.inner).mean(axis=0),)
+        return (self.engine.get_message(state.inner).mean(axis=0),)
 
     @property
     def _payload(self) -> Payload:
@@ -93,16 +96,16 @@ class CappedADMM(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a projected dual step on every edge with a message, then a step of the engine."""
-        local_term, valid, (z,) = self._local(task), inbox.valid, self.send(state, view)
-        rho, edge_duals = cast(Any, self.engine).weight(local_term), state.edges.copy()
-        radius = radii(self.cap, mix.trust() if self.asks else np.ones_like(view.couplings), view)
+        local_term, valid, (z,) = self._make_local_term(task), inbox.valid, self.send(state, view)
+        rho, edge_duals = cast(Any, self.engine).get_rho(local_term), state.edges.copy()
+        radius = compute_radii(self.cap, mix.trust() if self.asks else np.ones_like(view.couplings), view)
         unprojected_duals = edge_duals[valid] + rho * view.weights[1:][valid, None] * (z - inbox.messages[valid, 0])
-        edge_duals[valid] = into_balls(unprojected_duals, radius[valid])
+        edge_duals[valid] = project_onto_balls(unprojected_duals, radius[valid])
         average = z - (edge_duals - state.edges).sum(axis=0) / rho
-        engine_state = self.engine.step(state.inner, (self.engine.message(state.inner) + average) / 2, local_term)
-        column = local_term.lift.column(engine_state.u, engine_state.z)
-        return State(columns(column, len(column) // task.dim), edge_duals, engine_state)
+        engine_state = self.engine.step(state.inner, (self.engine.get_message(state.inner) + average) / 2, local_term)
+        column = local_term.lift.extract_column(engine_state.u, engine_state.z)
+        return State(sum_parts(column, len(column) // task.dim), edge_duals, engine_state)
 
-    def _local(self, task: Task) -> Local:
-        lift = free_lift(self.lift, task.intercepts)
+    def _make_local_term(self, task: Task) -> Local:
+        lift = exclude_lift_intercepts(self.lift, task.intercepts)
         return Local(lift, task, lift.smoothness(self.smoothness or cast(Smooth, task).smoothness))

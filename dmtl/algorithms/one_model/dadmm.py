@@ -10,11 +10,11 @@ import numpy as np
 
 from dmtl.algorithms.common.forces import Capped
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.lifts.find import check_lift, lift_of
+from dmtl.algorithms.lifts.find import check_lift, make_lift
 from dmtl.algorithms.lifts.lifted import NEEDS, Engine, Lifted, Local
 from dmtl.algorithms.one_model._capped_admm import CappedADMM
 from dmtl.algorithms.one_model._consensus_solver import ConsensusSolver
-from dmtl.algorithms.penalties.momentum import momentum
+from dmtl.algorithms.penalties.momentum import update_momentum
 from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.core._batched.values import number
 from dmtl.core.errors import ConfigError
@@ -22,11 +22,11 @@ from dmtl.core.types import Mat, Needs, Task, Vec
 
 __all__ = ["DADMM", "ADMMEngine", "State"]
 
-_SHARE = 0.25
+_DEFAULT_RHO_SHARE = 0.25
 """The default of rho, as a share of the largest Lipschitz constant."""
-_INNER = 10
+_MAX_FISTA_STEPS = 10
 """The maximum number of FISTA steps in a round. The next round continues from there, so more steps save no rounds."""
-_DIGITS = 2
+_ROUNDING_FACTOR = 2
 """FISTA stops when the relative size of its step is at most this multiple of the machine precision."""
 
 
@@ -51,36 +51,38 @@ class ADMMEngine(Engine):
         """Return the initial state, whose duals are 0. ``here`` is this rank's term of the problem."""
         return State(u, z, np.zeros_like(z))
 
-    def message(self, state: State) -> Mat:
+    def get_message(self, state: State) -> Mat:
         """Return the shared variables z."""
         return state.z
 
-    def weight(self, local_term: Local) -> float:
+    def get_rho(self, local_term: Local) -> float:
         """Return the penalty parameter rho, which by default is a share of the Lipschitz constant."""
-        return _SHARE * local_term.smoothness if self.rho is None else self.rho
+        return _DEFAULT_RHO_SHARE * local_term.smoothness if self.rho is None else self.rho
 
     def step(self, state: State, mixed: Mat, local_term: Local) -> State:
         """Update the duals by the change from mixing, then solve the local problem."""
-        rho = self.weight(local_term)
+        rho = self.get_rho(local_term)
         y = state.y + 2 * rho * (state.z - mixed)
-        return State(*solved(state.u, state.z, y - 2 * rho * mixed, 2 * rho, local_term), y)
+        return State(*solve_local_problem(state.u, state.z, y - 2 * rho * mixed, 2 * rho, local_term), y)
 
 
-def solved(u: Vec, z: Mat, tilt: Mat, weight: float, local_term: Local) -> tuple[Vec, Mat]:
+def solve_local_problem(u: Vec, z: Mat, tilt: Mat, weight: float, local_term: Local) -> tuple[Vec, Mat]:
     """Return the (u, z) that minimise s + r + <tilt, z> + weight / 2 |z|^2, by restarted FISTA from ``u`` and ``z``.
 
     Here s is the smooth part of the rank's term of the problem, and r is the part with a proximal map.
     """
     a = 1 / (local_term.smoothness + weight)
-    squared_tolerance = (_DIGITS * float(np.finfo(z.dtype).eps)) ** 2
+    squared_tolerance = (_ROUNDING_FACTOR * float(np.finfo(z.dtype).eps)) ** 2
     extrapolated_u, extrapolated_z, t = u, z, 1.0
-    for _ in range(_INNER):
+    for _ in range(_MAX_FISTA_STEPS):
         gu, gz = local_term.grad(extrapolated_u, extrapolated_z)
         new_u, new_z = local_term.lift.prox(
             extrapolated_u - a * gu, extrapolated_z - a * (gz + tilt + weight * extrapolated_z), a
         )
         du, dz = new_u - u, new_z - z
-        beta, t = momentum(t, number((extrapolated_u - new_u) @ du) + number(np.vdot(extrapolated_z - new_z, dz)) > 0)
+        beta, t = update_momentum(
+            t, number((extrapolated_u - new_u) @ du) + number(np.vdot(extrapolated_z - new_z, dz)) > 0
+        )
         extrapolated_u, extrapolated_z, u, z = new_u + beta * du, new_z + beta * dz, new_u, new_z
         if number(du @ du) + number(np.vdot(dz, dz)) <= squared_tolerance * (number(u @ u) + number(np.vdot(z, z))):
             break
@@ -140,5 +142,5 @@ class DADMM(ConsensusSolver, Capped):
 
     def on_graph(self, info: GraphInfo) -> Lifted | CappedADMM:
         """Return the algorithm for that graph."""
-        engine, lift = ADMMEngine(self.rho), lift_of(self.penalty, info.ranks, self.common)
+        engine, lift = ADMMEngine(self.rho), make_lift(self.penalty, info.ranks, self.common)
         return Lifted(engine, lift, info) if self.cap is None else CappedADMM(engine, lift, self.cap, self.asks)

@@ -9,7 +9,7 @@ from typing import ClassVar, NamedTuple, Protocol, TypeVar
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, ModelState, Task, Vec, View
 
 __all__ = ["AdaptThenCombine", "Diffusion", "State"]
@@ -104,8 +104,8 @@ class Diffusion(AdaptThenCombine[State]):
 
     def adapt(self, x: Vec, state: State | None, task: Task, view: View, ahead: int) -> State:
         """Take one gradient step."""
-        m = self._first(x, task, view) if state is None else state.m
-        mu = step_size(self.step_size, view.round + ahead, task)
+        m = self._init_momentum(x, task, view) if state is None else state.m
+        mu = compute_step_size(self.step_size, view.round + ahead, task)
         if not mu:
             return State(x, x, m)
         gradient = task.grad(x, view.batch(ahead))
@@ -115,6 +115,6 @@ class Diffusion(AdaptThenCombine[State]):
         # Subtract in place if possible, because a neural network's parameters are a rank's largest array.
         return State(x, np.subtract(x, psi, out=psi if psi.dtype == x.dtype else None), m)
 
-    def _first(self, x: Vec, task: Task, view: View) -> Vec:
+    def _init_momentum(self, x: Vec, task: Task, view: View) -> Vec:
         """Return the initial moving average, which is the first gradient, or an empty vector without momentum."""
         return task.grad(x, view.batch()) if self.momentum else np.zeros(0, x.dtype)

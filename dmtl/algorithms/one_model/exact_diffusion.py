@@ -8,7 +8,7 @@ from typing import NamedTuple
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
 from dmtl.algorithms.one_model.nids import NIDS
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["ExactDiffusion", "State"]
@@ -69,5 +69,7 @@ class ExactDiffusion(Algorithm[State], GraphMethod):
         return self._adapt((state.phi + mix()) / 2, state.psi, task, view, 1)
 
     def _adapt(self, x: Vec, previous_psi: Vec, task: Task, view: View, round_offset: int) -> State:
-        psi = x - step_size(self.step_size, view.round + round_offset, task) * task.grad(x, view.batch(round_offset))
+        psi = x - compute_step_size(self.step_size, view.round + round_offset, task) * task.grad(
+            x, view.batch(round_offset)
+        )
         return State(x, psi, psi + x - previous_psi)

@@ -7,25 +7,25 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.common.ball import into_ball
-from dmtl.algorithms.common.smoothness import largest, local_constant, step
+from dmtl.algorithms.common.ball import project_onto_ball
+from dmtl.algorithms.common.smoothness import choose_step_size, compute_local_smoothness, merge_smoothness
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, rate, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size, evaluate_schedule
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["GradientTracking", "State"]
 
-_SHARE = 0.25
+_CAUTIOUS_STEP_SHARE = 0.25
 """The default step size times the largest Lipschitz constant, on changing graphs and with mini-batches."""
-_SAFE = 0.45
+_STABILITY_MARGIN = 0.45
 """The share that is used of the step size at which ranks of equal curvature diverge.
 
 It is half of the smallest share at which ranks of unequal curvature were seen to diverge.
 """
-_AGAIN = 4
+_CONSTANT_PERIOD = 4
 """The number of rounds between two exchanges of Lipschitz constants on a changing graph."""
 
 
@@ -160,10 +160,14 @@ class GradientTracking(Algorithm[State], GraphMethod):
         cap = np.inf if self.cap is None else self.cap
         if not self.leak and cap == np.inf:  # The general formula rounds differently.
             return mean + (g - before)
-        return g + into_ball((1 - self.leak) * (mean - before), cap)
+        return g + project_onto_ball((1 - self.leak) * (mean - before), cap)
 
     def _adapt(self, x: Vec, y: Vec, g: Vec, task: Task, round: int) -> State:
-        mu = rate(self.step_size, round) if self.step_size is not None else step_size(None, round, task) / 4
+        mu = (
+            evaluate_schedule(self.step_size, round)
+            if self.step_size is not None
+            else compute_step_size(None, round, task) / 4
+        )
         return State(x, x - mu * y, y, g)
 
 
@@ -194,41 +198,41 @@ class CommonStep(Wrapped[Agreed]):
     def init(self, x0: Vec, task: Task, view: View) -> Agreed:
         """Start at ``x0``, with the local gradient and the local Lipschitz constant."""
         g = task.grad(x0, view.batch())
-        return self._adapt(x0, g, g, local_constant(None, task, x0), view)
+        return self._adapt(x0, g, g, compute_local_smoothness(None, task, x0), view)
 
     def send(self, state: Agreed, view: View) -> tuple[Vec, ...]:
         """Send the adapted model or the Lipschitz constant, and the tracker."""
         u, y = self.inner.send(state.inner, view)
-        return np.full_like(u, state.constant) if self._asks(view.round) else u, y
+        return np.full_like(u, state.constant) if self._is_constant_round(view.round) else u, y
 
     def _read_models(self, state: Agreed, messages: Block, view: View) -> Mat | None:
-        return None if self._asks(view.round) else messages[:, 0]
+        return None if self._is_constant_round(view.round) else messages[:, 0]
 
     def step(self, state: Agreed, inbox: Inbox, mix: Mix, task: Task, view: View) -> Agreed:
         """Average the trackers, and the models unless the messages hold constants."""
         x, _, _, g = previous_state = state.inner
         constant = state.constant
-        if self._asks(view.round):
-            constant = largest(constant, inbox.messages[:, 0].max(axis=1), inbox.valid)
+        if self._is_constant_round(view.round):
+            constant = merge_smoothness(constant, inbox.messages[:, 0].max(axis=1), inbox.valid)
         else:
             x = mix(0)
             g = task.grad(x, view.batch(1))
         return self._adapt(x, self.inner.tracked(mix(1), previous_state.g, g), g, constant, view)
 
-    def _asks(self, round: int) -> bool:
+    def _is_constant_round(self, round: int) -> bool:
         """Return whether the messages of a round hold Lipschitz constants in place of models."""
         # A rank that joins, or a link that comes back, may bring a larger constant at any time.
         if self.info.changes:
-            return round < self.info.ranks or round % _AGAIN == 0
+            return round < self.info.ranks or round % _CONSTANT_PERIOD == 0
         return round < self.info.diameter
 
     def _adapt(self, x: Vec, y: Vec, g: Vec, constant: float, view: View) -> Agreed:
-        mu = self._share(view.stochastic) * step(None, 0, constant)
+        mu = self._choose_step_share(view.stochastic) * choose_step_size(None, 0, constant)
         return Agreed(x, State(x, x - mu * y, y, g), constant)
 
-    def _share(self, is_stochastic: bool) -> float:
+    def _choose_step_share(self, is_stochastic: bool) -> float:
         """Return the step size times the largest Lipschitz constant."""
         min_eigenvalue = self.info.lowest
         if self.info.changes or is_stochastic:
-            return min(_SHARE, 1 + min_eigenvalue)
-        return 1.0 if min_eigenvalue >= 0 else min(1.0, _SAFE * (1 - min_eigenvalue**2) / -min_eigenvalue)
+            return min(_CAUTIOUS_STEP_SHARE, 1 + min_eigenvalue)
+        return 1.0 if min_eigenvalue >= 0 else min(1.0, _STABILITY_MARGIN * (1 - min_eigenvalue**2) / -min_eigenvalue)

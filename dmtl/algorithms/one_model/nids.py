@@ -8,7 +8,7 @@ from typing import ClassVar, NamedTuple
 import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.lifts.find import check_lift, lift_of
+from dmtl.algorithms.lifts.find import check_lift, make_lift
 from dmtl.algorithms.lifts.lifted import NEEDS, Engine, Lifted, Local
 from dmtl.algorithms.one_model._consensus_solver import ConsensusSolver
 from dmtl.algorithms.penalties.penalty import Penalty
@@ -43,7 +43,7 @@ class NIDSEngine(Engine):
         """Take a first proximal gradient step on ``here``, this rank's term of the problem, with duals of 0."""
         return self._take_step(u, z, *here.grad(u, z), np.zeros_like(z), here)
 
-    def message(self, state: State) -> Mat:
+    def get_message(self, state: State) -> Mat:
         """Return the extrapolated z."""
         return state.ahead
 
@@ -95,4 +95,4 @@ class NIDS(ConsensusSolver):
 
     def on_graph(self, info: GraphInfo) -> Lifted:
         """Return the algorithm for that graph."""
-        return Lifted(NIDSEngine(), lift_of(self.penalty, info.ranks, self.common), info)
+        return Lifted(NIDSEngine(), make_lift(self.penalty, info.ranks, self.common), info)

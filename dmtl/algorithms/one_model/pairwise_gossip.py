@@ -7,11 +7,11 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.core.random import Purpose, stream
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.random import Purpose, make_rng
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
-__all__ = ["PairwiseGossip", "State", "proposal"]
+__all__ = ["PairwiseGossip", "State", "propose_partner"]
 
 
 class State(NamedTuple):
@@ -76,7 +76,7 @@ class PairwiseGossip(Algorithm[State]):
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the adapted model and the rank of the proposed partner."""
-        return (np.append(state.psi, state.psi.dtype.type(proposal(view))),)
+        return (np.append(state.psi, state.psi.dtype.type(propose_partner(view))),)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average with the neighbour if the proposal is mutual, then adapt for the next round."""
@@ -88,17 +88,17 @@ class PairwiseGossip(Algorithm[State]):
         return State(x, self._adapt(x, task, view, 1))
 
     def _adapt(self, x: Vec, task: Task, view: View, round_offset: int) -> Vec:
-        mu = step_size(self.step_size, view.round + round_offset, task)
+        mu = compute_step_size(self.step_size, view.round + round_offset, task)
         return x - mu * task.grad(x, view.batch(round_offset)) if mu else x
 
 
-def proposal(view: View) -> int:
+def propose_partner(view: View) -> int:
     """Return the neighbour whose edge has this round's largest random number, or -1 without neighbours."""
-    return max(view.sources, key=lambda neighbour: _draw(view, neighbour), default=-1)
+    return max(view.sources, key=lambda neighbour: _draw_for_edge(view, neighbour), default=-1)
 
 
-def _draw(view: View, neighbour: int) -> float:
+def _draw_for_edge(view: View, neighbour: int) -> float:
     """Return this round's random number in [0, 1) for the edge to a neighbour. Both ends draw the same number."""
     low, high = sorted((view.rank, neighbour))
     edge = high * high + low  # Each pair low < high gets a different number.
-    return float(stream(view.seed, Purpose.GRAPH, edge, view.round).random())
+    return float(make_rng(view.seed, Purpose.GRAPH, edge, view.round).random())

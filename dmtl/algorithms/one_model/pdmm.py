@@ -8,9 +8,9 @@ from typing import ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
-from dmtl.algorithms.common.ball import into_balls
-from dmtl.algorithms.common.forces import Capped, radii
-from dmtl.core._batched.ragged import make_array
+from dmtl.algorithms.common.ball import project_onto_balls
+from dmtl.algorithms.common.forces import Capped, compute_radii
+from dmtl.core._batched.ragged import make_rank_array
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Recovery, Task, Vec, View
@@ -111,12 +111,12 @@ class PDMM(Algorithm[State], Capped):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with the duals of consensus at ``x0``, and solve the local problem once."""
-        signs = orientation(view)
-        return self._solve(x0, -self.rho * signs[:, None] * x0, start_silence(view), task, signs)
+        signs = compute_edge_signs(view)
+        return self._solve_local_problem(x0, -self.rho * signs[:, None] * x0, start_silence(view), task, signs)
 
     def send(self, state: State, view: View) -> Block:
         """Send y_ij to every neighbour j."""
-        return self._messages(state, view)[:, None, :]
+        return self._compute_messages(state, view)[:, None, :]
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the messages into z, then solve the local problem."""
@@ -124,25 +124,28 @@ class PDMM(Algorithm[State], Capped):
         messages = np.where(valid[:, None], inbox.messages[:, 0], state.z)
         z = state.z + self.theta * (messages - state.z)
         if self.cap is not None:
-            radius = radii(self.cap, self._trust(state, messages, valid, mix, view), view)
-            z = self._project(z, state, messages, valid, radius, view)
-        signs = orientation(view)
+            radius = compute_radii(self.cap, self._compute_trust(state, messages, valid, mix, view), view)
+            z = self._project_duals(z, state, messages, valid, radius, view)
+        signs = compute_edge_signs(view)
         silence = count_silence(state.silence, valid)
         z = np.where(find_absent(silence, view)[:, None], -self.rho * signs[:, None] * state.x, z)
-        return self._solve(state.x, z, silence, task, signs)
+        return self._solve_local_problem(state.x, z, silence, task, signs)
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat:
         """Return the models (k, d) towards which the messages move the duals."""
-        return orientation(view)[:, None] * (self._messages(state, view) - messages[:, 0]) / self.rho - state.x
+        return (
+            compute_edge_signs(view)[:, None] * (self._compute_messages(state, view) - messages[:, 0]) / self.rho
+            - state.x
+        )
 
     def _encode_models(self, models: Mat, view: View) -> Mat:
-        return self.rho * orientation(view)[:, None] * models
+        return self.rho * compute_edge_signs(view)[:, None] * models
 
-    def _messages(self, state: State, view: View) -> Mat:
+    def _compute_messages(self, state: State, view: View) -> Mat:
         """Return the message y_ij (k, d) for each neighbour j."""
-        return state.z + 2 * self.rho * orientation(view)[:, None] * state.x
+        return state.z + 2 * self.rho * compute_edge_signs(view)[:, None] * state.x
 
-    def _trust(self, state: State, messages: Mat, valid: Mask, mix: Mix, view: View) -> Vec:
+    def _compute_trust(self, state: State, messages: Mat, valid: Mask, mix: Mix, view: View) -> Vec:
         """Return the screen's trust (k,) in the models that the messages imply, or 1 where a message is missing."""
         if not (self.asks and valid.shape[0]):
             return np.ones_like(view.couplings)
@@ -150,19 +153,19 @@ class PDMM(Algorithm[State], Capped):
         mix.use(np.where(valid[:, None], models, 0)[:, None], valid, view.weights)
         return np.where(valid, mix.trust(own=state.x), 1)
 
-    def _project(self, z: Mat, state: State, messages: Mat, valid: Mask, radius: Vec, view: View) -> Mat:
+    def _project_duals(self, z: Mat, state: State, messages: Mat, valid: Mask, radius: Vec, view: View) -> Mat:
         """Correct the rows of the new ``z`` (k, d) whose dual would leave its ball.
 
         The other rows keep the plain update, which rounds differently.
         """
-        model_terms = self.rho * orientation(view)[:, None] * state.x
-        dual = np.where(valid[:, None], (self._messages(state, view) + messages) / 2, state.z + model_terms)
-        projected_dual = into_balls(dual, radius)
+        model_terms = self.rho * compute_edge_signs(view)[:, None] * state.x
+        dual = np.where(valid[:, None], (self._compute_messages(state, view) + messages) / 2, state.z + model_terms)
+        projected_dual = project_onto_balls(dual, radius)
         is_outside = (projected_dual != dual).any(axis=1)
         step = np.where(valid, 2 * self.theta, 1.0).astype(z.dtype)[:, None]
         return np.where(is_outside[:, None], state.z + step * (projected_dual - model_terms - state.z), z)
 
-    def _solve(self, x: Vec, z: Mat, silence: Counts, task: Task, signs: Vec) -> State:
+    def _solve_local_problem(self, x: Vec, z: Mat, silence: Counts, task: Task, signs: Vec) -> State:
         prox = cast(Proximable, task).prox
         degree = z.shape[0]
         if not degree:
@@ -171,6 +174,6 @@ class PDMM(Algorithm[State], Capped):
         return State(prox(-(signs @ z) / weight, weight), z, silence)
 
 
-def orientation(view: View) -> Vec:
+def compute_edge_signs(view: View) -> Vec:
     """Return the sign A_ij (k,) of this rank i for each neighbour j, which is 1 if i < j and otherwise -1."""
-    return np.where(make_array(view.sources, view.rank) > view.rank, 1, -1).astype(view.weights.dtype)
+    return np.where(make_rank_array(view.sources, view.rank) > view.rank, 1, -1).astype(view.weights.dtype)

@@ -8,7 +8,7 @@ from typing import ClassVar, NamedTuple
 import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.lifts.find import check_lift, lift_of
+from dmtl.algorithms.lifts.find import check_lift, make_lift
 from dmtl.algorithms.lifts.lifted import NEEDS, Engine, Lifted, Local
 from dmtl.algorithms.one_model._consensus_solver import ConsensusSolver
 from dmtl.algorithms.penalties.penalty import Penalty
@@ -42,7 +42,7 @@ class ExtraEngine(Engine):
         """Return the initial state, whose duals are 0. ``here`` is this rank's term of the problem."""
         return State(u, z, *here.grad(u, z), np.zeros_like(z))
 
-    def message(self, state: State) -> Mat:
+    def get_message(self, state: State) -> Mat:
         """Return the shared variable z."""
         return state.z
 
@@ -83,7 +83,7 @@ class Extra(GraphMethod):
 
     def on_graph(self, info: GraphInfo) -> Lifted:
         """Return the algorithm for that graph."""
-        return Lifted(ExtraEngine(), lift_of(self.penalty, info.ranks), info)
+        return Lifted(ExtraEngine(), make_lift(self.penalty, info.ranks), info)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,10 +119,10 @@ class ProximalExtra(ConsensusSolver):
 
     def on_graph(self, info: GraphInfo) -> Lifted:
         """Return the algorithm for that graph."""
-        return Lifted(ExtraEngine(), lift_of(self.penalty, info.ranks, self.common), info)
+        return Lifted(ExtraEngine(), make_lift(self.penalty, info.ranks, self.common), info)
 
 
 def check_smooth(method: str, penalty: Penalty | None) -> None:
     """Raise ConfigError for a penalty whose lifted form is not smooth."""
-    if not lift_of(penalty, 1).smooth:
+    if not make_lift(penalty, 1).smooth:
         raise ConfigError(f"'{method}' has penalty={penalty}, which is not smooth. Use 'mean', or 'pg-extra'.")

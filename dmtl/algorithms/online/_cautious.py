@@ -7,17 +7,19 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl.core.schedules import Schedule, is_limit, rate
+from dmtl.core.schedules import Schedule, evaluate_schedule, is_limit
 from dmtl.core.types import Task, Vec, View
 
-__all__ = ["share"]
+__all__ = ["find_step_factor"]
 
-_TRIES = 50
-_LEAST = 1e-12
+_MAX_TRIES = 50
+_MIN_FACTOR = 1e-12
 """The smallest factor by which one try multiplies the length of a step."""
 
 
-def share(schedule: Schedule, x: Vec, g: Vec, direction: Vec, task: Task, view: View, round_offset: int = 0) -> float:
+def find_step_factor(
+    schedule: Schedule, x: Vec, g: Vec, direction: Vec, task: Task, view: View, round_offset: int = 0
+) -> float:
     """Return the factor, at most 1, that keeps the step -eta ``direction`` (d,) from ``x`` from raising the loss.
 
     It is 1 unless the schedule is a limit, as in '<=0.1'. ``g`` (d,) is the gradient at ``x`` on the rows of the round,
@@ -26,16 +28,16 @@ def share(schedule: Schedule, x: Vec, g: Vec, direction: Vec, task: Task, view: 
     """
     if not is_limit(schedule):
         return 1.0
-    eta, slope, factor = rate(schedule, view.round + round_offset), float(g @ direction), 1.0
-    for _ in range(_TRIES):
+    eta, slope, factor = evaluate_schedule(schedule, view.round + round_offset), float(g @ direction), 1.0
+    for _ in range(_MAX_TRIES):
         old_loss, new_loss = task.losses(np.stack((x, x - eta * factor * direction)), view.batch(round_offset)).tolist()
         # Within rounding the step is as good as any.
         if new_loss - old_loss <= 8 * float(np.finfo(x.dtype).eps) * abs(old_loss):
             break
         expected_decrease = eta * factor * slope
         factor *= (
-            max(expected_decrease / (2 * (new_loss - old_loss + expected_decrease)), _LEAST)
+            max(expected_decrease / (2 * (new_loss - old_loss + expected_decrease)), _MIN_FACTOR)
             if np.isfinite(new_loss)
-            else _LEAST
+            else _MIN_FACTOR
         )
     return factor

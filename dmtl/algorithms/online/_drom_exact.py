@@ -10,7 +10,7 @@ import numpy as np
 
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.online._drom_sums import WithSums
-from dmtl.algorithms.online._dual_averaging import common_vector
+from dmtl.algorithms.online._dual_averaging import draw_common_vector
 from dmtl.algorithms.online._relation import Relation
 from dmtl.core.types import Inbox, Needs, Task, Vec, View
 
@@ -53,7 +53,7 @@ class Exact(WithSums):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with unrelated tasks."""
         zero_terms = np.zeros(self.message_shape(task)[1], x0.dtype)
-        relation = Relation.identity(x0, self.history)
+        relation = Relation.make_identity(x0, self.history)
         return State(x0, x0, np.zeros_like(x0), relation, 0.0, zero_terms, Averaging(zero_terms), True, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -65,26 +65,26 @@ class Exact(WithSums):
         if state.idle:
             return state
         mean = state.mean
-        if not mean.complete(self.info.roots):
-            mean = mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
+        if not mean.is_complete(self.info.roots):
+            mean = mean.advance(inbox.messages[:, 0], inbox.valid, self.info.roots)
         state = state._replace(mean=mean)
-        return self._power_step(state, mean.x * self.info.ranks) if mean.complete(self.info.roots) else state
+        return self._take_power_step(state, mean.x * self.info.ranks) if mean.is_complete(self.info.roots) else state
 
     def contribute(self, state: State, view: View) -> State:
         """Start the next sum if it is due."""
         if not state.idle or (view.round + 1) % self.period:
             return state
-        v = state.v or float(state.a @ common_vector(state.a, view))
-        local_terms = self.terms(state, v)
+        v = state.v or float(state.a @ draw_common_vector(state.a, view))
+        local_terms = self.compute_terms(state, v)
         return state._replace(v=v, local=local_terms, mean=Averaging(local_terms), idle=False)
 
-    def _power_step(self, state: State, total: Vec) -> State:
+    def _take_power_step(self, state: State, total: Vec) -> State:
         """Return the state after a step of the power iteration, given the complete sums ``total`` over all ranks."""
         # The average has rounding errors, so the sum of squares may be below the local one.
         squared_length = max(float(total[-1]), state.v * state.v)
         if squared_length <= 0:  # There are no gradients yet, or the direction has vanished.
             return state._replace(idle=True, v=0.0)
         length = sqrt(squared_length)
-        relation, power_count = self.related(state, total, state.local, state.v, length)
+        relation, power_count = self.advance_relation(state, total, state.local, state.v, length)
         v = float(state.a @ total[: len(state.a)]) / length
         return state._replace(idle=True, v=v, powers=power_count, relation=relation)

@@ -10,7 +10,7 @@ import numpy as np
 
 from dmtl.algorithms.consensus.tracking import Tracking
 from dmtl.algorithms.online._drom_sums import WithSums
-from dmtl.algorithms.online._dual_averaging import common_vector
+from dmtl.algorithms.online._dual_averaging import draw_common_vector
 from dmtl.algorithms.online._relation import Relation
 from dmtl.core.types import Inbox, Needs, Task, Vec, View
 
@@ -62,7 +62,7 @@ class Gossip(WithSums):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with unrelated tasks."""
         zero_terms = np.zeros(self.message_shape(task)[1], x0.dtype)
-        relation = Relation.identity(x0, self.history)
+        relation = Relation.make_identity(x0, self.history)
         return State(x0, x0, np.zeros_like(x0), relation, 0.0, Tracking.start(zero_terms), 0, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -72,19 +72,19 @@ class Gossip(WithSums):
     def receive(self, state: State, inbox: Inbox, view: View) -> State:
         """Make one round of gossip, and a power step if it is due."""
         previous_tracking = state.tracking
-        tracking = previous_tracking.updated(inbox.messages[:, 0], inbox.valid, view.weights[1:], previous_tracking.q)
+        tracking = previous_tracking.advance(inbox.messages[:, 0], inbox.valid, view.weights[1:], previous_tracking.q)
         state = state._replace(tracking=tracking, rounds=state.rounds + 1)
         is_due = state.rounds >= self.rounds and (view.round + 1) % self.period == 0
-        return self._power_step(state, tracking.s * self.info.ranks) if is_due else state
+        return self._take_power_step(state, tracking.s * self.info.ranks) if is_due else state
 
     def contribute(self, state: State, view: View) -> State:
         """Update this rank's term in the tracked sum."""
-        v = state.v or self._first_entry(state.a, view)
-        q = self.terms(state, v)
+        v = state.v or self._compute_first_entry(state.a, view)
+        q = self.compute_terms(state, v)
         tracking = Tracking(state.tracking.s + (q - state.tracking.q), q)
         return state._replace(v=v, tracking=tracking)
 
-    def _power_step(self, state: State, total: Vec) -> State:
+    def _take_power_step(self, state: State, total: Vec) -> State:
         """Return the state after a step of the power iteration, given the estimated sums ``total`` over all ranks."""
         state = state._replace(rounds=0)
         product = total[: len(state.a)]
@@ -93,11 +93,11 @@ class Gossip(WithSums):
         if not squared_product_norm > 0:
             return state._replace(v=0.0)
         length = sqrt(squared_length)
-        relation, power_count = self.related(state, total, state.tracking.q, state.v, length)
+        relation, power_count = self.advance_relation(state, total, state.tracking.q, state.v, length)
         v = min(max(float(state.a @ product) * length / squared_product_norm, -1.0), 1.0)
         return state._replace(v=v, powers=power_count, relation=relation)
 
-    def _first_entry(self, a: Vec, view: View) -> float:
+    def _compute_first_entry(self, a: Vec, view: View) -> float:
         """Return this rank's first entry of the direction: a_i along a common random vector, over |a_i| sqrt(n)."""
         length = float(np.linalg.norm(a)) * sqrt(self.info.ranks)
-        return float(a @ common_vector(a, view)) / length if length > 0 else 0.0
+        return float(a @ draw_common_vector(a, view)) / length if length > 0 else 0.0

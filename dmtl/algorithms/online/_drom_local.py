@@ -9,8 +9,8 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.common.ball import into_ball
-from dmtl.algorithms.online._dual_averaging import DualAveraging, common_vector
+from dmtl.algorithms.common.ball import project_onto_ball
+from dmtl.algorithms.online._dual_averaging import DualAveraging, draw_common_vector
 from dmtl.core._needs import Payload
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -79,9 +79,9 @@ class Near(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Update the relation, learn from this round's rows, and update the message if it is due."""
         neighbour_duals = np.where(inbox.valid[:, None], inbox.messages[:, 0], state.received)
-        state = self._relate(state._replace(received=neighbour_duals), view)
-        next_state: State = self.learner.learn(state, partial(self._pull, state), task, view)
-        return next_state._replace(sent=next_state.a) if self._due(next_state, view) else next_state
+        state = self._update_relation(state._replace(received=neighbour_duals), view)
+        next_state: State = self.learner.learn(state, partial(self._mix_duals, state), task, view)
+        return next_state._replace(sent=next_state.a) if self._is_message_due(next_state, view) else next_state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the relation to each neighbour, |Om_ji| / sqrt(Om_ii Om_jj), as trust, and the rank's own weight."""
@@ -89,30 +89,30 @@ class Near(Algorithm[State]):
         trust = np.abs(state.omega[0, 1:]) / (diagonal[0] * diagonal[1:])
         return {"trust": np.minimum(trust, 1.0), "own_weight": float(state.omega[0, 0]) / len(diagonal)}
 
-    def _due(self, state: State, view: View) -> bool:
+    def _is_message_due(self, state: State, view: View) -> bool:
         """Return whether to update the message: in every ``period``-th round, or if a_i has moved too far."""
         if (view.round + 1) % self.period == 0:
             return True
         distance = float(np.linalg.norm(state.a - state.sent))
         return self.threshold is not None and distance > self.threshold * float(np.linalg.norm(state.sent))
 
-    def _duals(self, state: State, a: Vec) -> Mat:
+    def _stack_duals(self, state: State, a: Vec) -> Mat:
         """Return the rows (1 + k, d) of ``a`` and the neighbours' a_j, which are clipped to the length ``clip`` |a|."""
         if self.clip is None:
             return np.concatenate((a[None], state.received))
         max_length = self.clip * float(np.linalg.norm(a))
-        return np.stack([a, *(into_ball(dual, max_length) for dual in state.received)])
+        return np.stack([a, *(project_onto_ball(dual, max_length) for dual in state.received)])
 
-    def _pull(self, state: State, a: Vec) -> Vec:
+    def _mix_duals(self, state: State, a: Vec) -> Vec:
         """Return the dual variables mixed by the relation, (1 + k) sum_j Om_ji a_j (d,)."""
-        mixed_dual: Vec = state.omega[0] @ self._duals(state, a)
+        mixed_dual: Vec = state.omega[0] @ self._stack_duals(state, a)
         return mixed_dual
 
-    def _relate(self, state: State, view: View) -> State:
+    def _update_relation(self, state: State, view: View) -> State:
         """Take the power steps and one Frank-Wolfe step of the relation."""
-        duals, v = self._duals(state, state.a), state.v
+        duals, v = self._stack_duals(state, state.a), state.v
         for _ in range(self.power):
-            image = v @ duals if v.any() else common_vector(state.a, view)
+            image = v @ duals if v.any() else draw_common_vector(state.a, view)
             v = duals @ image
             norm = np.linalg.norm(v)
             if not norm > 0:
@@ -120,8 +120,8 @@ class Near(Algorithm[State]):
             v = v / norm
         # Messages do not hold the squared norms of gradients, so a rank takes its neighbours' gradients to be as noisy
         # as its own.
-        if not self.learner.exceeds_noise(v @ duals, len(v) * state.energy, len(v)):
+        if not self.learner.is_above_noise(v @ duals, len(v) * state.energy, len(v)):
             return state._replace(v=v)
-        g = self.learner.relation_step(state.steps)
+        g = self.learner.compute_relation_step(state.steps)
         omega = (1 - g) * state.omega + g * len(v) * np.multiply.outer(v, v)
         return state._replace(omega=omega, v=v, steps=state.steps + 1)

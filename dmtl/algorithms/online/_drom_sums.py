@@ -57,7 +57,7 @@ class WithSums(Serving[Any]):
         """Return (1, d + 2) for a sum of vectors and two of numbers, or (1, d + 1) without the test against noise."""
         return 1, task.dim + 1 + bool(self.learner.significance)
 
-    def terms(self, state: Any, v: float) -> Vec:
+    def compute_terms(self, state: Any, v: float) -> Vec:
         """Return this rank's terms of the sums: v a_i, its energy if the test against noise needs it, and v^2."""
         numbers = [state.energy, v * v] if self.learner.significance else [v * v]
         terms: Vec = v * state.a
@@ -78,7 +78,9 @@ class WithSums(Serving[Any]):
         """Return the share of the relation that is learned, and this task's weight in the relation."""
         return {"learnt": 1 - state.relation.base, "own_weight": state.relation.diagonal / self.info.ranks}
 
-    def related(self, state: Any, total: Vec, local_terms: Vec, entry: float, length: float) -> tuple[Relation, int]:
+    def advance_relation(
+        self, state: Any, total: Vec, local_terms: Vec, entry: float, length: float
+    ) -> tuple[Relation, int]:
         """Count a power step, and return the relation after it and the new count.
 
         Every ``power``-th one is a step of the relation towards the direction, unless the direction is noise. ``total``
@@ -89,8 +91,8 @@ class WithSums(Serving[Any]):
         if state.powers + 1 < self.power:
             return relation, state.powers + 1
         d = len(state.a)
-        if not self.learner.exceeds_noise(total[:d] / length, float(total[d]), self.info.ranks):
+        if not self.learner.is_above_noise(total[:d] / length, float(total[d]), self.info.ranks):
             return relation, 0
         other_ranks_sum = (total[:d] - local_terms[:d]) / length
-        g = self.learner.relation_step(relation.steps)
-        return relation.after_step(g, entry / length, other_ranks_sum, self.info.ranks), 0
+        g = self.learner.compute_relation_step(relation.steps)
+        return relation.take_step(g, entry / length, other_ranks_sum, self.info.ranks), 0

@@ -9,12 +9,12 @@ from typing import Any, cast
 import numpy as np
 
 from dmtl.core._batched.values import number
-from dmtl.core.random import Purpose, stream
-from dmtl.core.schedules import Schedule, rate
+from dmtl.core.random import Purpose, make_rng
+from dmtl.core.schedules import Schedule, evaluate_schedule
 from dmtl.core.task import Reweighting
 from dmtl.core.types import Needs, Task, Vec, View
 
-__all__ = ["DualAveraging", "common_vector"]
+__all__ = ["DualAveraging", "draw_common_vector"]
 
 _SHIFT = 1e-8
 """The amount that is added to losses where p < 1, since the slope at 0 is infinite."""
@@ -34,29 +34,29 @@ class DualAveraging:
     significance: float = 0.0
 
     @property
-    def reweighs(self) -> bool:
+    def has_row_weights(self) -> bool:
         """Whether the power or the cap of the loss gives the rows different weights."""
         return self.p != 1 or self.cap is not None
 
     @property
     def needs(self) -> Needs:
         """The requirement of a task that can reweight its rows, if the rows have weights."""
-        return Needs.REWEIGHTING if self.reweighs else Needs.NOTHING
+        return Needs.REWEIGHTING if self.has_row_weights else Needs.NOTHING
 
     def gradient(self, w: Vec, task: Task, view: View) -> Vec:
         """Return the gradient (d,) of phi(h) = min(h^p, cap) for the row losses h, averaged over the rows."""
-        if not self.reweighs:
+        if not self.has_row_weights:
             return task.grad(w, view.batch())
-        return cast(Reweighting, task).reweighted_grad(w, self.slopes, view.batch())
+        return cast(Reweighting, task).reweighted_grad(w, self.compute_row_weights, view.batch())
 
     def learn(self, state: Any, pull: Callable[[Vec], Vec], task: Task, view: View) -> Any:
         """Return the state with x, a and energy after this round's rows. ``pull`` mixes a with related tasks' sums."""
-        gradient = self.gradient(self.model(state.start, pull(state.a), view.round), task, view)
+        gradient = self.gradient(self.compute_model(state.start, pull(state.a), view.round), task, view)
         a = state.a + gradient
         energy = state.energy + number(gradient @ gradient)
-        return state._replace(x=self.model(state.start, pull(a), view.round + 1), a=a, energy=energy)
+        return state._replace(x=self.compute_model(state.start, pull(a), view.round + 1), a=a, energy=energy)
 
-    def exceeds_noise(self, image: Vec, energy: float, task_count: int) -> bool:
+    def is_above_noise(self, image: Vec, energy: float, task_count: int) -> bool:
         """Return whether ``image`` (d,) = A v, for a unit vector v, is longer than noise alone would make it.
 
         ``energy`` is the sum of the squares of all gradients in A (d, n), for n = ``task_count``. If these are
@@ -66,22 +66,22 @@ class DualAveraging:
         noise_level = energy * (task_count**-0.5 + len(image) ** -0.5) ** 2
         return not self.significance or bool(number(image @ image) > self.significance * noise_level)
 
-    def slopes(self, losses: Vec) -> Vec:
+    def compute_row_weights(self, losses: Vec) -> Vec:
         """Return the weights phi'(h) of rows with the ``losses`` h, which are p h^(p-1) up to the cap and 0 beyond."""
         shift = losses.dtype.type(_SHIFT if self.p < 1 else 0)
         slopes: Vec = self.p * (losses + shift) ** (self.p - 1)
         return slopes if self.cap is None else np.where(losses**self.p <= self.cap, slopes, losses.dtype.type(0))
 
-    def model(self, start: Vec, pull: Vec, round: int) -> Vec:
+    def compute_model(self, start: Vec, pull: Vec, round: int) -> Vec:
         """Return the model with which the rows of ``round`` are learned."""
-        return start - rate(self.step_size, round) * pull
+        return start - evaluate_schedule(self.step_size, round) * pull
 
-    def relation_step(self, steps: int) -> float:
+    def compute_relation_step(self, steps: int) -> float:
         """Return the size of the next Frank-Wolfe step of the relation, after ``steps`` of them."""
         return 2 / (steps + 3) if isinstance(self.g, str) else self.g
 
 
-def common_vector(x: Vec, view: View) -> Vec:
+def draw_common_vector(x: Vec, view: View) -> Vec:
     """Return a random vector (d,) of the type of ``x``, the same on all ranks."""
-    vector: Vec = stream(view.seed, Purpose.INIT).standard_normal(len(x)).astype(x.dtype)
+    vector: Vec = make_rng(view.seed, Purpose.INIT).standard_normal(len(x)).astype(x.dtype)
     return vector

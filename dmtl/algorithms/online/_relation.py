@@ -36,12 +36,12 @@ class Relation(NamedTuple):
     """(R, d) The other ranks' sums sum_{j != i} a_j v_j^s of these steps."""
 
     @classmethod
-    def identity(cls, x0: Vec, history: int) -> Relation:
+    def make_identity(cls, x0: Vec, history: int) -> Relation:
         """Return Om = I/n, the relation of unrelated tasks, with room for ``history`` steps."""
         zeros = np.zeros(history, x0.dtype)
         return cls(1.0, 1.0, np.zeros_like(x0), 0, zeros, zeros, np.zeros((history, len(x0)), x0.dtype))
 
-    def after_step(self, g: float, v: float, other_ranks_sum: Vec, ranks: int) -> Relation:
+    def take_step(self, g: float, v: float, other_ranks_sum: Vec, ranks: int) -> Relation:
         """Return the relation after a step of size ``g`` towards v v'.
 
         ``v`` is this rank's entry of the direction, and ``other_ranks_sum`` (d,) is sum_{j != i} a_j v_j.
@@ -59,7 +59,7 @@ class Relation(NamedTuple):
         sums = np.concatenate((self.sums[1:], other_ranks_sum[None]))
         return Relation(base, diagonal, other_terms, self.steps + 1, shares, entries, sums)
 
-    def pull(self, a: Vec) -> Vec:
+    def mix_duals(self, a: Vec) -> Vec:
         """Return the dual variables mixed by the relation, n sum_j Om_ji a_j (d,), with this rank's current ``a``."""
         mixed_dual: Vec = self.diagonal * a + self.others
         return mixed_dual

@@ -9,9 +9,9 @@ from numpy.typing import DTypeLike, NDArray
 
 from dmtl.core.types import Mask, Mat, Vec, View
 
-__all__ = ["Memory", "Reputation", "inverse", "squares", "without_worst"]
+__all__ = ["Memory", "Reputation", "compute_inverse_weights", "compute_squared_norms", "drop_worst_neighbours"]
 
-_WORST = 1e300
+_MAX_LOSS = 1e300
 """The value that stands for a loss that is infinite or NaN, so that averages remain finite."""
 _TINY = 1e-300
 
@@ -44,7 +44,7 @@ class Reputation(NamedTuple):
     """(1 + k,) The number of messages that have entered the averages."""
 
     @classmethod
-    def blank(cls, view: View, d: int, dtype: DTypeLike, start: float) -> Reputation:
+    def make_initial(cls, view: View, d: int, dtype: DTypeLike, start: float) -> Reputation:
         """Return the averages before the first message, with losses and distances at the value ``start``."""
         k = len(view.sources)
         return cls(
@@ -55,11 +55,13 @@ class Reputation(NamedTuple):
             np.zeros(1 + k, np.int64),
         )
 
-    def moves(self, entries: NDArray[np.intp], models: Mat) -> Vec:
+    def compute_squared_moves(self, entries: NDArray[np.intp], models: Mat) -> Vec:
         """Return the squared distances (m - 1,) of the neighbours' new models to the means of their earlier ones."""
-        return squares(models[1:] - self.centres[entries[1:] - 1])
+        return compute_squared_norms(models[1:] - self.centres[entries[1:] - 1])
 
-    def after(self, entries: NDArray[np.intp], models: Mat, losses: Vec, distances: Vec, memory: Memory) -> Reputation:
+    def add_round(
+        self, entries: NDArray[np.intp], models: Mat, losses: Vec, distances: Vec, memory: Memory
+    ) -> Reputation:
         """Return the averages after this round's ``models`` (m, d) of the ``entries`` (m,), the local one first."""
         message_counts, neighbours = self.scored.copy(), entries[1:] - 1
         message_counts[entries] += 1
@@ -67,28 +69,33 @@ class Reputation(NamedTuple):
         share = np.maximum(memory.gamma, 1 / age)
         loss_share = memory.gamma if memory.started else share
         return Reputation(
-            _blend(self.losses, entries, loss_share, np.minimum(losses, _WORST)),
-            _blend(self.distances, entries, loss_share, distances),
-            _blend(self.centres, neighbours, share[1:, None].astype(models.dtype), models[1:]),
-            _blend(self.spread, neighbours, share[1:], np.where(age[1:] == 1, 0.0, self.moves(entries, models))),
+            _update_averages(self.losses, entries, loss_share, np.minimum(losses, _MAX_LOSS)),
+            _update_averages(self.distances, entries, loss_share, distances),
+            _update_averages(self.centres, neighbours, share[1:, None].astype(models.dtype), models[1:]),
+            _update_averages(
+                self.spread,
+                neighbours,
+                share[1:],
+                np.where(age[1:] == 1, 0.0, self.compute_squared_moves(entries, models)),
+            ),
             message_counts,
         )
 
 
-def _blend(old_values: Mat, entries: NDArray[np.intp], share: Vec | float, new_values: Mat) -> Mat:
+def _update_averages(old_values: Mat, entries: NDArray[np.intp], share: Vec | float, new_values: Mat) -> Mat:
     """Return a copy of ``old_values`` whose ``entries`` have moved towards ``new_values`` by the ``share``."""
     averages = old_values.copy()
     averages[entries] = (1 - share) * old_values[entries] + share * new_values
     return averages
 
 
-def squares(rows: Mat) -> Vec:
+def compute_squared_norms(rows: Mat) -> Vec:
     """Return the squared norms (m,) of the ``rows`` (m, d), as float64."""
     norms: Vec = np.vecdot(rows, rows).astype(np.float64)
     return norms
 
 
-def inverse(values: Vec, is_included: Mask) -> Vec:
+def compute_inverse_weights(values: Vec, is_included: Mask) -> Vec:
     """Return weights (m,) with sum 1, in proportion to 1 / ``values`` where ``is_included`` and 0 elsewhere.
 
     Values of 0 share all the weight.
@@ -99,7 +106,7 @@ def inverse(values: Vec, is_included: Mask) -> Vec:
     return weights
 
 
-def without_worst(weights: Vec, losses: Vec, f: int) -> Mask:
+def drop_worst_neighbours(weights: Vec, losses: Vec, f: int) -> Mask:
     """Return a mask (m,) that drops the ``f`` neighbours with the largest weight^2 times loss; entry 0 stays."""
     is_included = np.ones(len(weights), np.bool_)
     is_included[1 + np.argsort(-(weights[1:] ** 2 * losses[1:]), kind="stable")[:f]] = False

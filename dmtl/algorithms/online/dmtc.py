@@ -8,11 +8,11 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.common.ball import into_ball
-from dmtl.algorithms.online._cautious import share
+from dmtl.algorithms.common.ball import project_onto_ball
+from dmtl.algorithms.online._cautious import find_step_factor
 from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, rate
+from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["DMTC", "State", "check_coupling"]
@@ -96,22 +96,24 @@ class DMTC(Algorithm[State]):
         """Average the local step and the steps along the neighbours' gradients."""
         g = task.grad(state.x, view.batch())
         is_valid = inbox.valid
-        step_factor = share(self.step_size, state.x, g, g, task, view)
+        step_factor = find_step_factor(self.step_size, state.x, g, g, task, view)
         if step_factor < 1:  # Neighbours too get the step that was safe here.
             g = g * g.dtype.type(step_factor)
-        steps = np.where(is_valid[:, None, None], inbox.messages, 0) * rate(self.step_size, max(view.round - 1, 0))
+        steps = np.where(is_valid[:, None, None], inbox.messages, 0) * evaluate_schedule(
+            self.step_size, max(view.round - 1, 0)
+        )
         coupling = self.coupling
         if coupling is None:
             coupling = 1 / max(10.0, float(view.couplings.sum()))
         weights = np.concatenate((np.ones(1, g.dtype), coupling * view.couplings))
         mix.use(state.x - steps, is_valid, weights / weights.sum())
-        x = mix(0, state.x - rate(self.step_size, view.round) * g)
-        return State(x if self.radius is None else into_ball(x, self.radius), g, view.round + 1)
+        x = mix(0, state.x - evaluate_schedule(self.step_size, view.round) * g)
+        return State(x if self.radius is None else project_onto_ball(x, self.radius), g, view.round + 1)
 
 
 def check_coupling(name: str, coupling: float, step: Schedule, radius: float | None) -> None:
     """Raise ConfigError for settings out of range."""
-    check_schedule(step, f"'{name}' step_size", limits=True)
+    check_schedule(step, f"'{name}' step_size", accepts_limits=True)
     if not (math.isfinite(coupling) and coupling >= 0):
         raise ConfigError(f"'{name}' has coupling={coupling}. coupling is a finite number of at least 0.")
     if radius is not None and not radius > 0:

@@ -8,15 +8,15 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.common.ball import into_ball
+from dmtl.algorithms.common.ball import project_onto_ball
 from dmtl.algorithms.one_model.diffusion import AdaptThenCombine
-from dmtl.algorithms.online._cautious import share
+from dmtl.algorithms.online._cautious import find_step_factor
 from dmtl.algorithms.online.dmtc import check_coupling
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, rate
+from dmtl.core.schedules import Schedule, evaluate_schedule
 from dmtl.core.types import Mat, Task, Vec, View
 
-__all__ = ["DMTCJoint", "State", "interaction", "learned"]
+__all__ = ["DMTCJoint", "State", "learn_relation", "make_fixed_relation"]
 
 FLOOR = 1e-3
 """The smallest eigenvalue of a learned relation, as a share of the mean eigenvalue."""
@@ -96,26 +96,26 @@ class DMTCJoint(AdaptThenCombine[State]):
     def adapt(self, x: Vec, state: State | None, task: Task, view: View, ahead: int) -> State:
         """Take the gradient step of phase 1, with a newly learned relation if one is due."""
         if state is None:
-            relation = interaction(self.tasks, self.coupling).astype(x.dtype)
+            relation = make_fixed_relation(self.tasks, self.coupling).astype(x.dtype)
         elif self.relearn and (view.round + 1) % self.relearn == 0:
             trace = (self.tasks + self.coupling) / (1 + self.coupling)
-            relation = trace * learned(x.reshape(self.tasks, -1)).astype(x.dtype)
+            relation = trace * learn_relation(x.reshape(self.tasks, -1)).astype(x.dtype)
         else:
             relation = state.relation
-        eta = rate(self.step_size, view.round + ahead)
+        eta = evaluate_schedule(self.step_size, view.round + ahead)
         g = direction = task.grad(x, view.batch(ahead))
         if self.tasks > 1:
             direction = (relation @ g.reshape(self.tasks, -1)).ravel()
-        psi = x - eta * share(self.step_size, x, g, direction, task, view, ahead) * direction
-        return State(x, psi if self.radius is None else into_ball(psi, self.radius), relation)
+        psi = x - eta * find_step_factor(self.step_size, x, g, direction, task, view, ahead) * direction
+        return State(x, psi if self.radius is None else project_onto_ball(psi, self.radius), relation)
 
 
-def interaction(tasks: int, coupling: float) -> Mat:
+def make_fixed_relation(tasks: int, coupling: float) -> Mat:
     """Return the inverse A^-1 (K, K) of the interaction matrix of K tasks with this ``coupling``."""
     return (np.eye(tasks) + coupling / tasks) / (1 + coupling)
 
 
-def learned(w: Mat) -> Mat:
+def learn_relation(w: Mat) -> Mat:
     """Return the relation (W W')^(1/2) (K, K) of the models ``w`` (K, p), with trace 1 and floored eigenvalues.
 
     If all models are 0, return I / K.

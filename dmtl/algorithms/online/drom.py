@@ -10,7 +10,7 @@ from dmtl.algorithms.online._drom_exact import Exact
 from dmtl.algorithms.online._drom_gossip import Gossip
 from dmtl.algorithms.online._drom_local import Near
 from dmtl.algorithms.online._dual_averaging import DualAveraging
-from dmtl.core.errors import ConfigError, unknown
+from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.types import Needs
 
@@ -18,8 +18,8 @@ __all__ = ["DROM"]
 
 Sums = Literal["exact", "gossip", "local"]
 
-_FALLING = "2/(t+2)"
-_BELONGS = {"rounds": "gossip", "threshold": "local", "clip": "local"}
+_FALLING_STEP = "2/(t+2)"
+_REQUIRED_SUMS = {"rounds": "gossip", "threshold": "local", "clip": "local"}
 """The value of ``sums`` that each of these settings requires."""
 
 
@@ -95,10 +95,10 @@ class DROM(GraphMethod):
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'drom' step_size")
         if self.sums not in get_args(Sums):
-            raise unknown("sums of 'drom'", self.sums, get_args(Sums))
-        is_valid_g = self.g.replace(" ", "") == _FALLING if isinstance(self.g, str) else 0 <= self.g <= 1
+            raise make_unknown_name_error("sums of 'drom'", self.sums, get_args(Sums))
+        is_valid_g = self.g.replace(" ", "") == _FALLING_STEP if isinstance(self.g, str) else 0 <= self.g <= 1
         if not is_valid_g:
-            raise ConfigError(f"'drom' has g={self.g}. g is a number in [0, 1], or {_FALLING}.")
+            raise ConfigError(f"'drom' has g={self.g}. g is a number in [0, 1], or {_FALLING_STEP}.")
         if not 0 < self.p <= 2:
             raise ConfigError(f"'drom' has p={self.p}. p is above 0 and at most 2.")
         for name, minimum in (("power", 1), ("history", 0), ("period", 1), ("rounds", 1)):
@@ -109,7 +109,7 @@ class DROM(GraphMethod):
             value = getattr(self, name)
             if value is not None and not value >= 0:
                 raise ConfigError(f"'drom' has {name}={value}. {name} is at least 0; or leave it out.")
-        for name, sums in _BELONGS.items():
+        for name, sums in _REQUIRED_SUMS.items():
             if getattr(self, name) is not None and self.sums != sums:
                 raise ConfigError(f"'drom' has {name}={getattr(self, name)}, which is for sums={sums}. Leave it out.")
         if self.history and self.sums == "local":

@@ -11,13 +11,19 @@ from typing import Any, ClassVar, Literal, NamedTuple, get_args
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms.online._cautious import share
-from dmtl.algorithms.online._reputation import Memory, Reputation, inverse, squares, without_worst
-from dmtl.core._claim import UNHEARD, Claim
-from dmtl.core._decision import METHOD, Circumstances, Decision, Notice
+from dmtl.algorithms.online._cautious import find_step_factor
+from dmtl.algorithms.online._reputation import (
+    Memory,
+    Reputation,
+    compute_inverse_weights,
+    compute_squared_norms,
+    drop_worst_neighbours,
+)
+from dmtl.core._claim import NO_INFLUENCE, Claim
+from dmtl.core._decision import METHOD_PREFIX, Decision, MethodFacts, Notice
 from dmtl.core.errors import ConfigError
-from dmtl.core.mailbox import weighted_sum
-from dmtl.core.schedules import Schedule, check_schedule, rate
+from dmtl.core.mailbox import compute_weighted_sum
+from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["ResilientMTL", "State"]
@@ -119,7 +125,7 @@ class ResilientMTL(Algorithm[State]):
     example: ClassVar[Mapping[str, Any]] = {"warm_up": 2, "step_size": 0.2}
 
     def __post_init__(self) -> None:
-        check_schedule(self.step_size, "'resilient-mtl' step_size", limits=True)
+        check_schedule(self.step_size, "'resilient-mtl' step_size", accepts_limits=True)
         for key, choices in (("rule", get_args(Rule)), ("score", get_args(Score))):
             if getattr(self, key) not in choices:
                 raise ConfigError(
@@ -135,7 +141,7 @@ class ResilientMTL(Algorithm[State]):
     @property
     def needs_held_out(self) -> bool:
         """Whether the method scores its neighbours on held-out rows."""
-        return self.score == "held-out" and self._judges
+        return self.score == "held-out" and self._is_scoring_losses
 
     @property
     def holds_out(self) -> bool:  # type: ignore[override]
@@ -145,14 +151,14 @@ class ResilientMTL(Algorithm[State]):
     @property
     def least_rounds(self) -> int:
         """The fewest rounds of a run: three times the warm-up, during which ranks learn alone."""
-        return 3 * min(self._patience, 1000)
+        return 3 * min(self._warm_up_messages, 1000)
 
     @property
-    def _judges(self) -> bool:
+    def _is_scoring_losses(self) -> bool:
         return self.rule in ("loss", "distance-f")
 
     @property
-    def _patience(self) -> int:
+    def _warm_up_messages(self) -> int:
         """The number of a neighbour's messages that are scored before any is used."""
         if self.warm_up is not None:
             return self.warm_up
@@ -160,9 +166,9 @@ class ResilientMTL(Algorithm[State]):
 
     @property
     def _memory(self) -> Memory:
-        return Memory(self.gamma, self._patience // 2, self.start is not None)
+        return Memory(self.gamma, self._warm_up_messages // 2, self.start is not None)
 
-    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+    def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         """Choose score=held-out where possible if there is no stream, and note a run that ends within the warm-up.
 
         The rank's own model has been fitted to all other rows, and beats every neighbour on them.
@@ -175,15 +181,15 @@ class ResilientMTL(Algorithm[State]):
         if self.score == "next-batch":
             if not (run.is_open("score") and run.can_hold_out):
                 has_tables = all(task.training_rows for task in run.tasks)
-                return [Decision(METHOD + "score", self.score, _FITTED_NOTE, Notice.LOG)] if has_tables else []
-            decisions.append(Decision(METHOD + "score", "held-out", _HELD_OUT_NOTE, Notice.LOG))
+                return [Decision(METHOD_PREFIX + "score", self.score, _FITTED_NOTE, Notice.LOG)] if has_tables else []
+            decisions.append(Decision(METHOD_PREFIX + "score", "held-out", _HELD_OUT_NOTE, Notice.LOG))
         if 0 < run.rounds <= (warm_up := self.least_rounds // 3):
             reason = f"'resilient-mtl' learns alone for at least {warm_up} rounds. Lower warm_up, or run longer."
-            decisions.append(Decision(METHOD + "warm_up", self.warm_up, reason, Notice.LOG))
+            decisions.append(Decision(METHOD_PREFIX + "warm_up", self.warm_up, reason, Notice.LOG))
         return decisions
 
     def _declare_bound(self) -> Claim | None:
-        return UNHEARD if self.rule == "none" else None
+        return NO_INFLUENCE if self.rule == "none" else None
 
     def exposure(self) -> str:
         """Return the weakness of the rules other than 'loss'."""
@@ -196,8 +202,8 @@ class ResilientMTL(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` without a gradient step, so that the first batch is new to all models."""
-        reputation = Reputation.blank(view, len(x0), x0.dtype, self.start or 0.0)
-        return State(x0, x0, x0, _local_only(len(view.sources)), reputation)
+        reputation = Reputation.make_initial(view, len(x0), x0.dtype, self.start or 0.0)
+        return State(x0, x0, x0, _make_local_weights(len(view.sources)), reputation)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the adapted model."""
@@ -219,30 +225,39 @@ class ResilientMTL(Algorithm[State]):
     def _adapt(self, w: Vec, task: Task, view: View) -> Vec:
         """Return the model after a gradient step from ``w`` on this round's batch."""
         g = task.grad(w, view.batch())
-        next_model: Vec = w - rate(self.step_size, view.round) * share(self.step_size, w, g, g, task, view) * g
+        next_model: Vec = (
+            w
+            - evaluate_schedule(self.step_size, view.round) * find_step_factor(self.step_size, w, g, g, task, view) * g
+        )
         return next_model
 
     def _combine(self, state: State, local_model: Vec, inbox: Inbox, task: Task, view: View) -> State:
         """Return the state with the combined model w, its weights and the running averages after this round."""
-        local_weights = _local_only(len(view.sources))
+        local_weights = _make_local_weights(len(view.sources))
         if self.rule == "none":
             return state._replace(w=local_model, weights=local_weights)
         is_valid = inbox.valid
         entries = np.flatnonzero(np.concatenate(([True], is_valid)))
         models = np.concatenate((local_model[None], inbox.messages[is_valid, 0]))
-        losses = self._losses(models, task, view)
+        losses = self._compute_losses(models, task, view)
         if not np.isfinite(losses[0]):  # The neighbours' losses have nothing to be compared with.
             return state._replace(w=local_model, weights=local_weights)
-        reputation = state.known.after(entries, models, losses, squares(models - state.w), self._memory)
-        a = self._weights(entries, models, losses, state.known, reputation)
-        w = weighted_sum(a[a > 0].astype(local_model.dtype), models[a > 0])[0] if (a[1:] > 0).any() else local_model
+        reputation = state.known.add_round(
+            entries, models, losses, compute_squared_norms(models - state.w), self._memory
+        )
+        a = self._compute_weights(entries, models, losses, state.known, reputation)
+        w = (
+            compute_weighted_sum(a[a > 0].astype(local_model.dtype), models[a > 0])[0]
+            if (a[1:] > 0).any()
+            else local_model
+        )
         weights = np.zeros_like(local_weights)
         weights[entries] = a
         return state._replace(w=w, weights=weights, known=reputation)
 
-    def _losses(self, models: Mat, task: Task, view: View) -> Vec:
+    def _compute_losses(self, models: Mat, task: Task, view: View) -> Vec:
         """Return the losses (m,) of the ``models`` on this round's or on held-out rows, or 0 if the rule needs none."""
-        if not self._judges:
+        if not self._is_scoring_losses:
             return np.zeros(len(models))
         with np.errstate(all="ignore"):  # A malicious model may overflow.
             if self.score == "held-out" and task.held_out_rows:
@@ -252,7 +267,7 @@ class ResilientMTL(Algorithm[State]):
         losses[np.isnan(losses)] = np.inf
         return losses
 
-    def _weights(
+    def _compute_weights(
         self,
         entries: NDArray[np.intp],
         models: Mat,
@@ -261,15 +276,16 @@ class ResilientMTL(Algorithm[State]):
         reputation: Reputation,
     ) -> Vec:
         """Return the combination weights (m,) of the models of the ``entries`` (m,), the local one first."""
-        is_included = reputation.scored[entries] > self._patience
+        is_included = reputation.scored[entries] > self._warm_up_messages
         is_included[0] = True
         if self.rule == "average":
-            return inverse(np.ones(len(entries)), is_included)
+            return compute_inverse_weights(np.ones(len(entries)), is_included)
         if self.rule != "loss":
-            a = inverse(reputation.distances[entries], is_included)
+            a = compute_inverse_weights(reputation.distances[entries], is_included)
             if self.rule == "distance-f":
-                a = inverse(
-                    reputation.distances[entries], is_included & without_worst(a, reputation.losses[entries], self.f)
+                a = compute_inverse_weights(
+                    reputation.distances[entries],
+                    is_included & drop_worst_neighbours(a, reputation.losses[entries], self.f),
                 )
             return a
         is_included[1:] &= reputation.losses[entries[1:]] <= reputation.losses[0]
@@ -277,11 +293,12 @@ class ResilientMTL(Algorithm[State]):
             is_included[1:] &= losses[1:] <= self.worst * reputation.losses[0]
         if self.guard:
             is_included[1:] &= (
-                previous_reputation.moves(entries, models) <= self.guard * previous_reputation.spread[entries[1:] - 1]
+                previous_reputation.compute_squared_moves(entries, models)
+                <= self.guard * previous_reputation.spread[entries[1:] - 1]
             )
-        return inverse(reputation.losses[entries], is_included)
+        return compute_inverse_weights(reputation.losses[entries], is_included)
 
 
-def _local_only(neighbours: int) -> Vec:
+def _make_local_weights(neighbours: int) -> Vec:
     """Return the weights (1 + k,) that use the local model alone."""
     return np.concatenate((np.ones(1), np.zeros(neighbours)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
+from dmtl.core.lazy import make_lazy_exports
 
 COMPONENTS = {
     "penalty": {
@@ -47,4 +47,4 @@ if TYPE_CHECKING:
     from dmtl.algorithms.penalties.sums import SparseLowRank as SparseLowRank
     from dmtl.algorithms.penalties.tree import Tree as Tree
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS, penalty=("Penalty",))
+    __getattr__, __dir__, __all__ = make_lazy_exports(__name__, COMPONENTS, penalty=("Penalty",))

@@ -7,40 +7,40 @@ import numpy as np
 from dmtl.core.types import Mat
 
 __all__ = [
-    "largest_entry",
-    "largest_row_sum",
-    "largest_singular_value",
-    "longest_column",
-    "longest_row",
-    "trace_norm",
+    "compute_max_column_norm",
+    "compute_max_entry",
+    "compute_max_row_norm",
+    "compute_max_row_sum",
+    "compute_spectral_norm",
+    "compute_trace_norm",
 ]
 
 
-def largest_entry(g: Mat) -> float:
+def compute_max_entry(g: Mat) -> float:
     """Return max_jt |g_jt|, the dual of the sum of absolute values."""
     return float(np.abs(g).max(initial=0.0))
 
 
-def longest_column(g: Mat) -> float:
+def compute_max_column_norm(g: Mat) -> float:
     """Return max_t |g_t|_2, the dual of the sum of the columns' lengths."""
     return float(np.linalg.norm(g, axis=0).max(initial=0.0))
 
 
-def longest_row(g: Mat) -> float:
+def compute_max_row_norm(g: Mat) -> float:
     """Return max_j |g^j|_2, the dual of the sum of the rows' lengths."""
     return float(np.linalg.norm(g, axis=1).max(initial=0.0))
 
 
-def largest_row_sum(g: Mat) -> float:
+def compute_max_row_sum(g: Mat) -> float:
     """Return max_j sum_t |g_jt|, the dual of the sum of the rows' largest absolute values."""
     return float(np.abs(g).sum(axis=1).max(initial=0.0))
 
 
-def largest_singular_value(g: Mat) -> float:
+def compute_spectral_norm(g: Mat) -> float:
     """Return |G|_2, the dual of the sum of the singular values."""
     return float(np.linalg.svd(g, compute_uv=False).max(initial=0.0))
 
 
-def trace_norm(w: Mat) -> float:
+def compute_trace_norm(w: Mat) -> float:
     """Return |W|_*, the sum of the singular values."""
     return float(np.linalg.svd(w, compute_uv=False).sum())

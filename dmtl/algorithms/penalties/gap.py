@@ -6,19 +6,19 @@ from typing import cast
 
 import numpy as np
 
-from dmtl.algorithms.penalties.intercepts import penalised
-from dmtl.algorithms.penalties.penalty import Penalty, Split, parts_of
+from dmtl.algorithms.penalties.intercepts import mask_penalised
+from dmtl.algorithms.penalties.penalty import Penalty, Split, split_parts
 from dmtl.core.types import Vec
 
-__all__ = ["has_gap", "term"]
+__all__ = ["compute_gap_term", "has_gap_bound"]
 
 
-def has_gap(penalty: Penalty) -> bool:
-    """Return whether ``term`` can bound the optimality gap for the penalty."""
+def has_gap_bound(penalty: Penalty) -> bool:
+    """Return whether ``compute_gap_term`` can bound the optimality gap for the penalty."""
     return penalty.copies == 1 or isinstance(penalty, Split)
 
 
-def term(penalty: Penalty, w: Vec, subgradient: Vec, grad: Vec, mu: float, intercepts: int = 0) -> float:
+def compute_gap_term(penalty: Penalty, w: Vec, subgradient: Vec, grad: Vec, mu: float, intercepts: int = 0) -> float:
     """Return a task's term of the bound on the optimality gap.
 
     ``w`` (D,) is the task's column, ``grad`` (d,) is the gradient at its model, and ``mu`` > 0 is the modulus of strong
@@ -38,20 +38,20 @@ def term(penalty: Penalty, w: Vec, subgradient: Vec, grad: Vec, mu: float, inter
     The form as a sum over tasks is our own. Each rank knows its term and sends a single number.
     Rockafellar, "Convex Analysis", Princeton, 1970, sections 31 and 23.
     """
-    is_penalised, d = penalised(len(w), penalty.copies, intercepts), len(grad) - intercepts
-    intercept_term = _square(grad[d:]) / (2 * mu)
+    is_penalised, d = mask_penalised(len(w), penalty.copies, intercepts), len(grad) - intercepts
+    intercept_term = _compute_squared_norm(grad[d:]) / (2 * mu)
     w, subgradient, grad = w[is_penalised], subgradient[is_penalised], grad[:d]
     if penalty.copies == 1:
-        return _square(subgradient + grad) / (2 * mu) + intercept_term
+        return _compute_squared_norm(subgradient + grad) / (2 * mu) + intercept_term
     private_index, norm = cast(Split, penalty).private
-    private_column, shared_column = parts_of(w, 2)[private_index], parts_of(w, 2)[1 - private_index]
-    s = parts_of(subgradient, 2)[1 - private_index]
+    private_column, shared_column = split_parts(w, 2)[private_index], split_parts(w, 2)[1 - private_index]
+    s = split_parts(subgradient, 2)[1 - private_index]
     theta = s / s.dtype.type(max(1.0, norm.dual(s[:, None])))
     penalty_gap = (
         float(shared_column @ s) + norm.value(private_column[:, None]) - float((shared_column + private_column) @ theta)
     )
-    return penalty_gap + _square(theta + grad) / (2 * mu) + intercept_term
+    return penalty_gap + _compute_squared_norm(theta + grad) / (2 * mu) + intercept_term
 
 
-def _square(v: Vec) -> float:
+def _compute_squared_norm(v: Vec) -> float:
     return float(np.vdot(v, v))

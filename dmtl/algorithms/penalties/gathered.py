@@ -10,9 +10,9 @@ import numpy as np
 from dmtl.algorithms.penalties.penalty import Penalty, Summed
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Gathered", "gathered"]
+__all__ = ["Gathered", "choose_message_form"]
 
-FEW = 4
+MIN_SAVING_FACTOR = 4
 """Columns are gathered if that shortens the messages by at least this factor, compared with the penalty's summary."""
 
 
@@ -58,14 +58,14 @@ class Gathered(Summed):
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
         """Return the task's column of the proximal map."""
-        column: Vec = self.penalty.prox(self.columns(total), step)[:, self.rank]
+        column: Vec = self.penalty.prox(self.unpack_columns(total), step)[:, self.rank]
         return column
 
-    def columns(self, total: Vec) -> Mat:
+    def unpack_columns(self, total: Vec) -> Mat:
         """Return the matrix V (D, T) from the sum ``total`` of all summaries."""
         return cast(Mat, total.reshape(self.ranks, -1).T)
 
 
-def gathered(penalty: Summed, size: int, rank: int, ranks: int) -> Summed:
+def choose_message_form(penalty: Summed, size: int, rank: int, ranks: int) -> Summed:
     """Return the penalty, wrapped in ``Gathered`` if that gives much shorter messages for columns of this ``size``."""
-    return Gathered(penalty, rank, ranks) if FEW * ranks * size <= penalty.length(size) else penalty
+    return Gathered(penalty, rank, ranks) if MIN_SAVING_FACTOR * ranks * size <= penalty.length(size) else penalty

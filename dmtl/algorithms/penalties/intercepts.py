@@ -10,7 +10,7 @@ import numpy as np
 from dmtl.algorithms.penalties.penalty import Penalty, Summed
 from dmtl.core.types import Mask, Mat, Vec
 
-__all__ = ["Free", "FreeSummed", "free", "penalised"]
+__all__ = ["Free", "FreeSummed", "exclude_intercepts", "mask_penalised"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,17 +31,17 @@ class Free(Penalty):
 
     def value(self, w: Mat) -> float:
         """Return the penalty of W without the rows of the intercepts."""
-        return self.penalty.value(w[self._rows(w)])
+        return self.penalty.value(w[self._mask_penalised(w)])
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Return the proximal map of V, which leaves the rows of the intercepts unchanged."""
-        is_penalised = self._rows(v)
+        is_penalised = self._mask_penalised(v)
         models = v.copy()
         models[is_penalised] = self.penalty.prox(v[is_penalised], step)
         return models
 
-    def _rows(self, w: Mat | Vec) -> Mask:
-        return penalised(len(w), self.copies, self.intercepts)
+    def _mask_penalised(self, w: Mat | Vec) -> Mask:
+        return mask_penalised(len(w), self.copies, self.intercepts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,32 +50,32 @@ class FreeSummed(Free, Summed):
 
     def length(self, d: int) -> int:
         """Return the length of the summary without intercepts."""
-        return self._summed.length(d - self.copies * self.intercepts)
+        return self._summed_penalty.length(d - self.copies * self.intercepts)
 
     def summary(self, v: Vec) -> Vec:
         """Return the summary of the column without intercepts."""
-        return self._summed.summary(v[self._rows(v)])
+        return self._summed_penalty.summary(v[self._mask_penalised(v)])
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
         """Return the task's column of the proximal map, with the intercepts of ``v`` unchanged."""
-        is_penalised = self._rows(v)
+        is_penalised = self._mask_penalised(v)
         column = v.copy()
-        column[is_penalised] = self._summed.shrink(v[is_penalised], total, step)
+        column[is_penalised] = self._summed_penalty.shrink(v[is_penalised], total, step)
         return column
 
     @property
-    def _summed(self) -> Summed:
+    def _summed_penalty(self) -> Summed:
         return cast(Summed, self.penalty)
 
 
-def free(penalty: Penalty, intercepts: int) -> Penalty:
+def exclude_intercepts(penalty: Penalty, intercepts: int) -> Penalty:
     """Return a form of the penalty that ignores the last ``intercepts`` parameters, unless it is ``on_intercepts``."""
     if not intercepts or penalty.on_intercepts:
         return penalty
     return (FreeSummed if isinstance(penalty, Summed) else Free)(penalty, intercepts)
 
 
-def penalised(size: int, copies: int, intercepts: int) -> Mask:
+def mask_penalised(size: int, copies: int, intercepts: int) -> Mask:
     """Return a mask (size,) that is false for the intercepts, which are the last entries of each part of a column."""
     is_penalised = np.ones((copies, size // copies), np.bool_)
     is_penalised[:, size // copies - intercepts :] = False

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dmtl.core._batched.values import either
 
-__all__ = ["momentum"]
+__all__ = ["update_momentum"]
 
 
-def momentum(t: float, restart: bool) -> tuple[float, float]:
+def update_momentum(t: float, restart: bool) -> tuple[float, float]:
     """Return FISTA's extrapolation factor (t - 1) / t+, and its next parameter t+ = (1 + sqrt(1 + 4 t^2)) / 2.
 
     ``restart`` sets t to 1, which makes the factor 0. A method starts with t = 1.

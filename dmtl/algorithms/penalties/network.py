@@ -10,14 +10,14 @@ from numpy.typing import NDArray
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.penalties.checks import check_weight
-from dmtl.algorithms.penalties.momentum import momentum
+from dmtl.algorithms.penalties.momentum import update_momentum
 from dmtl.algorithms.penalties.penalty import Linked, Penalty
 from dmtl.core.types import Mat, Vec
 
 __all__ = ["Fused", "OnEdges"]
 
-_STEPS = 20_000
-_CLOSE = 1e-15
+_MAX_STEPS = 20_000
+_TOLERANCE = 1e-15
 """The relative duality gap at which the inner problem of the proximal map counts as solved."""
 
 
@@ -54,7 +54,7 @@ class OnEdges(Penalty):
 
     def value(self, w: Mat) -> float:
         """Return the penalty of W (d, T)."""
-        return float(np.sum(self.force * np.linalg.norm(self._differences(w), axis=0)))
+        return float(np.sum(self.force * np.linalg.norm(self._compute_edge_differences(w), axis=0)))
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Return V - sum_e y_e (e_s - e_t)', where y maximises the dual subject to |y_e| <= step force_e."""
@@ -64,26 +64,28 @@ class OnEdges(Penalty):
         y = extrapolated = np.zeros((len(v), len(self.edges)), v.dtype)
         rate = 1 / (2 * float(np.bincount(self.edges.ravel()).max()))  # Twice the top degree bounds the eigenvalues.
         t = 1.0
-        for _ in range(_STEPS):
+        for _ in range(_MAX_STEPS):
             previous_y, y = (
                 y,
-                _clip_columns(extrapolated + rate * self._differences(self._primal(v, extrapolated)), radius),
+                _clip_columns(
+                    extrapolated + rate * self._compute_edge_differences(self._recover_primal(v, extrapolated)), radius
+                ),
             )
-            extrapolation, t = momentum(t, float(np.sum((extrapolated - y) * (y - previous_y))) > 0)
+            extrapolation, t = update_momentum(t, float(np.sum((extrapolated - y) * (y - previous_y))) > 0)
             extrapolated = y + extrapolation * (y - previous_y)
-            w = self._primal(v, y)
-            differences = self._differences(w)
+            w = self._recover_primal(v, y)
+            differences = self._compute_edge_differences(w)
             penalty_value = float(radius @ np.linalg.norm(differences, axis=0))
-            if penalty_value - float(np.sum(y * differences)) <= _CLOSE * (penalty_value + float(np.sum(v * v))):
+            if penalty_value - float(np.sum(y * differences)) <= _TOLERANCE * (penalty_value + float(np.sum(v * v))):
                 break
-        return self._primal(v, y)
+        return self._recover_primal(v, y)
 
-    def _differences(self, w: Mat) -> Mat:
+    def _compute_edge_differences(self, w: Mat) -> Mat:
         """Return w_s - w_t for each edge, (d, m)."""
         differences: Mat = w[:, self.edges[:, 0]] - w[:, self.edges[:, 1]]
         return differences
 
-    def _primal(self, v: Mat, y: Mat) -> Mat:
+    def _recover_primal(self, v: Mat, y: Mat) -> Mat:
         """Return the primal solution (d, T) that belongs to the edge duals ``y`` (d, m)."""
         w = v.copy()
         np.subtract.at(w.T, self.edges[:, 0], y.T)

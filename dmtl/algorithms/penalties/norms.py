@@ -7,12 +7,17 @@ from types import MappingProxyType
 
 import numpy as np
 
-from dmtl.algorithms.penalties.duals import largest_entry, largest_row_sum, longest_column, longest_row
+from dmtl.algorithms.penalties.duals import (
+    compute_max_column_norm,
+    compute_max_entry,
+    compute_max_row_norm,
+    compute_max_row_sum,
+)
 from dmtl.algorithms.penalties.penalty import Gauge, Separable, Summed
-from dmtl.core.strengths import Scaled, Strength, amount, check_strength
+from dmtl.core.strengths import Scaled, Strength, check_strength, get_numeric_strength
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Columns", "Entries", "Peaks", "Rows", "gauge", "soft"]
+__all__ = ["Columns", "Entries", "Peaks", "Rows", "compute_shrinkage_factors", "divide_by_strength"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,23 +30,23 @@ class Entries(Gauge, Separable, Scaled):
     strength: Strength = "3%"
     """weight of the norm, at least 0, or a share of the least that makes W 0"""
 
-    dual_norms = MappingProxyType({"strength": largest_entry})
+    dual_norms = MappingProxyType({"strength": compute_max_entry})
 
     def __post_init__(self) -> None:
         check_strength("l1", self.strength)
 
     def value(self, w: Mat) -> float:
         """Return the penalty of W (d, T)."""
-        return amount(self.strength) * float(np.abs(w).sum())
+        return get_numeric_strength(self.strength) * float(np.abs(w).sum())
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Move each entry towards 0 by step strength."""
-        thresholded_matrix: Mat = np.sign(v) * np.maximum(np.abs(v) - step * amount(self.strength), 0)
+        thresholded_matrix: Mat = np.sign(v) * np.maximum(np.abs(v) - step * get_numeric_strength(self.strength), 0)
         return thresholded_matrix
 
     def dual(self, g: Mat) -> float:
         """Return the largest absolute entry divided by the strength."""
-        return gauge(largest_entry(g), amount(self.strength))
+        return divide_by_strength(compute_max_entry(g), get_numeric_strength(self.strength))
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,22 +59,22 @@ class Columns(Gauge, Separable, Scaled):
     strength: Strength = "5%"
     """weight of the norm, at least 0, or a share of the least that makes W 0"""
 
-    dual_norms = MappingProxyType({"strength": longest_column})
+    dual_norms = MappingProxyType({"strength": compute_max_column_norm})
 
     def __post_init__(self) -> None:
         check_strength("columns", self.strength)
 
     def value(self, w: Mat) -> float:
         """Return the penalty of W (d, T)."""
-        return amount(self.strength) * float(np.linalg.norm(w, axis=0).sum())
+        return get_numeric_strength(self.strength) * float(np.linalg.norm(w, axis=0).sum())
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Shorten each column by step strength."""
-        return v * soft(np.linalg.norm(v, axis=0), step * amount(self.strength))
+        return v * compute_shrinkage_factors(np.linalg.norm(v, axis=0), step * get_numeric_strength(self.strength))
 
     def dual(self, g: Mat) -> float:
         """Return the largest length of a column divided by the strength."""
-        return gauge(longest_column(g), amount(self.strength))
+        return divide_by_strength(compute_max_column_norm(g), get_numeric_strength(self.strength))
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,22 +88,25 @@ class Rows(Gauge, Summed, Scaled):
     strength: Strength = "5%"
     """weight of the norm, at least 0, or a share of the least that makes W 0"""
 
-    dual_norms = MappingProxyType({"strength": longest_row})
+    dual_norms = MappingProxyType({"strength": compute_max_row_norm})
 
     def __post_init__(self) -> None:
         check_strength("l21", self.strength)
 
     def value(self, w: Mat) -> float:
         """Return the penalty of W (d, T)."""
-        return amount(self.strength) * float(np.linalg.norm(w, axis=1).sum())
+        return get_numeric_strength(self.strength) * float(np.linalg.norm(w, axis=1).sum())
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Shorten each row by step strength."""
-        return v * soft(np.linalg.norm(v, axis=1), step * amount(self.strength))[:, None]
+        return (
+            v
+            * compute_shrinkage_factors(np.linalg.norm(v, axis=1), step * get_numeric_strength(self.strength))[:, None]
+        )
 
     def dual(self, g: Mat) -> float:
         """Return the largest length of a row divided by the strength."""
-        return gauge(longest_row(g), amount(self.strength))
+        return divide_by_strength(compute_max_row_norm(g), get_numeric_strength(self.strength))
 
     def length(self, d: int) -> int:
         """Return d: one number per feature."""
@@ -110,7 +118,7 @@ class Rows(Gauge, Summed, Scaled):
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
         """Return the task's column of the proximal map, given the squared lengths ``total`` of the rows."""
-        return v * soft(np.sqrt(np.maximum(total, 0)), step * amount(self.strength))
+        return v * compute_shrinkage_factors(np.sqrt(np.maximum(total, 0)), step * get_numeric_strength(self.strength))
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,42 +132,44 @@ class Peaks(Gauge, Scaled):
     strength: Strength = "10%"
     """weight of the norm, at least 0, or a share of the least that makes W 0"""
 
-    dual_norms = MappingProxyType({"strength": largest_row_sum})
+    dual_norms = MappingProxyType({"strength": compute_max_row_sum})
 
     def __post_init__(self) -> None:
         check_strength("l1inf", self.strength)
 
     def value(self, w: Mat) -> float:
         """Return the penalty of W (d, T)."""
-        return amount(self.strength) * float(np.abs(w).max(axis=1, initial=0.0).sum())
+        return get_numeric_strength(self.strength) * float(np.abs(w).max(axis=1, initial=0.0).sum())
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Clip the entries of each row at one threshold, so that step strength is removed from the row in total."""
         magnitudes = np.abs(v)
-        thresholds: Mat = np.array([_height(row, step * amount(self.strength)) for row in magnitudes])
+        thresholds: Mat = np.array(
+            [_find_clip_threshold(row, step * get_numeric_strength(self.strength)) for row in magnitudes]
+        )
         clipped_matrix: Mat = np.sign(v) * np.minimum(magnitudes, thresholds[:, None])
         return clipped_matrix
 
     def dual(self, g: Mat) -> float:
         """Return the largest row sum of absolute values divided by the strength."""
-        return gauge(largest_row_sum(g), amount(self.strength))
+        return divide_by_strength(compute_max_row_sum(g), get_numeric_strength(self.strength))
 
 
-def soft(length: Vec, threshold: float) -> Vec:
+def compute_shrinkage_factors(length: Vec, threshold: float) -> Vec:
     """Return the soft-thresholding factors (1 - threshold / length)_+, elementwise, for vectors of these lengths."""
     is_long = length > threshold  # Indexing by it would split a batch of nodes.
     factors: Vec = np.where(is_long, 1 - threshold / np.where(is_long, length, 1), 0).astype(length.dtype)
     return factors
 
 
-def gauge(norm: float, strength: float) -> float:
+def divide_by_strength(norm: float, strength: float) -> float:
     """Return norm / strength; with strength 0 it is infinite unless the norm is 0."""
     if norm == 0:
         return 0.0
     return norm / strength if strength > 0 else float("inf")
 
 
-def _height(magnitudes: Vec, excess: float) -> float:
+def _find_clip_threshold(magnitudes: Vec, excess: float) -> float:
     """Return the threshold at which clipping ``magnitudes`` (T,) >= 0 removes ``excess`` in total.
 
     The threshold is 0 if the sum of the magnitudes is smaller than ``excess``.

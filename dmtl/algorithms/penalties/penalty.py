@@ -12,7 +12,7 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._component import Component, default
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Gauge", "Linked", "Penalty", "Placed", "Separable", "Split", "Summed", "columns", "parts_of"]
+__all__ = ["Gauge", "Linked", "Penalty", "Placed", "Separable", "Split", "Summed", "split_parts", "sum_parts"]
 
 
 class Penalty(Component, ABC):
@@ -108,7 +108,7 @@ class Placed(Penalty):
     __slots__ = ()
 
     @abstractmethod
-    def placed(self, rank: int) -> Penalty:
+    def bind_rank(self, rank: int) -> Penalty:
         """Return the penalty for the task of ``rank``."""
 
 
@@ -122,11 +122,11 @@ class Linked(Component, ABC):
         """Return the penalty on the given graph."""
 
 
-def parts_of(w: Mat, copies: int) -> tuple[Mat, ...]:
+def split_parts(w: Mat, copies: int) -> tuple[Mat, ...]:
     """Return the upper and the lower part of W (D, T) or of a column (D,), or W alone if ``copies`` is 1."""
     return (w,) if copies == 1 else (w[: len(w) // 2], w[len(w) // 2 :])
 
 
-def columns(w: Mat, copies: int) -> Mat:
+def sum_parts(w: Mat, copies: int) -> Mat:
     """Return the models (d, T) of W (D, T), which are the sum of its ``copies`` parts."""
     return w if copies == 1 else w[: len(w) // 2] + w[len(w) // 2 :]

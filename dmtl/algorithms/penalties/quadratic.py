@@ -34,7 +34,7 @@ class Mean(Summed):
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Shrink the difference of each column from the mean; the mean stays."""
-        return self._near(v, v.mean(axis=1, keepdims=True), step)
+        return self._shrink_towards_mean(v, v.mean(axis=1, keepdims=True), step)
 
     def length(self, d: int) -> int:
         """Return d + 1, for the sum of all models and their number."""
@@ -46,9 +46,9 @@ class Mean(Summed):
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
         """Return the task's column of the proximal map."""
-        return self._near(v, total[:-1] / total[-1], step)
+        return self._shrink_towards_mean(v, total[:-1] / total[-1], step)
 
-    def _near(self, v: Mat, mean: Mat, step: float) -> Mat:
+    def _shrink_towards_mean(self, v: Mat, mean: Mat, step: float) -> Mat:
         return mean + (v - mean) / (1 + step * self.strength)
 
 

@@ -11,13 +11,13 @@ from typing import Any, ClassVar
 import numpy as np
 
 from dmtl.algorithms.penalties.checks import check_positive, check_weight
-from dmtl.algorithms.penalties.duals import largest_singular_value
-from dmtl.algorithms.penalties.norms import gauge, soft
+from dmtl.algorithms.penalties.duals import compute_spectral_norm
+from dmtl.algorithms.penalties.norms import compute_shrinkage_factors, divide_by_strength
 from dmtl.algorithms.penalties.penalty import Gauge, Summed
-from dmtl.algorithms.penalties.symmetric import length, square, triangle
+from dmtl.algorithms.penalties.symmetric import count_triangle_entries, from_triangle, to_triangle
 from dmtl.core._batched.values import number
 from dmtl.core.errors import ConfigError
-from dmtl.core.strengths import Scaled, Strength, amount, check_strength
+from dmtl.core.strengths import Scaled, Strength, check_strength, get_numeric_strength
 from dmtl.core.types import Mat, Vec
 
 __all__ = ["Clustered", "LowRank", "Relationship", "Spectral", "SquaredNuclear"]
@@ -44,15 +44,15 @@ class Spectral(Summed):
 
     def length(self, d: int) -> int:
         """Return d (d + 1) / 2, because V V' is symmetric."""
-        return length(d)
+        return count_triangle_entries(d)
 
     def summary(self, v: Vec) -> Vec:
         """Return the upper triangle of v v'."""
-        return triangle(np.outer(v, v))
+        return to_triangle(np.outer(v, v))
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
         """Return the task's column of the proximal map, given the upper triangle ``total`` of V V'."""
-        values, vectors = np.linalg.eigh(square(total))
+        values, vectors = np.linalg.eigh(from_triangle(total))
         sigma = np.sqrt(np.maximum(values[::-1], 0))
         sorted_vectors = vectors[:, ::-1]
         column: Vec = sorted_vectors @ (self.factors(sigma, step) * (sorted_vectors.T @ v))
@@ -69,22 +69,22 @@ class LowRank(Spectral, Gauge, Scaled):
     strength: Strength = "5%"
     """weight of the norm, at least 0, or a share of the least that makes W 0"""
 
-    dual_norms = MappingProxyType({"strength": largest_singular_value})
+    dual_norms = MappingProxyType({"strength": compute_spectral_norm})
 
     def __post_init__(self) -> None:
         check_strength("nuclear", self.strength)
 
     def value(self, w: Mat) -> float:
         """Return the penalty of W (d, T)."""
-        return amount(self.strength) * float(np.linalg.svd(w, compute_uv=False).sum())
+        return get_numeric_strength(self.strength) * float(np.linalg.svd(w, compute_uv=False).sum())
 
     def dual(self, g: Mat) -> float:
         """Return the largest singular value divided by the strength."""
-        return gauge(largest_singular_value(g), amount(self.strength))
+        return divide_by_strength(compute_spectral_norm(g), get_numeric_strength(self.strength))
 
     def factors(self, sigma: Vec, step: float) -> Vec:
         """Return (1 - step strength / sigma)_+."""
-        return soft(sigma, step * amount(self.strength))
+        return compute_shrinkage_factors(sigma, step * get_numeric_strength(self.strength))
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +113,11 @@ class SquaredNuclear(Spectral):
         h = step * self.strength
         thresholds = h * np.cumsum(sigma) / (1 + h * np.arange(1, len(sigma) + 1))
         active_indices = np.flatnonzero(sigma > thresholds)
-        return soft(sigma, number(thresholds[active_indices[-1]])) if len(active_indices) else np.zeros_like(sigma)
+        return (
+            compute_shrinkage_factors(sigma, number(thresholds[active_indices[-1]]))
+            if len(active_indices)
+            else np.zeros_like(sigma)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,7 +192,7 @@ class Clustered(Spectral):
 
     def members(self, sigma: Vec, more: float = 0.0) -> Vec:
         """Return m (r,), the eigenvalues of M that minimise sum_i sigma_i^2 / (eta + more + m_i)."""
-        return _members(sigma, self.eta + more, float(self.k))
+        return _solve_water_filling(sigma, self.eta + more, float(self.k))
 
     def factors(self, sigma: Vec, step: float) -> Vec:
         """Return (eta + m) / (eta + m + 2 c step), from the minimum over W and M together."""
@@ -198,7 +202,7 @@ class Clustered(Spectral):
         return shrinkage
 
 
-def _members(sigma: Vec, offset: float, k: float) -> Vec:
+def _solve_water_filling(sigma: Vec, offset: float, k: float) -> Vec:
     """Return m_i = (nu sigma_i - base) clipped to [0, 1] with sum k, exactly.
 
     Where fewer than k of ``sigma`` (r,) are nonzero, their m_i are 1. The sum is piecewise linear in nu, with corners

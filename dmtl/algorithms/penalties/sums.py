@@ -11,16 +11,16 @@ import numpy as np
 
 from dmtl.algorithms.penalties.checks import check_positive
 from dmtl.algorithms.penalties.duals import (
-    largest_entry,
-    largest_row_sum,
-    largest_singular_value,
-    longest_column,
-    longest_row,
+    compute_max_column_norm,
+    compute_max_entry,
+    compute_max_row_norm,
+    compute_max_row_sum,
+    compute_spectral_norm,
 )
-from dmtl.algorithms.penalties.norms import Columns, Entries, Peaks, Rows, soft
+from dmtl.algorithms.penalties.norms import Columns, Entries, Peaks, Rows, compute_shrinkage_factors
 from dmtl.algorithms.penalties.penalty import Gauge, Penalty, Separable, Split, Summed
 from dmtl.algorithms.penalties.spectral import LowRank
-from dmtl.algorithms.penalties.symmetric import square
+from dmtl.algorithms.penalties.symmetric import from_triangle
 from dmtl.core.strengths import Scaled, Strength, check_strength
 from dmtl.core.types import Mat, Vec
 
@@ -94,7 +94,7 @@ class Robust(Shared, Scaled):
     outliers: Strength = "5%"
     """weight of the columns of S, at least 0, or a share of the least that makes S 0 without L"""
 
-    dual_norms = MappingProxyType({"low_rank": largest_singular_value, "outliers": longest_column})
+    dual_norms = MappingProxyType({"low_rank": compute_spectral_norm, "outliers": compute_max_column_norm})
 
     def __post_init__(self) -> None:
         check_strength("robust", self.low_rank, "low_rank")
@@ -118,7 +118,7 @@ class RobustFeatures(Shared, Scaled):
     outliers: Strength = "8%"
     """weight of the columns of Q, at least 0, or a share of the least that makes Q 0 without P"""
 
-    dual_norms = MappingProxyType({"features": longest_row, "outliers": longest_column})
+    dual_norms = MappingProxyType({"features": compute_max_row_norm, "outliers": compute_max_column_norm})
 
     def __post_init__(self) -> None:
         check_strength("robust-features", self.features, "features")
@@ -143,7 +143,7 @@ class Dirty(Parted, Scaled):
     own: Strength = "10%"
     """weight of the entries of Q, at least 0, or a share of the least that makes Q 0 without P"""
 
-    dual_norms = MappingProxyType({"shared": largest_row_sum, "own": largest_entry})
+    dual_norms = MappingProxyType({"shared": compute_max_row_sum, "own": compute_max_entry})
 
     def __post_init__(self) -> None:
         check_strength("dirty", self.shared, "shared")
@@ -168,7 +168,7 @@ class SparseLowRank(Summed, Split, Scaled):
     """largest sum of the singular values of Q, above 0"""
 
     copies: ClassVar[int] = 2
-    dual_norms = MappingProxyType({"sparse": largest_entry})
+    dual_norms = MappingProxyType({"sparse": compute_max_entry})
 
     def __post_init__(self) -> None:
         check_strength("sparse-low-rank", self.sparse, "sparse")
@@ -189,7 +189,7 @@ class SparseLowRank(Summed, Split, Scaled):
         """Apply soft thresholding to P, and project the singular values of Q on the l1 ball."""
         upper_part, lower_part = np.split(v, 2)
         u, sigma, vt = np.linalg.svd(lower_part, full_matrices=False)
-        shrunk_sigma = sigma * soft(sigma, self._threshold(sigma))
+        shrunk_sigma = sigma * compute_shrinkage_factors(sigma, self._find_threshold(sigma))
         return np.concatenate((Entries(self.sparse).prox(upper_part, step), (u * shrunk_sigma) @ vt))
 
     def length(self, d: int) -> int:
@@ -203,11 +203,11 @@ class SparseLowRank(Summed, Split, Scaled):
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
         """Return the task's column (2 d,) of the proximal map. Q is projected by thresholding its singular values."""
         half = len(v) // 2
-        sigma = np.sqrt(np.maximum(np.linalg.eigvalsh(square(total))[::-1], 0))
-        lower_part = LowRank(self._threshold(sigma)).shrink(v[half:], total, 1.0)
+        sigma = np.sqrt(np.maximum(np.linalg.eigvalsh(from_triangle(total))[::-1], 0))
+        lower_part = LowRank(self._find_threshold(sigma)).shrink(v[half:], total, 1.0)
         return np.concatenate((Entries(self.sparse).prox(v[:half], step), lower_part))
 
-    def _threshold(self, sigma: Vec) -> float:
+    def _find_threshold(self, sigma: Vec) -> float:
         """Return the soft threshold that brings the sum of the descending ``sigma`` (r,) down to at most the radius."""
         if sigma.sum() <= self.radius:
             return 0.0

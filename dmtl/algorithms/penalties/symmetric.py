@@ -10,28 +10,28 @@ from numpy.typing import NDArray
 
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["length", "order", "square", "triangle"]
+__all__ = ["count_triangle_entries", "from_triangle", "infer_matrix_size", "to_triangle"]
 
 
-def length(d: int) -> int:
+def count_triangle_entries(d: int) -> int:
     """Return d (d + 1) / 2, the length of the triangle of a matrix (d, d)."""
     return d * (d + 1) // 2
 
 
-def order(upper_triangle: Vec) -> int:
+def infer_matrix_size(upper_triangle: Vec) -> int:
     """Return the size d of the matrix (d, d) to which an upper triangle belongs."""
     return (isqrt(8 * len(upper_triangle) + 1) - 1) // 2
 
 
-def triangle(matrix: Mat) -> Vec:
+def to_triangle(matrix: Mat) -> Vec:
     """Return the upper triangle of a matrix (d, d)."""
     upper_triangle: Vec = matrix.reshape(-1)[_index_triangle(len(matrix))[0]]
     return upper_triangle
 
 
-def square(upper_triangle: Vec) -> Mat:
+def from_triangle(upper_triangle: Vec) -> Mat:
     """Return the symmetric matrix (d, d) with the given upper triangle."""
-    matrix: Mat = upper_triangle[_index_triangle(order(upper_triangle))[1]]
+    matrix: Mat = upper_triangle[_index_triangle(infer_matrix_size(upper_triangle))[1]]
     return matrix
 
 

@@ -59,7 +59,7 @@ class Tree(Linked):
         relation = np.eye(task_count) / self.own + np.ones((task_count, task_count)) / self.common
         finest_groups = np.zeros(task_count, np.int64)
         for level in levels:
-            group_labels = _members(level, task_count)
+            group_labels = _label_groups(level, task_count)
             relation += np.equal.outer(group_labels, group_labels) / self.group
             finest_groups = np.unique(np.stack((finest_groups, group_labels)), axis=1, return_inverse=True)[1].ravel()
         return Rooted(relation, finest_groups)
@@ -76,7 +76,7 @@ class Rooted(Summed, Placed):
     rank: int = -1
     """The task for which ``summary`` and ``shrink`` are computed, or -1 if none is set."""
 
-    def placed(self, rank: int) -> Rooted:
+    def bind_rank(self, rank: int) -> Rooted:
         """Return the penalty for the task of ``rank``."""
         return replace(self, rank=rank)
 
@@ -86,7 +86,7 @@ class Rooted(Summed, Placed):
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Return V K (K + step I)^-1."""
-        models: Mat = v @ self._map(step)
+        models: Mat = v @ self._compute_prox_matrix(step)
         return models.astype(v.dtype, copy=False)
 
     def length(self, d: int) -> int:
@@ -101,7 +101,7 @@ class Rooted(Summed, Placed):
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
         """Return the task's column of the proximal map, from the sums of all groups."""
-        row, group_count = self._map(step)[self.rank], int(self.finest.max()) + 1
+        row, group_count = self._compute_prox_matrix(step)[self.rank], int(self.finest.max()) + 1
         group_weights = np.zeros(group_count, v.dtype)  # All other tasks of a group have the same entry in the row.
         for group in range(group_count):
             members = np.flatnonzero(self.finest == group)
@@ -111,7 +111,7 @@ class Rooted(Summed, Placed):
         column: Vec = group_weights @ total.reshape(group_count, -1) + (row[self.rank] - group_weights[local_group]) * v
         return column.astype(v.dtype, copy=False)
 
-    def _map(self, step: float) -> Mat:
+    def _compute_prox_matrix(self, step: float) -> Mat:
         """Return K (K + step I)^-1, (T, T) and symmetric."""
         matrix: Mat = np.linalg.solve(self.relation + step * np.eye(len(self.relation)), self.relation)
         return matrix
@@ -119,7 +119,7 @@ class Rooted(Summed, Placed):
 
 def parse_groups(text: str) -> list[list[list[int]]]:
     """Parse ``text`` into levels of groups of ranks. Raise ConfigError if it is malformed or if groups cross."""
-    levels = [[_ranks(group, text) for group in level.split("|")] for level in text.split("/")] if text else []
+    levels = [[_parse_ranks(group, text) for group in level.split("|")] for level in text.split("/")] if text else []
     for index, level in enumerate(levels):
         ranks = [rank for group in level for rank in group]
         if len(ranks) != len(set(ranks)):
@@ -134,7 +134,7 @@ def parse_groups(text: str) -> list[list[list[int]]]:
     return levels
 
 
-def _ranks(text: str, full_text: str) -> list[int]:
+def _parse_ranks(text: str, full_text: str) -> list[int]:
     """Return the ranks of text such as 0-3 or 1,4,6-7."""
     ranks = list[int]()
     for part in text.split(","):
@@ -147,7 +147,7 @@ def _ranks(text: str, full_text: str) -> list[int]:
     return ranks
 
 
-def _members(level: list[list[int]], task_count: int) -> NDArray[np.int64]:
+def _label_groups(level: list[list[int]], task_count: int) -> NDArray[np.int64]:
     """Return the number of each task's group on a level, (T,); a task in no group has a number of its own."""
     group_labels = np.arange(len(level), len(level) + task_count)
     for number, group in enumerate(level):

@@ -10,8 +10,8 @@ import numpy as np
 
 from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.consensus.exact import Averaging
-from dmtl.algorithms.penalties.intercepts import penalised
-from dmtl.algorithms.penalties.penalty import columns
+from dmtl.algorithms.penalties.intercepts import mask_penalised
+from dmtl.algorithms.penalties.penalty import sum_parts
 from dmtl.algorithms.regularised._pulled import has_hessian, is_solvable, minimise_pulled_loss
 from dmtl.algorithms.regularised._replicated import Replicated, State
 from dmtl.core._batched.values import each, number
@@ -36,7 +36,7 @@ _DAMPING_STEPS = 10
 _WARM_TRIAL_STEPS = 2
 _COLD_TRIAL_STEPS = 5
 """The number of steps before a tuned setting is scored: from another setting's state (warm) or a model (cold)."""
-_NORMS = 2
+_NORM_COUNT = 2
 """A message ends with this many numbers: this task's terms of |Y|^2 and |W|^2."""
 _TINY = 1e-30
 """The lower bound on both squared norms, so that their ratio is defined while Y or W is 0."""
@@ -74,26 +74,26 @@ class Alternating(Replicated, Accelerated[State]):
         """Return (1, q + 2), for a summary and the squared norms of y and w."""
         length = Replicated.message_shape(self, task)[1]
         if self._can_solve(task):
-            length += _NORMS - 1  # The norms replace the one number of FISTA's restart criterion.
+            length += _NORM_COUNT - 1  # The norms replace the one number of FISTA's restart criterion.
         return 1, length
 
-    def rate(self, state: State) -> float:
+    def compute_step_size(self, state: State) -> float:
         """Return the step size of the penalty's proximal map."""
         if state.rho is None:
-            return Replicated.rate(self, state)
+            return Replicated.compute_step_size(self, state)
         return 1 / state.rho
 
     def extract_summaries(self, state: State, total: Vec) -> Vec:
         """Return the summed summaries: the ``total`` over all ranks without its trailing control numbers."""
         if state.rho is None:
             return Replicated.extract_summaries(self, state, total)
-        return total[:-_NORMS]
+        return total[:-_NORM_COUNT]
 
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
         """Return the primal residual, the distance of z from the model, because W can stay at 0 while Y grows."""
         if state.rho is None:
             return 0.0
-        return apart(columns(state.z, self.penalty.copies))
+        return apart(sum_parts(state.z, self.penalty.copies))
 
     def trial(self, task: Task, warm: bool) -> int:
         """Return the number of rounds after which a setting can be scored, or 0 if FISTA has to converge first."""
@@ -107,7 +107,7 @@ class Alternating(Replicated, Accelerated[State]):
 
     def warmed(self, state: State, task: Task, view: View) -> State:
         """Keep W, Y and rho, and count the steps from 1 again, so that rho adapts at full speed."""
-        return self._solve_local(state._replace(t=2.0), state.slope, task, view)
+        return self._solve_and_begin_sum(state._replace(t=2.0), state.slope, task, view)
 
     def _prepare_state(self, state: State, task: Task) -> State:
         """Mark the state for ADMM if the task can be solved locally. The first sum gives rho its real value."""
@@ -117,21 +117,21 @@ class Alternating(Replicated, Accelerated[State]):
         if state.rho is None:
             return Replicated._begin_first_sum(self, state, task, view)
         rho = self.first_rho * float(state.smoothness.x[0])
-        return self._solve_local(state._replace(rho=rho), np.zeros_like(state.w), task, view)
+        return self._solve_and_begin_sum(state._replace(rho=rho), np.zeros_like(state.w), task, view)
 
-    def _proximal_step(self, state: State, total: Vec, task: Task, view: View) -> State:
+    def _take_proximal_step(self, state: State, total: Vec, task: Task, view: View) -> State:
         """Update w, y and rho from the sum ``total`` over all ranks, and begin the next step."""
         if state.rho is None:
-            return Replicated._proximal_step(self, state, total, task, view)
-        w = self._local(task, view).shrink(state.v, total[:-_NORMS], 1 / state.rho)
+            return Replicated._take_proximal_step(self, state, total, task, view)
+        w = self._make_local_penalty(task, view).shrink(state.v, total[:-_NORM_COUNT], 1 / state.rho)
         y = state.rho * (state.v - w)
         y_squared = number(total[-2])
         w_squared = number(total[-1])
         rho = each(_adapt_rho, state.rho, y_squared, w_squared, state.t - 1, float(state.smoothness.x[0]))
-        state = state._replace(x=columns(w, self.penalty.copies), w=w, slope=y, t=state.t + 1, rho=rho)
-        return self._solve_local(state, y, task, view)
+        state = state._replace(x=sum_parts(w, self.penalty.copies), w=w, slope=y, t=state.t + 1, rho=rho)
+        return self._solve_and_begin_sum(state, y, task, view)
 
-    def _solve_local(self, state: State, y: Vec, task: Task, view: View) -> State:
+    def _solve_and_begin_sum(self, state: State, y: Vec, task: Task, view: View) -> State:
         """Update z and v, and start the average of the summary of v and of the squared norms."""
         rho = cast(float, state.rho)
         copies = self.penalty.copies
@@ -139,31 +139,31 @@ class Alternating(Replicated, Accelerated[State]):
         centre = state.w - y / rho
         # A column may have several parts, such as a shared and a task-specific one. The loss sees only their sum, so
         # the problem is solved for the sum, and each part takes an equal share of the change of the sum.
-        summed_centre = columns(centre, copies)
-        state, model = self._minimise(state, summed_centre, task, view)
+        summed_centre = sum_parts(centre, copies)
+        state, model = self._minimise_local_problem(state, summed_centre, task, view)
         z = centre + np.concatenate([(model - summed_centre) / copies] * copies)
         # Free intercepts are not constrained, so they keep their local solution.
         v = np.where(is_penalised, _RELAXATION * z + (1 - _RELAXATION) * state.w + y / rho, z)
         squared_norms = np.array([y @ y, state.w @ (is_penalised * state.w)], v.dtype, like=v)
-        terms = np.concatenate((self._local(task, view).summary(v), squared_norms))
+        terms = np.concatenate((self._make_local_penalty(task, view).summary(v), squared_norms))
         return state._replace(z=z, v=v, mean=Averaging(terms))
 
     def _can_solve(self, task: Task) -> bool:
         return is_solvable(task)
 
-    def _minimise(self, state: State, centre: Vec, task: Task, view: View) -> tuple[State, Vec]:
+    def _minimise_local_problem(self, state: State, centre: Vec, task: Task, view: View) -> tuple[State, Vec]:
         """Return the state and the model (d,) that minimises the loss plus a quadratic pull towards ``centre``."""
         copies = self.penalty.copies
         strength = cast(float, state.rho) / copies
         if not has_hessian(task):
             return state, cast(Proximable, task).prox(centre, strength)
         pull = (strength * self._mask_penalised(task)[: task.dim]).astype(centre.dtype)
-        return state, minimise_pulled_loss(task, columns(state.z, copies), centre, pull)
+        return state, minimise_pulled_loss(task, sum_parts(state.z, copies), centre, pull)
 
     def _mask_penalised(self, task: Task) -> Mask:
         """Return a mask (D,) of the entries of a column to which the penalty applies."""
         free_intercepts = 0 if self.penalty.on_intercepts else task.intercepts
-        return penalised(self.penalty.copies * task.dim, self.penalty.copies, free_intercepts)
+        return mask_penalised(self.penalty.copies * task.dim, self.penalty.copies, free_intercepts)
 
 
 def _adapt_rho(rho: float, y_squared: float, w_squared: float, steps: float, smoothness: float) -> float:

@@ -19,7 +19,7 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.penalties.intercepts import free, penalised
+from dmtl.algorithms.penalties.intercepts import exclude_intercepts, mask_penalised
 from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.algorithms.regularised._pulled import has_hessian, is_solvable, minimise_pulled_loss
 from dmtl.core._needs import Payload
@@ -32,8 +32,8 @@ _VERSION, _SMOOTHNESS, _VECTORS = range(3)
 """The indices in a record of its version number, of the task's Lipschitz constant, and of the start of z and y."""
 _FIRST_RHO = 0.01
 """The first rho, relative to the Lipschitz constant. It is small, so that z starts near the local optimum."""
-_LEAST_RHO = 1e-8
-_MOST_RHO = 10.0
+_MIN_RHO = 1e-8
+_MAX_RHO = 10.0
 """The bounds of rho, relative to the largest Lipschitz constant, which apply if Y or Z vanishes."""
 _BALANCE = 4.0
 """The parameter rho is this multiple of |Y| / |Z|, which estimates the curvature of the penalty."""
@@ -98,7 +98,7 @@ class Asynchronous(Algorithm[State]):
             table[is_newer] = received_table[is_newer]
         solutions, slopes = np.hsplit(table[:, _VECTORS:], 2)
         rho = _choose_rho(task, solutions, slopes, float(table[:, _SMOOTHNESS].max()))
-        models = free(self.penalty, task.intercepts).prox((solutions + slopes / rho).T, 1 / rho)
+        models = exclude_intercepts(self.penalty, task.intercepts).prox((solutions + slopes / rho).T, 1 / rho)
         model = models[:, rank].copy()
         table[rank, _VECTORS:] = np.concatenate(solve_locally(task, model, solutions[rank], slopes[rank], rho))
         # The version counts rounds and not steps, so records of a rank that resumes an old state are accepted at once.
@@ -111,18 +111,18 @@ def _choose_rho(task: Task, solutions: Mat, slopes: Mat, smoothness: float) -> f
     smoothness = max(smoothness, _TINY)
     if not is_solvable(task):
         return smoothness
-    is_penalised = penalised(task.dim, 1, task.intercepts)
+    is_penalised = mask_penalised(task.dim, 1, task.intercepts)
     ratio = float(np.linalg.norm(slopes[:, is_penalised])) / max(
         float(np.linalg.norm(solutions[:, is_penalised])), _TINY
     )
-    return min(max(_BALANCE * ratio, _LEAST_RHO * smoothness), _MOST_RHO * smoothness)
+    return min(max(_BALANCE * ratio, _MIN_RHO * smoothness), _MAX_RHO * smoothness)
 
 
 def solve_locally(task: Task, model: Vec, z: Vec, y: Vec, rho: float) -> tuple[Vec, Vec]:
     """Return the next z and y (d,) of a task, given its column ``model`` of the proximal map."""
     centre = model - y / rho
     if has_hessian(task):
-        pull = (rho * penalised(task.dim, 1, task.intercepts)).astype(z.dtype)
+        pull = (rho * mask_penalised(task.dim, 1, task.intercepts)).astype(z.dtype)
         solution = minimise_pulled_loss(task, z, centre, pull)
         return solution, pull * (solution - centre)
     if isinstance(task, Proximable):

@@ -10,15 +10,15 @@ from numpy.typing import NDArray
 from dmtl.core.task import Dual, Smooth
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["ascend", "ascend_active", "order"]
+__all__ = ["ascend_active_duals", "ascend_dual", "draw_row_order"]
 
-_ACTIVE_SWEEPS = 4
+_MAX_ACTIVE_SWEEPS = 4
 """The maximum number of sweeps over the active rows that replace one full sweep. More sweeps hardly save rounds."""
-_OPTIMAL = 1e-9
+_STEP_TOLERANCE = 1e-9
 """The step length below which a dual counts as optimal. With 0, rounding would decide which rows are drawn."""
 
 
-def ascend(task: Dual, alpha: Vec, c: Vec, mu: float | Vec, rows: NDArray[np.intp]) -> tuple[Vec, Vec]:
+def ascend_dual(task: Dual, alpha: Vec, c: Vec, mu: float | Vec, rows: NDArray[np.intp]) -> tuple[Vec, Vec]:
     """Take steps on the dual of min over w of f(w) + 1/2 sum_j mu_j (w_j - c_j)^2, one for each of ``rows`` in turn.
 
     ``mu`` is a scalar or has one entry per parameter (d,). The result is the duals alpha (m,) and the model w(alpha)
@@ -34,26 +34,28 @@ def ascend(task: Dual, alpha: Vec, c: Vec, mu: float | Vec, rows: NDArray[np.int
     """
     moves, w = _prepare_sweeps(task, alpha, c, mu)
     alpha = alpha.copy()
-    _sweep(task, alpha, w, moves, rows)
+    _sweep_rows(task, alpha, w, moves, rows)
     return alpha, w
 
 
-def ascend_active(task: Dual, alpha: Vec, c: Vec, mu: Vec, steps: int, rng: np.random.Generator) -> tuple[Vec, Vec]:
-    """Take at most ``steps`` steps of ``ascend``, in random order, on the rows whose duals are not optimal.
+def ascend_active_duals(
+    task: Dual, alpha: Vec, c: Vec, mu: Vec, steps: int, rng: np.random.Generator
+) -> tuple[Vec, Vec]:
+    """Take at most ``steps`` steps of ``ascend_dual``, in random order, on the rows whose duals are not optimal.
 
     With the hinge loss most duals rest at a bound. All rows are tested again before each sweep, so the limit is the
     same. With a smooth loss all rows are active.
     """
     if isinstance(task, Smooth):
-        return ascend(task, alpha, c, mu, order(rng, len(alpha), steps))
+        return ascend_dual(task, alpha, c, mu, draw_row_order(rng, len(alpha), steps))
     moves, w = _prepare_sweeps(task, alpha, c, mu)
     alpha = alpha.copy()
-    for _ in range(ceil(_ACTIVE_SWEEPS * steps / len(alpha))):
-        is_active = np.abs(task.dual_steps(alpha, task.rows @ w, 1.0) - alpha) > _OPTIMAL
+    for _ in range(ceil(_MAX_ACTIVE_SWEEPS * steps / len(alpha))):
+        is_active = np.abs(task.dual_steps(alpha, task.rows @ w, 1.0) - alpha) > _STEP_TOLERANCE
         rows = rng.permutation(np.flatnonzero(is_active))[:steps]
         if not len(rows):
             break
-        _sweep(task, alpha, w, moves, rows)
+        _sweep_rows(task, alpha, w, moves, rows)
         steps -= len(rows)
     return alpha, w
 
@@ -65,7 +67,7 @@ def _prepare_sweeps(task: Dual, alpha: Vec, c: Vec, mu: float | Vec) -> tuple[Ma
     return moves, mu / nu * c + alpha @ moves
 
 
-def _sweep(task: Dual, alpha: Vec, w: Vec, moves: Mat, rows: NDArray[np.intp]) -> None:
+def _sweep_rows(task: Dual, alpha: Vec, w: Vec, moves: Mat, rows: NDArray[np.intp]) -> None:
     """Take one step for each of ``rows``, changing ``alpha`` and ``w`` in place."""
     x = task.rows
     take_step = task.dual_step
@@ -80,7 +82,7 @@ def _sweep(task: Dual, alpha: Vec, w: Vec, moves: Mat, rows: NDArray[np.intp]) -
             w += (new_dual - old_dual) * move
 
 
-def order(rng: np.random.Generator, row_count: int, steps: int) -> NDArray[np.intp]:
+def draw_row_order(rng: np.random.Generator, row_count: int, steps: int) -> NDArray[np.intp]:
     """Return one row index per step, from consecutive random permutations of which the last is truncated."""
     sweeps = -(-steps // row_count)
     return np.concatenate([rng.permutation(row_count) for _ in range(sweeps)] or [np.empty(0, np.intp)])[:steps]

@@ -9,7 +9,7 @@ from typing import ClassVar, cast
 import numpy as np
 
 from dmtl.algorithms.regularised._alternating import Alternating
-from dmtl.algorithms.regularised._coordinate_ascent import ascend_active
+from dmtl.algorithms.regularised._coordinate_ascent import ascend_active_duals
 from dmtl.algorithms.regularised._replicated import NEEDS, State
 from dmtl.core._convergence import Convergence
 from dmtl.core.random import Purpose
@@ -45,7 +45,7 @@ class DualAlternating(Alternating):
     def _prepare_state(self, state: State, task: Task) -> State:
         return state._replace(rho=0.0, alpha=np.zeros(len(cast(Dual, task).rows), state.x.dtype))
 
-    def _minimise(self, state: State, centre: Vec, task: Task, view: View) -> tuple[State, Vec]:
+    def _minimise_local_problem(self, state: State, centre: Vec, task: Task, view: View) -> tuple[State, Vec]:
         """Take dual coordinate steps on the local problem, and return the new state and the model (d,).
 
         An intercept has no multiplier, so it is only pulled to its last value, and any pull gives the same limit. With
@@ -59,5 +59,5 @@ class DualAlternating(Alternating):
             return state, state.z
         pull = np.full_like(centre, state.rho)
         pull[task.dim - task.intercepts :] /= float(state.smoothness.x[0]) ** 0.5
-        alpha, model = ascend_active(cast(Dual, task), alpha, centre, pull, steps, rng)
+        alpha, model = ascend_active_duals(cast(Dual, task), alpha, centre, pull, steps, rng)
         return state._replace(alpha=alpha), model

@@ -10,16 +10,21 @@ import numpy as np
 from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
-from dmtl.algorithms.penalties.symmetric import length, square, triangle
-from dmtl.algorithms.regularised._pulled import has_hessian, minimise_pulled_loss, pulled_hessian, pulled_loss
+from dmtl.algorithms.penalties.symmetric import count_triangle_entries, from_triangle, to_triangle
+from dmtl.algorithms.regularised._pulled import (
+    compute_pulled_hessian,
+    compute_pulled_loss,
+    has_hessian,
+    minimise_pulled_loss,
+)
 from dmtl.core.task import Curved, Proximable
 from dmtl.core.types import Inbox, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Eliminated", "State"]
 
-_ROUNDING = 100
+_ROUNDING_ERRORS = 100
 """An increase of the objective by up to this many rounding errors counts as 0."""
-_WIDEST = 100
+_MAX_PARAMETERS = 100
 """The largest number of parameters for which ranks send the upper triangle of a matrix in place of a vector."""
 
 
@@ -64,15 +69,15 @@ class Eliminated(Accelerated[Any]):
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, p (p + 3) / 2 + 2), where p is the number of parameters other than intercepts."""
         p = task.dim - task.intercepts
-        return (1, length(p) + p + 2) if self._suits(task) else self.lifted.message_shape(task)
+        return (1, count_triangle_entries(p) + p + 2) if self._can_use_newton(task) else self.lifted.message_shape(task)
 
     def init(self, x0: Vec, task: Task, view: View) -> Any:
         """Start at ``x0``, with the mean 0."""
-        if not self._suits(task):
+        if not self._can_use_newton(task):
             return self.lifted.init(x0, task, view)
         z = np.zeros(task.dim - task.intercepts, x0.dtype)
         initial_state = State(x0, z, np.inf, z, np.inf, Averaging(z), np.zeros(1, x0.dtype), 0)
-        return self._at(initial_state, z, task)._replace(x=x0)
+        return self._begin_average(initial_state, z, task)._replace(x=x0)
 
     def send(self, state: Any, view: View) -> tuple[Vec, ...]:
         """Send the average in progress and the flag for a missing message."""
@@ -85,11 +90,11 @@ class Eliminated(Accelerated[Any]):
         if not isinstance(state, State):
             return self.lifted.step(state, inbox, mix, task, view)
         roots = self.lifted.info.roots
-        if not state.mean.complete(roots):
+        if not state.mean.is_complete(roots):
             messages = inbox.messages[:, 0]
             missing_flag = np.maximum(state.missed, np.where(inbox.valid, messages[:, -1] != 0, True).any())
-            state = state._replace(mean=state.mean.updated(messages[:, :-1], inbox.valid, roots), missed=missing_flag)
-        return self._newton_step(state, task) if state.mean.complete(roots) else state
+            state = state._replace(mean=state.mean.advance(messages[:, :-1], inbox.valid, roots), missed=missing_flag)
+        return self._take_newton_step(state, task) if state.mean.is_complete(roots) else state
 
     def steps_taken(self, state: Any) -> int | None:
         """Return the number of averages so far."""
@@ -101,16 +106,16 @@ class Eliminated(Accelerated[Any]):
         The result is 0 for a task that uses the lifted form.
         """
         is_quadratic = isinstance(task, Proximable) and task.direct_prox
-        return self._suits(task) * max(len(self.lifted.info.roots), 1) * (1 if warm or is_quadratic else 3)
+        return self._can_use_newton(task) * max(len(self.lifted.info.roots), 1) * (1 if warm or is_quadratic else 3)
 
     def warmed(self, state: Any, task: Task, view: View) -> Any:
         """Keep the mean, and discard the objective value of the previous settings."""
-        return self._at(state._replace(kept_value=np.inf), state.z, task)
+        return self._begin_average(state._replace(kept_value=np.inf), state.z, task)
 
-    def _suits(self, task: Task) -> bool:
-        return has_hessian(task) and task.intercepts < task.dim <= _WIDEST
+    def _can_use_newton(self, task: Task) -> bool:
+        return has_hessian(task) and task.intercepts < task.dim <= _MAX_PARAMETERS
 
-    def _newton_step(self, state: State, task: Task) -> State:
+    def _take_newton_step(self, state: State, task: Task) -> State:
         """Move to the next mean, given the complete average. If the objective has risen, halve the last step."""
         p = len(state.z)
         mean = state.mean.x.astype(np.float64)
@@ -119,11 +124,13 @@ class Eliminated(Accelerated[Any]):
         elif mean[-1] > 0:
             z = (state.z + state.kept) / 2
         else:
-            z = np.linalg.solve(square(mean[: length(p)]), mean[length(p) : -1]).astype(state.z.dtype)
+            z = np.linalg.solve(
+                from_triangle(mean[: count_triangle_entries(p)]), mean[count_triangle_entries(p) : -1]
+            ).astype(state.z.dtype)
             state = state._replace(kept=state.z, kept_value=state.value)
-        return self._at(state._replace(steps=state.steps + 1), z, task)
+        return self._begin_average(state._replace(steps=state.steps + 1), z, task)
 
-    def _at(self, state: State, z: Vec, task: Task) -> State:
+    def _begin_average(self, state: State, z: Vec, task: Task) -> State:
         """Find the best model for the mean ``z``, and start the average of this rank's terms."""
         p = len(z)
         eps = float(np.finfo(z.dtype).eps)
@@ -132,18 +139,19 @@ class Eliminated(Accelerated[Any]):
         centre[:p] = z
         pull[:p] = self.strength
         x = minimise_pulled_loss(task, state.x, centre, pull)
-        value = pulled_loss(task, x, centre, pull)
+        value = compute_pulled_loss(task, x, centre, pull)
         hessian = cast(Curved, task).curvature(x)
         # The residual local gradient is included, because a strong pull would amplify the rounding error of x - z.
         local_gradient = task.grad(x)
         solution = np.linalg.solve(
-            pulled_hessian(hessian, pull), np.column_stack((hessian[:, :p], local_gradient + hessian @ (centre - x)))
+            compute_pulled_hessian(hessian, pull),
+            np.column_stack((hessian[:, :p], local_gradient + hessian @ (centre - x))),
         )
         schur = self.strength * solution[:p, :p]
         gradient = self.strength * solution[:p, p]
         # The damping exceeds the rounding error of an average, so that z does not move where all losses are flat.
         min_damping = eps * min(self.strength, hessian.diagonal().max()) or 1.0
         schur = schur + np.diag(eps**0.5 * schur.diagonal() + min_damping)
-        rise = value - state.kept_value - _ROUNDING * eps * abs(value) if state.kept_value < np.inf else -1.0
-        terms = np.concatenate((triangle(schur), schur @ z - gradient, [rise])).astype(z.dtype)
+        rise = value - state.kept_value - _ROUNDING_ERRORS * eps * abs(value) if state.kept_value < np.inf else -1.0
+        terms = np.concatenate((to_triangle(schur), schur @ z - gradient, [rise])).astype(z.dtype)
         return state._replace(x=x, z=z, value=value, mean=Averaging(terms), missed=np.zeros_like(state.missed))

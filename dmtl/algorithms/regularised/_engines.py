@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.lifts.find import check_lift, lift_of
+from dmtl.algorithms.lifts.find import check_lift, make_lift
 from dmtl.algorithms.lifts.lifted import Engine, Lifted
 from dmtl.algorithms.one_model.dadmm import ADMMEngine
 from dmtl.algorithms.one_model.nids import NIDSEngine
 from dmtl.algorithms.one_model.proximal_extra import ExtraEngine, check_smooth
 from dmtl.algorithms.penalties.penalty import Penalty
-from dmtl.core.errors import unknown
+from dmtl.core.errors import make_unknown_name_error
 
 __all__ = ["check_engine", "make_lifted"]
 
@@ -24,7 +24,7 @@ _ENGINES: dict[str, Engine] = {
 def check_engine(method: str, engine: str, penalty: Penalty) -> None:
     """Raise ConfigError if the engine is unknown or cannot solve the lifted form of the penalty."""
     if engine not in _ENGINES:
-        raise unknown(f"engine of '{method}'", engine, sorted(_ENGINES))
+        raise make_unknown_name_error(f"engine of '{method}'", engine, sorted(_ENGINES))
     check_lift(method, penalty)
     if engine == "extra":
         check_smooth("extra", penalty)
@@ -32,4 +32,4 @@ def check_engine(method: str, engine: str, penalty: Penalty) -> None:
 
 def make_lifted(penalty: Penalty, engine: str, info: GraphInfo) -> Lifted:
     """Return the lifted form of a penalty on the graph, solved by 'nids', 'pg-extra', 'extra' or 'dadmm'."""
-    return Lifted(_ENGINES[engine], lift_of(penalty, info.ranks), info)
+    return Lifted(_ENGINES[engine], make_lift(penalty, info.ranks), info)

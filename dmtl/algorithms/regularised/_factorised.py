@@ -7,11 +7,11 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.power import common_basis
-from dmtl.algorithms.common.refit import refit
+from dmtl.algorithms.common.power import draw_common_basis
+from dmtl.algorithms.common.refit import refit_on_subspace
 from dmtl.core._needs import Payload
-from dmtl.core.schedules import Schedule, rate
-from dmtl.core.strengths import Strength, amount
+from dmtl.core.schedules import Schedule, evaluate_schedule
+from dmtl.core.strengths import Strength, get_numeric_strength
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -75,9 +75,9 @@ class Factorised(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at a random factor that is the same on all ranks. The values of ``x0`` are not used."""
-        basis = common_basis(x0, self.rank, view)
-        x, v, g = self._gradient(basis, np.zeros(self.rank), task)
-        return self._adapt(x, basis, v, g, g, task, view.round)
+        basis = draw_common_basis(x0, self.rank, view)
+        x, v, g = self._fit_and_differentiate(basis, np.zeros(self.rank), task)
+        return self._adapt_factor(x, basis, v, g, g, task, view.round)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the factor after its gradient step, and the tracker, column by column."""
@@ -93,20 +93,20 @@ class Factorised(Algorithm[State]):
         averages = np.stack([mix(row) for row in range(2 * self.rank)], axis=1)
         basis = averages[:, : self.rank]
         y = averages[:, self.rank :]
-        x, v, g = self._gradient(basis, state.v, task)
-        return self._adapt(x, basis, v, y + (g - state.g), g, task, view.round + 1)
+        x, v, g = self._fit_and_differentiate(basis, state.v, task)
+        return self._adapt_factor(x, basis, v, y + (g - state.g), g, task, view.round + 1)
 
-    def _gradient(self, basis: Mat, start: Vec, task: Task) -> tuple[Vec, Vec, Mat]:
+    def _fit_and_differentiate(self, basis: Mat, start: Vec, task: Task) -> tuple[Vec, Vec, Mat]:
         """Return the best model in the span of ``basis``, its coordinates, and the gradient in U."""
-        v = refit(task, basis, start, amount(self.strength)).astype(basis.dtype)
+        v = refit_on_subspace(task, basis, start, get_numeric_strength(self.strength)).astype(basis.dtype)
         x = basis @ v
-        g = np.outer(task.grad(x), v) + amount(self.strength) / self.ranks * basis
+        g = np.outer(task.grad(x), v) + get_numeric_strength(self.strength) / self.ranks * basis
         return x, v, g.astype(basis.dtype)
 
-    def _adapt(self, x: Vec, basis: Mat, v: Vec, y: Mat, g: Mat, task: Task, round: int) -> State:
+    def _adapt_factor(self, x: Vec, basis: Mat, v: Vec, y: Mat, g: Mat, task: Task, round: int) -> State:
         """Return the state in which the factor to be sent has taken a gradient step along the tracker ``y``."""
         if self.step_size is not None:
-            mu = rate(self.step_size, round)
+            mu = evaluate_schedule(self.step_size, round)
         else:
             mu = 1 / (4 * cast(Smooth, task).smoothness * max(1.0, float(v @ v)))
         return State(x, basis, v, basis - mu * y, y, g)

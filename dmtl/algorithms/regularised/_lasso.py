@@ -9,18 +9,18 @@ import numpy as np
 from dmtl.core.task import Curved
 from dmtl.core.types import Mat, Task, Vec
 
-__all__ = ["inverse", "lasso"]
+__all__ = ["estimate_inverse_hessian", "solve_lasso"]
 
-STEPS = 50
+MAX_NEWTON_STEPS = 50
 """The maximum number of Newton steps. A quadratic loss needs one."""
-HALVINGS = 30
+MAX_HALVINGS = 30
 TOLERANCE = 1e-10
 """The tolerance for a Newton step, relative to the largest entry, and for a gradient, relative to the one at 0."""
-FLAT = 1e-12
+FLAT_CURVATURE = 1e-12
 """An eigenvalue of the Hessian counts as 0 up to this fraction of the largest one."""
 
 
-def lasso(task: Task, strength: float, start: Vec) -> Vec:
+def solve_lasso(task: Task, strength: float, start: Vec) -> Vec:
     """Return argmin_w f(w) + strength |w|_1 (d,), in double precision.
 
     Each step minimises the quadratic model of f plus the norm; it is halved until the objective falls by a tenth of
@@ -35,17 +35,17 @@ def lasso(task: Task, strength: float, start: Vec) -> Vec:
         return task.loss(p) + strength * float(np.abs(p).sum())
 
     value = compute_objective(w)
-    for _ in range(STEPS):
+    for _ in range(MAX_NEWTON_STEPS):
         h = cast(Curved, task).curvature(w)
         g = task.grad(w)
-        minimiser = _minimiser(h, h @ w - g, strength, w)
+        minimiser = _solve_quadratic_lasso(h, h @ w - g, strength, w)
         step = minimiser - w
         if np.abs(step).max() <= TOLERANCE * np.abs(minimiser).max():
             return minimiser
         predicted_change = float(g @ step) + strength * float(np.abs(minimiser).sum() - np.abs(w).sum())
         length = 1.0
         new_value = compute_objective(minimiser)
-        while new_value > value + length * predicted_change / 10 and length > 0.5**HALVINGS:
+        while new_value > value + length * predicted_change / 10 and length > 0.5**MAX_HALVINGS:
             length /= 2
             new_value = compute_objective(w + length * step)
         w = w + length * step
@@ -53,7 +53,7 @@ def lasso(task: Task, strength: float, start: Vec) -> Vec:
     return w
 
 
-def inverse(h: Mat, slack: float, rows: int) -> Mat:
+def estimate_inverse_hessian(h: Mat, slack: float, rows: int) -> Mat:
     """Return an approximate inverse M (d, d) of the Hessian ``h``, or its pseudo-inverse if ``rows`` exceeds d.
 
     ``rows`` is the number of training rows. With at most d rows, M comes from the nodewise lasso: gamma_j is the lasso
@@ -66,19 +66,20 @@ def inverse(h: Mat, slack: float, rows: int) -> Mat:
     if rows > len(h):
         inverse: Mat = np.linalg.pinv(h, hermitian=True)
         return inverse
-    gamma = np.stack([_minimiser(h, h[j], slack, np.zeros(len(h)), j) for j in range(len(h))], axis=1)
+    gamma = np.stack([_solve_quadratic_lasso(h, h[j], slack, np.zeros(len(h)), j) for j in range(len(h))], axis=1)
     tau = np.diag(h) - np.sum(h * gamma, axis=0)
     is_regular = tau > TOLERANCE * np.diag(h).max()  # This is false for a feature that is always 0.
     return np.where(is_regular, (np.eye(len(h)) - gamma) / np.where(is_regular, tau, 1.0), 0.0).T
 
 
-def _minimiser(h: Mat, c: Vec, strength: float, start: Vec, zero_index: int | None = None) -> Vec:
+def _solve_quadratic_lasso(h: Mat, c: Vec, strength: float, start: Vec, zero_index: int | None = None) -> Vec:
     """Return argmin_b b'h b / 2 - c'b + strength |b|_1 (d,), with the entry at index ``zero_index`` fixed at 0.
 
     The feature-sign search steps to the minimiser with the signs of b. Once there, it adds the entry whose slope
     exceeds ``strength`` most. The objective falls in each step, so no pattern of signs recurs, and the search ends at
     the minimum. Nearly equal features take no more steps than others; coordinate descent needs thousands of sweeps for
-    them. Differences from the paper: a step ends where an entry becomes 0, and may follow a direction without
+    them.
+    Differences from the paper: a step ends where an entry becomes 0, and may follow a direction without
     curvature.
 
     Lee, Battle, Raina and Ng, "Efficient sparse coding algorithms", NeurIPS 2006.
@@ -98,7 +99,7 @@ def _minimiser(h: Mat, c: Vec, strength: float, start: Vec, zero_index: int | No
             signs[entering_index] = -np.sign(slope[entering_index])
             slope[entering_index] += strength * signs[entering_index]
         support = np.flatnonzero(signs)
-        length, step = _step(h[np.ix_(support, support)], slope[support], tolerance)
+        length, step = _compute_step(h[np.ix_(support, support)], slope[support], tolerance)
         with np.errstate(divide="ignore"):
             zero_crossings = np.where(b[support] * step < 0, np.abs(b[support] / step), np.inf)
         leaving_index = int(zero_crossings.argmin())
@@ -111,11 +112,11 @@ def _minimiser(h: Mat, c: Vec, strength: float, start: Vec, zero_index: int | No
     return b
 
 
-def _step(h: Mat, slope: Vec, tolerance: float) -> tuple[float, Vec]:
+def _compute_step(h: Mat, slope: Vec, tolerance: float) -> tuple[float, Vec]:
     """Return the length and direction of the step to a quadratic's minimum. Without one, the length is infinite."""
     curvature, axes = np.linalg.eigh(h)
     components = slope @ axes
-    is_flat = curvature <= FLAT * curvature[-1]
+    is_flat = curvature <= FLAT_CURVATURE * curvature[-1]
     if np.abs(components[is_flat]).max(initial=0.0) > tolerance:
         return np.inf, -axes[:, is_flat] @ components[is_flat]
     return 1.0, -axes[:, ~is_flat] @ (components[~is_flat] / curvature[~is_flat])

@@ -14,7 +14,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Dual
 from dmtl.core.types import Inbox, Mat, Needs, Task, Vec, View
 
-__all__ = ["Coupled", "DualState", "Precision", "check_precision", "last_received"]
+__all__ = ["Coupled", "DualState", "Precision", "check_precision", "update_received_models"]
 
 
 def check_precision(name: str, strength: float, delta: float) -> None:
@@ -36,14 +36,14 @@ class Precision(NamedTuple):
     strength: float
     delta: float
 
-    def width(self, view: View) -> float:
+    def sum_absolute_row(self, view: View) -> float:
         """Return strength sum_s |K_ts| = strength (2 deg_t + delta).
 
         The diagonal matrix of these sums bounds strength K.
         """
         return self.strength * (2 * number(view.couplings.sum()) + self.delta)
 
-    def force(self, task: Task, local_model: Vec, neighbour_models: Mat, view: View) -> Vec:
+    def compute_gradient(self, task: Task, local_model: Vec, neighbour_models: Mat, view: View) -> Vec:
         """Return the coupling's gradient strength sum_s K_ts w_s (d,), which is 0 for intercepts.
 
         ``local_model`` (d,) is this rank's model, and ``neighbour_models`` (k, d) holds the models of its neighbours.
@@ -53,7 +53,7 @@ class Precision(NamedTuple):
         gradient[task.dim - task.intercepts :] = 0
         return gradient
 
-    def floor(self, task: Task) -> Vec:
+    def bound_curvature(self, task: Task) -> Vec:
         """Return a lower bound g (d,) on the curvature of the coupling plus the task's ridge.
 
         The bound is strength delta + ridge for a feature, and ridge for an intercept.
@@ -62,13 +62,13 @@ class Precision(NamedTuple):
         g[task.dim - task.intercepts :] = cast(Dual, task).ridge
         return g
 
-    def lacks(self, task: Task) -> str:
+    def describe_missing_requirement(self, task: Task) -> str:
         """Return the requirement of a certificate that the task does not meet, or an empty string."""
-        if (self.floor(task) > 0).all():
+        if (self.bound_curvature(task) > 0).all():
             return ""
         return "a strongly convex task: give it a ridge, as in --loss hinge:l2=0.01"
 
-    def certificate(self, task: Task, local_model: Vec, neighbour_models: Mat, alpha: Vec, view: View) -> float:
+    def compute_gap_term(self, task: Task, local_model: Vec, neighbour_models: Mat, alpha: Vec, view: View) -> float:
         """Return this rank's term of the duality gap. The sum over all ranks is at least P(W) - min P, for any alphas.
 
         P(W) = sum_t f_t(w_t) + strength/2 tr(W K W'), f_t(w) = 1/m sum_i phi_i(x_i'w) + ridge/2 |w|^2. The term is
@@ -79,18 +79,20 @@ class Precision(NamedTuple):
         it in all tasks: strength K + ridge I, or ridge I for an intercept. It is infinite where a g_j is 0.
         """
         dual = cast(Dual, task)
-        min_curvature = self.floor(task)
+        min_curvature = self.bound_curvature(task)
         if not (min_curvature > 0).all():
             return math.inf
         x = np.asarray(dual.rows, np.float64)  # The terms almost cancel, so they need double precision.
         w = np.asarray(local_model, np.float64)
         pull = np.asarray(alpha, np.float64) @ x / len(x)
-        residual = self.force(task, w, np.asarray(neighbour_models, np.float64), view) + dual.ridge * w - pull
+        residual = (
+            self.compute_gradient(task, w, np.asarray(neighbour_models, np.float64), view) + dual.ridge * w - pull
+        )
         data_loss = task.loss(local_model) - dual.ridge / 2 * float(w @ w)
         return data_loss + dual.conjugate(alpha) + float(w @ pull) + float(np.sum(residual**2 / min_curvature)) / 2
 
 
-def last_received(previous_models: Mat, inbox: Inbox) -> Mat:
+def update_received_models(previous_models: Mat, inbox: Inbox) -> Mat:
     """Return the neighbours' models (k, d), each replaced by this round's message if that is valid."""
     models: Mat = np.where(inbox.valid[:, None], inbox.messages[:, 0], previous_models)
     return models
@@ -144,14 +146,14 @@ class Coupled(Certified[D]):
 
     def lacks(self, task: Task) -> str:
         """Return the requirement of a certificate, strong convexity, if the task lacks it, or else an empty string."""
-        return self.precision.lacks(task)
+        return self.precision.describe_missing_requirement(task)
 
     def certificate(self, state: D, task: Task, view: View) -> float:
         """Return this rank's term of a bound on P(W) - min P, where W holds the models sent in the last round.
 
-        The sum of all terms is such a bound if all messages of that round arrived. See ``Precision.certificate``.
+        The sum of all terms is such a bound if all messages of that round arrived. See ``Precision.compute_gap_term``.
         """
-        return self.precision.certificate(task, state.sent, state.received, state.alpha, view)
+        return self.precision.compute_gap_term(task, state.sent, state.received, state.alpha, view)
 
     def certified_model(self, state: D) -> Vec:
         """Return the model in the last message that this rank sent."""

@@ -11,24 +11,24 @@ from typing import cast
 import numpy as np
 
 from dmtl.core._batched.values import number
-from dmtl.core._newton import Function, newton
+from dmtl.core._newton import Function, minimise_by_newton
 from dmtl.core.task import Curved, Proximable, Smooth
 from dmtl.core.types import Mat, Task, Vec
 
-__all__ = ["has_hessian", "is_solvable", "minimise_pulled_loss", "pulled_hessian", "pulled_loss"]
+__all__ = ["compute_pulled_hessian", "compute_pulled_loss", "has_hessian", "is_solvable", "minimise_pulled_loss"]
 
-LARGEST = 300
+MAX_HESSIAN_DIM = 300
 """The largest number of parameters for which a task's Hessian is formed and solved."""
-_SOLVED = 1e-4
+_TOLERANCE = 1e-4
 """The fraction of the initial gradient that may remain. Callers use warm starts, so the error vanishes."""
-_FLAT = 1e-13
+_JITTER = 1e-13
 """The fraction by which each diagonal entry of a Hessian is increased, because a loss without a ridge may be flat."""
 _TINY = 1e-100
 
 
 def has_hessian(task: Task) -> bool:
     """Return whether the task provides a Hessian that is small enough to be solved in every step."""
-    return isinstance(task, Curved) and task.dim <= LARGEST
+    return isinstance(task, Curved) and task.dim <= MAX_HESSIAN_DIM
 
 
 def is_solvable(task: Task) -> bool:
@@ -36,27 +36,29 @@ def is_solvable(task: Task) -> bool:
     return has_hessian(task) or isinstance(task, Proximable)
 
 
-def pulled_loss(task: Task, w: Vec, centre: Vec, pull: Vec) -> float:
+def compute_pulled_loss(task: Task, w: Vec, centre: Vec, pull: Vec) -> float:
     """Return f(w) + sum_j pull_j (w_j - centre_j)^2 / 2."""
     return task.loss(w) + number(pull @ (w - centre) ** 2) / 2
 
 
-def pulled_hessian(hessian: Mat, pull: Vec) -> Mat:
-    """Return the Hessian (d, d) of ``pulled_loss``, given the task's ``hessian``. The result is never singular."""
-    damped_hessian: Mat = hessian + np.diag(pull + _FLAT * hessian.diagonal() + _TINY)
+def compute_pulled_hessian(hessian: Mat, pull: Vec) -> Mat:
+    """Return the Hessian (d, d) of ``compute_pulled_loss``, given the task's ``hessian``. It is never singular."""
+    damped_hessian: Mat = hessian + np.diag(pull + _JITTER * hessian.diagonal() + _TINY)
     return damped_hessian
 
 
 def minimise_pulled_loss(task: Task, start: Vec, centre: Vec, pull: Vec) -> Vec:
-    """Return the minimiser (d,) of ``pulled_loss``, by Newton steps from ``start``; a quadratic loss needs one."""
+    """Return the minimiser (d,) of ``compute_pulled_loss``, by Newton steps from ``start``: one if it is quadratic."""
 
     def compute_gradient(w: Vec) -> Vec:
         return task.grad(w) + pull * (w - centre)
 
     def solve_newton_system(w: Vec, gradient: Vec) -> Vec:
-        return np.linalg.solve(pulled_hessian(cast(Curved, task).curvature(w), pull), gradient).astype(w.dtype)
+        return np.linalg.solve(compute_pulled_hessian(cast(Curved, task).curvature(w), pull), gradient).astype(w.dtype)
 
     # Without the smoothness, a start that is optimal up to rounding would take steps along the gradient's noise.
     smoothness = (task.smoothness if isinstance(task, Smooth) else 0.0) + number(pull.max())
-    function = Function(lambda w: pulled_loss(task, w, centre, pull), compute_gradient, solve_newton_system, smoothness)
-    return newton(function, start, tolerance=_SOLVED)
+    function = Function(
+        lambda w: compute_pulled_loss(task, w, centre, pull), compute_gradient, solve_newton_system, smoothness
+    )
+    return minimise_by_newton(function, start, tolerance=_TOLERANCE)

@@ -10,11 +10,11 @@ import numpy as np
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.penalties.gap import has_gap, term
-from dmtl.algorithms.penalties.gathered import gathered
-from dmtl.algorithms.penalties.intercepts import free
-from dmtl.algorithms.penalties.momentum import momentum
-from dmtl.algorithms.penalties.penalty import Linked, Penalty, Placed, Summed, columns
+from dmtl.algorithms.penalties.gap import compute_gap_term, has_gap_bound
+from dmtl.algorithms.penalties.gathered import choose_message_form
+from dmtl.algorithms.penalties.intercepts import exclude_intercepts
+from dmtl.algorithms.penalties.momentum import update_momentum
+from dmtl.algorithms.penalties.penalty import Linked, Penalty, Placed, Summed, sum_parts
 from dmtl.algorithms.penalties.tree import Rooted
 from dmtl.algorithms.wrappers.certified import Certified
 from dmtl.core.errors import ConfigError
@@ -79,7 +79,7 @@ class Replicated(Certified[State]):
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, q + 1), for a summary and the restart criterion."""
-        return 1, self._free(self.penalty, task, 0).length(self.penalty.copies * task.dim) + 1
+        return 1, self._adapt_penalty(self.penalty, task, 0).length(self.penalty.copies * task.dim) + 1
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``. If a model has two parts, the second one starts at 0."""
@@ -88,27 +88,27 @@ class Replicated(Certified[State]):
         local_smoothness = np.full(self.message_shape(task)[1], self._measure_curvature(task), x0.dtype)
         state = State(x0, w, w, w, np.full_like(w, np.inf), 1.0, Largest(local_smoothness), Averaging(local_smoothness))
         state = self._prepare_state(state, task)
-        return self._begin_first_sum(state, task, view) if self._knows_smoothness(state) else state
+        return self._begin_first_sum(state, task, view) if self._has_global_smoothness(state) else state
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the average in progress or, in the first rounds, the largest Lipschitz constant so far."""
-        return (state.mean.x if self._knows_smoothness(state) else state.smoothness.x,)
+        return (state.mean.x if self._has_global_smoothness(state) else state.smoothness.x,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take one round of the average, and one step of the method once it is complete."""
-        if not self._knows_smoothness(state):
-            state = state._replace(smoothness=state.smoothness.updated(inbox.messages[:, 0], inbox.valid))
-            return self._begin_first_sum(state, task, view) if self._knows_smoothness(state) else state
+        if not self._has_global_smoothness(state):
+            state = state._replace(smoothness=state.smoothness.advance(inbox.messages[:, 0], inbox.valid))
+            return self._begin_first_sum(state, task, view) if self._has_global_smoothness(state) else state
         mean = state.mean
-        if not mean.complete(self.info.roots):
-            mean = mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
-        if not mean.complete(self.info.roots):
+        if not mean.is_complete(self.info.roots):
+            mean = mean.advance(inbox.messages[:, 0], inbox.valid, self.info.roots)
+        if not mean.is_complete(self.info.roots):
             return state._replace(mean=mean)
-        return self._proximal_step(state, mean.x * self.info.ranks, task, view)
+        return self._take_proximal_step(state, mean.x * self.info.ranks, task, view)
 
     def lacks(self, task: Task) -> str:
         """Return the requirement of a certificate that the penalty or the task does not meet, or an empty string."""
-        if not has_gap(self.penalty):
+        if not has_gap_bound(self.penalty):
             return f"a penalty of which at most one part couples the tasks, and not {type(self.penalty).__name__}"
         is_strongly_convex = task.strong_convexity > 0
         return "" if is_strongly_convex else "a strongly convex task: give it a ridge, as in --loss logistic:l2=0.01"
@@ -118,19 +118,19 @@ class Replicated(Certified[State]):
         if not np.isfinite(state.slope).all():
             return np.inf
         grad = task.grad(state.x)
-        return term(self.penalty, state.w, state.slope, grad, task.strong_convexity, task.intercepts)
+        return compute_gap_term(self.penalty, state.w, state.slope, grad, task.strong_convexity, task.intercepts)
 
     def certified_model(self, state: State) -> Vec:
         """Return the current model."""
         return state.x
 
-    def rate(self, state: State) -> float:
+    def compute_step_size(self, state: State) -> float:
         """Return the step size eta, once the largest Lipschitz constant is known."""
         return 1 / (self.penalty.copies * float(state.smoothness.x[0]))
 
-    def is_due(self, state: State) -> bool:
+    def is_step_due(self, state: State) -> bool:
         """Return whether the next round completes the average, and so takes a step."""
-        return self._knows_smoothness(state) and state.mean.done + 1 >= len(self.info.roots)
+        return self._has_global_smoothness(state) and state.mean.done + 1 >= len(self.info.roots)
 
     def extract_summaries(self, state: State, total: Vec) -> Vec:
         """Return the summed summaries: the ``total`` over all ranks without the restart criterion."""
@@ -148,39 +148,44 @@ class Replicated(Certified[State]):
         """Start the first average, once the largest Lipschitz constant is known."""
         return self._begin_next_sum(state, 0.0, task, view)
 
-    def _knows_smoothness(self, state: State) -> bool:
+    def _has_global_smoothness(self, state: State) -> bool:
         """Return whether all ranks know the largest Lipschitz constant."""
-        return state.smoothness.complete(self.info.diameter)
+        return state.smoothness.is_complete(self.info.diameter)
 
     def _begin_next_sum(self, state: State, restart: float, task: Task, view: View) -> State:
         """Take the gradient step at z, and start the average of its summary."""
-        grad = task.grad(columns(state.z, self.penalty.copies))
-        v = state.z - self.rate(state) * np.concatenate([grad] * self.penalty.copies)
-        terms = np.append(self._local(task, view).summary(v), v.dtype.type(restart))
+        grad = task.grad(sum_parts(state.z, self.penalty.copies))
+        v = state.z - self.compute_step_size(state) * np.concatenate([grad] * self.penalty.copies)
+        terms = np.append(self._make_local_penalty(task, view).summary(v), v.dtype.type(restart))
         return state._replace(v=v, mean=Averaging(terms))
 
-    def _proximal_step(self, state: State, total: Vec, task: Task, view: View) -> State:
+    def _take_proximal_step(self, state: State, total: Vec, task: Task, view: View) -> State:
         """Take the central method's proximal step, given the sum ``total`` over all ranks."""
-        rate = self.rate(state)
-        w = self._local(task, view).shrink(state.v, total[:-1], rate)
-        x = columns(w, self.penalty.copies)
+        rate = self.compute_step_size(state)
+        w = self._make_local_penalty(task, view).shrink(state.v, total[:-1], rate)
+        x = sum_parts(w, self.penalty.copies)
         slope = (state.v - w) / rate
         if not self.fast:
             return self._begin_next_sum(state._replace(x=x, w=w, z=w, slope=slope), 0.0, task, view)
-        extrapolation, t = momentum(state.t, bool(total[-1] > 0))
+        extrapolation, t = update_momentum(state.t, bool(total[-1] > 0))
         restart = float((state.z - w) @ (w - state.w))
         z = w + extrapolation * (w - state.w)
         return self._begin_next_sum(state._replace(x=x, w=w, z=z, slope=slope, t=t), restart, task, view)
 
-    def _local(self, task: Task, view: View) -> Summed:
+    def _make_local_penalty(self, task: Task, view: View) -> Summed:
         """Return the penalty for this rank's task."""
-        penalty = self.penalty.placed(view.rank) if isinstance(self.penalty, Placed) else self.penalty
-        return self._free(penalty, task, view.rank)
+        penalty = self.penalty.bind_rank(view.rank) if isinstance(self.penalty, Placed) else self.penalty
+        return self._adapt_penalty(penalty, task, view.rank)
 
-    def _free(self, penalty: Penalty, task: Task, rank: int) -> Summed:
+    def _adapt_penalty(self, penalty: Penalty, task: Task, rank: int) -> Summed:
         """Return the penalty with free intercepts, in the form with the shorter messages: summaries or columns."""
         size = penalty.copies * (task.dim - (0 if penalty.on_intercepts else task.intercepts))
-        return cast(Summed, free(gathered(cast(Summed, penalty), size, rank, self.info.ranks), task.intercepts))
+        return cast(
+            Summed,
+            exclude_intercepts(
+                choose_message_form(cast(Summed, penalty), size, rank, self.info.ranks), task.intercepts
+            ),
+        )
 
 
 def make_replicated(name: str, penalty: Penalty | Linked, info: GraphInfo, fast: bool = True) -> Replicated:

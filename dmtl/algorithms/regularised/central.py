@@ -10,14 +10,14 @@ from typing import Any, ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
-from dmtl.algorithms.penalties.intercepts import free
-from dmtl.algorithms.penalties.momentum import momentum
-from dmtl.algorithms.penalties.penalty import Linked, Penalty, columns
+from dmtl.algorithms.penalties.intercepts import exclude_intercepts
+from dmtl.algorithms.penalties.momentum import update_momentum
+from dmtl.algorithms.penalties.penalty import Linked, Penalty, sum_parts
 from dmtl.algorithms.penalties.spectral import LowRank
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["LOW_RANK", "CentralFISTA", "CentralISTA", "CentralSolver", "Problem", "State", "Variables", "problem"]
+__all__ = ["LOW_RANK", "CentralFISTA", "CentralISTA", "CentralSolver", "Problem", "State", "Variables", "make_problem"]
 
 
 LOW_RANK = LowRank()
@@ -60,7 +60,7 @@ class Problem:
 
     def loss(self, w: Mat) -> float:
         """Return the sum of the losses f_t of all tasks."""
-        models = columns(w, self.penalty.copies)
+        models = sum_parts(w, self.penalty.copies)
         return sum(task.loss(model) for task, model in zip(self.tasks, models.T, strict=True))
 
     def objective(self, w: Mat) -> float:
@@ -69,15 +69,15 @@ class Problem:
 
     def grad(self, w: Mat) -> Mat:
         """Return the gradient (D, T) of the loss, which is the same for both parts of a model."""
-        models = columns(w, self.penalty.copies)
+        models = sum_parts(w, self.penalty.copies)
         grads = np.stack([task.grad(model) for task, model in zip(self.tasks, models.T, strict=True)], axis=1)
         return np.concatenate([grads] * self.penalty.copies)
 
 
-def problem(tasks: Sequence[Task], penalty: Penalty, info: GraphInfo) -> Problem:
+def make_problem(tasks: Sequence[Task], penalty: Penalty, info: GraphInfo) -> Problem:
     """Return the problem of the tasks on the graph, with a penalty that leaves their intercepts free."""
     graph_penalty = penalty.linked(info) if isinstance(penalty, Linked) else penalty
-    return Problem(tasks, free(graph_penalty, tasks[0].intercepts))
+    return Problem(tasks, exclude_intercepts(graph_penalty, tasks[0].intercepts))
 
 
 class CentralSolver(CentralMethod):
@@ -99,7 +99,7 @@ class CentralSolver(CentralMethod):
 
     def with_tasks(self, tasks: Sequence[Task], info: GraphInfo) -> Sequence[Central]:
         """Return the algorithm of each rank."""
-        joint_problem = problem(tasks, self.penalty, info)
+        joint_problem = make_problem(tasks, self.penalty, info)
         step_cache = _Shared()
         return [Central(joint_problem, rank, self, step_cache) for rank in range(len(tasks))]
 
@@ -154,7 +154,7 @@ class Central(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take one step of all tasks; the model of this rank is its column."""
         solver_state = self.shared.step(self.method, self.problem, state.whole)
-        return State(columns(solver_state.w, self.problem.penalty.copies)[:, self.rank].copy(), solver_state)
+        return State(sum_parts(solver_state.w, self.problem.penalty.copies)[:, self.rank].copy(), solver_state)
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,6 +213,6 @@ class CentralFISTA(CentralSolver):
         """Take one step."""
         step = 1 / problem.smoothness
         w = problem.penalty.prox(state.z - step * problem.grad(state.z), step)
-        extrapolation, t = momentum(state.t, state.overshoot > 0)
+        extrapolation, t = update_momentum(state.t, state.overshoot > 0)
         overshoot = float(np.sum((state.z - w) * (w - state.w)))
         return Variables(w, w + extrapolation * (w - state.w), t, overshoot)

@@ -7,24 +7,24 @@ from typing import NamedTuple, Protocol, cast
 
 import numpy as np
 
-from dmtl.algorithms.penalties.momentum import momentum
-from dmtl.algorithms.penalties.penalty import Penalty, columns
+from dmtl.algorithms.penalties.momentum import update_momentum
+from dmtl.algorithms.penalties.penalty import Penalty, sum_parts
 from dmtl.algorithms.regularised.central import LOW_RANK, CentralSolver, Problem
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Curved, Smooth
 from dmtl.core.types import Block, Mat, Vec
 
-__all__ = ["CentralPNOPT", "Variables", "bfgs"]
+__all__ = ["CentralPNOPT", "Variables", "build_bfgs"]
 
-_INNER = 1000
+_MAX_INNER_STEPS = 1000
 """The maximum number of FISTA steps in one Newton step."""
-_FORCING = 0.1
+_MAX_FORCING_TERM = 0.1
 """The largest residual of the inner problem, as a fraction of the outer residual."""
 _ARMIJO = 1e-4
-_HALVINGS = 40
-_ROUNDING = 16
+_MAX_HALVINGS = 40
+_ROUNDING_ERRORS = 16
 """A residual of this many rounding errors of its terms cannot be reduced further."""
-_BENT = 1e-10
+_MIN_COSINE = 1e-10
 """BFGS ignores a step if its cosine with the change of the gradient is below this value."""
 
 
@@ -52,7 +52,7 @@ class Quadratic(Protocol):
     def smoothness(self) -> float:
         """The largest eigenvalue of the Hessian, or an upper bound on it."""
 
-    def product(self, p: Mat) -> Mat:
+    def multiply_hessian(self, p: Mat) -> Mat:
         """Return the Hessian times the steps ``p`` (d, T) of the models, column by column."""
 
 
@@ -63,7 +63,7 @@ class Exact(NamedTuple):
     """The Hessian of each task (T, d, d)."""
     smoothness: float
 
-    def product(self, p: Mat) -> Mat:
+    def multiply_hessian(self, p: Mat) -> Mat:
         """Return H_t p_t."""
         image: Mat = np.einsum("tij,jt->it", self.hessians, p)
         return image
@@ -82,11 +82,13 @@ class BFGS(NamedTuple):
     @property
     def smoothness(self) -> float:
         """The largest eigenvalue of the matrices of all tasks."""
-        return max(float(theta) + _top(self.b[..., t], self.a[..., t]) for t, theta in enumerate(self.theta))
+        return max(
+            float(theta) + _compute_top_eigenvalue(self.b[..., t], self.a[..., t]) for t, theta in enumerate(self.theta)
+        )
 
-    def product(self, p: Mat) -> Mat:
+    def multiply_hessian(self, p: Mat) -> Mat:
         """Return B_t p_t."""
-        return self.theta * p + _outer(self.b, p) - _outer(self.a, p)
+        return self.theta * p + _apply_outer_products(self.b, p) - _apply_outer_products(self.a, p)
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,30 +129,34 @@ class CentralPNOPT(CentralSolver):
         """Take one Newton step."""
         grad = state.grad if state.grad.size else problem.grad(state.w)
         smoothness = problem.smoothness
-        residual = smoothness * _norm(state.w - problem.penalty.prox(state.w - grad / smoothness, 1 / smoothness))
-        forcing_term = abs(residual - state.predicted) / state.residual if state.residual else _FORCING
-        model = self._model(problem, state)
-        v, model_residual = _minimise_model(problem, state.w, grad, model, min(_FORCING, forcing_term) * residual)
-        w = _line_search(problem, state.w, grad, v - state.w)
+        residual = smoothness * _compute_norm(
+            state.w - problem.penalty.prox(state.w - grad / smoothness, 1 / smoothness)
+        )
+        forcing_term = abs(residual - state.predicted) / state.residual if state.residual else _MAX_FORCING_TERM
+        model = self._make_quadratic_model(problem, state)
+        v, model_residual = _minimise_model(
+            problem, state.w, grad, model, min(_MAX_FORCING_TERM, forcing_term) * residual
+        )
+        w = _search_line(problem, state.w, grad, v - state.w)
         new_grad = problem.grad(w)
         d = state.steps.shape[1]
-        s = columns(w - state.w, problem.penalty.copies)
+        s = sum_parts(w - state.w, problem.penalty.copies)
         steps = np.concatenate((state.steps, s[None]))[-self.memory :]
         changes = np.concatenate((state.changes, (new_grad - grad)[None, :d]))[-self.memory :]
         return Variables(w, new_grad, steps, changes, residual, model_residual)
 
-    def _model(self, problem: Problem, state: Variables) -> Quadratic:
+    def _make_quadratic_model(self, problem: Problem, state: Variables) -> Quadratic:
         """Return the exact Hessians if they are requested and all tasks have one, or else the BFGS matrices."""
         if self.exact and all(isinstance(task, Curved) for task in problem.tasks):
-            models = columns(state.w, problem.penalty.copies)
+            models = sum_parts(state.w, problem.penalty.copies)
             pairs = zip(problem.tasks, models.T, strict=True)
             hessians = [cast(Curved, task).curvature(w).astype(w.dtype, copy=False) for task, w in pairs]
             return Exact(np.stack(hessians), problem.smoothness / problem.penalty.copies)
         initial_scales = np.array([cast(Smooth, task).smoothness for task in problem.tasks], state.w.dtype)
-        return bfgs(state.steps, state.changes, initial_scales)
+        return build_bfgs(state.steps, state.changes, initial_scales)
 
 
-def bfgs(steps: Block, changes: Block, start: Vec) -> BFGS:
+def build_bfgs(steps: Block, changes: Block, start: Vec) -> BFGS:
     """Return the BFGS matrices after ``steps`` (m, d, T) with these ``changes`` of the gradients.
 
     The matrices begin as ``start`` (T,) times the identity. A pair of almost orthogonal vectors is ignored.
@@ -160,11 +166,11 @@ def bfgs(steps: Block, changes: Block, start: Vec) -> BFGS:
     a = np.zeros_like(steps)
     inner_products = np.sum(steps * changes, axis=1)
     squared_lengths = np.sum(steps**2, axis=1)
-    usable_masks = inner_products > _BENT * np.sqrt(squared_lengths * np.sum(changes**2, axis=1))
+    usable_masks = inner_products > _MIN_COSINE * np.sqrt(squared_lengths * np.sum(changes**2, axis=1))
     for is_usable, change, product in zip(usable_masks, changes, inner_products, strict=True):
         theta = np.where(is_usable, np.sum(change**2, axis=0) / np.where(is_usable, product, 1), theta)
     for i, is_usable in enumerate(usable_masks):
-        image = theta * steps[i] + _outer(b[:i], steps[i]) - _outer(a[:i], steps[i])
+        image = theta * steps[i] + _apply_outer_products(b[:i], steps[i]) - _apply_outer_products(a[:i], steps[i])
         curvature = np.sum(steps[i] * image, axis=0)
         is_valid = is_usable & (curvature > 0)
         b[i] = np.where(is_valid, changes[i] / np.sqrt(np.where(is_valid, inner_products[i], 1)), 0)
@@ -172,13 +178,13 @@ def bfgs(steps: Block, changes: Block, start: Vec) -> BFGS:
     return BFGS(theta, b, a)
 
 
-def _outer(a: Block, p: Mat) -> Mat:
+def _apply_outer_products(a: Block, p: Mat) -> Mat:
     """Return sum_i a_i a_i' p, task by task."""
     image: Mat = np.einsum("mdt,mt->dt", a, np.einsum("mdt,dt->mt", a, p))
     return image
 
 
-def _top(b: Mat, a: Mat) -> float:
+def _compute_top_eigenvalue(b: Mat, a: Mat) -> float:
     """Return the largest eigenvalue of b' b - a' a, but at least 0, for b and a of shape (m, d).
 
     It is computed from a matrix with 2 m rows instead of d.
@@ -195,30 +201,30 @@ def _minimise_model(problem: Problem, iterate: Mat, grad: Mat, model: Quadratic,
     FISTA stops once the residual is at most ``tolerance`` or as small as rounding allows, or at its step limit.
     """
     copies = problem.penalty.copies
-    rounding = _ROUNDING * float(np.finfo(iterate.dtype).eps)
-    tolerance = max(tolerance, rounding * (_norm(grad) + copies * model.smoothness * _norm(iterate)))
+    rounding = _ROUNDING_ERRORS * float(np.finfo(iterate.dtype).eps)
+    tolerance = max(tolerance, rounding * (_compute_norm(grad) + copies * model.smoothness * _compute_norm(iterate)))
     rate = 1 / (copies * model.smoothness)
     w = z = iterate
     t = 1.0
     residual = np.inf
-    for _ in range(_INNER):
-        slope = grad + np.concatenate([model.product(columns(z - iterate, copies))] * copies)
+    for _ in range(_MAX_INNER_STEPS):
+        slope = grad + np.concatenate([model.multiply_hessian(sum_parts(z - iterate, copies))] * copies)
         previous_w = w
         w = problem.penalty.prox(z - rate * slope, rate)
-        residual = _norm(z - w) / rate
+        residual = _compute_norm(z - w) / rate
         if residual <= tolerance:
             break
-        extrapolation, t = momentum(t, float(np.sum((z - w) * (w - previous_w))) > 0)
+        extrapolation, t = update_momentum(t, float(np.sum((z - w) * (w - previous_w))) > 0)
         z = w + extrapolation * (w - previous_w)
     return w, residual
 
 
-def _line_search(problem: Problem, iterate: Mat, grad: Mat, p: Mat) -> Mat:
+def _search_line(problem: Problem, iterate: Mat, grad: Mat, p: Mat) -> Mat:
     """Return W + s P for the first s of 1, 1/2, 1/4 .. with a sufficient decrease, or else the iterate W."""
     value = problem.objective(iterate)
     slope = float(np.sum(grad * p)) + problem.penalty.value(iterate + p) - problem.penalty.value(iterate)
     rounding = 4 * float(np.finfo(iterate.dtype).eps) * abs(value)
-    for halving in range(_HALVINGS):
+    for halving in range(_MAX_HALVINGS):
         s = 0.5**halving
         w = iterate + s * p
         if problem.objective(w) <= value + _ARMIJO * s * slope + rounding:
@@ -226,5 +232,5 @@ def _line_search(problem: Problem, iterate: Mat, grad: Mat, p: Mat) -> Mat:
     return iterate
 
 
-def _norm(w: Mat) -> float:
+def _compute_norm(w: Mat) -> float:
     return float(np.linalg.norm(w))

@@ -14,7 +14,7 @@ from dmtl.core.types import Mat, Vec
 
 __all__ = ["CentralSpaRSA", "Variables"]
 
-_FLATTEST = 1e-10
+_MIN_ALPHA = 1e-10
 """The smallest inverse step size alpha, as a fraction of the Lipschitz constant."""
 
 
@@ -87,7 +87,7 @@ class CentralSpaRSA(CentralSolver):
         return Variables(
             w,
             new_grad,
-            min(max(curvature, _FLATTEST * smoothness), smoothness),
+            min(max(curvature, _MIN_ALPHA * smoothness), smoothness),
             alpha,
             np.append(recent_values, w.dtype.type(value))[-self.memory - 1 :],
         )

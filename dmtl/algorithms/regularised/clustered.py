@@ -61,12 +61,12 @@ class ClusteredMTL(Screenable, Formed):
 
     def __post_init__(self) -> None:
         check_solver("clustered", self.solver)
-        check_form("clustered", self._penalty(), self.form, self.engine)
+        check_form("clustered", self._make_penalty(), self.form, self.engine)
 
     def _bind_unscreened(self, info: GraphInfo) -> Replicated | Lifted:
-        return make_form(self._penalty(), self.form, self.engine, info, self.solver)
+        return make_form(self._make_penalty(), self.form, self.engine, info, self.solver)
 
-    def _penalty(self) -> Clustered:
+    def _make_penalty(self) -> Clustered:
         return Clustered(self.k, self.strength, self.eta)
 
 
@@ -105,10 +105,10 @@ class Hierarchical(Screenable):
     strengths: ClassVar[tuple[str, ...]] = ("own", "group", "common")
 
     def __post_init__(self) -> None:
-        self._penalty()
+        self._make_penalty()
 
     def _bind_unscreened(self, info: GraphInfo) -> Replicated:
-        return make_replicated("hierarchical", self._penalty(), info)
+        return make_replicated("hierarchical", self._make_penalty(), info)
 
-    def _penalty(self) -> Tree:
+    def _make_penalty(self) -> Tree:
         return Tree(self.groups, self.own, self.group, self.common)

@@ -10,7 +10,7 @@ import numpy as np
 
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.penalties.symmetric import square, triangle
+from dmtl.algorithms.penalties.symmetric import from_triangle, to_triangle
 from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Curved
@@ -112,41 +112,41 @@ class MixedEffect(Algorithm[State]):
         """Continue the average, and if it is complete take one step."""
         if not state.left:
             return state
-        if not state.mean.complete(self.info.roots):
-            mean = state.mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
+        if not state.mean.is_complete(self.info.roots):
+            mean = state.mean.advance(inbox.messages[:, 0], inbox.valid, self.info.roots)
             state = state._replace(mean=mean)
         return self._solve_parts(state, task)
 
     def _begin_average(self, x: Vec, common_part: Vec, remaining_averages: int, task: Task) -> State:
         """Return the state with a new average, of S_t and h_t at the model ``x``."""
         s, h = self._compute_terms(x, task)
-        terms = np.concatenate([triangle(s), h])
+        terms = np.concatenate([to_triangle(s), h])
         return State(x, common_part, s, h, remaining_averages, Averaging(terms.astype(x.dtype)))
 
     def _compute_terms(self, x: Vec, task: Task) -> tuple[Mat, Vec]:
         """Return S_t and h_t at the model ``x``."""
         hessian = cast(Curved, task).curvature(x)
         pull = hessian @ x - task.grad(x)
-        system_matrix = np.eye(task.dim) + self._scale * hessian
+        system_matrix = np.eye(task.dim) + self._task_variance * hessian
         solution: Mat = np.linalg.solve(system_matrix, np.column_stack([hessian, pull]))
         return (solution[:, :-1] + solution[:, :-1].T) / 2, solution[:, -1]
 
     def _solve_parts(self, state: State, task: Task) -> State:
         """Solve for the common part and for the task's own part, if the average is complete."""
-        if not state.mean.complete(self.info.roots):
+        if not state.mean.is_complete(self.info.roots):
             return state
         d = task.dim
         a = self.settings.share
         total = state.mean.x.astype(np.float64) * self.info.ranks
-        summed_matrix = square(total[:-d])
+        summed_matrix = from_triangle(total[:-d])
         common_part = a * np.linalg.solve(self.settings.strength * np.eye(d) + a * summed_matrix, total[-d:])
-        solutions = (common_part + self._scale * (state.h - state.s @ common_part), common_part)
+        solutions = (common_part + self._task_variance * (state.h - state.s @ common_part), common_part)
         x, common_part = (part.astype(state.x.dtype) for part in solutions)
         if state.left == 1:
             return state._replace(x=x, common=common_part, left=0)
         return self._begin_average(x, common_part, state.left - 1, task)
 
     @property
-    def _scale(self) -> float:
+    def _task_variance(self) -> float:
         """The prior variance (1 - share) / strength of the task's own part."""
         return (1 - self.settings.share) / self.settings.strength

@@ -17,7 +17,7 @@ from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.algorithms.penalties.spectral import Relationship
 from dmtl.algorithms.penalties.tree import Rooted
 from dmtl.algorithms.regularised._alternating import Alternating
-from dmtl.algorithms.regularised._precision import Coupled, check_precision, last_received
+from dmtl.algorithms.regularised._precision import Coupled, check_precision, update_received_models
 from dmtl.algorithms.regularised._pulled import has_hessian, minimise_pulled_loss
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised._screened.method import Screenable
@@ -28,11 +28,11 @@ from dmtl.network.spectrum import Laplacian
 
 __all__ = ["DMTRL", "State"]
 
-_SHARE = 0.6
+_COUPLING_FACTOR = 0.6
 """The factor of the coupling's Lipschitz constant in 1 / tau. Convergence needs more than 1/2."""
-_MORE = 1.01
+_CURVATURE_FACTOR = 1.01
 """The factor of the rows' curvature in 1 / tau. Intercepts have no coupling term, so convergence needs more than 1."""
-_INVERTIBLE = 1e-8
+_JITTER = 1e-8
 """A negligible ridge that makes the precision matrix invertible."""
 _TINY = 1e-300
 """The curvature that replaces 0 if all features are 0."""
@@ -113,26 +113,26 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         if self.relations not in ("graph", "learned"):
             raise ConfigError(f"'dmtrl' has relations={self.relations!r}. It is 'graph' or 'learned'.")
 
-    def _penalty(self) -> Relationship:
+    def _make_penalty(self) -> Relationship:
         return Relationship(self.strength, self.strength * self.delta)
 
     def _restrict_penalty(self, info: GraphInfo, ranks: NDArray[np.int64]) -> Penalty:
         if self.relations == "learned":
-            return self._penalty()
+            return self._make_penalty()
         is_inside = np.isin(info.edges, ranks).all(axis=1)
         laplacian = Laplacian(len(ranks), ranks.searchsorted(info.edges[is_inside]), info.couplings[is_inside]).dense()
-        precision = self.strength * laplacian + (self.strength * self.delta + _INVERTIBLE) * np.eye(len(ranks))
+        precision = self.strength * laplacian + (self.strength * self.delta + _JITTER) * np.eye(len(ranks))
         return Rooted(np.linalg.inv(precision), np.arange(len(ranks)))
 
     def _bind_unscreened(self, info: GraphInfo) -> DMTRL | Replicated:
         if self.relations == "graph":
             return self
-        return (Alternating if self.accelerated else Replicated)(self._penalty(), info)
+        return (Alternating if self.accelerated else Replicated)(self._make_penalty(), info)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with duals of zero."""
         alpha = np.zeros(len(cast(Dual, task).rows), x0.dtype)
-        curvature = _curvature(cast(Dual, task)).astype(x0.dtype)
+        curvature = _bound_curvature(cast(Dual, task)).astype(x0.dtype)
         state = State(x0, alpha, x0, np.tile(x0, (len(view.sources), 1)), curvature, start_silence(view))
         is_fast = self.accelerated and isinstance(task, Smooth) and has_hessian(task)
         return state._replace(extrapolated=x0) if is_fast else state
@@ -146,11 +146,15 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         (x,) = self.send(state, view)
         dual = cast(Dual, task)
         silence = count_silence(state.silence, inbox.valid)
-        neighbour_models = np.where(find_absent(silence, view)[:, None], x, last_received(state.received, inbox))
+        neighbour_models = np.where(
+            find_absent(silence, view)[:, None], x, update_received_models(state.received, inbox)
+        )
         if state.extrapolated is not None:
             return self._solve_locally(state._replace(sent=x, received=neighbour_models, silence=silence), task, view)
-        pull = state.alpha @ dual.rows / len(dual.rows) - self.precision.force(task, x, neighbour_models, view)
-        coupling_curvature = np.full_like(x, _SHARE * self.precision.width(view))
+        pull = state.alpha @ dual.rows / len(dual.rows) - self.precision.compute_gradient(
+            task, x, neighbour_models, view
+        )
+        coupling_curvature = np.full_like(x, _COUPLING_FACTOR * self.precision.sum_absolute_row(view))
         coupling_curvature[task.dim - task.intercepts :] = 0
         inverse_step = coupling_curvature + self.sigma * state.curvature
         new_x = x + (pull - dual.ridge * x) / (inverse_step + dual.ridge)
@@ -159,16 +163,16 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
 
     def _solve_locally(self, state: State, task: Task, view: View) -> State:
         """Take a step of the fast solver from the points that were exchanged."""
-        pull = np.full_like(state.x, self.precision.width(view))
+        pull = np.full_like(state.x, self.precision.sum_absolute_row(view))
         pull[task.dim - task.intercepts :] = 0
-        coupling_gradient = self.precision.force(task, state.sent, state.received, view)
+        coupling_gradient = self.precision.compute_gradient(task, state.sent, state.received, view)
         model = minimise_pulled_loss(task, state.x, state.sent - coupling_gradient / np.where(pull > 0, pull, 1), pull)
         next_point = extrapolate(state.x, model, self._estimate_rate(task, view), view.round)
         return state._replace(x=model, extrapolated=next_point)
 
     def _estimate_rate(self, task: Task, view: View) -> float:
         """Return the estimated convergence rate of the fast solver, which sets its momentum."""
-        return estimate_rate(task, self.precision.width(view), self.strength * self.delta)
+        return estimate_rate(task, self.precision.sum_absolute_row(view), self.strength * self.delta)
 
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
         """Return 1 until the slowest direction has had time to move, then 0. A strong coupling makes the start slow."""
@@ -182,16 +186,16 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         return Coupled.certificate(self, state, task, view)
 
 
-def _curvature(task: Dual) -> Vec:
+def _bound_curvature(task: Dual) -> Vec:
     """Return a vector a (d,) such that X'X/m is at most diag(a), with one value for features and one for intercepts."""
     x = np.asarray(task.rows, np.float64)
     features, constants = np.split(x, [task.dim - task.intercepts], axis=1)
-    block_scales = [np.full(part.shape[1], max(_top(part), _TINY)) for part in (features, constants)]
+    block_scales = [np.full(part.shape[1], max(_compute_top_eigenvalue(part), _TINY)) for part in (features, constants)]
     a = np.concatenate(block_scales)
-    curvature: Vec = _MORE * _top(x / np.sqrt(a)) * a
+    curvature: Vec = _CURVATURE_FACTOR * _compute_top_eigenvalue(x / np.sqrt(a)) * a
     return curvature
 
 
-def _top(x: Mat) -> float:
+def _compute_top_eigenvalue(x: Mat) -> float:
     """Return the largest eigenvalue of X'X/m, or 0 if X has no columns."""
     return float(np.linalg.norm(x, 2)) ** 2 / len(x) if x.size else 0.0

@@ -9,26 +9,26 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.recentred import recentred
-from dmtl.algorithms.common.slopes import slopes
+from dmtl.algorithms.common.recentred import refit_intercepts
+from dmtl.algorithms.common.slopes import compute_null_gradients
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.penalties.duals import largest_entry
+from dmtl.algorithms.penalties.duals import compute_max_entry
 from dmtl.algorithms.penalties.norms import Rows
-from dmtl.algorithms.regularised._lasso import inverse, lasso
+from dmtl.algorithms.regularised._lasso import estimate_inverse_hessian, solve_lasso
 from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.core.errors import ConfigError
-from dmtl.core.strengths import Scaled, Strength, absolute, amount, check_strength
+from dmtl.core.strengths import Scaled, Strength, check_strength, get_numeric_strength, resolve_relative_strengths
 from dmtl.core.task import Curved
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["DSML", "OneShot", "State"]
 
-LEVEL = 0.05
+SIGNIFICANCE_LEVEL = 0.05
 """The probability that the default test keeps at least one feature that has no effect."""
 _REFITS = 4
 """The number of lasso fits. Each uses the noise level estimated from the residuals of the previous fit."""
-_LEAST = 1e-300
+_MIN_PROBABILITY = 1e-300
 """The smallest probability, which replaces 0."""
 _NEEDS = Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC | Needs.CURVED
 
@@ -85,7 +85,7 @@ class DSML(Screenable, Scaled):
 
     needs: ClassVar[Needs] = _NEEDS
     _passes: ClassVar[int] = 2
-    dual_norms = MappingProxyType({"lam": largest_entry})
+    dual_norms = MappingProxyType({"lam": compute_max_entry})
 
     def __post_init__(self) -> None:
         if self.lam is not None:
@@ -97,11 +97,13 @@ class DSML(Screenable, Scaled):
         if self.noise is not None and not (isfinite(self.noise) and self.noise > 0):
             raise ConfigError(f"'dsml' has noise={self.noise}. noise is a finite number above 0.")
 
-    def _penalty(self) -> Rows:
+    def _make_penalty(self) -> Rows:
         return Rows(0.0)
 
-    def _estimate_first(self, task: Task, local_model: Vec) -> Vec:
-        state = _estimate(absolute(self, slopes([task])), np.zeros(task.dim), task)
+    def _estimate_first_vector(self, task: Task, local_model: Vec) -> Vec:
+        state = _fit_debiased_lasso(
+            resolve_relative_strengths(self, compute_null_gradients([task])), np.zeros(task.dim), task
+        )
         statistics: Vec = np.sign(state.u) * np.sqrt(state.mean.x)
         return statistics
 
@@ -123,7 +125,7 @@ class OneShot(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Solve the local lasso from ``x0``, and remove its bias."""
-        return self._select_features(_estimate(self.settings, x0, task), task)
+        return self._select_features(_fit_debiased_lasso(self.settings, x0, task), task)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the state of the average."""
@@ -131,9 +133,9 @@ class OneShot(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Continue the average until it is complete."""
-        if state.mean.complete(self.info.roots):
+        if state.mean.is_complete(self.info.roots):
             return state
-        mean = state.mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
+        mean = state.mean.advance(inbox.messages[:, 0], inbox.valid, self.info.roots)
         return self._select_features(state._replace(mean=mean), task)
 
     def ending(self, state: State) -> str:
@@ -142,19 +144,19 @@ class OneShot(Algorithm[State]):
 
     def _select_features(self, state: State, task: Task) -> State:
         """Set the features whose statistic is below the threshold to 0, if the average is complete."""
-        if not state.mean.complete(self.info.roots):
+        if not state.mean.is_complete(self.info.roots):
             return state
         is_selected = self.info.ranks * state.mean.x > _compute_threshold(self.settings, self.info.ranks, len(state.u))
         feature_count = int(np.count_nonzero(is_selected[: task.dim - task.intercepts]))
         is_selected[task.dim - task.intercepts :] = True
-        x = recentred(task, np.where(is_selected, state.u, state.u.dtype.type(0)))
+        x = refit_intercepts(task, np.where(is_selected, state.u, state.u.dtype.type(0)))
         if cast(Curved, task).training_rows <= task.dim:
-            lasso_model = recentred(task, np.where(is_selected, state.b, state.b.dtype.type(0)))
+            lasso_model = refit_intercepts(task, np.where(is_selected, state.b, state.b.dtype.type(0)))
             x = min(x, lasso_model, key=task.loss)
         return state._replace(x=x, features=feature_count)
 
 
-def _estimate(settings: DSML, x0: Vec, task: Task) -> State:
+def _fit_debiased_lasso(settings: DSML, x0: Vec, task: Task) -> State:
     """Return the state before the average, with the task's lasso, its debiased form and the test statistics."""
     curved_task = cast(Curved, task)
     n = curved_task.training_rows
@@ -169,20 +171,20 @@ def _estimate(settings: DSML, x0: Vec, task: Task) -> State:
     noise = settings.noise or 1.0
     b = x0
     for _ in range(_REFITS if is_noise_estimated and settings.lam is None else 1):
-        noise = _residual(task, b, int(np.count_nonzero(b)))[0] if is_noise_estimated else noise
-        b = lasso(task, noise * unit_strength if settings.lam is None else amount(settings.lam), b)
+        noise = _estimate_noise(task, b, int(np.count_nonzero(b)))[0] if is_noise_estimated else noise
+        b = solve_lasso(task, noise * unit_strength if settings.lam is None else get_numeric_strength(settings.lam), b)
     h = curved_task.curvature(b)
-    m = inverse(h, feature_scale * unit_strength, n)
+    m = estimate_inverse_hessian(h, feature_scale * unit_strength, n)
     u = b - m @ task.grad(b)
     if settings.threshold is not None:
-        return _state(u, b, u**2, x0)
+        return _make_state(u, b, u**2, x0)
     dof = np.inf
     if is_noise_estimated:
-        noise, dof = _residual(task, *((u, d) if n > d else (b, int(np.count_nonzero(b)))))
+        noise, dof = _estimate_noise(task, *((u, d) if n > d else (b, int(np.count_nonzero(b)))))
     variance = noise**2 * np.einsum("ij,jk,ik->i", m, h, m, optimize=True) / n
     # The variance is 0 for a feature that is always 0, and then u is 0 too.
-    squares = _normal(u**2 / np.where(variance > 0, variance, 1), dof)
-    return _state(u, b, squares, x0)
+    squares = _to_normal_squares(u**2 / np.where(variance > 0, variance, 1), dof)
+    return _make_state(u, b, squares, x0)
 
 
 def _compute_threshold(settings: DSML, ranks: int, d: int) -> float:
@@ -191,26 +193,26 @@ def _compute_threshold(settings: DSML, ranks: int, d: int) -> float:
         return settings.threshold**2
     from scipy.special import chdtri  # Only this method needs it.
 
-    return float(chdtri(ranks, LEVEL / d))
+    return float(chdtri(ranks, SIGNIFICANCE_LEVEL / d))
 
 
-def _state(u: Vec, b: Vec, squares: Vec, x0: Vec) -> State:
+def _make_state(u: Vec, b: Vec, squares: Vec, x0: Vec) -> State:
     """Return the state before the average of ``squares`` (d,), in the dtype of ``x0``."""
     u, b, squares = (vector.astype(x0.dtype) for vector in (u, b, squares))
     return State(u, u, Averaging(squares), b)
 
 
-def _residual(task: Task, w: Vec, parameter_count: int) -> tuple[float, float]:
+def _estimate_noise(task: Task, w: Vec, parameter_count: int) -> tuple[float, float]:
     """Return the standard deviation of a linear task's residuals, and their degrees of freedom."""
     dof = max(cast(Curved, task).training_rows - parameter_count, 1)
     return sqrt(2 * task.loss(w) * cast(Curved, task).training_rows / dof), float(dof)
 
 
-def _normal(squares: Vec, dof: float) -> Vec:
+def _to_normal_squares(squares: Vec, dof: float) -> Vec:
     """Convert squared Student statistics with ``dof`` degrees of freedom to squared normal ones with equal p-values."""
     if dof == np.inf:
         return squares
     from scipy.special import chdtri, fdtrc
 
-    normal_squares: Vec = chdtri(1, np.maximum(fdtrc(1, dof, squares), _LEAST))
+    normal_squares: Vec = chdtri(1, np.maximum(fdtrc(1, dof, squares), _MIN_PROBABILITY))
     return normal_squares

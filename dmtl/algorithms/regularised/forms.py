@@ -14,9 +14,9 @@ from dmtl.algorithms.regularised._alternating import Alternating
 from dmtl.algorithms.regularised._engines import check_engine, make_lifted
 from dmtl.algorithms.regularised._replicated import NEEDS as REPLICATED
 from dmtl.algorithms.regularised._replicated import Replicated
-from dmtl.core.errors import ConfigError, unknown
+from dmtl.core.errors import ConfigError, make_unknown_name_error
 
-__all__ = ["NEEDS", "Form", "Formed", "check_form", "make_form", "refuse_unused"]
+__all__ = ["NEEDS", "Form", "Formed", "check_form", "make_form", "refuse_unused_setting"]
 
 NEEDS = REPLICATED & LIFTED
 """The requirements that both forms share. The chosen form adds its own."""
@@ -24,7 +24,7 @@ NEEDS = REPLICATED & LIFTED
 Form = Literal["replicated", "lifted"]
 """Ranks either all run the central method (replicated), or agree on one small variable (lifted, see ``lifts/``)."""
 
-_ENGINE = "nids"
+_DEFAULT_ENGINE = "nids"
 """The default solver of the lifted form."""
 
 
@@ -33,14 +33,14 @@ def check_form(
 ) -> None:
     """Raise ConfigError for a form that is not among ``forms``, and for an engine that is unknown or not used."""
     if form not in forms:
-        raise unknown(f"form of '{method}'", form, forms)
+        raise make_unknown_name_error(f"form of '{method}'", form, forms)
     if form == "lifted":
-        check_engine(method, engine or _ENGINE, penalty)
+        check_engine(method, engine or _DEFAULT_ENGINE, penalty)
     else:
-        refuse_unused(method, "engine", engine, "lifted")
+        refuse_unused_setting(method, "engine", engine, "lifted")
 
 
-def refuse_unused(method: str, setting: str, value: Any, form: str) -> None:
+def refuse_unused_setting(method: str, setting: str, value: Any, form: str) -> None:
     """Raise ConfigError if a setting is given that only another ``form`` uses."""
     if value is not None:
         raise ConfigError(f"'{method}' has {setting}={value}, which is for form={form}. Leave {setting} out.")
@@ -51,5 +51,5 @@ def make_form(
 ) -> Replicated | Lifted:
     """Return the algorithm that solves the problem of a penalty on the graph in the given ``form``."""
     if form == "lifted":
-        return make_lifted(penalty, engine or _ENGINE, info)
+        return make_lifted(penalty, engine or _DEFAULT_ENGINE, info)
     return (Alternating if solver == "fast" else Replicated)(penalty, info)

@@ -7,17 +7,17 @@ from math import inf
 from types import MappingProxyType
 from typing import ClassVar, NamedTuple
 
-from dmtl.algorithms.common.power import NEEDS, Power, check_count, common_direction
-from dmtl.algorithms.common.recentred import recentred
+from dmtl.algorithms.common.power import NEEDS, Power, check_count, draw_common_direction
+from dmtl.algorithms.common.recentred import refit_intercepts
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.penalties.duals import trace_norm
+from dmtl.algorithms.penalties.duals import compute_trace_norm
 from dmtl.core._convergence import Convergence
-from dmtl.core.strengths import Scaled, Strength, amount, check_strength
+from dmtl.core.strengths import Scaled, Strength, check_strength, get_numeric_strength
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["FrankWolfe", "OnGraph", "State"]
 
-_LEAST_STEPS = 32
+_MIN_STEPS = 32
 """The steps before the first convergence test. Early losses oscillate, so two are often equal far from the minimum."""
 _USUAL_STEPS = 4000
 """Cross-validation usually takes fewer steps than this. The number is large because its trials have no warm start."""
@@ -69,7 +69,7 @@ class FrankWolfe(GraphMethod, Scaled):
 
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("radius",)
-    norms = MappingProxyType({"radius": trace_norm})
+    norms = MappingProxyType({"radius": compute_trace_norm})
 
     @property
     def _convergence(self) -> Convergence:
@@ -97,7 +97,7 @@ class OnGraph(Algorithm[State]):
     @property
     def least_rounds(self) -> int:
         """The number of rounds before the first test for convergence."""
-        return _LEAST_STEPS * self.settings.power_steps * len(self.info.roots)
+        return _MIN_STEPS * self.settings.power_steps * len(self.info.roots)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, d + 2), for a vector and two numbers."""
@@ -105,7 +105,7 @@ class OnGraph(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, which the first step, of length 1, replaces."""
-        return self._begin_power_iteration(x0, 0, common_direction(x0, view, 0), inf, task)
+        return self._begin_power_iteration(x0, 0, draw_common_direction(x0, view, 0), inf, task)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the state of the average."""
@@ -113,24 +113,24 @@ class OnGraph(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Continue the average. When it ends take a power step, and after the last of these a Frank-Wolfe step."""
-        power = state.power.updated(inbox, self.info)
+        power = state.power.advance(inbox, self.info)
         ranks = self.info.ranks
-        if not power.mean.complete(self.info.roots):
+        if not power.mean.is_complete(self.info.roots):
             return state._replace(power=power)
         if power.left > 1:
-            return state._replace(power=power.next(state.g, float(state.g @ state.x)))
-        singular_value = power.height(ranks)
+            return state._replace(power=power.begin_next_step(state.g, float(state.g @ state.x)))
+        singular_value = power.compute_projection_norm(ranks)
         right_vector_entry = float(state.g @ power.u) / singular_value if singular_value > 0 else 0.0
         step_length = 2 / (state.steps + 2)
-        radius = amount(self.settings.radius)
+        radius = get_numeric_strength(self.settings.radius)
         x = (1 - step_length) * state.x - step_length * radius * right_vector_entry * power.u
         gap = ranks * float(power.mean.x[-1]) + radius * power.norm(ranks)
         return self._begin_power_iteration(x, state.steps + 1, power.direction, gap, task)
 
     def _begin_power_iteration(self, x: Vec, steps: int, u: Vec, gap: float, task: Task) -> State:
         """Start the power iteration for the next step."""
-        x = recentred(task, x)
+        x = refit_intercepts(task, x)
         g = task.grad(x).astype(x.dtype)
         g[task.dim - task.intercepts :] = 0
-        power = Power.begun(u, g, self.settings.power_steps, float(g @ x))
+        power = Power.begin(u, g, self.settings.power_steps, float(g @ x))
         return State(x, steps, g, power, gap)

@@ -67,12 +67,12 @@ class JointSparse(Screenable, Formed, Scaled):
     def __post_init__(self) -> None:
         check_strength("joint-sparse", self.strength)
         check_solver("joint-sparse", self.solver)
-        check_form("joint-sparse", self._penalty(), self.form, self.engine, self.forms)
+        check_form("joint-sparse", self._make_penalty(), self.form, self.engine, self.forms)
 
-    def _penalty(self) -> Rows:
+    def _make_penalty(self) -> Rows:
         return Rows(self.strength)
 
     def _bind_unscreened(self, info: GraphInfo) -> Replicated | Lifted | Asynchronous:
         if self.form == "asynchronous":
-            return Asynchronous(self._penalty(), info.ranks)
-        return make_form(self._penalty(), self.form, self.engine, info, self.solver)
+            return Asynchronous(self._make_penalty(), info.ranks)
+        return make_form(self._make_penalty(), self.form, self.engine, info, self.solver)

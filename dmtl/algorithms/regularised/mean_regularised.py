@@ -52,16 +52,16 @@ class MeanRegularised(Screenable, Accelerable):
     def __post_init__(self) -> None:
         check_weight("mean-regularised", self.strength)
         check_solver("mean-regularised", self.solver)
-        check_engine("mean-regularised", self.engine, self._penalty())
+        check_engine("mean-regularised", self.engine, self._make_penalty())
 
     @property
     def accelerated(self) -> bool:
         """Whether the method takes Newton steps for tasks that allow them."""
         return self.solver == "fast" and self.engine == "nids"
 
-    def _penalty(self) -> Mean:
+    def _make_penalty(self) -> Mean:
         return Mean(self.strength)
 
     def _bind_unscreened(self, info: GraphInfo) -> Eliminated | Lifted:
-        method = make_lifted(self._penalty(), self.engine, info)
+        method = make_lifted(self._make_penalty(), self.engine, info)
         return Eliminated(self.strength, method) if self.accelerated else method

@@ -9,14 +9,14 @@ from typing import ClassVar, Literal, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
-from dmtl.algorithms.common.ball import into_balls
-from dmtl.algorithms.common.forces import Capped, radii
+from dmtl.algorithms.common.ball import project_onto_balls
+from dmtl.algorithms.common.forces import Capped, compute_radii
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.local_steps.steps import MOST_STEPS
 from dmtl.algorithms.penalties.spectral import Relationship
-from dmtl.algorithms.regularised._coordinate_ascent import ascend, order
+from dmtl.algorithms.regularised._coordinate_ascent import ascend_dual, draw_row_order
 from dmtl.algorithms.regularised._dual_alternating import DualAlternating
-from dmtl.algorithms.regularised._precision import Coupled, check_precision, last_received
+from dmtl.algorithms.regularised._precision import Coupled, check_precision, update_received_models
 from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
@@ -25,7 +25,7 @@ from dmtl.core.types import Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["MOCHA", "State"]
 
-_INTERCEPT = 1.0
+_INTERCEPT_CURVATURE = 1.0
 """The proximal weight mu_t of an intercept, which is the curvature of a squared loss along the intercept."""
 
 
@@ -138,7 +138,7 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
         if self.relations == "graph":
             return self
         penalty = Relationship(self.strength / info.ranks, self.strength * self.delta)
-        return DualAlternating(penalty, info, budget=self._budget)
+        return DualAlternating(penalty, info, budget=self._draw_step_count)
 
     @property
     def needs(self) -> Needs:  # type: ignore[override]
@@ -161,11 +161,11 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
 
     def lacks(self, task: Task) -> str:
         """Return the requirement of a certificate that is not met, or an empty string."""
-        return self.precision.lacks(task) if self.cap is None else "duals without a cap"
+        return self.precision.describe_missing_requirement(task) if self.cap is None else "duals without a cap"
 
     def curvature(self, task: Task) -> float:
         """Return the task's strong convexity, or the smallest curvature of the ridges if that is larger."""
-        return max(task.strong_convexity, float(self.precision.floor(task).min()))
+        return max(task.strong_convexity, float(self.precision.bound_curvature(task).min()))
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with duals of 0."""
@@ -177,34 +177,40 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
         x = state.x
         dual = cast(Dual, task)
         silence = count_silence(state.silence, inbox.valid)
-        neighbour_models = np.where(find_absent(silence, view)[:, None], x, last_received(state.received, inbox))
+        neighbour_models = np.where(
+            find_absent(silence, view)[:, None], x, update_received_models(state.received, inbox)
+        )
         if self.cap is not None and self.strength:
             trust = np.where(inbox.valid, mix.trust(), 1) if self.asks else np.ones_like(view.couplings)
-            neighbour_models = self._within(x, neighbour_models, radii(self.cap, trust, view), task, view)
+            neighbour_models = self._clip_neighbour_models(
+                x, neighbour_models, compute_radii(self.cap, trust, view), task, view
+            )
         rng = view.rng(Purpose.BATCH)
-        steps = self._budget(rng, len(dual.rows))
+        steps = self._draw_step_count(rng, len(dual.rows))
         if not steps:
             return State(x, state.alpha, x, neighbour_models, silence)
-        mu = self._widths(dual, x, view)
-        c = x - self.precision.force(task, x, neighbour_models, view) / np.where(mu > 0, mu, 1)
-        alpha, w = ascend(dual, state.alpha, c, mu, order(rng, len(dual.rows), steps))
-        return State(w if _better(task, w, x, c, mu) else x, alpha, x, neighbour_models, silence)
+        mu = self._compute_proximal_weights(dual, x, view)
+        c = x - self.precision.compute_gradient(task, x, neighbour_models, view) / np.where(mu > 0, mu, 1)
+        alpha, w = ascend_dual(dual, state.alpha, c, mu, draw_row_order(rng, len(dual.rows), steps))
+        return State(w if _is_no_worse(task, w, x, c, mu) else x, alpha, x, neighbour_models, silence)
 
-    def _within(self, x: Vec, neighbour_models: Mat, radius: Vec, task: Task, view: View) -> Mat:
+    def _clip_neighbour_models(self, x: Vec, neighbour_models: Mat, radius: Vec, task: Task, view: View) -> Mat:
         """Return the neighbours' models (k, d), moved towards ``x`` until each force is at most its ``radius`` (k,)."""
         differences = neighbour_models - x
         differences[:, task.dim - task.intercepts :] = 0  # Intercepts are not coupled.
         stiffness = self.strength * view.couplings
-        return x + into_balls(differences, np.divide(radius, stiffness, out=np.zeros_like(radius), where=stiffness > 0))
+        return x + project_onto_balls(
+            differences, np.divide(radius, stiffness, out=np.zeros_like(radius), where=stiffness > 0)
+        )
 
-    def _widths(self, dual: Dual, x: Vec, view: View) -> Vec:
+    def _compute_proximal_weights(self, dual: Dual, x: Vec, view: View) -> Vec:
         """Return the weight mu_t of the proximal term for each parameter (d,)."""
-        row_sum = self.precision.width(view)
+        row_sum = self.precision.sum_absolute_row(view)
         mu = np.full_like(x, row_sum if row_sum + dual.ridge > 0 else 1.0)
-        mu[dual.dim - dual.intercepts :] = _INTERCEPT
+        mu[dual.dim - dual.intercepts :] = _INTERCEPT_CURVATURE
         return mu
 
-    def _budget(self, rng: np.random.Generator, row_count: int) -> int:
+    def _draw_step_count(self, rng: np.random.Generator, row_count: int) -> int:
         """Return the number of coordinate steps in this round, which is 0 for a rank that drops out."""
         drop_draw, passes_draw = rng.random(2)
         min_passes = self.passes if self.least is None else self.least
@@ -215,7 +221,7 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
         )
 
 
-def _better(task: Task, new_model: Vec, old_model: Vec, c: Vec, mu: Vec) -> bool:
+def _is_no_worse(task: Task, new_model: Vec, old_model: Vec, c: Vec, mu: Vec) -> bool:
     """Return whether the local objective is no larger at ``new_model`` than at ``old_model``, up to rounding.
 
     The objective is the task's loss plus a quadratic pull towards ``c`` with the weights ``mu``.

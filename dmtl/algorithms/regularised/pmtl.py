@@ -8,8 +8,8 @@ from typing import ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.consensus.roots import averaging_roots
-from dmtl.algorithms.penalties.momentum import momentum
+from dmtl.algorithms.consensus.roots import compute_averaging_roots
+from dmtl.algorithms.penalties.momentum import update_momentum
 from dmtl.algorithms.regularised._precision import Precision, check_precision
 from dmtl.algorithms.regularised.dmtrl import DMTRL
 from dmtl.core._convergence import Convergence
@@ -96,7 +96,7 @@ class PMTL(GraphMethod):
         if not (info.couplings > 0).all():
             raise ConfigError("'pmtl' needs edge weights above 0. Leave such edges out of the graph.")
         is_unweighted = (info.couplings == 1).all()
-        roots = info.roots if is_unweighted else averaging_roots(info.laplacian(info.couplings), info.dtype)
+        roots = info.roots if is_unweighted else compute_averaging_roots(info.laplacian(info.couplings), info.dtype)
         return Solving(Precision(self.strength, self.delta), info.ranks, roots)
 
 
@@ -123,14 +123,14 @@ class Solving(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with duals of 0; ``x0`` is the reported model until the first solution."""
         dual = cast(Dual, task)
-        min_curvature = self.precision.floor(task)
+        min_curvature = self.precision.bound_curvature(task)
         if not (min_curvature > 0).all():
             raise ConfigError("'pmtl' needs a task with a ridge. Give it an l2 above 0, as in --loss hinge:l2=0.01.")
         x = np.asarray(dual.rows, np.float64)
         alpha = np.zeros(len(x), x0.dtype)
         dual_curvature = float(np.linalg.norm(x / np.sqrt(min_curvature), 2)) ** 2 / len(x)
         state = State(x0, alpha, alpha, 0.0, 1.0, x0, x0, 0, dual_curvature)
-        return self._next_system(state._replace(x=np.zeros_like(x0)), 0.0, dual)._replace(x=x0)
+        return self._begin_linear_system(state._replace(x=np.zeros_like(x0)), 0.0, dual)._replace(x=x0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the solution so far."""
@@ -148,7 +148,7 @@ class Solving(Algorithm[State]):
         eigenvalue = self.values[state.done]
         a = view.couplings[inbox.valid]
         difference = a.sum() * state.solution - a @ inbox.messages[inbox.valid, 0]
-        min_curvature = self.precision.floor(dual).astype(state.x.dtype)
+        min_curvature = self.precision.bound_curvature(dual).astype(state.x.dtype)
         solution = state.solution.copy()
         feature_slice = slice(dual.dim - dual.intercepts)
         residual = state.pull - self.precision.strength * difference[:-1] - min_curvature * solution[:-1]
@@ -163,15 +163,15 @@ class Solving(Algorithm[State]):
         w = state.solution[:-1]
         x = (w + state.lead * state.x) / (1 + state.lead)
         alpha = dual.dual_steps(state.ahead, dual.rows @ w, state.curve)
-        extrapolation, t = momentum(state.t, bool(state.solution[-1] > 0))
+        extrapolation, t = update_momentum(state.t, bool(state.solution[-1] > 0))
         restart = state.curve / len(alpha) * float((state.ahead - alpha) @ (alpha - state.alpha))
         next_point = alpha + extrapolation * (alpha - state.alpha)
-        return self._next_system(
+        return self._begin_linear_system(
             state._replace(x=x, alpha=alpha, ahead=next_point, lead=extrapolation, t=t), restart, dual
         )
 
-    def _next_system(self, state: State, restart: float, dual: Dual) -> State:
+    def _begin_linear_system(self, state: State, restart: float, dual: Dual) -> State:
         """Start the linear system for the model of the extrapolated duals, with the step that needs no message."""
         pull = state.ahead @ dual.rows / len(dual.rows)
-        solution = np.append(pull / self.precision.floor(dual).astype(pull.dtype), pull.dtype.type(restart))
+        solution = np.append(pull / self.precision.bound_curvature(dual).astype(pull.dtype), pull.dtype.type(restart))
         return state._replace(pull=pull, solution=solution, done=0)

@@ -8,8 +8,8 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.power import NEEDS, Power, check_count, common_direction
-from dmtl.algorithms.common.refit import refit
+from dmtl.algorithms.common.power import NEEDS, Power, check_count, draw_common_direction
+from dmtl.algorithms.common.refit import refit_on_subspace
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Curved
@@ -129,7 +129,7 @@ class Pursuit(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start without a subspace, with the model 0; ``x0`` is not used."""
         basis = np.zeros((len(x0), self.rank), x0.dtype)
-        return self._next_direction(np.zeros_like(x0), basis, basis[0], 0, 0.0, task, view)
+        return self._begin_power_iteration(np.zeros_like(x0), basis, basis[0], 0, 0.0, task, view)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the average in progress."""
@@ -139,21 +139,21 @@ class Pursuit(Algorithm[State]):
         """Continue the average. Once it is complete take a power step, and after the last of these add a column."""
         if not state.power.left:
             return state
-        power = state.power.updated(inbox, self.info)
-        if not power.mean.complete(self.info.roots):
+        power = state.power.advance(inbox, self.info)
+        if not power.mean.is_complete(self.info.roots):
             return state._replace(power=power)
         if power.left > 1:
-            return state._replace(power=power.next(state.g))
+            return state._replace(power=power.begin_next_step(state.g))
         norm = power.norm(self.info.ranks)
         if state.found == self.rank:
             return state._replace(power=power._replace(left=0), norm=norm)
         basis = state.basis.copy()
-        basis[:, state.found] = _orthogonal(basis, power.direction)
-        v = refit(task, basis, state.v)
+        basis[:, state.found] = _orthonormalise(basis, power.direction)
+        v = refit_on_subspace(task, basis, state.v)
         x, v = (part.astype(state.x.dtype) for part in (basis @ v, v))
-        return self._next_direction(x, basis, v, state.found + 1, norm, task, view)
+        return self._begin_power_iteration(x, basis, v, state.found + 1, norm, task, view)
 
-    def _next_direction(
+    def _begin_power_iteration(
         self, x: Vec, basis: Mat, v: Vec, column_count: int, norm: float, task: Task, view: View
     ) -> State:
         """Start the power iteration for the next direction, or after the last one for the norm of the gradients."""
@@ -163,11 +163,11 @@ class Pursuit(Algorithm[State]):
             top_eigenvalue = float(np.linalg.eigvalsh(hessian)[-1])
             g = np.linalg.solve(hessian + self.damping * top_eigenvalue * np.eye(len(g)), g)
         g = g.astype(x.dtype)
-        power = Power.begun(common_direction(x, view, column_count), g, self.power_steps)
+        power = Power.begin(draw_common_direction(x, view, column_count), g, self.power_steps)
         return State(x, basis, v, column_count, g, power, norm)
 
 
-def _orthogonal(basis: Mat, u: Vec) -> Vec:
+def _orthonormalise(basis: Mat, u: Vec) -> Vec:
     """Return the normalised part of the unit vector ``u`` (d,) orthogonal to ``basis``, or 0 if there is none."""
     for _ in range(2):  # A single pass leaves a component of the size of rounding in the span.
         u = u - basis @ (basis.T @ u)

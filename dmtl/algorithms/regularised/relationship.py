@@ -11,9 +11,9 @@ import numpy as np
 from dmtl.algorithms.common.solvers import Accelerated, Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import Lifted
-from dmtl.algorithms.penalties.gathered import Gathered, gathered
+from dmtl.algorithms.penalties.gathered import Gathered, choose_message_form
 from dmtl.algorithms.penalties.spectral import Relationship as Penalty
-from dmtl.algorithms.penalties.symmetric import square
+from dmtl.algorithms.penalties.symmetric import from_triangle
 from dmtl.algorithms.regularised._replicated import NEEDS as REPLICATED
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised._replicated import State as Inner
@@ -84,13 +84,13 @@ class Relationship(Screenable, Formed):
 
     def __post_init__(self) -> None:
         check_solver("relationship", self.solver)
-        check_form("relationship", self._penalty(), self.form, self.engine)
+        check_form("relationship", self._make_penalty(), self.form, self.engine)
 
-    def _penalty(self) -> Penalty:
+    def _make_penalty(self) -> Penalty:
         return Penalty(self.strength, self.ridge)
 
     def _bind_unscreened(self, info: GraphInfo) -> Related | Lifted:
-        penalty = self._penalty()
+        penalty = self._make_penalty()
         method = make_form(penalty, self.form, self.engine, info, self.solver)
         return Related(penalty, method) if isinstance(method, Replicated) else method
 
@@ -117,7 +117,7 @@ class Related(Certified[State], Accelerated[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start without relations."""
         size = task.dim - task.intercepts
-        is_gathered = isinstance(gathered(self.penalty, size, 0, self.method.info.ranks), Gathered)
+        is_gathered = isinstance(choose_message_form(self.penalty, size, 0, self.method.info.ranks), Gathered)
         root = np.zeros((size, self.method.info.ranks if is_gathered else size), x0.dtype)
         neighbour_models = np.zeros((len(view.sources), task.dim), x0.dtype)
         return State(x0, self.method.init(x0, task, view), root, neighbour_models)
@@ -132,8 +132,8 @@ class Related(Certified[State], Accelerated[State]):
         models = inbox.messages[:, 0, -task.dim :]
         inner_state = self.method.step(state.inner, inbox._replace(messages=sums), mix, task, view)
         root = state.root
-        if self.method.is_due(state.inner):
-            root = self._root(state, inbox)
+        if self.method.is_step_due(state.inner):
+            root = self._compute_root(state, inbox)
         neighbour_models = np.where(inbox.valid[:, None], models, state.received)
         return State(inner_state.x, inner_state, root, neighbour_models)
 
@@ -163,9 +163,9 @@ class Related(Certified[State], Accelerated[State]):
 
     def metrics(self, state: State, view: View) -> dict[str, Any]:
         """Return the row of Omega for this rank: its own entry, then its neighbours'."""
-        return {"relations": _row(state.x, np.concatenate((state.x[None], state.received)), state.root)}
+        return {"relations": _compute_relations(state.x, np.concatenate((state.x[None], state.received)), state.root)}
 
-    def _root(self, state: State, inbox: Inbox) -> Mat:
+    def _compute_root(self, state: State, inbox: Inbox) -> Mat:
         """Return a matrix R with R R' = W W', where W is the proximal map of V.
 
         If the ranks have summed V V', R has its eigenvectors and the shrunk singular values. If they have gathered V
@@ -173,22 +173,22 @@ class Related(Certified[State], Accelerated[State]):
         """
         info = self.method.info
         mean = state.inner.mean
-        if not mean.complete(info.roots):
-            mean = mean.updated(inbox.messages[:, 0, : len(mean.x)], inbox.valid, info.roots)
+        if not mean.is_complete(info.roots):
+            mean = mean.advance(inbox.messages[:, 0, : len(mean.x)], inbox.valid, info.roots)
         total = self.method.extract_summaries(state.inner, mean.x * info.ranks)
-        step = self.method.rate(state.inner)
+        step = self.method.compute_step_size(state.inner)
         size, column_count = state.root.shape
         if column_count < size:
             models: Mat = self.penalty.prox(total.reshape(column_count, size).T, step)
             return models
-        eigenvalues, eigenvectors = np.linalg.eigh(square(total))
+        eigenvalues, eigenvectors = np.linalg.eigh(from_triangle(total))
         sigma = np.sqrt(np.maximum(eigenvalues[::-1], 0))
         shrunk_sigma = sigma * self.penalty.factors(sigma, step)
         factor: Mat = eigenvectors[:, ::-1] * shrunk_sigma
         return factor
 
 
-def _row(local_model: Vec, models: Mat, root: Mat) -> Vec:
+def _compute_relations(local_model: Vec, models: Mat, root: Mat) -> Vec:
     """Return w_t' D^+ w_s / tr D for each of ``models`` (m, d), D = (R R')^(1/2) with the ``root`` R.
 
     Intercepts, the last parameters, are not in D and do not count.

@@ -60,13 +60,13 @@ class RobustMTL(Screenable, Formed, Scaled):
         check_strength("robust-mtl", self.low_rank, "low_rank")
         check_strength("robust-mtl", self.outliers, "outliers")
         check_solver("robust-mtl", self.solver)
-        check_form("robust-mtl", self._penalty(), self.form, self.engine)
+        check_form("robust-mtl", self._make_penalty(), self.form, self.engine)
 
-    def _penalty(self) -> Robust:
+    def _make_penalty(self) -> Robust:
         return Robust(self.low_rank, self.outliers)
 
     def _bind_unscreened(self, info: GraphInfo) -> Replicated | Lifted:
-        return make_form(self._penalty(), self.form, self.engine, info, self.solver)
+        return make_form(self._make_penalty(), self.form, self.engine, info, self.solver)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,10 +110,10 @@ class RMTFL(Screenable, Formed, Scaled):
         check_strength("rmtfl", self.features, "features")
         check_strength("rmtfl", self.outliers, "outliers")
         check_solver("rmtfl", self.solver)
-        check_form("rmtfl", self._penalty(), self.form, self.engine)
+        check_form("rmtfl", self._make_penalty(), self.form, self.engine)
 
-    def _penalty(self) -> RobustFeatures:
+    def _make_penalty(self) -> RobustFeatures:
         return RobustFeatures(self.features, self.outliers)
 
     def _bind_unscreened(self, info: GraphInfo) -> Replicated | Lifted:
-        return make_form(self._penalty(), self.form, self.engine, info, self.solver)
+        return make_form(self._make_penalty(), self.form, self.engine, info, self.solver)

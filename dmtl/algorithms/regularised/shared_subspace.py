@@ -7,11 +7,11 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.power import check_count, common_basis
-from dmtl.algorithms.common.refit import refit
+from dmtl.algorithms.common.power import check_count, draw_common_basis
+from dmtl.algorithms.common.refit import refit_on_subspace
 from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, rate
+from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -94,17 +94,17 @@ class SharedSubspace(Algorithm[State]):
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (rank, d), for the columns of the adapted subspace."""
-        return self._columns(task), task.dim
+        return self._count_columns(task), task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the model ``x0``, with a random subspace that is the same on all ranks."""
-        basis = _orthonormal(common_basis(x0, self._columns(task), view))
+        basis = _orthonormalise(draw_common_basis(x0, self._count_columns(task), view))
         c = task.grad(np.zeros(task.dim))
         state = State(x0, basis, np.zeros(basis.shape[1], x0.dtype), basis, np.zeros_like(basis), c)
         return (
             self._track_subspace(state, np.zeros_like(basis), task)
             if self.warm_up
-            else self._adapt(state, task, view.round)
+            else self._adapt_basis(state, task, view.round)
         )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -119,37 +119,37 @@ class SharedSubspace(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the neighbours' matrices, then take a step of the warm-up or a gradient step for the next round."""
         averages = np.stack([mix(row) for row in range(state.basis.shape[1])], axis=1)
-        state = state._replace(basis=_orthonormal(averages))
+        state = state._replace(basis=_orthonormalise(averages))
         if view.round + 1 < self.warm_up:
             return self._track_subspace(state, averages, task)
-        return self._adapt(state, task, view.round + 1)
+        return self._adapt_basis(state, task, view.round + 1)
 
     def _track_subspace(self, state: State, averages: Mat, task: Task) -> State:
         """Take one step of the tracked orthogonal iteration; the model is the best one in the current subspace."""
         local_term = np.outer(state.c, state.c @ state.basis).astype(averages.dtype)
-        b = refit(task, state.basis, state.b).astype(averages.dtype)
+        b = refit_on_subspace(task, state.basis, state.b).astype(averages.dtype)
         return State(state.basis @ b, state.basis, b, averages + (local_term - state.seen), local_term, state.c)
 
-    def _adapt(self, state: State, task: Task, round: int) -> State:
+    def _adapt_basis(self, state: State, task: Task, round: int) -> State:
         """Refit the coordinates, and take a gradient step on the basis that is sent next."""
         basis = state.basis
-        b = refit(task, basis, state.b).astype(basis.dtype)
+        b = refit_on_subspace(task, basis, state.b).astype(basis.dtype)
         x = basis @ b
         g = np.outer(task.grad(x), b).astype(basis.dtype)
-        return State(x, basis, b, basis - self._rate(b, state.c, task, round) * g, state.seen, state.c)
+        return State(x, basis, b, basis - self._compute_step_size(b, state.c, task, round) * g, state.seen, state.c)
 
-    def _rate(self, b: Vec, initial_gradient: Vec, task: Task, round: int) -> float:
+    def _compute_step_size(self, b: Vec, initial_gradient: Vec, task: Task, round: int) -> float:
         if self.step_size is not None:
-            return rate(self.step_size, round)
+            return evaluate_schedule(self.step_size, round)
         smoothness = cast(Smooth, task).smoothness
         squared_norm = max(float(b @ b), float(initial_gradient @ initial_gradient) / smoothness**2)
         return 1 / (smoothness * squared_norm) if squared_norm > 0 else 0.0
 
-    def _columns(self, task: Task) -> int:
+    def _count_columns(self, task: Task) -> int:
         return min(self.rank, task.dim)
 
 
-def _orthonormal(psi: Mat) -> Mat:
+def _orthonormalise(psi: Mat) -> Mat:
     """Return the Q of Q R = ``psi`` (d, r) whose R has a positive diagonal, which makes it continuous in ``psi``."""
     q, r = np.linalg.qr(psi)
     basis: Mat = q * np.where(np.diag(r) < 0, -1, 1).astype(psi.dtype)

@@ -43,7 +43,7 @@ class SMTL(Screenable):
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("penalty",)
 
-    def _penalty(self) -> Penalty:
+    def _make_penalty(self) -> Penalty:
         return self.penalty
 
     def _bind_unscreened(self, info: GraphInfo) -> Replicated:

@@ -14,13 +14,13 @@ from dmtl.algorithms.regularised._asynchronous import Asynchronous
 from dmtl.algorithms.regularised._factorised import Factorised
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised._screened.method import Screenable
-from dmtl.algorithms.regularised.forms import Formed, check_form, make_form, refuse_unused
+from dmtl.algorithms.regularised.forms import Formed, check_form, make_form, refuse_unused_setting
 from dmtl.core.strengths import Scaled, Strength, check_strength
 from dmtl.core.types import Needs
 
 __all__ = ["TraceNorm"]
 
-_RANK = 5
+_DEFAULT_RANK = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,22 +91,22 @@ class TraceNorm(Screenable, Formed, Scaled):
     def __post_init__(self) -> None:
         check_strength("trace-norm", self.strength)
         check_solver("trace-norm", self.solver)
-        check_form("trace-norm", self._penalty(), self.form, self.engine, self.forms)
+        check_form("trace-norm", self._make_penalty(), self.form, self.engine, self.forms)
         if self.form == "factorised":
             check_count("trace-norm", "rank", self._rank)
         else:
-            refuse_unused("trace-norm", "rank", self.rank, "factorised")
+            refuse_unused_setting("trace-norm", "rank", self.rank, "factorised")
 
-    def _penalty(self) -> LowRank:
+    def _make_penalty(self) -> LowRank:
         return LowRank(self.strength)
 
     def _bind_unscreened(self, info: GraphInfo) -> Replicated | Lifted | Factorised | Asynchronous:
         if self.form == "factorised":
             return Factorised(info.ranks, self.strength, self._rank)
         if self.form == "asynchronous":
-            return Asynchronous(self._penalty(), info.ranks)
-        return make_form(self._penalty(), self.form, self.engine, info, self.solver)
+            return Asynchronous(self._make_penalty(), info.ranks)
+        return make_form(self._make_penalty(), self.form, self.engine, info, self.solver)
 
     @property
     def _rank(self) -> int:
-        return _RANK if self.rank is None else self.rank
+        return _DEFAULT_RANK if self.rank is None else self.rank

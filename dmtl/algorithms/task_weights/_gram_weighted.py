@@ -15,16 +15,29 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 
 from dmtl.algorithms.common.power import check_count
-from dmtl.algorithms.common.smoothness import largest, local_constant, step
+from dmtl.algorithms.common.smoothness import choose_step_size, compute_local_smoothness, merge_smoothness
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.task_weights._normalisers import Slope, null_loss, rescaled, slope, towards_mean, units
-from dmtl.algorithms.task_weights._sketch import merged, padded, sketch, table, table_products
+from dmtl.algorithms.task_weights._normalisers import (
+    Slope,
+    compute_gradient_and_scale,
+    compute_loss_units,
+    compute_null_loss,
+    rescale_weights,
+    scale_to_mean_gradient,
+)
+from dmtl.algorithms.task_weights._sketch import (
+    compute_sketch_gram,
+    make_sketch_table,
+    merge_sketch_tables,
+    round_up_to_power_of_two,
+    sketch_gradient,
+)
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["GramWeighted", "State", "Weigh", "check_weighted"]
+__all__ = ["GramWeighted", "State", "Weigh", "check_gram_settings"]
 
 Weigh = Callable[[Mat], Vec]
 """A function from the Gram matrix (T, T) of the tasks' gradients to the task weights (T,)."""
@@ -71,7 +84,7 @@ class State(NamedTuple):
     """Whether the local task is so near its minimum that it is ignored in this step."""
 
 
-def _whole(task: Task) -> slice:
+def _select_all_parameters(task: Task) -> slice:
     """Return the slice of all parameters of the task."""
     return slice(0, task.dim)
 
@@ -81,7 +94,7 @@ class GramWeighted(Algorithm[State]):
     """Descent along sum_t alpha_t g_t, with weights from the Gram matrix: 'mgda' and all methods like 'upgrad'.
 
     With ``relative`` the methods see h_t = g_t / c_t, with the unit c_t of the task's loss: multiplying a loss by a
-    constant changes nothing. See ``units`` and ``towards_mean``.
+    constant changes nothing. See ``compute_loss_units`` and ``scale_to_mean_gradient``.
     """
 
     step_size: Schedule | None
@@ -90,12 +103,13 @@ class GramWeighted(Algorithm[State]):
     weigh: Weigh
     info: GraphInfo = field(repr=False)
     relative: bool = True
-    """Whether each loss is relative to its value at the model 0, and ``towards_mean`` scales the direction."""
+    """Whether each loss is relative to its value at the model 0, and ``scale_to_mean_gradient`` scales the direction.
+    """
     most: int = 1
     """The maximum number of sketches in a step."""
     vote: bool = False
     """Whether to check that a direction is a descent direction of all tasks."""
-    part: Callable[[Task], slice] = field(default=_whole, repr=False)
+    part: Callable[[Task], slice] = field(default=_select_all_parameters, repr=False)
     """A function that returns the slice of the parameters whose gradients determine the task weights."""
     normalise: str = "none"
     published: bool = False
@@ -114,19 +128,19 @@ class GramWeighted(Algorithm[State]):
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, max(d, T (m + 2)) + 1), for a direction or all sketches, and a Lipschitz constant."""
-        return 1, max(task.dim, self.info.ranks * (2 + self._width(task))) + 1
+        return 1, max(task.dim, self.info.ranks * (2 + self._compute_sketch_length(task))) + 1
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, which is the same on all ranks."""
-        ranks, unit = self.info.ranks, null_loss(task) if self.relative else 1.0
+        ranks, unit = self.info.ranks, compute_null_loss(task) if self.relative else 1.0
         message = np.zeros(self.message_shape(task)[1] - 1, x0.dtype)
         alpha, gram = np.full(ranks, 1 / ranks), np.zeros((ranks, ranks))
-        g, scale = self._slope(x0, unit, task, view, 0)
-        lipschitz_constant = local_constant(self.step_size, task, x0, unit)
+        g, scale = self._compute_scaled_gradient(x0, unit, task, view, 0)
+        lipschitz_constant = compute_local_smoothness(self.step_size, task, x0, unit)
         state = State(
             x0, g, scale, unit, FLOOD, 0, message, gram, 0, view.round, g, lipschitz_constant, alpha, np.inf, False, 0
         )
-        return self._next_sketch(state, task, view)
+        return self._begin_next_sketch(state, task, view)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the vector of this stage and the largest Lipschitz constant."""
@@ -134,18 +148,24 @@ class GramWeighted(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take one round of this stage, and start the next stage once it is complete."""
-        state = self._exchange(state, inbox, task)
+        state = self._merge_messages(state, inbox, task)
         if state.stage == FLOOD and state.done >= self.info.diameter:
-            state = self._weigh(state, task, view)
+            state = self._weigh_tasks(state, task, view)
         if state.stage == AVERAGE and state.done >= len(self.info.roots):
             state = self._keep_direction(state)
             if not self.vote:
-                return self._move(state, task, view)
+                return self._take_step(state, task, view)
         if state.stage == VOTE and state.done >= self.info.diameter:
             is_common_descent = float(state.message[0]) <= 0
-            if is_common_descent or state.sketches >= min(self.most, -(-padded(self._size(task)) // self._width(task))):
-                return self._move(state._replace(common=is_common_descent), task, view)
-            return self._next_sketch(state, task, view)
+            if is_common_descent or state.sketches >= min(
+                self.most,
+                -(
+                    -round_up_to_power_of_two(self._count_sketched_parameters(task))
+                    // self._compute_sketch_length(task)
+                ),
+            ):
+                return self._take_step(state._replace(common=is_common_descent), task, view)
+            return self._begin_next_sketch(state, task, view)
         return state
 
     def steps_taken(self, state: State) -> int:
@@ -157,74 +177,80 @@ class GramWeighted(Algorithm[State]):
         metrics = {"weights": state.alpha, "length": state.length, "steps": state.steps}
         return {**metrics, "common": state.common} if self.vote else metrics
 
-    def _slope(self, x: Vec, unit: float, task: Task, view: View, round_offset: int) -> Slope:
+    def _compute_scaled_gradient(self, x: Vec, unit: float, task: Task, view: View, round_offset: int) -> Slope:
         """Return the local gradient, divided by ``unit`` if losses are relative, and its normaliser."""
-        g, scale = slope(self.normalise, x, self.part(task), task, view, round_offset)
+        g, scale = compute_gradient_and_scale(self.normalise, x, self.part(task), task, view, round_offset)
         return Slope(g / g.dtype.type(unit) if self.relative else g, scale)
 
-    def _size(self, task: Task) -> int:
+    def _count_sketched_parameters(self, task: Task) -> int:
         part = self.part(task)
         return int(part.stop - part.start)
 
-    def _width(self, task: Task) -> int:
-        return min(self.m, padded(self._size(task)))
+    def _compute_sketch_length(self, task: Task) -> int:
+        return min(self.m, round_up_to_power_of_two(self._count_sketched_parameters(task)))
 
-    def _exchange(self, state: State, inbox: Inbox, task: Task) -> State:
+    def _merge_messages(self, state: State, inbox: Inbox, task: Task) -> State:
         """Return the state after one round of messages."""
         messages, is_valid = inbox.messages[:, 0], inbox.valid
         lipschitz_constant, message, payloads = (
-            largest(state.constant, messages[:, -1], is_valid),
+            merge_smoothness(state.constant, messages[:, -1], is_valid),
             state.message,
             messages[:, :-1],
         )
         if state.stage == AVERAGE and state.done < len(self.info.roots):
-            message = Averaging(message, state.done).updated(payloads, is_valid, self.info.roots).x
+            message = Averaging(message, state.done).advance(payloads, is_valid, self.info.roots).x
         elif state.stage == FLOOD:
-            size = self.info.ranks * (2 + self._width(task))
+            size = self.info.ranks * (2 + self._compute_sketch_length(task))
             rows = message[:size].reshape(self.info.ranks, -1)
-            message = np.append(merged(rows, payloads[:, :size], is_valid), message[size:])
+            message = np.append(merge_sketch_tables(rows, payloads[:, :size], is_valid), message[size:])
         elif state.stage == VOTE:
-            message = Largest(message).updated(payloads, is_valid).x
+            message = Largest(message).advance(payloads, is_valid).x
         return state._replace(constant=lipschitz_constant, message=message, done=state.done + 1)
 
-    def _next_sketch(self, state: State, task: Task, view: View) -> State:
+    def _begin_next_sketch(self, state: State, task: Task, view: View) -> State:
         """Start to flood the next sketch of the local gradient."""
         h = state.g[self.part(task)] / state.scale
         divisor = state.unit if self.relative else state.scale
-        row = np.append(sketch(h, self._width(task), state.sketches, view, state.first), divisor)
-        rows = table(row.astype(state.x.dtype), view.rank, self.info.ranks).ravel()
-        return state._replace(stage=FLOOD, done=0, message=_pad(state.message, rows), sketches=state.sketches + 1)
+        row = np.append(
+            sketch_gradient(h, self._compute_sketch_length(task), state.sketches, view, state.first), divisor
+        )
+        rows = make_sketch_table(row.astype(state.x.dtype), view.rank, self.info.ranks).ravel()
+        return state._replace(
+            stage=FLOOD, done=0, message=_pad_with_zeros(state.message, rows), sketches=state.sketches + 1
+        )
 
-    def _weigh(self, state: State, task: Task, view: View) -> State:
+    def _weigh_tasks(self, state: State, task: Task, view: View) -> State:
         """Compute the weights from all sketches, and start to average the direction."""
         ranks = self.info.ranks
-        rows = state.message[: ranks * (2 + self._width(task))].reshape(ranks, -1)
-        gram: Mat = state.gram + table_products(rows[:, :-1])
+        rows = state.message[: ranks * (2 + self._compute_sketch_length(task))].reshape(ranks, -1)
+        gram: Mat = state.gram + compute_sketch_gram(rows[:, :-1])
         scales = np.where(rows[:, -1] > 0, rows[:, -1], 1.0).astype(np.float64)
         if self.relative and not state.steps:
-            state, gram = self._in_units(state, gram, scales, task, view)
+            state, gram = self._convert_to_loss_units(state, gram, scales, task, view)
         lengths = np.sqrt(np.maximum(np.diag(gram), 0)) * (1.0 if self.relative else scales)
         is_active = lengths >= self.tolerance * lengths.max()
         alpha: Vec = np.zeros(ranks)
-        alpha[is_active] = _weights(self.weigh, gram[np.ix_(is_active, is_active)].tobytes(), int(is_active.sum()))
+        alpha[is_active] = _compute_cached_weights(
+            self.weigh, gram[np.ix_(is_active, is_active)].tobytes(), int(is_active.sum())
+        )
         state = state._replace(solved=not is_active[view.rank])
         if self.relative:
-            alpha = towards_mean(alpha, gram)
+            alpha = scale_to_mean_gradient(alpha, gram)
         elif not self.published:
-            alpha = rescaled(alpha, scales)
+            alpha = rescale_weights(alpha, scales)
         alpha = self.smooth * state.alpha + (1 - self.smooth) * alpha
         weighted_gradient = state.g * state.x.dtype.type(ranks * alpha[view.rank])
         return state._replace(
-            stage=AVERAGE, done=0, message=_pad(state.message, weighted_gradient), gram=gram, alpha=alpha
+            stage=AVERAGE, done=0, message=_pad_with_zeros(state.message, weighted_gradient), gram=gram, alpha=alpha
         )
 
-    def _in_units(self, state: State, gram: Mat, losses: Vec, task: Task, view: View) -> tuple[State, Mat]:
+    def _convert_to_loss_units(self, state: State, gram: Mat, losses: Vec, task: Task, view: View) -> tuple[State, Mat]:
         """Return the state and the Gram matrix, rescaled to the final units of the losses, which all ranks now know."""
-        ratios = losses / units(losses, np.diag(gram))
+        ratios = losses / compute_loss_units(losses, np.diag(gram))
         ratio = float(ratios[view.rank])
         unit = state.unit / ratio
         # The largest Lipschitz constant is flooded again, which takes no more rounds than the average does.
-        lipschitz_constant = local_constant(self.step_size, task, state.x, unit)
+        lipschitz_constant = compute_local_smoothness(self.step_size, task, state.x, unit)
         state = state._replace(g=state.g * state.g.dtype.type(ratio), unit=unit, constant=lipschitz_constant)
         return state, gram * np.outer(ratios, ratios)
 
@@ -233,27 +259,29 @@ class GramWeighted(Algorithm[State]):
         direction = state.message[: len(state.x)].copy()
         g = direction if state.solved else state.g  # A solved task never vetoes the direction.
         negative_slope = np.array([-(g.astype(np.float64) @ direction)], state.x.dtype)
-        return state._replace(stage=VOTE, done=0, message=_pad(state.message, negative_slope), direction=direction)
+        return state._replace(
+            stage=VOTE, done=0, message=_pad_with_zeros(state.message, negative_slope), direction=direction
+        )
 
-    def _move(self, state: State, task: Task, view: View) -> State:
+    def _take_step(self, state: State, task: Task, view: View) -> State:
         """Take a step along the direction, and start the next one."""
-        rate = step(self.step_size, view.round, state.constant)
+        rate = choose_step_size(self.step_size, view.round, state.constant)
         x = state.x - state.x.dtype.type(rate) * state.direction
         length = float(np.linalg.norm(state.direction))
-        g, scale = self._slope(x, state.unit, task, view, 1)
+        g, scale = self._compute_scaled_gradient(x, state.unit, task, view, 1)
         state = state._replace(x=x, g=g, scale=scale, length=length, steps=state.steps + 1)
         next_state = state._replace(gram=np.zeros_like(state.gram), sketches=0, first=view.round + 1)
-        return self._next_sketch(next_state, task, view)
+        return self._begin_next_sketch(next_state, task, view)
 
 
-def check_weighted(method: str, step_size: Schedule | None, m: int) -> None:
+def check_gram_settings(method: str, step_size: Schedule | None, m: int) -> None:
     """Raise ConfigError for settings that are out of range."""
     check_schedule(step_size, f"'{method}' step_size")
     check_count(method, "m", m)
 
 
 @lru_cache(maxsize=1)
-def _weights(weigh: Weigh, gram: bytes, ranks: int) -> Vec:
+def _compute_cached_weights(weigh: Weigh, gram: bytes, ranks: int) -> Vec:
     """Return the weights (T,) that ``weigh`` gives for the bytes of a Gram matrix.
 
     The result is cached, because the ranks of a process ask for the same weights one after the other.
@@ -261,7 +289,7 @@ def _weights(weigh: Weigh, gram: bytes, ranks: int) -> Vec:
     return weigh(np.frombuffer(gram).reshape(ranks, ranks))
 
 
-def _pad(template: Vec, part: Vec) -> Vec:
+def _pad_with_zeros(template: Vec, part: Vec) -> Vec:
     """Return ``part`` padded with trailing zeros to the length of ``template`` (q,)."""
     padded_vector = np.zeros_like(template)
     padded_vector[: len(part)] = part

@@ -8,9 +8,9 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.common.ball import into_ball
-from dmtl.algorithms.task_weights._min_norm import closest
-from dmtl.core.schedules import Schedule, step_size
+from dmtl.algorithms.common.ball import project_onto_ball
+from dmtl.algorithms.task_weights._min_norm import find_shortest_combination
+from dmtl.core.schedules import Schedule, compute_step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["NeighbourhoodMGDA", "State"]
@@ -68,10 +68,12 @@ class NeighbourhoodMGDA(Algorithm[State]):
         """Average the models, and take a step along the shortest convex combination of the gradients."""
         is_present = np.append(True, inbox.valid)
         alpha = np.zeros(len(is_present))
-        alpha[is_present], direction = closest(np.concatenate((state.g[None], inbox.messages[:, 1]))[is_present])
+        alpha[is_present], direction = find_shortest_combination(
+            np.concatenate((state.g[None], inbox.messages[:, 1]))[is_present]
+        )
         if self.clip is not None:
-            direction = state.g + into_ball(direction - state.g, self.clip * float(np.linalg.norm(state.g)))
-        x = mix() - state.x.dtype.type(step_size(self.step_size, view.round, task)) * direction
+            direction = state.g + project_onto_ball(direction - state.g, self.clip * float(np.linalg.norm(state.g)))
+        x = mix() - state.x.dtype.type(compute_step_size(self.step_size, view.round, task)) * direction
         return State(x, task.grad(x, view.batch(1)), alpha, float(np.linalg.norm(direction)))
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:

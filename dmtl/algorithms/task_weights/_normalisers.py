@@ -6,7 +6,7 @@ from typing import Literal, NamedTuple, get_args
 
 import numpy as np
 
-from dmtl.core.errors import unknown
+from dmtl.core.errors import make_unknown_name_error
 from dmtl.core.types import Mat, Task, Vec, View
 
 __all__ = [
@@ -14,11 +14,11 @@ __all__ = [
     "Normalise",
     "Slope",
     "check_normalise",
-    "null_loss",
-    "rescaled",
-    "slope",
-    "towards_mean",
-    "units",
+    "compute_gradient_and_scale",
+    "compute_loss_units",
+    "compute_null_loss",
+    "rescale_weights",
+    "scale_to_mean_gradient",
 ]
 
 Normalise = Literal["none", "l2", "loss", "loss+"]
@@ -43,10 +43,10 @@ class Slope(NamedTuple):
 def check_normalise(method: str, normalise: str) -> None:
     """Raise ConfigError for an unknown normaliser."""
     if normalise not in get_args(Normalise):
-        raise unknown(f"normalise of '{method}'", normalise, get_args(Normalise))
+        raise make_unknown_name_error(f"normalise of '{method}'", normalise, get_args(Normalise))
 
 
-def slope(normalise: str, x: Vec, part: slice, task: Task, view: View, round_offset: int) -> Slope:
+def compute_gradient_and_scale(normalise: str, x: Vec, part: slice, task: Task, view: View, round_offset: int) -> Slope:
     """Return the gradient at ``x`` (d,), on the mini-batch ``round_offset`` rounds later, and its divisor.
 
     The length in the divisor is that of the gradient's slice ``part``, from which task weights are computed.
@@ -58,20 +58,20 @@ def slope(normalise: str, x: Vec, part: slice, task: Task, view: View, round_off
     return Slope(g, scale if scale > 0 and np.isfinite(scale) else 1.0)
 
 
-def rescaled(alpha: Vec, scales: Vec) -> Vec:
+def rescale_weights(alpha: Vec, scales: Vec) -> Vec:
     """Convert the weights ``alpha`` of gradients divided by ``scales`` (T,) to weights of raw gradients with sum 1."""
     weights = alpha / scales
     normalised_weights: Vec = weights / weights.sum()
     return normalised_weights
 
 
-def null_loss(task: Task) -> float:
+def compute_null_loss(task: Task) -> float:
     """Return the loss of the model 0, which is the unit of other losses, or 1 if it is not positive and finite."""
     loss = float(task.loss(np.zeros(task.dim)))
     return loss if loss > 0 and np.isfinite(loss) else 1.0
 
 
-def units(losses: Vec, squares: Vec) -> Vec:
+def compute_loss_units(losses: Vec, squares: Vec) -> Vec:
     """Return the units (T,) of the tasks' losses, with harmonic mean 1, from the ``losses`` of the model 0.
 
     ``squares`` (T,) are the squared lengths of the first gradients divided by these ``losses``. A task of one row whose
@@ -85,7 +85,7 @@ def units(losses: Vec, squares: Vec) -> Vec:
     return loss_units
 
 
-def towards_mean(alpha: Vec, gram: Mat) -> Vec:
+def scale_to_mean_gradient(alpha: Vec, gram: Mat) -> Vec:
     """Scale the weights so that their direction u has the length of the mean gradient's projection on u.
 
     ``gram`` (T, T) are the inner products of the gradients g_t. Then <g, u> = |u|^2 for their mean g. So with a step of

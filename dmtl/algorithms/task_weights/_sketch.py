@@ -8,55 +8,62 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mask, Mat, Vec, View
 
-__all__ = ["Table", "merged", "padded", "sketch", "table", "table_products"]
+__all__ = [
+    "Table",
+    "compute_sketch_gram",
+    "make_sketch_table",
+    "merge_sketch_tables",
+    "round_up_to_power_of_two",
+    "sketch_gradient",
+]
 
 Table = NDArray[np.floating[Any]]
 """A table (T, 1 + m) with one row per task: a flag that is 1 if the row is known and else 0, then its m numbers."""
 
 
-def padded(d: int) -> int:
+def round_up_to_power_of_two(d: int) -> int:
     """Return the smallest power of two that is at least d."""
     return 1 << max(d - 1, 0).bit_length()
 
 
-def sketch(g: Vec, m: int, block_index: int, view: View, first_round: int) -> Vec:
+def sketch_gradient(g: Vec, m: int, block_index: int, view: View, first_round: int) -> Vec:
     """Return block ``block_index``, of ``m`` coordinates, of a random rotation of ``g`` (d,) that all ranks share.
 
     The rotation is a random change of signs, a Walsh-Hadamard transform and a permutation. Inner products of sketches
-    are the true ones times m / n on average, n = ``padded(d)``, and exact over all coordinates together. For m >= n the
-    sketch is ``g`` itself. ``first_round`` is the round in which the first sketch of this gradient was taken.
-    Coordinates beyond the last are 0. The result has double precision.
+    are the true ones times m / n on average, n = ``round_up_to_power_of_two(d)``, and exact over all coordinates
+    together. For m >= n the sketch is ``g`` itself. ``first_round`` is the round in which the first sketch of this
+    gradient was taken. Coordinates beyond the last are 0. The result has double precision.
 
     Ailon and Chazelle, "The fast Johnson-Lindenstrauss transform and approximate nearest neighbors", SIAM J. Comput.
     39, 2009 (with other samples); Tropp, "Improved analysis of the subsampled randomized Hadamard transform", Advances
     in Adaptive Data Analysis 3, 2011.
     """
-    n = padded(len(g))
+    n = round_up_to_power_of_two(len(g))
     rotated_gradient = np.zeros(n)
     rotated_gradient[: len(g)] = g
     coordinates = np.zeros(m)
     if m >= n:
         coordinates[:n] = rotated_gradient
         return coordinates
-    rng = stream(view.seed, Purpose.INIT, round=first_round)
+    rng = make_rng(view.seed, Purpose.INIT, round=first_round)
     rotated_gradient *= rng.choice((-1.0, 1.0), n)
     order = rng.permutation(n)
-    block = _hadamard(rotated_gradient)[order[block_index * m : (block_index + 1) * m]]
+    block = _apply_hadamard(rotated_gradient)[order[block_index * m : (block_index + 1) * m]]
     coordinates[: len(block)] = block
     return coordinates
 
 
-def table(row: Vec, rank: int, ranks: int) -> Table:
+def make_sketch_table(row: Vec, rank: int, ranks: int) -> Table:
     """Return a table with only the row (m,) of one rank."""
     rows = np.zeros((ranks, 1 + len(row)), row.dtype)
     rows[rank, 0], rows[rank, 1:] = 1, row
     return rows
 
 
-def merged(local_table: Table, received_tables: Mat, is_valid: Mask) -> Table:
+def merge_sketch_tables(local_table: Table, received_tables: Mat, is_valid: Mask) -> Table:
     """Return ``local_table`` with its missing rows filled from the neighbours' valid tables (k, T (1 + m))."""
     rows = local_table.copy()
     for neighbour_table in received_tables[is_valid].reshape(-1, *local_table.shape):
@@ -65,7 +72,7 @@ def merged(local_table: Table, received_tables: Mat, is_valid: Mask) -> Table:
     return rows
 
 
-def table_products(rows: Table) -> Mat:
+def compute_sketch_gram(rows: Table) -> Mat:
     """Return the Gram matrix (T, T) of the table's sketches, which is bitwise equal for every order of summation.
 
     Each row is rounded to integers times a power of two, with so few bits that all products and sums are exact in
@@ -79,7 +86,7 @@ def table_products(rows: Table) -> Mat:
     return products
 
 
-def _hadamard(x: Vec) -> Vec:
+def _apply_hadamard(x: Vec) -> Vec:
     """Return the orthonormal Walsh-Hadamard transform of ``x`` (n,), n a power of two."""
     n = len(x)
     half = 1

@@ -8,13 +8,13 @@ from typing import ClassVar
 import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.task_weights._gram_weighted import GramWeighted, check_weighted
+from dmtl.algorithms.task_weights._gram_weighted import GramWeighted, check_gram_settings
 from dmtl.core.schedules import Schedule
 from dmtl.core.types import Mat, Needs, Vec
 
-__all__ = ["AlignedMTL", "aligned", "balance"]
+__all__ = ["AlignedMTL", "compute_aligned_weights", "compute_balance_matrix"]
 
-_RANK = 1e-12
+_RANK_TOLERANCE = 1e-12
 """An eigenvalue of the Gram matrix counts as 0 up to this fraction of the largest one."""
 
 
@@ -45,23 +45,23 @@ class AlignedMTL(GraphMethod):
     needs: ClassVar[Needs] = GramWeighted.needs
 
     def __post_init__(self) -> None:
-        check_weighted("aligned-mtl", self.step_size, self.m)
+        check_gram_settings("aligned-mtl", self.step_size, self.m)
 
     def on_graph(self, info: GraphInfo) -> GramWeighted:
         """Return the algorithm for that graph."""
-        return GramWeighted(self.step_size, self.m, aligned, info)
+        return GramWeighted(self.step_size, self.m, compute_aligned_weights, info)
 
 
-def aligned(gram: Mat) -> Vec:
+def compute_aligned_weights(gram: Mat) -> Vec:
     """Return the weights (T,) of the mean of the aligned gradients, from the inner products g_s'g_t (T, T)."""
-    weights: Vec = balance(gram).mean(axis=1)
+    weights: Vec = compute_balance_matrix(gram).mean(axis=1)
     return weights
 
 
-def balance(gram: Mat) -> Mat:
+def compute_balance_matrix(gram: Mat) -> Mat:
     """Return the matrix B (T, T) for which the aligned gradients are the columns of [g_1 .. g_T] B."""
     values, vectors = np.linalg.eigh(gram)
-    is_nonzero = values > _RANK * values[-1]
+    is_nonzero = values > _RANK_TOLERANCE * values[-1]
     singular_values = np.sqrt(values[is_nonzero])
     b: Mat = (vectors[:, is_nonzero] * (singular_values.min(initial=np.inf) / singular_values)) @ vectors[
         :, is_nonzero

@@ -11,15 +11,15 @@ import numpy as np
 from scipy.optimize import brentq
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.task_weights._gram_weighted import GramWeighted, check_weighted
-from dmtl.algorithms.task_weights._min_norm import min_norm
+from dmtl.algorithms.task_weights._gram_weighted import GramWeighted, check_gram_settings
+from dmtl.algorithms.task_weights._min_norm import solve_min_norm
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule
 from dmtl.core.types import Mat, Needs, Vec
 
-__all__ = ["CAGrad", "cagrad"]
+__all__ = ["CAGrad", "compute_cagrad_weights"]
 
-_LEAST = 1e-7
+_TOLERANCE = 1e-7
 """The mean gradient counts as 0 below this fraction of the longest one. It is also the ratio of the bounds on s."""
 
 
@@ -34,7 +34,8 @@ class CAGrad(GraphMethod):
     larger c, the more a step resembles that of 'mgda'.
     w is found exactly: for a fixed s, the w of the shortest sum_t w_t (h_t + s h) solves a problem that is tangent to
     this one, and s is the root of |h_w| = s c |h|. c_t, the length of u, the exchange and its rounds are those of
-    'upgrad'. Differences from the paper: c_t, the length of u, the exchange, and the solution by root finding. On
+    'upgrad'.
+    Differences from the paper: c_t, the length of u, the exchange, and the solution by root finding. On
     mini-batches nothing holds for the full losses. There is no defence against Byzantine ranks.
 
     Message: all sketches or u, max(d, T (m + 2)) + 1 numbers, f = 1.
@@ -51,34 +52,36 @@ class CAGrad(GraphMethod):
     needs: ClassVar[Needs] = GramWeighted.needs
 
     def __post_init__(self) -> None:
-        check_weighted("cagrad", self.step_size, self.m)
+        check_gram_settings("cagrad", self.step_size, self.m)
         if not 0 <= self.c < 1:
             raise ConfigError(f"'cagrad' has c={self.c}. It is a share, at least 0 and below 1.")
 
     def on_graph(self, info: GraphInfo) -> GramWeighted:
         """Return the algorithm for that graph."""
-        return GramWeighted(self.step_size, self.m, partial(cagrad, c=self.c), info)
+        return GramWeighted(self.step_size, self.m, partial(compute_cagrad_weights, c=self.c), info)
 
 
-def cagrad(gram: Mat, c: float) -> Vec:
+def compute_cagrad_weights(gram: Mat, c: float) -> Vec:
     """Return the task weights (T,) of the CAGrad direction, from the inner products g_s'g_t (T, T)."""
     products_with_mean = gram.mean(axis=1)
     squared_mean_length, max_length = float(products_with_mean.mean()), math.sqrt(float(np.diag(gram).max()))
     weights: Vec = np.full(len(gram), 1 / len(gram))
-    if c == 0 or squared_mean_length <= (_LEAST * max_length) ** 2:
+    if c == 0 or squared_mean_length <= (_TOLERANCE * max_length) ** 2:
         return weights
     radius = c * math.sqrt(squared_mean_length)
 
     def solve_weights(log_s: float) -> Vec:
         s = math.exp(log_s)
-        return min_norm(gram + s * (products_with_mean[:, None] + products_with_mean) + s**2 * squared_mean_length)
+        return solve_min_norm(
+            gram + s * (products_with_mean[:, None] + products_with_mean) + s**2 * squared_mean_length
+        )
 
     def compute_excess(log_s: float) -> float:
         w = solve_weights(log_s)
         return math.sqrt(max(float(w @ gram @ w), 0.0)) / (radius * math.exp(log_s)) - 1
 
     high = math.log(max_length / radius) + 1  # |h_w| <= max_length, so the root is below this bound.
-    low = high + math.log(_LEAST)
+    low = high + math.log(_TOLERANCE)
     log_s = brentq(compute_excess, low, high, xtol=1e-15, rtol=1e-15) if compute_excess(low) > 0 else low
     weights += solve_weights(log_s) / math.exp(log_s)
     return weights

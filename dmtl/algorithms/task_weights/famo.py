@@ -9,19 +9,19 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.common.smoothness import local_constant, step
+from dmtl.algorithms.common.smoothness import choose_step_size, compute_local_smoothness
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.task_weights._normalisers import STEEPEST, null_loss
+from dmtl.algorithms.task_weights._normalisers import STEEPEST, compute_null_loss
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, rate
+from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["FAMO", "ExactFAMO", "State"]
 
 _TINY = 1e-8
 """This fraction of the loss of the model 0 is added to each loss, because its logarithm is taken."""
-_MOST = 40.0
+_MAX_LOGIT = 40.0
 """The largest absolute logit. Beyond it a task has all of the weight or none, and exp has to fit into a message."""
 
 
@@ -114,7 +114,7 @@ class ExactFAMO(Algorithm[State]):
 
     def gain(self, task: Task) -> float:
         """Return 1 / l_i(0), to which the first weight of the task is proportional."""
-        return 1 / null_loss(task)
+        return 1 / compute_null_loss(task)
 
     def with_smoothness(self, smoothness: float) -> ExactFAMO:
         """Return the method with the limit ``smoothness``.
@@ -129,7 +129,7 @@ class ExactFAMO(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, which is the same on all ranks."""
-        lipschitz_constant, loss = local_constant(self.step_size, task, x0), null_loss(task)
+        lipschitz_constant, loss = compute_local_smoothness(self.step_size, task, x0), compute_null_loss(task)
         loss_offset = max(_TINY * loss, lipschitz_constant / self.limit - loss)
         state = State(
             x0, 0.0, loss + loss_offset, 0.0, loss_offset, lipschitz_constant, Averaging(x0), 1 / self.info.ranks, 0
@@ -143,11 +143,11 @@ class ExactFAMO(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take one round of the average, and move once it is complete."""
         sums, roots = state.sums, self.info.roots
-        if not sums.complete(roots):
-            sums = sums.updated(inbox.messages[:, 0], inbox.valid, roots)
-        if not sums.complete(roots):
+        if not sums.is_complete(roots):
+            sums = sums.advance(inbox.messages[:, 0], inbox.valid, roots)
+        if not sums.is_complete(roots):
             return state._replace(sums=sums)
-        return self._move(state, sums.x, task, view)
+        return self._take_step(state, sums.x, task, view)
 
     def steps_taken(self, state: State) -> int:
         """Return the number of steps, each of which takes several rounds."""
@@ -157,18 +157,18 @@ class ExactFAMO(Algorithm[State]):
         """Return the logit of the task, its weight in the last step, and the number of steps."""
         return {"logit": state.xi, "weight": state.weight, "steps": state.steps}
 
-    def _move(self, state: State, means: Vec, task: Task, view: View) -> State:
+    def _take_step(self, state: State, means: Vec, task: Task, view: View) -> State:
         """Take a step on the model with the weights of all tasks, and a step on this task's logit."""
         mean_weight, mean_lipschitz, mean_z, mean_decrease = map(float, means[-4:])
         # These are means of positive numbers, so they are at least this rank's share, unless messages are false.
         z = math.exp(state.xi)
         mean_z, mean_weight = max(mean_z, z / self.info.ranks), max(mean_weight, z / state.loss / self.info.ranks)
         u = means[:-4] / means.dtype.type(mean_weight)
-        x = state.x - u.dtype.type(step(self.step_size, view.round, mean_lipschitz / mean_weight)) * u
+        x = state.x - u.dtype.type(choose_step_size(self.step_size, view.round, mean_lipschitz / mean_weight)) * u
         slope = z / mean_z * (state.fall - mean_decrease / mean_z) + self.decay * state.xi
-        xi = state.xi - rate(self.rate, view.round) * slope
+        xi = state.xi - evaluate_schedule(self.rate, view.round) * slope
         weight = z / state.loss / self.info.ranks / mean_weight
-        state = state._replace(x=x, xi=min(max(xi, -_MOST), _MOST), weight=weight, steps=state.steps + 1)
+        state = state._replace(x=x, xi=min(max(xi, -_MAX_LOGIT), _MAX_LOGIT), weight=weight, steps=state.steps + 1)
         return self._start_sums(state, task, view, 1)
 
     def _start_sums(self, state: State, task: Task, view: View, round_offset: int) -> State:

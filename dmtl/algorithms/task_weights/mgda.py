@@ -7,13 +7,13 @@ from typing import ClassVar, Literal, get_args
 
 from dmtl.algorithms.common.power import check_count
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.regularised.forms import refuse_unused
+from dmtl.algorithms.regularised.forms import refuse_unused_setting
 from dmtl.algorithms.task_weights._gram_weighted import GramWeighted
 from dmtl.algorithms.task_weights._mgda_exact import ExactMGDA
 from dmtl.algorithms.task_weights._mgda_neighbours import NeighbourhoodMGDA
-from dmtl.algorithms.task_weights._min_norm import min_norm
+from dmtl.algorithms.task_weights._min_norm import solve_min_norm
 from dmtl.algorithms.task_weights._normalisers import Normalise, check_normalise
-from dmtl.core.errors import ConfigError, unknown
+from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.types import Needs, Task
 
@@ -90,7 +90,7 @@ class MGDA(GraphMethod):
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'mgda' step_size")
         if self.form not in get_args(Form):
-            raise unknown("form of 'mgda'", self.form, get_args(Form))
+            raise make_unknown_name_error("form of 'mgda'", self.form, get_args(Form))
         check_count("mgda", "m", self.m)
         check_count("mgda", "sketches", self.sketches)
         check_normalise("mgda", self.normalise)
@@ -99,12 +99,14 @@ class MGDA(GraphMethod):
         if self.clip is not None and not 0 <= self.clip < 1:
             raise ConfigError(f"'mgda' has clip={self.clip}. It is a share, at least 0 and below 1.")
         if self.form != "neighbourhood":
-            refuse_unused("mgda", "clip", self.clip, "neighbourhood")
+            refuse_unused_setting("mgda", "clip", self.clip, "neighbourhood")
         else:
-            refuse_unused(
+            refuse_unused_setting(
                 "mgda", "tolerance", None if self.tolerance == TOLERANCE else self.tolerance, "exact or sketch"
             )
-            refuse_unused("mgda", "normalise", None if self.normalise == "none" else self.normalise, "exact or sketch")
+            refuse_unused_setting(
+                "mgda", "normalise", None if self.normalise == "none" else self.normalise, "exact or sketch"
+            )
 
     def _screened_form(self) -> MGDA | None:
         if self.normalise != "none" or self.tolerance != TOLERANCE:  # These need the gradients of all tasks.
@@ -119,7 +121,7 @@ class MGDA(GraphMethod):
             return GramWeighted(
                 self.step_size,
                 self.m,
-                min_norm,
+                solve_min_norm,
                 info,
                 relative=False,
                 most=self.sketches,
@@ -196,7 +198,7 @@ class MGDAUB(GraphMethod):
         return GramWeighted(
             self.step_size,
             self.m,
-            min_norm,
+            solve_min_norm,
             info,
             relative=False,
             part=_Layer(self.last),
@@ -225,5 +227,5 @@ class _Layer:
         if not self.name:
             return list(layers.values())[-1].where
         if self.name not in layers:
-            raise unknown("layer", self.name, layers)
+            raise make_unknown_name_error("layer", self.name, layers)
         return layers[self.name].where

@@ -9,12 +9,12 @@ from typing import ClassVar
 import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.task_weights._gram_weighted import GramWeighted, check_weighted
-from dmtl.algorithms.task_weights._min_norm import cosines
+from dmtl.algorithms.task_weights._gram_weighted import GramWeighted, check_gram_settings
+from dmtl.algorithms.task_weights._min_norm import compute_cosines
 from dmtl.core.schedules import Schedule
 from dmtl.core.types import Mat, Needs, Vec
 
-__all__ = ["NashMTL", "nash"]
+__all__ = ["NashMTL", "compute_nash_weights"]
 
 _RIDGE = 1e-10
 """The ridge on the matrix of cosines, because a Pareto stationary point has no bargaining solution."""
@@ -47,16 +47,16 @@ class NashMTL(GraphMethod):
     needs: ClassVar[Needs] = GramWeighted.needs
 
     def __post_init__(self) -> None:
-        check_weighted("nash-mtl", self.step_size, self.m)
+        check_gram_settings("nash-mtl", self.step_size, self.m)
 
     def on_graph(self, info: GraphInfo) -> GramWeighted:
         """Return the algorithm for that graph."""
-        return GramWeighted(self.step_size, self.m, nash, info)
+        return GramWeighted(self.step_size, self.m, compute_nash_weights, info)
 
 
-def nash(gram: Mat) -> Vec:
+def compute_nash_weights(gram: Mat) -> Vec:
     """Return alpha (T,) with gram alpha = 1 / alpha, from the inner products g_s'g_t (T, T)."""
-    similarities, lengths = cosines(gram)
+    similarities, lengths = compute_cosines(gram)
     similarities = similarities + _RIDGE * np.eye(len(gram))
     alpha: Vec = np.full(len(gram), math.sqrt(len(gram) / similarities.sum()) if similarities.sum() > 1 else 1.0)
     for _ in range(100):

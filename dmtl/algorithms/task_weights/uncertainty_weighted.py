@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, ClassVar, Literal, NamedTuple, get_args
 
-from dmtl.algorithms.task_weights._normalisers import STEEPEST, null_loss
+from dmtl.algorithms.task_weights._normalisers import STEEPEST, compute_null_loss
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, rate, step_size
+from dmtl.core.schedules import Schedule, check_schedule, compute_step_size, evaluate_schedule
 from dmtl.core.types import Algorithm, Inbox, Mix, Task, Vec, View
 
 __all__ = ["State", "UncertaintyWeighted"]
@@ -87,12 +87,12 @@ class UncertaintyWeighted(Algorithm[State]):
 
     def gain(self, task: Task) -> float:
         """Return the largest weight of the loss."""
-        return math.exp(-self._floor(task))
+        return math.exp(-self._compute_min_log_variance(task))
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with the best s for its loss, and adapt once."""
-        loss, min_s = max(task.loss(x0, view.batch()), _TINY), self._floor(task)
-        return self._adapt(State(x0, x0, max(min_s, math.log(loss)), loss, min_s), task, view, 0)
+        loss, min_s = max(task.loss(x0, view.batch()), _TINY), self._compute_min_log_variance(task)
+        return self._adapt_model(State(x0, x0, max(min_s, math.log(loss)), loss, min_s), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the adapted model."""
@@ -107,23 +107,23 @@ class UncertaintyWeighted(Algorithm[State]):
         x = mix()
         loss = max(task.loss(x, view.batch(1)), _TINY)  # The next gradient uses the same mini-batch.
         if not math.isfinite(loss):  # The gradient is then not finite either, and the node reports divergence.
-            return self._adapt(state._replace(x=x), task, view, 1)
+            return self._adapt_model(state._replace(x=x), task, view, 1)
         mean_loss = self.memory * state.loss + (1 - self.memory) * loss
-        s = math.log(mean_loss) if self.learn == "closed" else self._move(state.s, loss, view.round)
-        return self._adapt(State(x, x, max(state.floor, s), mean_loss, state.floor), task, view, 1)
+        s = math.log(mean_loss) if self.learn == "closed" else self._step_log_variance(state.s, loss, view.round)
+        return self._adapt_model(State(x, x, max(state.floor, s), mean_loss, state.floor), task, view, 1)
 
-    def _floor(self, task: Task) -> float:
+    def _compute_min_log_variance(self, task: Task) -> float:
         """Return the smallest s. If the loss of the model 0 is 0, it gives no scale and counts as 1."""
-        return self.least + math.log(null_loss(task))
+        return self.least + math.log(compute_null_loss(task))
 
-    def _move(self, s: float, loss: float, round: int) -> float:
+    def _step_log_variance(self, s: float, loss: float, round: int) -> float:
         """Take a gradient step on exp(-s) loss + s that does not pass the minimum."""
         optimal_s = math.log(loss)
-        new_s = s - rate(self.rate, round) * -math.expm1(min(optimal_s - s, 100.0))
+        new_s = s - evaluate_schedule(self.rate, round) * -math.expm1(min(optimal_s - s, 100.0))
         return min(new_s, optimal_s) if s < optimal_s else max(new_s, optimal_s)
 
-    def _adapt(self, state: State, task: Task, view: View, round_offset: int) -> State:
+    def _adapt_model(self, state: State, task: Task, view: View, round_offset: int) -> State:
         """Return the state in which psi is the model after a gradient step on the weighted loss."""
         scale = math.exp(state.floor) if self.step_size is None else 1.0
-        mu = scale * step_size(self.step_size, view.round + round_offset, task)
+        mu = scale * compute_step_size(self.step_size, view.round + round_offset, task)
         return state._replace(psi=state.x - mu * math.exp(-state.s) * task.grad(state.x, view.batch(round_offset)))

@@ -9,12 +9,12 @@ import numpy as np
 from scipy.optimize import nnls
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
-from dmtl.algorithms.task_weights._gram_weighted import GramWeighted, check_weighted
-from dmtl.algorithms.task_weights._min_norm import cosines
+from dmtl.algorithms.task_weights._gram_weighted import GramWeighted, check_gram_settings
+from dmtl.algorithms.task_weights._min_norm import compute_cosines
 from dmtl.core.schedules import Schedule
 from dmtl.core.types import Mat, Needs, Vec
 
-__all__ = ["UPGrad", "upgrad"]
+__all__ = ["UPGrad", "compute_upgrad_weights"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,8 @@ class UPGrad(GraphMethod):
     rises, and for tasks with equal losses a step size means what it does for 'diffusion'. A sketch of ``m`` numbers of
     each gradient reaches all ranks, which compute the same weights, bit for bit; u is an exact average. A step takes
     diameter + s rounds, s the number of distinct nonzero eigenvalues of the Laplacian. With more parameters than ``m``
-    the inner products are estimates, and <h_t, u> can be slightly negative. Differences from the paper: the sketches,
+    the inner products are estimates, and <h_t, u> can be slightly negative.
+    Differences from the paper: the sketches,
     c_t, and the length of u. On mini-batches nothing holds for the full losses. There is no defence against Byzantine
     ranks.
 
@@ -49,16 +50,16 @@ class UPGrad(GraphMethod):
     needs: ClassVar[Needs] = GramWeighted.needs
 
     def __post_init__(self) -> None:
-        check_weighted("upgrad", self.step_size, self.m)
+        check_gram_settings("upgrad", self.step_size, self.m)
 
     def on_graph(self, info: GraphInfo) -> GramWeighted:
         """Return the algorithm for that graph."""
-        return GramWeighted(self.step_size, self.m, upgrad, info)
+        return GramWeighted(self.step_size, self.m, compute_upgrad_weights, info)
 
 
-def upgrad(gram: Mat) -> Vec:
+def compute_upgrad_weights(gram: Mat) -> Vec:
     """Return the weights (T,) of the mean projection onto the dual cone, from the inner products g_s'g_t (T, T)."""
-    similarities, lengths = cosines(gram)
+    similarities, lengths = compute_cosines(gram)
     values, vectors = np.linalg.eigh(similarities)
     root = np.sqrt(np.maximum(values, 0))[:, None] * vectors.T  # Its columns have the cosines of the gradients.
     corrections = np.zeros(len(gram))

@@ -11,28 +11,28 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
+from dmtl.core.lazy import make_lazy_exports
 
 if TYPE_CHECKING:
     from dmtl.algorithms.wrappers.certified import Certified as Certified
     from dmtl.algorithms.wrappers.certified import CertifiedStop as CertifiedStop
     from dmtl.algorithms.wrappers.personal import Personal as Personal
     from dmtl.algorithms.wrappers.personal import Shared as Shared
-    from dmtl.algorithms.wrappers.personal import starting as starting
+    from dmtl.algorithms.wrappers.personal import make_initial_shared_task as make_initial_shared_task
     from dmtl.algorithms.wrappers.regrouped import Regrouped as Regrouped
-    from dmtl.algorithms.wrappers.regrouped import call_census as call_census
+    from dmtl.algorithms.wrappers.regrouped import start_census as start_census
     from dmtl.algorithms.wrappers.streamed import Serving as Serving
     from dmtl.algorithms.wrappers.streamed import Streamed as Streamed
     from dmtl.algorithms.wrappers.tuned import Choice as Choice
     from dmtl.algorithms.wrappers.tuned import Path as Path
     from dmtl.algorithms.wrappers.tuned import Tuned as Tuned
 else:
-    __getattr__, __dir__, __all__ = lazy(
+    __getattr__, __dir__, __all__ = make_lazy_exports(
         __name__,
         {},
         certified=("Certified", "CertifiedStop"),
-        personal=("Personal", "Shared", "starting"),
-        regrouped=("Regrouped", "call_census"),
+        personal=("Personal", "Shared", "make_initial_shared_task"),
+        regrouped=("Regrouped", "start_census"),
         streamed=("Serving", "Streamed"),
         tuned=("Choice", "Path", "Tuned"),
     )

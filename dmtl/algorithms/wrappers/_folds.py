@@ -12,18 +12,18 @@ import numpy as np
 
 from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.regularised._precision import Coupled
-from dmtl.algorithms.wrappers.tuned import AS_GOOD, Choice, Path
+from dmtl.algorithms.wrappers.tuned import LOSS_TIE_RATIO, Choice, Path
 from dmtl.algorithms.wrappers.until import Until
 from dmtl.core._batched.values import each
 from dmtl.core.types import Needs, Task, Vec, View
 
-__all__ = ["SAME", "Folds", "descend_path", "start_fold"]
+__all__ = ["SCORE_TOLERANCE", "Folds", "descend_path", "start_fold"]
 
-SAME = 1e-3
+SCORE_TOLERANCE = 1e-3
 """The tolerance within which two scores count as equal, because their runs have not converged exactly."""
-_WORTHWHILE = 0.006
+_MIN_EXPECTED_GAIN = 0.006
 """The least gain that a further value must promise once gains are shrinking, because solvers are slow far out."""
-_FIRST_CHECK = 2
+_FIRST_CHECK_FACTOR = 2
 """The factor by which exact sums delay a trial's first convergence check beyond ``Accelerated.trial`` rounds."""
 
 
@@ -64,22 +64,22 @@ def start_fold(choice: Choice, previous_state: Any, is_warm: bool, view: View) -
     rounds = solver._count_trial_rounds(choice.task, is_warm)
     if is_warm and rounds:
         warm_state = cast(Accelerated[Any], solver).warmed(previous_state.inner, choice.task, view)
-        state = until.around(warm_state, choice.task, view)
+        state = until.wrap_state(warm_state, choice.task, view)
     elif is_warm and isinstance(solver, Coupled):  # Its duals are feasible for every strength and ridge.
-        state = each(until.around, previous_state.inner, choice.task, view)
+        state = each(until.wrap_state, previous_state.inner, choice.task, view)
     else:
         state = each(until.init, previous_state.x, choice.task, view)
     if not rounds or solver.steps_taken(state.inner) is not None:
         return state
-    return state._replace(question=rounds * (_FIRST_CHECK if Needs.STATIC in solver.needs else 1))
+    return state._replace(question=rounds * (_FIRST_CHECK_FACTOR if Needs.STATIC in solver.needs else 1))
 
 
-def _promises_more(scores: Vec) -> bool:
+def _is_worth_extending(scores: Vec) -> bool:
     """Return whether to search beyond the first of these scores, assuming that the gains change geometrically."""
     gains = np.diff(scores)
-    if scores[0] > scores[1:].min() - SAME:
+    if scores[0] > scores[1:].min() - SCORE_TOLERANCE:
         return False
-    return bool(len(gains) < 2 or gains[0] >= gains[1] or gains[0] ** 2 > _WORTHWHILE * gains[1])
+    return bool(len(gains) < 2 or gains[0] >= gains[1] or gains[0] ** 2 > _MIN_EXPECTED_GAIN * gains[1])
 
 
 def descend_path(path: Path, scores: Vec) -> tuple[int, bool]:
@@ -95,17 +95,19 @@ def descend_path(path: Path, scores: Vec) -> tuple[int, bool]:
     tried_scores = scores[tried_indices]
     stronger_index = int(tried_indices[0]) - path.stride
     weaker_index = int(tried_indices[-1]) + path.stride
-    is_flat = np.ptp(tried_scores) < SAME  # A penalty that is far too strong gives the same models at every value.
+    is_flat = (
+        np.ptp(tried_scores) < SCORE_TOLERANCE
+    )  # A penalty that is far too strong gives the same models at every value.
     is_still_competitive = weaker_index < len(scores) - path.after and tried_scores[-1] < tried_scores.min() + np.log(
-        AS_GOOD
+        LOSS_TIE_RATIO
     )
-    if stronger_index >= 0 and _promises_more(tried_scores):
+    if stronger_index >= 0 and _is_worth_extending(tried_scores):
         return stronger_index, False
-    has_faded = path.fades and tried_scores[-2] - tried_scores[-1] < np.log(AS_GOOD)
+    has_faded = path.fades and tried_scores[-2] - tried_scores[-1] < np.log(LOSS_TIE_RATIO)
     if (
         weaker_index < len(scores)
         and not has_faded
-        and (is_still_competitive or is_flat or _promises_more(tried_scores[::-1]))
+        and (is_still_competitive or is_flat or _is_worth_extending(tried_scores[::-1]))
     ):
         return weaker_index, False
     if is_flat:

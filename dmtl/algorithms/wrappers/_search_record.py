@@ -11,7 +11,7 @@ from dmtl.algorithms.wrappers.tuned import Tuned
 from dmtl.algorithms.wrappers.voted import Voted
 from dmtl.core.types import Algorithm
 
-__all__ = ["Search", "list_searches", "read_chosen"]
+__all__ = ["Search", "list_searches", "parse_chosen_settings"]
 
 
 class Search(msgspec.Struct, frozen=True):
@@ -44,7 +44,7 @@ def list_searches(algorithm: Algorithm[Any], state: Any) -> list[Search]:
     return searches
 
 
-def read_chosen(searches: list[Search]) -> dict[str, float | str]:
+def parse_chosen_settings(searches: list[Search]) -> dict[str, float | str]:
     """Return the chosen value of each setting. A percentage stays a string."""
     pairs = (setting.split("=") for search in searches for setting in search.chosen.split(","))
     return {key: text if text.endswith("%") else int(text) if text.isdigit() else float(text) for key, text in pairs}

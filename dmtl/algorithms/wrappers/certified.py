@@ -17,18 +17,18 @@ from dmtl.core.types import Algorithm, Block, Inbox, Mix, Needs, Recovery, S, Ta
 
 __all__ = ["Certified", "CertifiedStop", "State"]
 
-_EXACT = Needs.FRESH | Needs.UNDIRECTED | Needs.STATIC | Needs.UNSCREENED
+_EXACT_AVERAGE_NEEDS = Needs.FRESH | Needs.UNDIRECTED | Needs.STATIC | Needs.UNSCREENED
 """The requirements of an exact average of numbers that are appended to the method's messages."""
 
-_MORE = 2
+_EXTRA_NUMBERS = 2
 """The count of numbers that are appended to each message."""
-_ENDLESS = 1e10
+_TERM_CAP = 1e10
 """The cap that replaces any larger or infinite term, because a message with an infinite number is invalid."""
-_KNOWN = 1e9
+_MAX_BOUND = 1e9
 """The largest bound that is reported. A sum that contains a capped term is far above it."""
-_MISSED = -(2.0**40)
+_MISSED_MARKER = -(2.0**40)
 """The marker that replaces the average once a message was missing anywhere, so that no sum can be trusted."""
-_OVER = 2 * _MISSED
+_END_MARKER = 2 * _MISSED_MARKER
 """The marker that replaces the average once the run has ended. The final bound is sent with it."""
 
 
@@ -110,14 +110,14 @@ class CertifiedStop(Algorithm[State]):
     @property
     def needs(self) -> Needs:
         """The method's needs and those of an exact average."""
-        return self.inner.needs | _EXACT
+        return self.inner.needs | _EXACT_AVERAGE_NEEDS
 
     @property
     def recovery(self) -> Recovery:
         """The method's reaction to a lost rank, but at least a restart, because the bound is a sum over all ranks."""
         return Recovery.RESTARTS if self.inner.recovery is Recovery.GOES_ON else self.inner.recovery
 
-    def lacks(self, task: Task) -> str:
+    def describe_missing_requirement(self, task: Task) -> str:
         """Name a requirement of the bound that this task does not meet, or return an empty string."""
         return self.inner.lacks(task)
 
@@ -136,12 +136,12 @@ class CertifiedStop(Algorithm[State]):
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the method's shape with two more numbers, (f, d + 2), or (1, 2) for a method without messages."""
         f, d = self.inner.message_shape(task)
-        return (f, d + _MORE) if f else (1, _MORE)
+        return (f, d + _EXTRA_NUMBERS) if f else (1, _EXTRA_NUMBERS)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method; no bound is known before the first exchange."""
         inner = self.inner.init(x0, task, view)
-        capped_term = np.array([_ENDLESS], x0.dtype)
+        capped_term = np.array([_TERM_CAP], x0.dtype)
         return State(
             inner.x, inner, Averaging(capped_term), inner.x, Largest(capped_term), inner.x, np.inf, True, False, False
         )
@@ -152,52 +152,52 @@ class CertifiedStop(Algorithm[State]):
         All other vectors are padded with zeros.
         """
         messages = self.inner.send(state.inner, view)
-        mean = state.mean.x if state.whole else np.full_like(state.mean.x, _MISSED)
+        mean = state.mean.x if state.whole else np.full_like(state.mean.x, _MISSED_MARKER)
         extra_numbers = np.concatenate((mean, state.most.x))
         if state.over:
-            extra_numbers[:] = _OVER, state.bound
+            extra_numbers[:] = _END_MARKER, state.bound
         if isinstance(messages, tuple):
             suffixes = [extra_numbers, *[np.zeros_like(extra_numbers)] * (len(messages) - 1)]
             return tuple(map(np.append, messages, suffixes)) if messages else (extra_numbers,)
-        extended_messages = np.zeros((*messages.shape[:2], messages.shape[2] + _MORE), messages.dtype)
-        extended_messages[..., :-_MORE] = messages
-        extended_messages[:, 0, -_MORE:] = extra_numbers
+        extended_messages = np.zeros((*messages.shape[:2], messages.shape[2] + _EXTRA_NUMBERS), messages.dtype)
+        extended_messages[..., :-_EXTRA_NUMBERS] = messages
+        extended_messages[:, 0, -_EXTRA_NUMBERS:] = extra_numbers
         return extended_messages
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take the method's step, and one round of both the average and the maximum."""
         if state.over:
             return state._replace(told=True)
-        extra_numbers = inbox.messages[:, 0, -_MORE:]
-        if state.whole and not (inbox.valid.all() and (extra_numbers[:, 0] != _MISSED).all()):
+        extra_numbers = inbox.messages[:, 0, -_EXTRA_NUMBERS:]
+        if state.whole and not (inbox.valid.all() and (extra_numbers[:, 0] != _MISSED_MARKER).all()):
             state = state._replace(whole=False, bound=np.inf)
-        final_bounds = extra_numbers[inbox.valid & (extra_numbers[:, 0] == _OVER), 1]
+        final_bounds = extra_numbers[inbox.valid & (extra_numbers[:, 0] == _END_MARKER), 1]
         if len(final_bounds):
             return state._replace(x=state.held, bound=float(final_bounds[0]), over=True)
         inner = self.inner.step(state.inner, _strip_bounds(inbox, *self.inner.message_shape(task)), mix, task, view)
         mean = state.mean
-        maximum = state.most.updated(extra_numbers[:, 1:], inbox.valid)
-        if not mean.complete(self.info.roots):
-            mean = mean.updated(extra_numbers[:, :1], inbox.valid, self.info.roots)
+        maximum = state.most.advance(extra_numbers[:, 1:], inbox.valid)
+        if not mean.is_complete(self.info.roots):
+            mean = mean.advance(extra_numbers[:, :1], inbox.valid, self.info.roots)
         state = state._replace(x=inner.x, inner=inner, mean=mean, most=maximum)
-        if state.whole and maximum.complete(self.info.diameter):
+        if state.whole and maximum.is_complete(self.info.diameter):
             state = self._accept_bound(state)
-        if state.over or not (state.whole and mean.complete(self.info.roots)):
+        if state.over or not (state.whole and mean.is_complete(self.info.roots)):
             return state
         return state._replace(
-            mean=self._next_bound(inner, task, view),
+            mean=self._start_next_bound(inner, task, view),
             sampled=self.inner.certified_model(inner),
             most=Largest(mean.x * mean.x.dtype.type(self.info.ranks)),
             held=state.sampled,
         )
 
-    def _next_bound(self, inner: Any, task: Task, view: View) -> Averaging:
+    def _start_next_bound(self, inner: Any, task: Task, view: View) -> Averaging:
         """Start the average of the ranks' terms.
 
         A term far below 0 is raised, so that it cannot cancel another rank's capped term. The sum remains a bound.
         """
         term = self.inner.certificate(inner, task, view)
-        term = min(max(term, -_ENDLESS / (2 * self.info.ranks)), _ENDLESS) if isfinite(term) else _ENDLESS
+        term = min(max(term, -_TERM_CAP / (2 * self.info.ranks)), _TERM_CAP) if isfinite(term) else _TERM_CAP
         return Averaging(np.array([term], inner.x.dtype))
 
     def _accept_bound(self, state: State) -> State:
@@ -205,7 +205,7 @@ class CertifiedStop(Algorithm[State]):
         bound = float(state.most.x[0])
         if bound <= self.gap:
             return state._replace(x=state.held, bound=bound, over=True)
-        return state._replace(bound=bound if bound <= _KNOWN else np.inf)
+        return state._replace(bound=bound if bound <= _MAX_BOUND else np.inf)
 
 
 def _strip_bounds(inbox: Inbox, f: int, d: int) -> Inbox:

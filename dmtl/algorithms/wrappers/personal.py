@@ -10,12 +10,12 @@ import numpy as np
 
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._inference import Inference
-from dmtl.core.random import Purpose, stream
-from dmtl.core.schedules import rate
+from dmtl.core.random import Purpose, make_rng
+from dmtl.core.schedules import evaluate_schedule
 from dmtl.core.task import Halving, Layer
 from dmtl.core.types import Algorithm, Inbox, Mat, Method, Mix, Task, Vec, View
 
-__all__ = ["Personal", "Shared", "State", "starting"]
+__all__ = ["Personal", "Shared", "State", "make_initial_shared_task"]
 
 
 class Cut(NamedTuple):
@@ -26,14 +26,14 @@ class Cut(NamedTuple):
     private: tuple[slice, ...]
 
     @classmethod
-    def of(cls, task: Task, private: tuple[str, ...]) -> Cut:
+    def from_task(cls, task: Task, private: tuple[str, ...]) -> Cut:
         """Return the slices for a task with named layers, given the names of the ``private`` layers."""
         private_spans = tuple(layer.where for name, layer in task.layers.items() if name in private)
         return cls(
             task.dim, tuple(layer.where for name, layer in task.layers.items() if name not in private), private_spans
         )
 
-    def whole(self, shared: Vec, private: Vec) -> Vec:
+    def assemble_model(self, shared: Vec, private: Vec) -> Vec:
         """Return the full model (d,) that consists of the ``shared`` and the ``private`` parameters."""
         w = np.empty(self.dim, shared.dtype)
         for part, spans in ((shared, self.shared), (private, self.private)):
@@ -65,7 +65,7 @@ class Shared(Halving):
         self.names = names
         self.private = private
         self.rate = rate
-        self.cut = Cut.of(task, names)
+        self.cut = Cut.from_task(task, names)
 
     @property
     def dim(self) -> int:
@@ -89,18 +89,18 @@ class Shared(Halving):
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
         """Return the loss of the whole model."""
-        return self.task.loss(self.cut.whole(w, self.private), rng)
+        return self.task.loss(self.cut.assemble_model(w, self.private), rng)
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient with respect to the shared parameters, and take a step on the private ones."""
-        gradient = self.task.grad(self.cut.whole(w, self.private), rng)
+        gradient = self.task.grad(self.cut.assemble_model(w, self.private), rng)
         if self.rate:
             self.private = self.private - self.rate * select_parameters(gradient, self.cut.private)
         return select_parameters(gradient, self.cut.shared)
 
     def evaluate(self, w: Vec) -> Mapping[str, float]:
         """Return the metrics of the whole model."""
-        return self.task.evaluate(self.cut.whole(w, self.private))
+        return self.task.evaluate(self.cut.assemble_model(w, self.private))
 
     @property
     def batches(self) -> int:
@@ -114,30 +114,34 @@ class Shared(Halving):
 
     def held_out_losses(self, models: Mat) -> Mat:
         """Return the losses (m, rows) of the shared parts ``models`` (m, q) with the local private part."""
-        return self.task.held_out_losses(self._whole(models))
+        return self.task.held_out_losses(self._assemble_models(models))
 
     def half_grads(self, pair: Mat, rng: np.random.Generator | None = None) -> Mat:
         """Return the gradients (2, q) on both halves of the rows, or zeros if the task has no halves."""
         if not isinstance(self.task, Halving):
             return np.zeros_like(pair)
         return np.array(
-            [select_parameters(row, self.cut.shared) for row in self.task.half_grads(self._whole(pair), rng)]
+            [select_parameters(row, self.cut.shared) for row in self.task.half_grads(self._assemble_models(pair), rng)]
         )
 
     def half_losses(self, models: Mat, which: int) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, q) on one half, or (m, 0) if the task has no halves."""
         if not isinstance(self.task, Halving):
             return np.zeros((len(models), 0))
-        return self.task.half_losses(self._whole(models), which)
+        return self.task.half_losses(self._assemble_models(models), which)
 
-    def _whole(self, models: Mat) -> Mat:
+    def _assemble_models(self, models: Mat) -> Mat:
         """Return the full models (m, d) that combine the shared parts ``models`` (m, q) with the private part."""
-        return np.array([self.cut.whole(row, self.private) for row in models]).reshape(len(models), self.cut.dim)
+        return np.array([self.cut.assemble_model(row, self.private) for row in models]).reshape(
+            len(models), self.cut.dim
+        )
 
 
-def starting(task: Task, names: tuple[str, ...], seed: int) -> Shared:
+def make_initial_shared_task(task: Task, names: tuple[str, ...], seed: int) -> Shared:
     """Return the shared part of a task, with private layers as they are at the start of a run with that seed."""
-    return Shared(task, names, select_parameters(task.start(stream(seed, Purpose.START)), Cut.of(task, names).private))
+    return Shared(
+        task, names, select_parameters(task.start(make_rng(seed, Purpose.START)), Cut.from_task(task, names).private)
+    )
 
 
 class State(NamedTuple):
@@ -178,15 +182,17 @@ class Personal(Wrapped[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method at the shared part of ``x0``."""
-        shared_task = self._part(task, select_parameters(x0, Cut.of(task, self.private).private), view)
+        shared_task = self._make_shared_task(
+            task, select_parameters(x0, Cut.from_task(task, self.private).private), view
+        )
         inner = self.inner.init(select_parameters(x0, shared_task.cut.shared), shared_task, view)
-        return State(shared_task.cut.whole(inner.x, shared_task.private), inner, shared_task.private)
+        return State(shared_task.cut.assemble_model(inner.x, shared_task.private), inner, shared_task.private)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take the method's step, which also moves the private part."""
-        shared_task = self._part(task, state.private, view)
+        shared_task = self._make_shared_task(task, state.private, view)
         inner = self.inner.step(state.inner, inbox, mix, shared_task, view)
-        return State(shared_task.cut.whole(inner.x, shared_task.private), inner, shared_task.private)
+        return State(shared_task.cut.assemble_model(inner.x, shared_task.private), inner, shared_task.private)
 
     def predictors(self, state: State) -> tuple[Mat, Vec]:
         """Return the whole model."""
@@ -207,8 +213,8 @@ class Personal(Wrapped[State]):
         """Return the tasks on which a screen judges the method's vectors, restricted to the shared part."""
         return self.inner.judging_tasks(state.inner, self.message_task(state, task), view)
 
-    def _part(self, task: Task, private: Vec, view: View) -> Shared:
+    def _make_shared_task(self, task: Task, private: Vec, view: View) -> Shared:
         """Return the task of the shared part, whose gradients also move the ``private`` parameters in this round."""
         step = self.inner.step_size
         assert step is not None  # The plan has checked this.
-        return Shared(task, self.private, private, rate(step, view.round))
+        return Shared(task, self.private, private, evaluate_schedule(step, view.round))

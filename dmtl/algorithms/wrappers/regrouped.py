@@ -29,22 +29,22 @@ from typing import Any, NamedTuple, Protocol, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms.consensus.census import Census, capacity, reports
+from dmtl.algorithms.consensus.census import Census, compute_link_capacity, decode_reports
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.values import Batched, BatchError
 from dmtl.core._inference import Caution, Inference
 from dmtl.core.errors import DmtlError
-from dmtl.core.mailbox import inbox_of, silence
+from dmtl.core.mailbox import make_inbox, make_silence_marker
 from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Task, Vec, View
 
-__all__ = ["Attempt", "Network", "Regrouped", "State", "call_census"]
+__all__ = ["Attempt", "Network", "Regrouped", "State", "start_census"]
 
 Silent = NDArray[np.int64]
 
-_NONE: Silent = np.zeros(0, np.int64)
+_NO_SILENT_LINKS: Silent = np.zeros(0, np.int64)
 
 
 class Network(Protocol):
@@ -57,10 +57,10 @@ class Network(Protocol):
     start: NDArray[np.int64]
     """The offsets ``Links.start`` of each rank's links in the whole graph."""
 
-    def info(self, rank: int, silent: Silent) -> GraphInfo:
+    def describe_component(self, rank: int, silent: Silent) -> GraphInfo:
         """Return the properties of the connected component that contains ``rank`` without the ``silent`` links."""
 
-    def enough(self, changed: int, info: GraphInfo) -> int:
+    def count_catch_up_rounds(self, changed: int, info: GraphInfo) -> int:
         """Return the rounds that an attempt on a component needs to match a run interrupted in round ``changed``."""
 
     def node(self, rank: int, silent: Silent) -> tuple[Node, NDArray[np.intp]]:
@@ -102,15 +102,15 @@ class State(NamedTuple):
     """Whether the running attempt has terminated or, without one, whether the ranks have found that none can begin."""
 
 
-def call_census(state: Any, view: View, x: Vec | None = None) -> State:
+def start_census(state: Any, view: View, x: Vec | None = None) -> State:
     """Return the state of a rank that is out of step with the others, and so starts a census in this round.
 
     ``state`` is the rank's last state, or None if only its model ``x`` is known.
     """
-    first_attempt = Attempt(view.rank, _NONE, 0, state, view.trust)
+    first_attempt = Attempt(view.rank, _NO_SILENT_LINKS, 0, state, view.trust)
     kept_attempt = (state.kept or state.running) if isinstance(state, State) else first_attempt
     has_arrived = np.ones(len(view.sources), np.bool_)
-    return State(state.x if x is None else x, Census.begun(view.round, view.round), has_arrived, kept_attempt)
+    return State(state.x if x is None else x, Census.begin(view.round, view.round), has_arrived, kept_attempt)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -138,13 +138,13 @@ class Regrouped(Wrapped[Any]):
     def send(self, state: Any, view: View) -> tuple[Vec, ...] | Block:
         """Send the method's message, padded to the run's message shape, or send the census."""
         if self.done(state):  # Other ranks of its process may go on, and to them it has left.
-            return tuple(np.full(self.shape, silence(state.x.dtype)))
+            return tuple(np.full(self.shape, make_silence_marker(state.x.dtype)))
         if not isinstance(state, State):
             return self.inner.send(state, view)
         _refuse_batch(view)
         if state.running is None:
-            return tuple(state.census.message(self.shape, state.x.dtype))
-        node, neighbour_indices, attempt_view = self._locate(state.running, view)
+            return tuple(state.census.encode_message(self.shape, state.x.dtype))
+        node, neighbour_indices, attempt_view = self._resolve_attempt(state.running, view)
         messages = node.algorithm.send(state.running.model, attempt_view)
         size = int(np.prod(node.message_shape))
         is_broadcast = isinstance(messages, tuple)
@@ -168,44 +168,46 @@ class Regrouped(Wrapped[Any]):
         if self.done(state):
             return state
         has_arrived = inbox.age >= 0
-        is_census, census_reports = reports(inbox, view.round, int(self.network.start[-1]))
+        is_census, census_reports = decode_reports(inbox, view.round, int(self.network.start[-1]))
         if is_first_attempt and has_arrived.all() and not is_census.any():
             return self.inner.step(state, inbox, mix, task, view)
         if is_first_attempt:
-            state = call_census(state, view)._replace(census=Census.begun(-1, -1))
-        census = state.census.sent(capacity(self.shape, state.x.dtype))
+            state = start_census(state, view)._replace(census=Census.begin(-1, -1))
+        census = state.census.mark_as_sent(compute_link_capacity(self.shape, state.x.dtype))
         change_round = max((report.changed for report in census_reports), default=-1)
         # A neighbour in this attempt that sends a census without a later change has not started with the others.
-        is_out_of_step = is_census[self._locate(state.running, view)[1]].any() if state.running else census.changed < 0
+        is_out_of_step = (
+            is_census[self._resolve_attempt(state.running, view)[1]].any() if state.running else census.changed < 0
+        )
         if (has_arrived != state.heard).any() or (is_out_of_step and change_round <= census.changed):
             change_round = view.round
         if change_round > census.changed:
-            census = Census.begun(
+            census = Census.begin(
                 change_round, view.round, self.network.start[view.rank] + np.flatnonzero(~has_arrived)
             )
         elif state.running:
             return self._step_attempt(state, state.running, inbox, view)
         return self._begin_attempt(
-            State(state.x, census.updated(census_reports), has_arrived, state.kept or state.running), view
+            State(state.x, census.merge_reports(census_reports), has_arrived, state.kept or state.running), view
         )
 
     def ending(self, state: Any) -> str:
         """Describe how the attempt whose model is reported has ended."""
-        method, model = self._get_shown_attempt(state)
+        method, model = self._get_reported_attempt(state)
         return "" if model is None else method.ending(model)
 
     def optimality_gap(self, state: Any) -> float | None:
         """Return the bound of the reported attempt, which refers to the objective of that attempt's ranks."""
-        method, model = self._get_shown_attempt(state)
+        method, model = self._get_reported_attempt(state)
         return None if model is None else method.optimality_gap(model)
 
     def predictors(self, state: Any) -> tuple[Mat, Vec]:
         """Return the predictors of the attempt whose model is reported."""
-        method, model = self._get_shown_attempt(state)
+        method, model = self._get_reported_attempt(state)
         return (state.x[None], np.ones(1)) if model is None else method.predictors(model)
 
     def _finish(self, state: Any, task: Task) -> Any:
-        method, model = self._get_shown_attempt(state)
+        method, model = self._get_reported_attempt(state)
         if not isinstance(state, State):
             return method._finish(model, task)
         attempt = state.kept or state.running
@@ -219,26 +221,26 @@ class Regrouped(Wrapped[Any]):
         )
 
     def _get_iterate(self, state: Any) -> Vec:
-        method, model = self._get_shown_attempt(state)
+        method, model = self._get_reported_attempt(state)
         iterate: Vec = state.x if model is None or isinstance(model, State) else method._get_iterate(model)
         return iterate
 
     def _inference(self, state: Any, task: Task) -> Inference | None:
-        method, model = self._get_shown_attempt(state)
+        method, model = self._get_reported_attempt(state)
         return None if model is None else method._inference(model, task)
 
     def _get_caution(self, state: Any) -> Caution:
-        method, model = self._get_shown_attempt(state)
+        method, model = self._get_reported_attempt(state)
         return Caution.UNSTATED if model is None else method._get_caution(model)
 
     def evaluate(self, state: Any, task: Task) -> Mapping[str, float]:
         """Return the evaluation of the attempt whose model is reported."""
-        method, model = self._get_shown_attempt(state)
+        method, model = self._get_reported_attempt(state)
         return task.evaluate(state.x) if model is None else method.evaluate(model, task)
 
     def steps_taken(self, state: Any) -> int | None:
         """Return the number of steps of the attempt whose model is reported."""
-        method, model = self._get_shown_attempt(state)
+        method, model = self._get_reported_attempt(state)
         return None if model is None else method.steps_taken(model)
 
     def metrics(self, state: Any, view: View) -> Mapping[str, Any]:
@@ -253,11 +255,11 @@ class Regrouped(Wrapped[Any]):
         }
         if state.running is None:
             return default_metrics
-        node, _, attempt_view = self._locate(state.running, view)
+        node, _, attempt_view = self._resolve_attempt(state.running, view)
         metrics = node.algorithm.metrics(state.running.model, attempt_view)
         return default_metrics | {name: value for name, value in metrics.items() if np.isscalar(value)}
 
-    def _get_shown_attempt(self, state: Any) -> tuple[Algorithm[Any], Any]:
+    def _get_reported_attempt(self, state: Any) -> tuple[Algorithm[Any], Any]:
         """Return the method and the state of the attempt whose model is reported."""
         attempt = (state.kept or state.running) if isinstance(state, State) else None
         if attempt is None:
@@ -269,13 +271,13 @@ class Regrouped(Wrapped[Any]):
         """Begin the next attempt if the census is complete."""
         census = state.census
         network = self.network
-        info = network.info(view.rank, census.silent)
-        if view.round < census.end(info.diameter, capacity(self.shape, state.x.dtype)):
+        info = network.describe_component(view.rank, census.silent)
+        if view.round < census.compute_end_round(info.diameter, compute_link_capacity(self.shape, state.x.dtype)):
             return state
         try:
             node, _ = network.node(view.rank, census.silent)
             has_room = np.prod(node.message_shape) <= np.prod(self.shape)
-            if not has_room or view.round + 1 + network.enough(census.changed, info) > network.rounds:
+            if not has_room or view.round + 1 + network.count_catch_up_rounds(census.changed, info) > network.rounds:
                 return state._replace(over=True)
         except DmtlError:  # The settings do not suit so few ranks, and all of them reach this conclusion.
             return state._replace(over=True)
@@ -285,20 +287,24 @@ class Regrouped(Wrapped[Any]):
 
     def _step_attempt(self, state: State, attempt: Attempt, inbox: Inbox, view: View) -> State:
         """Take a step of an attempt, with the messages of its links."""
-        node, neighbour_indices, attempt_view = self._locate(attempt, view)
+        node, neighbour_indices, attempt_view = self._resolve_attempt(attempt, view)
         f, d = node.message_shape
         block = inbox.flat[np.append(0, neighbour_indices + 1), : f * d].reshape(1 + len(neighbour_indices), f, d)
-        messages = inbox_of(block, inbox.age[neighbour_indices])
+        messages = make_inbox(block, inbox.age[neighbour_indices])
         mixer = Mixer(node.rule, attempt_view, attempt.model, ((),) * f, messages)
         model = node.algorithm.step(attempt.model, messages, mixer, node.task, attempt_view)
         state = state._replace(running=attempt._replace(model=model, trust=mixer.trusted))
         is_over = node.algorithm.done(model)
-        info = self.network.info(view.rank, attempt.silent)
-        if state.kept and not is_over and attempt_view.round + 1 < self.network.enough(state.census.changed, info):
+        info = self.network.describe_component(view.rank, attempt.silent)
+        if (
+            state.kept
+            and not is_over
+            and attempt_view.round + 1 < self.network.count_catch_up_rounds(state.census.changed, info)
+        ):
             return state
         return state._replace(x=model.x, kept=None, over=is_over)
 
-    def _locate(self, attempt: Attempt, view: View) -> tuple[Node, NDArray[np.intp], View]:
+    def _resolve_attempt(self, attempt: Attempt, view: View) -> tuple[Node, NDArray[np.intp], View]:
         """Return the node of an attempt, the indices of its neighbours among all neighbours, and its current view."""
         node, neighbour_indices = self.network.node(view.rank, attempt.silent)
         return node, neighbour_indices, node.view._replace(round=view.round - attempt.began, trust=attempt.trust)

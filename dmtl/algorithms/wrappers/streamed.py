@@ -15,7 +15,7 @@ from dmtl.core.types import Algorithm, Inbox, Method, Mix, S, Task, Vec, View
 
 __all__ = ["Online", "Serving", "State", "Streamed"]
 
-_RECENT = 50
+_RECENT_ROUNDS = 50
 """The number of rounds over which the recent error is averaged."""
 
 
@@ -44,17 +44,17 @@ class Online(NamedTuple):
     @classmethod
     def start(cls) -> Online:
         """Return the statistics before the first row."""
-        return cls(0, 0.0, 0.0, np.full(_RECENT, np.nan))
+        return cls(0, 0.0, 0.0, np.full(_RECENT_ROUNDS, np.nan))
 
     def score(self, task: Windowed, w: Vec, round: int) -> Online:
         """Return the statistics after the model ``w`` has predicted the rows of ``task`` in this ``round``."""
         loss, error = task.surprise(w)
         rows = task.training_rows
         recent_errors = self.recent.copy()
-        recent_errors[round % _RECENT] = error
+        recent_errors[round % _RECENT_ROUNDS] = error
         return Online(self.rows + rows, self.loss + rows * loss, self.wrong + rows * error, recent_errors)
 
-    def metrics(self) -> dict[str, float]:
+    def compute_metrics(self) -> dict[str, float]:
         """Return the online metrics by name."""
         if not self.rows:
             return {"online_rows": 0}
@@ -101,7 +101,7 @@ class Streamed(Wrapped[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method on the first rows."""
-        inner = self.inner.init(x0, self._window(task, 0), view)
+        inner = self.inner.init(x0, self._select_window(task, 0), view)
         return State(inner.x, inner, Online.start(), False)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -110,7 +110,7 @@ class Streamed(Wrapped[State]):
             if isinstance(self.inner, Serving):
                 state = state._replace(inner=self.inner.serve(state.inner, inbox, view))
             return state._replace(over=True)
-        window = self._window(task, view.round)
+        window = self._select_window(task, view.round)
         online = state.online.score(cast(Windowed, window), state.x, view.round)
         inner = self.inner.step(state.inner, inbox, mix, window, view)
         return State(inner.x, inner, online, False)
@@ -119,8 +119,8 @@ class Streamed(Wrapped[State]):
         """Return the online metrics and the method's metrics. The trust is NaN on a rank that ignores messages."""
         inner_metrics = self.inner.metrics(state.inner, view)
         trust = {"trust": np.full(len(view.sources), np.nan)} if state.over else {}
-        return {**state.online.metrics(), **inner_metrics, **trust}
+        return {**state.online.compute_metrics(), **inner_metrics, **trust}
 
-    def _window(self, task: Task, round: int) -> Task:
+    def _select_window(self, task: Task, round: int) -> Task:
         """Return the task restricted to the training rows of one ``round``."""
         return cast(Windowed, task).window(round * self.rows, (round + 1) * self.rows)

@@ -20,7 +20,7 @@ from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest
 from dmtl.algorithms.consensus.question import VOTE
-from dmtl.algorithms.wrappers.until import Until, held_out_loss
+from dmtl.algorithms.wrappers.until import Until, compute_held_out_loss
 from dmtl.algorithms.wrappers.voted import Voted, search_path
 from dmtl.core._batched.values import BatchError, each
 from dmtl.core.types import Block, Inbox, Mat, Mix, Task, Vec, View
@@ -29,7 +29,7 @@ __all__ = ["State", "Swept"]
 
 _NEVER = 2**31 - 1
 """A step count that no trial reaches, which turns off its convergence checks."""
-_NO_RANKS = 1e-6
+_MIN_VOTER_SHARE = 1e-6
 """A share of ranks below this one counts as none, so that a poll without voters does not divide by 0."""
 _HUGE = 1e300
 """Losses are clipped to this number and its inverse, so that their logarithms are finite."""
@@ -89,7 +89,7 @@ class Swept(Voted):
         """Send the method's message, or the poll."""
         if not state.asking:
             return self._get_method(state).send(state.inner, self._make_inner_view(state, view))
-        numbers = (state.results if state.votes.complete(self.reach.roots) else state.votes).x
+        numbers = (state.results if state.votes.is_complete(self.reach.roots) else state.votes).x
         return (np.concatenate((numbers, np.zeros(self.shape[1] - len(numbers), numbers.dtype))),) * self.shape[0]
 
     def step(self, state: Any, inbox: Inbox, mix: Mix, task: Task, view: View) -> Any:
@@ -107,7 +107,7 @@ class Swept(Voted):
             return state
         losses = state.losses.copy()
         models = state.models.copy()
-        losses[state.stage] = each(_compute_held_out_loss, trial_task, state.x)
+        losses[state.stage] = each(_compute_trial_loss, trial_task, state.x)
         models[state.stage] = state.x
         return self._start_next_stage(state._replace(losses=losses, models=models), view._replace(round=state.round))
 
@@ -124,7 +124,7 @@ class Swept(Voted):
             if stage == len(state.scores):
                 is_untried = np.isnan(state.losses[span][path.before : len(path.labels) - path.after])
                 if not is_untried.any() and any(
-                    pending_stage < span.stop for pending_stage in self._list_pending(state)
+                    pending_stage < span.stop for pending_stage in self._list_pending_stages(state)
                 ):
                     return self._begin_poll(state)
                 index = path.before + int(is_untried.argmax())
@@ -132,7 +132,7 @@ class Swept(Voted):
                 if not is_untried.any():
                     index, is_chosen = search_path(path, state.scores[span], False)
                     start_model = state.models[
-                        start + index if is_chosen else self._find_reference_of(state, start + index)
+                        start + index if is_chosen else self._find_poll_reference(state, start + index)
                     ]
                 stage = stage if is_chosen else start + index
                 is_close = path.close
@@ -147,7 +147,9 @@ class Swept(Voted):
         algorithm, trial_task = self._get_choice(state)
         method = cast(Accelerated[Any], cast(Until, algorithm).inner)
         if x is None:
-            inner = cast(Until, algorithm).around(method.warmed(state.inner.inner, trial_task, view), trial_task, view)
+            inner = cast(Until, algorithm).wrap_state(
+                method.warmed(state.inner.inner, trial_task, view), trial_task, view
+            )
         else:
             try:
                 inner = algorithm.init(x, trial_task, view)
@@ -157,12 +159,12 @@ class Swept(Voted):
             inner = inner._replace(question=_NEVER)
         return state._replace(x=inner.x, inner=inner, length=method.trial(trial_task, x is None))
 
-    def _list_pending(self, state: State) -> list[int]:
+    def _list_pending_stages(self, state: State) -> list[int]:
         """Return the indices of the tried values that have no score yet, but at most as many as one message holds."""
         pending_stages = np.flatnonzero(np.isnan(state.scores) & ~np.isnan(state.losses))
         return [int(stage) for stage in pending_stages[: len(state.votes.x) - 1]]
 
-    def _find_reference_of(self, state: State, stage: int) -> int:
+    def _find_poll_reference(self, state: State, stage: int) -> int:
         """Return the index of the value with which ``stage`` is compared, or ``stage`` if it is first on its path."""
         span = self._find_span(stage)
         if stage > span.start and not np.isnan(state.losses[stage - 1]):
@@ -172,9 +174,9 @@ class Swept(Voted):
     def _begin_poll(self, state: State) -> State:
         """Begin a poll with this rank's votes."""
         own_votes = np.zeros_like(state.votes.x)
-        stages = self._list_pending(state)
-        losses = self._rescale(state.losses)
-        references = [self._find_reference_of(state, stage) for stage in stages]
+        stages = self._list_pending_stages(state)
+        losses = self._rescale_losses(state.losses)
+        references = [self._find_poll_reference(state, stage) for stage in stages]
         own_votes[: len(stages)] = _compute_votes(losses[stages], losses[references])
         own_votes[-1] = self._get_choice(state).task.held_out_rows > 0
         return state._replace(votes=Averaging(own_votes), results=Largest(own_votes), asking=True)
@@ -182,22 +184,22 @@ class Swept(Voted):
     def _step_poll(self, state: State, inbox: Inbox, view: View) -> State:
         """Take one round of the poll, and go on once its results are known."""
         neighbour_numbers = inbox.messages[:, 0, : len(state.votes.x)]
-        if not state.votes.complete(self.reach.roots):
-            votes = state.votes.updated(neighbour_numbers, inbox.valid, self.reach.roots)
-            return state._replace(votes=votes, results=Largest(votes.x / np.maximum(votes.x[-1], _NO_RANKS)))
-        state = state._replace(results=state.results.updated(neighbour_numbers, inbox.valid))
-        if not state.results.complete(self.reach.diameter):
+        if not state.votes.is_complete(self.reach.roots):
+            votes = state.votes.advance(neighbour_numbers, inbox.valid, self.reach.roots)
+            return state._replace(votes=votes, results=Largest(votes.x / np.maximum(votes.x[-1], _MIN_VOTER_SHARE)))
+        state = state._replace(results=state.results.advance(neighbour_numbers, inbox.valid))
+        if not state.results.is_complete(self.reach.diameter):
             return state
         scores = state.scores.copy()
-        for index, stage in enumerate(self._list_pending(state)):
-            reference = self._find_reference_of(state, stage)
+        for index, stage in enumerate(self._list_pending_stages(state)):
+            reference = self._find_poll_reference(state, stage)
             scores[stage] = 0.0 if reference == stage else scores[reference] + state.results.x[index]
         return self._start_next_stage(state._replace(scores=scores), view._replace(round=view.round + 1))
 
 
-def _compute_held_out_loss(task: Task, x: Vec) -> float:
+def _compute_trial_loss(task: Task, x: Vec) -> float:
     """Return the held-out loss of a model. NaN becomes infinity, because NaN marks a value that was not tried."""
-    loss = held_out_loss(task, x)[0]
+    loss = compute_held_out_loss(task, x)[0]
     return inf if isnan(loss) else loss
 
 

@@ -10,16 +10,16 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.consensus.question import Question, Reach
-from dmtl.algorithms.wrappers.until import held_out_loss, make_pause_message
+from dmtl.algorithms.wrappers.until import compute_held_out_loss, make_pause_message
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.task import BatchedTask
 from dmtl.core._batched.values import SplitError
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Task, Vec, View
 
-__all__ = ["AS_GOOD", "Choice", "Path", "State", "Tuned"]
+__all__ = ["LOSS_TIE_RATIO", "Choice", "Path", "State", "Tuned"]
 
 
-AS_GOOD = 1.02
+LOSS_TIE_RATIO = 1.02
 """The ratio up to which two held-out losses count as equally good."""
 
 
@@ -150,7 +150,7 @@ class Tuned(Wrapped[State]):
         if state.asking:
             return make_pause_message(state.asked, self.reach, self.shape, state.x.dtype)
         messages = self._get_method(state).send(state.inner, self._make_inner_view(state, view))
-        if (shape := self._get_present_shape(state)) == self.shape:
+        if (shape := self._get_current_shape(state)) == self.shape:
             return messages
         padding = [(0, padded_size - size) for padded_size, size in zip(self.shape, shape, strict=True)]
         return (
@@ -163,7 +163,7 @@ class Tuned(Wrapped[State]):
         """Return the shape to which the messages of all settings are padded."""
         return self.shape if self.is_padded else self.inner.message_shape(task)
 
-    def _get_present_shape(self, state: Any) -> tuple[int, int]:
+    def _get_current_shape(self, state: Any) -> tuple[int, int]:
         if not self.is_padded:
             return self.shape
         algorithm, trial_task = self._get_choice(state)
@@ -171,13 +171,13 @@ class Tuned(Wrapped[State]):
 
     def _trim_inbox(self, state: Any, inbox: Inbox) -> Inbox:
         """Return the messages without their padding."""
-        vectors, length = shape = self._get_present_shape(state)
+        vectors, length = shape = self._get_current_shape(state)
         return inbox if shape == self.shape else inbox._replace(messages=inbox.messages[:, :vectors, :length])
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat | None:
         if state.asking or state.over:
             return None
-        vectors, length = self._get_present_shape(state)
+        vectors, length = self._get_current_shape(state)
         messages = messages[:, :vectors, :length]
         return self._get_method(state)._read_models(state.inner, messages, self._make_inner_view(state, view))
 
@@ -186,7 +186,7 @@ class Tuned(Wrapped[State]):
         if state.over:
             return state
         if state.asking:
-            return self._end_question(state._replace(asked=state.asked.updated(inbox, self.reach)), view)
+            return self._start_next_run_if_ready(state._replace(asked=state.asked.advance(inbox, self.reach)), view)
         algorithm, trial_task = self._get_choice(state)
         inner = algorithm.step(
             state.inner, self._trim_inbox(state, inbox), mix, trial_task, self._make_inner_view(state, view)
@@ -196,9 +196,9 @@ class Tuned(Wrapped[State]):
             return state
         if state.stage == len(state.losses):
             return state._replace(over=True)
-        loss, has_rows = held_out_loss(trial_task, inner.x)
-        return self._end_question(
-            state._replace(asked=Question.begun(loss, has_rows, inner.x.dtype), asking=True), view
+        loss, has_rows = compute_held_out_loss(trial_task, inner.x)
+        return self._start_next_run_if_ready(
+            state._replace(asked=Question.begin(loss, has_rows, inner.x.dtype), asking=True), view
         )
 
     def _get_method(self, state: State) -> Algorithm[Any]:
@@ -218,9 +218,9 @@ class Tuned(Wrapped[State]):
         tasks = algorithm.judging_tasks(state.inner, trial_task, self._make_inner_view(state, view))
         return [*tasks, *[tasks[-1]] * (self.shape[0] - len(tasks))]
 
-    def _end_question(self, state: State, view: View) -> State:
+    def _start_next_run_if_ready(self, state: State, view: View) -> State:
         """Start the next run if the ranks have agreed on the mean loss of the previous one."""
-        mean_loss = state.asked.answer(self.reach)
+        mean_loss = state.asked.get_answer(self.reach)
         if mean_loss is None:
             return state
         losses = state.losses.copy()
@@ -229,7 +229,7 @@ class Tuned(Wrapped[State]):
 
     def _start_run(self, x: Vec, stage: int, losses: Vec, view: View) -> State:
         """Start a run at the model ``x``."""
-        empty_question = Question.begun(0.0, False, x.dtype)
+        empty_question = Question.begin(0.0, False, x.dtype)
         state = State(x, None, view.round, stage, losses, empty_question, False, False)
         algorithm, trial_task = self._get_choice(state)
         inner = algorithm.init(x, trial_task, self._make_inner_view(state, view))
@@ -254,7 +254,7 @@ class Tuned(Wrapped[State]):
             end = start + len(path.labels)
             if state.stage >= end:
                 losses = state.losses[start:end]
-                indices.append(int(np.argmax(losses <= AS_GOOD * losses.min())))
+                indices.append(int(np.argmax(losses <= LOSS_TIE_RATIO * losses.min())))
             else:
                 indices.append(state.stage - start if state.stage >= start else path.first)
             start = end

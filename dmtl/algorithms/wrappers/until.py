@@ -31,7 +31,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common.solvers import Accelerated
-from dmtl.algorithms.consensus.question import Question, Reach, vote
+from dmtl.algorithms.consensus.question import Question, Reach, compute_vote
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.values import each, number
 from dmtl.core.errors import ConfigError
@@ -39,31 +39,31 @@ from dmtl.core.task import Dual, Smooth
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Task, Vec, View
 
 __all__ = [
-    "FIRST",
+    "INITIAL_LOSS_SHARE",
+    "MIN_STEPS_BEFORE_CHECK",
     "SETTLED",
     "STALLED",
-    "START",
     "Goal",
     "State",
     "Until",
-    "held_out_loss",
+    "compute_held_out_loss",
+    "count_local_steps_to_converge",
     "make_pause_message",
-    "steps_alone",
 ]
 
 SETTLED = "settled"
 """The goal that the models converge, by its name in ``--stop``."""
 STALLED = "stalled"
 """The goal that the mean loss stops falling."""
-FIRST = 20
+MIN_STEPS_BEFORE_CHECK = 20
 """The ranks take at least this many steps before their first check."""
 GROWTH = 1.5
 """The length of the run at a check, relative to its length at the previous one."""
-NOISE = 100
+NOISE_FACTOR = 100
 """The factor by which the limit is relaxed for a noisy loss, which never becomes constant."""
-_SWING = 0.1
+_FIRST_ORDER_WEIGHT = 0.1
 """The weight of the first-order change. It detects moves of coupled tasks that hardly show in their losses."""
-START = 0.01
+INITIAL_LOSS_SHARE = 0.01
 """This share of the initial loss is added to a loss, because beside a loss near 0 no change would be small enough."""
 _TINY = 1e-300
 """The least divisor, for losses that are exactly 0."""
@@ -150,7 +150,7 @@ class Until(Wrapped[State]):
     shape: tuple[int, int]
     """The shape (f, d) of a message."""
     reach: Reach = field(default=Reach(), repr=False)
-    first: int = FIRST
+    first: int = MIN_STEPS_BEFORE_CHECK
     """The number of rounds before the first check, for a method that takes one step in each round."""
     noisy: bool = False
     """Whether the models keep fluctuating, as with mini-batches."""
@@ -163,12 +163,12 @@ class Until(Wrapped[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method; raise ConfigError for a metric that the task does not have."""
-        return self.around(self.inner.init(x0, task, view), task, view)
+        return self.wrap_state(self.inner.init(x0, task, view), task, view)
 
     def _count_trial_rounds(self, task: Task, is_warm: bool) -> int:
         return self.inner._count_trial_rounds(task, is_warm)
 
-    def around(self, inner: Any, task: Task, view: View) -> State:
+    def wrap_state(self, inner: Any, task: Task, view: View) -> State:
         """Return this wrapper's initial state around the method's state ``inner``, and schedule the first check."""
         figure, limit, *_ = self.goal
         if self.goal.scores and not isinstance(task, Dual):
@@ -182,9 +182,9 @@ class Until(Wrapped[State]):
         elif steps is None:
             steps_to_check = self.first
         elif isinstance(self.inner, Accelerated):
-            steps_to_check = self.inner.first_question or FIRST
+            steps_to_check = self.inner.first_question or MIN_STEPS_BEFORE_CHECK
         else:
-            steps_to_check = FIRST
+            steps_to_check = MIN_STEPS_BEFORE_CHECK
         return State(
             x=inner.x,
             inner=inner,
@@ -193,7 +193,7 @@ class Until(Wrapped[State]):
             before=inner.x,
             start=initial_loss,
             last=np.inf if figure == STALLED or self.noisy else initial_loss,
-            asked=Question.begun(0.0, False, inner.x.dtype),
+            asked=Question.begin(0.0, False, inner.x.dtype),
             trust=view.trust,
             pause=0,
             answer=np.inf,
@@ -217,7 +217,7 @@ class Until(Wrapped[State]):
         answer = state.answer
         if not isfinite(answer):
             return "too few to tell whether models have converged"
-        if self._by_predictions:
+        if self._uses_predictions:
             unit = "size" if self.goal.scores else "error"
             if answer <= limit:
                 return f"no rank's predictions changed by more than {limit:.2g} of their {unit} in the last third"
@@ -237,7 +237,7 @@ class Until(Wrapped[State]):
             subject = "the mean loss" if self.noisy else "a loss"
             return f"{subject} still changed by {state.answer:.2g}"
         if self.noisy:
-            return f"the mean loss changed by less than {NOISE * self._limit:.2g}"
+            return f"the mean loss changed by less than {NOISE_FACTOR * self._limit:.2g}"
         return f"no loss changed by more than {self._limit:.2g}"
 
     def send(self, state: State, view: View) -> tuple[Vec, ...] | Block:
@@ -268,8 +268,8 @@ class Until(Wrapped[State]):
             return state
         if state.pause > 0:
             trust = view.trust if state.pause == 1 else state.trust
-            question = state.asked.updated(inbox, self.reach)
-            return self._end_check(state._replace(asked=question, trust=trust, pause=state.pause + 1), task)
+            question = state.asked.advance(inbox, self.reach)
+            return self._end_check_if_ready(state._replace(asked=question, trust=trust, pause=state.pause + 1), task)
         inner_view = self._make_inner_view(state, view)
         mix._set_view(inner_view)
         inner = self.inner.step(state.inner, inbox, mix, task, inner_view)
@@ -278,7 +278,7 @@ class Until(Wrapped[State]):
         if steps >= state.question:
             return each(self._begin_check, state, task, self._make_inner_view(state, view))
         # The first check has no earlier one, so it compares with the model at two thirds of its steps.
-        is_early = self._by_predictions and state.answer == np.inf and GROWTH * steps <= state.question
+        is_early = self._uses_predictions and state.answer == np.inf and GROWTH * steps <= state.question
         return state._replace(before=inner.x) if is_early else state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
@@ -289,12 +289,12 @@ class Until(Wrapped[State]):
         return metrics
 
     @property
-    def _votes(self) -> bool:
+    def _uses_votes(self) -> bool:
         """Whether the answer is a mean of bounded votes."""
         return self.bounded and (self.goal.figure == STALLED or (self.goal.figure == SETTLED and self.noisy))
 
     @property
-    def _by_predictions(self) -> bool:
+    def _uses_predictions(self) -> bool:
         return self.goal.predictions and not self.noisy
 
     @property
@@ -319,22 +319,22 @@ class Until(Wrapped[State]):
 
     def _begin_check(self, state: State, task: Task, view: View) -> State:
         """Begin a check, to which this rank contributes its own measurement."""
-        value, has_value = self._measure(state, task, view)
-        if self._votes:
+        value, has_value = self._measure_progress(state, task, view)
+        if self._uses_votes:
             previous_loss = state.last
             state = state._replace(last=value)
-            value = vote(value, previous_loss)
+            value = compute_vote(value, previous_loss)
         if not (has_value or self.shape[0]):
             value = np.inf  # A rank that decides alone cannot reach a goal on rows that it lacks.
-        question = Question.begun(value, has_value, state.x.dtype)
-        return self._end_check(state._replace(asked=question, pause=1), task)
+        question = Question.begin(value, has_value, state.x.dtype)
+        return self._end_check_if_ready(state._replace(asked=question, pause=1), task)
 
-    def _end_check(self, state: State, task: Task) -> State:
+    def _end_check_if_ready(self, state: State, task: Task) -> State:
         """End the pause and schedule the next one, if the answer is known."""
-        answer = state.asked.answer(self.reach)
+        answer = state.asked.get_answer(self.reach)
         if answer is None:
             return state
-        verdict = self._judge(answer, state, task)
+        verdict = self._judge_answer(answer, state, task)
         if self.goal.figure == STALLED:
             next_check = self._count_steps(state) + int(self._limit)
         else:
@@ -348,43 +348,43 @@ class Until(Wrapped[State]):
             over=state.over or verdict.reached or 0 < self.most <= state.round,
         )
 
-    def _judge(self, answer: float, state: State, task: Task) -> _Verdict:
+    def _judge_answer(self, answer: float, state: State, task: Task) -> _Verdict:
         """Return the verdict of a check, given the ``answer`` on which the ranks have agreed."""
         figure = self.goal.figure
-        if self._votes and figure == STALLED:
+        if self._uses_votes and figure == STALLED:
             return _Verdict(answer >= 0 and isfinite(state.answer), answer, state.last)
-        if self._votes and not isfinite(state.answer):
+        if self._uses_votes and not isfinite(state.answer):
             # The first vote has no loss to compare with. It is recorded as a relative change of 1.
             return _Verdict(False, 1.0, state.last)
-        if self._votes:
-            return _Verdict(abs(answer) <= NOISE * self._limit, abs(answer), state.last)
+        if self._uses_votes:
+            return _Verdict(abs(answer) <= NOISE_FACTOR * self._limit, abs(answer), state.last)
         if figure == STALLED:
             return _Verdict(answer >= state.last, answer, min(answer, state.last))
         if figure == SETTLED and self.noisy:
             # Only agreed numbers enter the change, because ranks that differ in a bit could decide differently.
             change = abs(answer - state.last) / max(answer, _TINY) if isfinite(state.last) else np.inf
-            return _Verdict(change <= NOISE * self._limit, change, answer)
+            return _Verdict(change <= NOISE_FACTOR * self._limit, change, answer)
         if figure == SETTLED:
             return _Verdict(answer <= self._limit, answer, number(task.loss(state.x)))
         return _Verdict(answer <= self._limit, answer, state.last)
 
-    def _measure(self, state: State, task: Task, view: View) -> tuple[float, bool]:
+    def _measure_progress(self, state: State, task: Task, view: View) -> tuple[float, bool]:
         """Return the number that this rank contributes to a check, and whether it has such a number."""
         figure = self.goal.figure
         x = state.x
         if figure == STALLED:
-            loss, has_rows = held_out_loss(task, x)
+            loss, has_rows = compute_held_out_loss(task, x)
             return loss if has_rows else float(task.loss(x)), True
         if figure != SETTLED:
             metrics = self.inner.evaluate(state.inner, task)
             return metrics.get(figure, 0.0), figure in metrics
         if self.noisy:
-            return float(task.loss(x)) + START * state.start, True
+            return float(task.loss(x)) + INITIAL_LOSS_SHARE * state.start, True
         if not self.goal.predictions:
             return _measure_change(task, x, state.before, state.last, state.start), True
-        distance = partial(_measure_distance, task, state.start, x)
+        distance = partial(_measure_prediction_change, task, state.start, x)
         if self.goal.scores:
-            distance = partial(_measure_scores, cast(Dual, task), x)
+            distance = partial(_measure_score_change, cast(Dual, task), x)
         residual = 0.0
         if isinstance(self.inner, Accelerated):
             residual = self.inner.doubt(state.inner, task, view, distance)
@@ -397,27 +397,27 @@ def _measure_change(task: Task, x: Vec, previous_model: Vec, previous_loss: floa
     """Return the relative change of the loss between ``previous_model``, which had ``previous_loss``, and ``x``."""
     loss = float(task.loss(x))
     # The slope counts as well, because an oscillating loss may have returned to its previous value.
-    slope = _SWING * abs(float(task.grad(x) @ (x - previous_model)))
-    return max(abs(loss - previous_loss), slope) / max(loss + START * initial_loss, _TINY)
+    slope = _FIRST_ORDER_WEIGHT * abs(float(task.grad(x) @ (x - previous_model)))
+    return max(abs(loss - previous_loss), slope) / max(loss + INITIAL_LOSS_SHARE * initial_loss, _TINY)
 
 
-def _measure_distance(task: Task, initial_loss: float, x: Vec, previous_model: Vec) -> float:
+def _measure_prediction_change(task: Task, initial_loss: float, x: Vec, previous_model: Vec) -> float:
     """Return the distance between the predictions of ``x`` and of ``previous_model``, relative to their error."""
     divergence = abs(float((task.grad(x) - task.grad(previous_model)) @ (x - previous_model)))
-    return float((divergence / max(2 * (float(task.loss(x)) + START * initial_loss), _TINY)) ** 0.5)
+    return float((divergence / max(2 * (float(task.loss(x)) + INITIAL_LOSS_SHARE * initial_loss), _TINY)) ** 0.5)
 
 
-def _measure_scores(task: Dual, x: Vec, previous_model: Vec) -> float:
+def _measure_score_change(task: Dual, x: Vec, previous_model: Vec) -> float:
     """Return the distance between the scores of ``x`` and of ``previous_model``, relative to their size."""
     return float(np.linalg.norm(task.rows @ (x - previous_model))) / max(float(np.linalg.norm(task.rows @ x)), _TINY)
 
 
 @np.errstate(all="ignore")  # The data of a Byzantine rank may be anything.
-def steps_alone(task: Smooth, x: Vec, limit: float, max_steps: int) -> int:
+def count_local_steps_to_converge(task: Smooth, x: Vec, limit: float, max_steps: int) -> int:
     """Return the number of gradient steps of size 1 / L from ``x`` until the loss converges, at most ``max_steps``."""
     initial_loss = previous_loss = float(task.loss(x))
     steps = 0
-    next_check = FIRST
+    next_check = MIN_STEPS_BEFORE_CHECK
     while next_check < max_steps and task.smoothness > 0:
         previous_model = x
         for _ in range(next_check - steps):
@@ -435,10 +435,10 @@ def make_pause_message(
 ) -> tuple[Vec, ...]:
     """Return the message of a check, which repeats one number to fill the method's message ``shape`` (f, d)."""
     f, d = shape
-    return (np.full(d, question.number(reach), dtype, like=question.most.x),) * f
+    return (np.full(d, question.get_number_to_send(reach), dtype, like=question.most.x),) * f
 
 
-def held_out_loss(task: Task, x: Vec) -> tuple[float, bool]:
+def compute_held_out_loss(task: Task, x: Vec) -> tuple[float, bool]:
     """Return the mean loss on the held-out rows, and whether there are any."""
     losses = task.held_out_losses(x[None])
     return (float(losses.mean()), True) if losses.size else (0.0, False)

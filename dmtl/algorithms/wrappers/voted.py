@@ -29,16 +29,16 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.consensus.question import VOTE, Question, Reach, vote
-from dmtl.algorithms.wrappers._folds import SAME, Folds, descend_path, start_fold
-from dmtl.algorithms.wrappers.tuned import AS_GOOD, Path, Tuned
-from dmtl.algorithms.wrappers.until import held_out_loss
+from dmtl.algorithms.consensus.question import VOTE, Question, Reach, compute_vote
+from dmtl.algorithms.wrappers._folds import SCORE_TOLERANCE, Folds, descend_path, start_fold
+from dmtl.algorithms.wrappers.tuned import LOSS_TIE_RATIO, Path, Tuned
+from dmtl.algorithms.wrappers.until import compute_held_out_loss
 from dmtl.core._batched.values import each
 from dmtl.core.types import Inbox, Mix, Task, Vec, View
 
 __all__ = ["State", "Voted", "search_path"]
 
-_ABSTAINS = 1.0
+_ABSTENTION = 1.0
 """The number that a rank sends to abstain. Like any number beyond ``VOTE``, it does not count as a vote."""
 
 
@@ -100,7 +100,7 @@ class Voted(Tuned):
     def init(self, x0: Vec, task: Task, view: View) -> Any:
         """Start with the first value of the first setting."""
         nans = np.full(sum(len(path.labels) for path in self.paths), np.nan)
-        empty_question = Question.begun(0.0, False, x0.dtype)
+        empty_question = Question.begin(0.0, False, x0.dtype)
         state = self._start_next_run(State(x0, None, 0, 0, 0, (), nans, nans, x0, empty_question, False, False), view)
         if self.folds == 1:
             return state
@@ -125,9 +125,9 @@ class Voted(Tuned):
         if state.over:
             return state
         if state.asking and self.trial:
-            return self._record_score(state, _median(state.asked.number(Reach()), inbox), view)
+            return self._record_score(state, _compute_median_vote(state.asked.get_number_to_send(Reach()), inbox), view)
         if state.asking:
-            return self._count_votes(state._replace(asked=state.asked.updated(inbox, self.reach)), view)
+            return self._count_votes(state._replace(asked=state.asked.advance(inbox, self.reach)), view)
         algorithm, trial_task = self._get_choice(state)
         inner = algorithm.step(
             state.inner, self._trim_inbox(state, inbox), mix, trial_task, self._make_inner_view(state, view)
@@ -139,7 +139,7 @@ class Voted(Tuned):
         if not has_ended:
             return state
         if state.folds is None:
-            state = self._begin_vote(state, *held_out_loss(trial_task, state.x))
+            state = self._begin_vote(state, *compute_held_out_loss(trial_task, state.x))
             return state if self.trial else self._count_votes(state, view)
         folds = state.folds.advance(inner, trial_task)
         if folds.current < self.folds:
@@ -168,12 +168,14 @@ class Voted(Tuned):
         losses[state.stage] = loss
         if has_rows:
             bound = VOTE if self.shape[0] else np.inf  # A rank that chooses alone needs no bound.
-            own_vote = vote(self._rescale(loss, rows), self._rescale(losses[reference], rows), bound)
+            own_vote = compute_vote(
+                self._rescale_losses(loss, rows), self._rescale_losses(losses[reference], rows), bound
+            )
         else:
-            own_vote = _ABSTAINS if self.trial else 0.0
-        return state._replace(losses=losses, asked=Question.begun(own_vote, has_rows, state.x.dtype), asking=True)
+            own_vote = _ABSTENTION if self.trial else 0.0
+        return state._replace(losses=losses, asked=Question.begin(own_vote, has_rows, state.x.dtype), asking=True)
 
-    def _rescale(self, losses: Any, rows: int = 1) -> Any:
+    def _rescale_losses(self, losses: Any, rows: int = 1) -> Any:
         """Transform ``losses``, each summed over ``rows`` rows, so that small losses are compared by difference.
 
         Below ``unit`` per row, the logarithm of the result is linear in the loss. Larger losses are unchanged.
@@ -185,7 +187,7 @@ class Voted(Tuned):
 
     def _count_votes(self, state: State, view: View) -> State:
         """Record the mean vote and start the next run if the ranks have agreed on that mean, or else wait."""
-        mean = state.asked.answer(self.reach)
+        mean = state.asked.get_answer(self.reach)
         return state if mean is None else self._record_score(state, mean, view)
 
     def _record_score(self, state: State, mean_vote: float, view: View) -> State:
@@ -241,14 +243,14 @@ class Voted(Tuned):
         return next((stage for stage in stages_by_distance if not np.isnan(state.scores[stage])), state.stage)
 
 
-def _median(own_vote: float, inbox: Inbox) -> float:
+def _compute_median_vote(own_vote: float, inbox: Inbox) -> float:
     """Return the median of this rank's vote and its neighbours' votes, or 0 if all abstain."""
     votes = np.append(inbox.messages[inbox.valid, 0, 0].astype(np.float64), own_vote)
     votes = votes[np.abs(votes) <= VOTE]
     return float(np.median(votes)) if len(votes) else 0.0
 
 
-def search_path(path: Path, scores: Vec, whole: bool) -> tuple[int, bool]:
+def search_path(path: Path, scores: Vec, tries_all: bool) -> tuple[int, bool]:
     """Return (the index to try next, False), or (the chosen index, True) if the search along the path is over.
 
     ``scores`` is NaN for untried values. With ``tries_all``, the values beyond the initial grid are always tried too.
@@ -258,18 +260,18 @@ def search_path(path: Path, scores: Vec, whole: bool) -> tuple[int, bool]:
     low = path.before
     high = len(scores) - path.after
     is_untried = np.isnan(scores)
-    if whole and is_untried.any():
+    if tries_all and is_untried.any():
         return int(is_untried.argmax()), False
     while not is_untried[low:high].any():
         grid_scores = scores[low:high]
-        if low and grid_scores[0] < grid_scores[1:].min() - SAME:
+        if low and grid_scores[0] < grid_scores[1:].min() - SCORE_TOLERANCE:
             low -= 1
-        elif high < len(scores) and grid_scores[-1] < grid_scores[:-1].min() - SAME:
+        elif high < len(scores) and grid_scores[-1] < grid_scores[:-1].min() - SCORE_TOLERANCE:
             high += 1
         elif not grid_scores.any():  # All scores are equal, so keep the default.
             return path.first, True
         else:
             # Far out the losses are flat and methods slow, so a value beyond the initial grid must be clearly better.
             order = [*range(path.before, high), *reversed(range(low, path.before))]
-            return next(index for index in order if scores[index] <= grid_scores.min() + np.log(AS_GOOD)), True
+            return next(index for index in order if scores[index] <= grid_scores.min() + np.log(LOSS_TIE_RATIO)), True
     return low + int(is_untried[low:high].argmax()), False

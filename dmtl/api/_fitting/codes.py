@@ -11,12 +11,12 @@ from dmtl.core.arrays import Vec
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import is_sparse
 
-__all__ = ["warn_of_codes"]
+__all__ = ["describe_missing_value_codes"]
 
 _USUAL_CODE = re.compile(r"(-9|-?(9+[789]|88+|77+))(\.9+)?")
 
 
-def warn_of_codes(pool: Pool) -> Iterator[str]:
+def describe_missing_value_codes(pool: Pool) -> Iterator[str]:
     """Yield a warning for each column that seems to hold codes for missing values, in the rows of this process."""
     if not pool.schema or is_sparse(pool.x):
         return

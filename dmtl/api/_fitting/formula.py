@@ -5,23 +5,23 @@ from __future__ import annotations
 from typing import Any
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.text import tidy
+from dmtl._inputs.text import normalise_name
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables._formula.syntax import parse_formula
 from dmtl.experiment.settings import to_spec
 
-__all__ = ["read_arguments"]
+__all__ = ["derive_formula_arguments"]
 
 
-def read_arguments(text: str, request: Any) -> dict[str, Any]:
+def derive_formula_arguments(text: str, request: Any) -> dict[str, Any]:
     """Return the fields of the ``request`` that the formula ``text`` decides. Raise ConfigError if they conflict."""
     if not isinstance(text, str):
         raise ConfigError(f"the formula is of type {type(text).__name__}. Give a text such as 'y ~ x + (1 | site)'.")
     text = text.encode(errors="surrogateescape").decode(errors="replace")  # An ASCII locale leaves UTF-8 undecoded.
     formula = parse_formula(text)
     conflicts = {
-        "data.target": request.target and tidy(request.target) != formula.response.name,
-        "data.task": formula.task and request.task and tidy(request.task) != formula.task,
+        "data.target": request.target and normalise_name(request.target) != formula.response.name,
+        "data.task": formula.task and request.task and normalise_name(request.task) != formula.task,
         "data.trials": formula.response.failures and request.trials,
         "data.drop": {*request.drop} & {*formula.columns},
         "random": formula.task and [*request.random] not in ([], ["formula"]),

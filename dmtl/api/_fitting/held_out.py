@@ -9,14 +9,14 @@ from typing import Any, ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._alone import learn_alone
+from dmtl.algorithms._alone import fit_baseline_models
 from dmtl.core.arrays import Mat
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Dataset, Pool, RowValues
-from dmtl.data.sparse import stacked
+from dmtl.data.sparse import stack_matrices
 from dmtl.experiment._folds import CALIBRATION
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.specs import make
+from dmtl.experiment.specs import make_from_spec
 from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = ["FoldRows", "predict_alone", "predict_pooled"]
@@ -51,7 +51,7 @@ def predict_alone(plan: Plan, datasets: Mapping[int, Dataset]) -> dict[int, Mat]
     if (plan.config.task or {}).get("name") not in LINEAR_LOSSES:
         return {}
     tasks: list[Any] = [plan.task.build(data) for data in datasets.values()]
-    models = learn_alone(tasks)
+    models = fit_baseline_models(tasks)
     return {rank: task.predictions(model) for rank, task, model in zip(datasets, tasks, models, strict=True)}
 
 
@@ -70,20 +70,24 @@ def predict_pooled(plan: Plan, datasets: Mapping[int, Dataset]) -> dict[int, Mat
         or plan.config.standardise == "own"
     ):
         return {}
-    arrays = [stacked([getattr(dataset, name) for dataset in rank_datasets]) for name in ("x", "y", "test_x", "test_y")]
+    arrays = [
+        stack_matrices([getattr(dataset, name) for dataset in rank_datasets]) for name in ("x", "y", "test_x", "test_y")
+    ]
     x, y, test_x, test_y = arrays
     pooled_dataset = Dataset(
         x, y, x[:0], y[:0], test_x, test_y, first_dataset.classes, level=first_dataset.level, unit=first_dataset.unit
     )
-    weights = _join_values([dataset.weights for dataset in rank_datasets])
-    exposure = _join_values([dataset.exposure for dataset in rank_datasets])
-    task = make("task", {**loss, "l2": "auto"}).build(replace(pooled_dataset, weights=weights, exposure=exposure))
+    weights = _concatenate_row_values([dataset.weights for dataset in rank_datasets])
+    exposure = _concatenate_row_values([dataset.exposure for dataset in rank_datasets])
+    task = make_from_spec("task", {**loss, "l2": "auto"}).build(
+        replace(pooled_dataset, weights=weights, exposure=exposure)
+    )
     predictions = task.predictions(task.solution)
     ends = np.cumsum([len(dataset.test_y) for dataset in rank_datasets])
     return dict(zip(datasets, np.split(predictions, ends[:-1]), strict=True))
 
 
-def _join_values(parts: Sequence[RowValues | None]) -> RowValues | None:
+def _concatenate_row_values(parts: Sequence[RowValues | None]) -> RowValues | None:
     """Concatenate the weights or exposures of several ranks' training and test rows. Return None if they have none."""
     values = [part for part in parts if part]
     if not values:

@@ -8,24 +8,24 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dmtl._inputs.advice import FIT_TABLE_OPTIONS, NOT_FOR_FIT, advise, join_names
-from dmtl._inputs.text import name_list
-from dmtl.api._fitting.formula import read_arguments
+from dmtl._inputs.text import parse_names
+from dmtl.api._fitting.formula import derive_formula_arguments
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
 from dmtl.data.collective import Collective
-from dmtl.experiment._translation import translate
-from dmtl.experiment.config import Config, load
+from dmtl.experiment._translation import translate_alias
+from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import Plan, plan_for_runner
-from dmtl.experiment.registry import names
-from dmtl.experiment.settings import gathered, to_spec
+from dmtl.experiment.registry import list_component_names
+from dmtl.experiment.settings import merge_options, to_spec
 from dmtl.experiment.specs import Given, Spec
-from dmtl.network.generators.common import MOST_RANKS
-from dmtl.results._model.new_rows import file_spec
+from dmtl.network.generators.common import MAX_RANKS
+from dmtl.results._model.new_rows import parse_file_spec
 
-__all__ = ["FOLDS", "Request"]
+__all__ = ["DEFAULT_FOLDS", "Request"]
 
-FOLDS = 5
+DEFAULT_FOLDS = 5
 _NEIGHBOURS = 6
 _TABLE_DEFAULTS: Spec = {"categories": "onehot", "missing": "shrunk", "group": "none", "test": "none"}
 _TABLE_DEFAULTS |= {"outvote": True, "counted_rows": True}
@@ -49,7 +49,7 @@ class Request:
     random: Sequence[str] = ()
     robust: bool = True
     certify: int = 0
-    folds: int = FOLDS
+    folds: int = DEFAULT_FOLDS
     calibration: float = 0.0
     formula: str | None = None
     trials: str | None = None
@@ -57,21 +57,21 @@ class Request:
     """Further options of ``dmtl run``, by their names."""
 
     def __post_init__(self) -> None:
-        for name, value in ({} if self.formula is None else read_arguments(self.formula, self)).items():
+        for name, value in ({} if self.formula is None else derive_formula_arguments(self.formula, self)).items():
             object.__setattr__(self, name, value)
 
     def read_settings(self) -> dict[str, Any]:
         """Return the settings that do not depend on the data; raise ConfigError for a wrong argument."""
-        self._check()
+        self._check_arguments()
         loss = self.loss or ("poisson" if self.exposure else None)
         fit_settings = {
-            "data": self._table_spec(loss),
-            "algorithm": self._method_spec(),
+            "data": self._build_table_spec(loss),
+            "algorithm": self._build_method_spec(),
             "task": loss,
             "partition": "natural",
         }
         options = {key: value for key, value in self.options.items() if key not in FIT_TABLE_OPTIONS}
-        return gathered({**options, **fit_settings, "test": float(self.calibration)})
+        return merge_options({**options, **fit_settings, "test": float(self.calibration)})
 
     def configure(self, settings: Mapping[str, Any]) -> Config:
         """Return the configuration with these ``settings``.
@@ -79,19 +79,19 @@ class Request:
         If the request has a data frame, that becomes the data source.
         """
         if self._is_path:
-            return load(settings)
+            return parse_config(settings)
         table_settings = {key: value for key, value in settings["data"].items() if key != "name"}
-        source = Frame(**table_settings).holding(self.data)
-        return load({**settings, "data": Given({"name": "frame", **table_settings}, source)})
+        source = Frame(**table_settings).attach_frame(self.data)
+        return parse_config({**settings, "data": Given({"name": "frame", **table_settings}, source)})
 
     def plan(self, settings: Mapping[str, Any], collective: Collective | None) -> Plan:
         """Read the table, and return the plan of the run on all rows. All processes of a job call it together."""
         config = self.configure(settings)
 
         def choose_topology(task_count: int) -> Spec:
-            if task_count > MOST_RANKS:
+            if task_count > MAX_RANKS:
                 raise ConfigError(
-                    f"{config.data['path']!r} has {task_count:,} tasks, and a fit can have at most {MOST_RANKS:,}. "
+                    f"{config.data['path']!r} has {task_count:,} tasks, and a fit can have at most {MAX_RANKS:,}. "
                     "Name a column with larger groups as the task, or fit a sample of the tasks."
                 )
             if "topology" in settings:
@@ -109,7 +109,7 @@ class Request:
     def _is_path(self) -> bool:
         return isinstance(self.data, str | os.PathLike)
 
-    def _check(self) -> None:
+    def _check_arguments(self) -> None:
         if not (self._is_path or hasattr(self.data, "columns")):
             raise ConfigError(
                 f"the data are of type {type(self.data).__name__}. Give a frame of pandas or polars, or a path; "
@@ -122,15 +122,19 @@ class Request:
         if name := next((name for name in NOT_FOR_FIT if self.options.get(name)), ""):
             raise ConfigError(f"fit learns each task from all its rows, and has no setting {name!r}. Use 'dmtl run'.")
         weights = self.options.get("weights")
-        if isinstance(weights, str) and weights not in ("auto", *names("weights")) and ":" not in weights:
+        if (
+            isinstance(weights, str)
+            and weights not in ("auto", *list_component_names("weights"))
+            and ":" not in weights
+        ):
             raise ConfigError(
                 f"{advise('weights')} chooses the weights of neighbours in the graph, and {weights!r} is no such "
                 "rule. To weigh the rows by a column, give " + advise("data.row_weights", weights) + "."
             )
 
-    def _table_spec(self, loss: Any) -> Spec:
+    def _build_table_spec(self, loss: Any) -> Spec:
         """Return the data source's spec, with the role of each column and the kind of target that ``loss`` needs."""
-        source_spec = file_spec(os.fspath(self.data)) if self._is_path else {"name": "file", "path": "the frame"}
+        source_spec = parse_file_spec(os.fspath(self.data)) if self._is_path else {"name": "file", "path": "the frame"}
         table_arguments = {
             "target": join_names([self.target] if self.target else []),
             "task": self.task,
@@ -147,7 +151,7 @@ class Request:
         spec: Spec = _TABLE_DEFAULTS | _merge_settings(
             source_spec, {key: name for key, name in table_arguments.items() if name}
         )
-        if len(name_list(spec.get("target", ""))) != 1:
+        if len(parse_names(spec.get("target", ""))) != 1:
             raise ConfigError(
                 "fit needs one target. Name the column to predict, as in "
                 + advise("data.target", "COLUMN")
@@ -155,13 +159,13 @@ class Request:
                 + advise("formula")
                 + "."
             )
-        if loss and (kind := _TARGET_KINDS.get(translate("task", to_spec("task", loss, "loss"))["name"])):
+        if loss and (kind := _TARGET_KINDS.get(translate_alias("task", to_spec("task", loss, "loss"))["name"])):
             spec.setdefault("target_kind", kind)
         if "classes" not in spec:
             spec.setdefault("target_kind", "scales")
         return spec
 
-    def _method_spec(self) -> Spec:
+    def _build_method_spec(self) -> Spec:
         """Return the spec of the method, with the arguments ``robust``, ``random`` and ``certify`` as its settings."""
         method = to_spec("algorithm", self.options.get("algorithm") or "auto", "algorithm")
         changes: Spec = {} if self.robust else {"robust": False}
@@ -182,7 +186,7 @@ def _merge_settings(path_settings: Spec, arguments: Spec) -> Spec:
     for key in sorted(path_settings.keys() & arguments.keys()):
         if key in ("drop", "text", "gaps"):
             merged_settings[key] = join_names(
-                [*dict.fromkeys((*name_list(path_settings[key]), *name_list(arguments[key])))]
+                [*dict.fromkeys((*parse_names(path_settings[key]), *parse_names(arguments[key])))]
             )
         elif not isinstance(arguments[key], bool) and str(path_settings[key]) != str(arguments[key]):
             raise ConfigError(

@@ -18,19 +18,19 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
-from dmtl.api._fitting.codes import warn_of_codes
+from dmtl.api._fitting.codes import describe_missing_value_codes
 from dmtl.api._fitting.held_out import FoldRows, predict_alone, predict_pooled
 from dmtl.api._fitting.request import Request
-from dmtl.attacks.omniscient import parts
+from dmtl.attacks.omniscient import walk_attacks
 from dmtl.core.arrays import Mat
 from dmtl.core.attack import ProtocolAttack
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.data.collective import Collective
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import is_sparse
-from dmtl.experiment._checked_run import vary
+from dmtl.experiment._checked_run import copy_plan
 from dmtl.experiment._folds import assign_folds
-from dmtl.experiment._row_subsets import list_test_weights, true_targets
+from dmtl.experiment._row_subsets import list_test_weights, unscale_test_targets
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.specs import Given, Spec
@@ -39,14 +39,14 @@ from dmtl.results._model.validation import (
     HeldOut,
     add_note,
     add_scores,
-    describe_fit,
+    collect_fit_results,
     has_counts,
     predict_test_rows,
 )
-from dmtl.results._new_folder import with_new_folder
+from dmtl.results._new_folder import assign_new_folder
 from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
-from dmtl.runtime.links.failures import fault_tolerant
+from dmtl.runtime.links.failures import is_fault_tolerant
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.mpi._guest import count_processes, is_in_pool
 from dmtl.runtime.mpi.backend import MpiBackend
@@ -57,7 +57,7 @@ from dmtl.runtime.runner import Runner
 
 __all__ = ["Fitted", "Fitter", "read_run_settings"]
 
-_FIRST_ROWS = 10
+_CONSECUTIVE_ROWS = 10
 """A column of row numbers must be consecutive in this many first rows. Later rows may be dropped for lack of a target.
 """
 _LARGE_WEIGHT = 2.0
@@ -104,14 +104,14 @@ class Fitter:
         Under MPI, an error before round 0 is raised as an AgreedError in all processes.
         """
         self._stages.begin(f"reading {self._settings['data']['path']}")
-        plan = self._plan(self._plan_fit, is_first=True)
+        plan = self._plan_on_new_backend(self._plan_fit, is_first=True)
         self._stages.begin(f"fitting {plan.topology.size:,} tasks")
-        plan = with_new_folder(plan, self.backend.gather) if writes else plan
+        plan = assign_new_folder(plan, self.backend.gather) if writes else plan
         files = RunFiles(plan, is_fit=True) if writes else None
         outcome = run(plan, self.backend, files)
         if outcome.stopped:
             return Fitted(plan, outcome, {}, FitRecord())
-        models, record = (files and files.fit) or describe_fit(plan, self.backend.nodes, outcome.states)
+        models, record = (files and files.fit) or collect_fit_results(plan, self.backend.nodes, outcome.states)
         if record.folds == self._request.folds:
             return Fitted(plan, outcome, models, record)
 
@@ -119,11 +119,11 @@ class Fitter:
             if outcome.folder:
                 write_fit_record(outcome.folder, plan.held[0], record)
 
-        if obstacle := self._obstacle(plan):
+        if obstacle := self._explain_no_further_runs(plan):
             record = add_note(record, f"There is no cross-validated error: {obstacle}.")
             save()
         else:
-            record = self._validate(plan, record)
+            record = self._cross_validate(plan, record)
             self.backend.together(save)
         return Fitted(plan, outcome, models, record)
 
@@ -132,13 +132,13 @@ class Fitter:
         plan = self._request.plan(self._settings, collective)
         warnings = (
             *plan.warnings,
-            *_warn_of_row_numbers(plan.pool),
-            *_warn_of_names(plan.pool),
-            *warn_of_codes(plan.pool),
+            *_describe_row_number_columns(plan.pool),
+            *_describe_name_columns(plan.pool),
+            *describe_missing_value_codes(plan.pool),
         )
-        return vary(plan, warnings=warnings, notes=(*plan.notes, *_describe_large_weights(plan)))
+        return copy_plan(plan, warnings=warnings, notes=(*plan.notes, *_describe_large_weights(plan)))
 
-    def _plan(self, make_plan: Callable[[Collective | None], Plan], is_first: bool = False) -> Plan:
+    def _plan_on_new_backend(self, make_plan: Callable[[Collective | None], Plan], is_first: bool = False) -> Plan:
         """Make a new backend, and return the plan for it."""
         self.backend = MpiBackend(self._owns_job, self._settings, self._comm) if self._on_mpi else Local()
         if is_first and self.backend.first:
@@ -149,21 +149,21 @@ class Fitter:
             lambda: self._request.configure(self._settings), lambda _, __, collective: make_plan(collective)
         )
 
-    def _obstacle(self, plan: Plan) -> str:
+    def _explain_no_further_runs(self, plan: Plan) -> str:
         """Return the reason why the processes cannot make further runs together, or an empty string.
 
         All processes return the same reason.
         """
         if not isinstance(self.backend, MpiBackend):
             return ""
-        if fault_tolerant() or plan.config.on_failure == "continue" or plan.config.asynchronous:
+        if is_fault_tolerant() or plan.config.on_failure == "continue" or plan.config.asynchronous:
             return "further runs need all ranks, and this job is one that goes on without some"
-        attacks = [part for rank in plan.byzantine.values() if rank.attack for part in parts(rank.attack)]
+        attacks = [part for rank in plan.byzantine.values() if rank.attack for part in walk_attacks(rank.attack)]
         if any(isinstance(attack, ProtocolAttack) for attack in attacks) or not self.backend.can_finalise:
             return "a rank has broken the protocol, so the job cannot make further runs"
         return ""
 
-    def _validate(self, plan: Plan, record: FitRecord) -> FitRecord:
+    def _cross_validate(self, plan: Plan, record: FitRecord) -> FitRecord:
         """Return the record with the cross-validated errors of this process's tasks, or with a note why it has none."""
         fold_count = int(self._request.folds)
         folds = assign_folds(plan, fold_count)
@@ -204,7 +204,7 @@ class Fitter:
         )
         if full_plan.config.algorithm.get("sealed"):  # With fewer rows, 'auto' might choose another method.
             config = replace(config, algorithm=full_plan.config.algorithm)
-        plan = self._plan(lambda collective: plan_for_runner(config, 0, collective))
+        plan = self._plan_on_new_backend(lambda collective: plan_for_runner(config, 0, collective))
         outcome = Runner(plan, self.backend, progress=False).run(judge=False)
         if outcome.stopped:
             raise TransportError("a further run of the fit has lost a rank. The fitted models are complete.")
@@ -222,7 +222,7 @@ class Fitter:
             if len(data.test_y):
                 weights = list_test_weights(data)
                 held_out[rank] = HeldOut(
-                    true_targets(data),
+                    unscale_test_targets(data),
                     weights,
                     predictions[rank],
                     alone_predictions.get(rank),
@@ -234,10 +234,10 @@ class Fitter:
 def read_run_settings(request: Request) -> dict[str, Any]:
     """Return the settings of the run of a fit; raise ConfigError for a wrong argument."""
     settings = request.read_settings()
-    return settings | {"algorithm": _ask_for_subsets(settings["algorithm"], int(request.folds))}
+    return settings | {"algorithm": _add_subset_settings(settings["algorithm"], int(request.folds))}
 
 
-def _ask_for_subsets(method: Spec, folds: int) -> Spec:
+def _add_subset_settings(method: Spec, folds: int) -> Spec:
     """Return the method's spec with the settings that make the mixed model fit the folds and the complete rows."""
     changes: Spec = {"validation_folds": folds}
     if method["name"] == "mixed-model":
@@ -262,11 +262,13 @@ def _describe_large_weights(plan: Plan) -> list[str]:
     ]
 
 
-def _warn_of_row_numbers(pool: Pool) -> list[str]:
+def _describe_row_number_columns(pool: Pool) -> list[str]:
     """Return a warning for each feature that only numbers the rows across tasks, like the index of R or pandas."""
     if is_sparse(pool.x) or len(np.unique(pool.task)) < 2:
         return []
-    columns = np.flatnonzero((np.diff(pool.x[:_FIRST_ROWS], axis=0) == 1).all(axis=0) & np.isin(pool.x[0], (0, 1)))
+    columns = np.flatnonzero(
+        (np.diff(pool.x[:_CONSECUTIVE_ROWS], axis=0) == 1).all(axis=0) & np.isin(pool.x[0], (0, 1))
+    )
     names = [pool.features[column] for column in columns if (np.diff(pool.x[:, column]) > 0).all()]
     return [
         f"the feature {name!r} only numbers the rows. Leave it out with " + advise("data.drop", (name,)) + "."
@@ -274,7 +276,7 @@ def _warn_of_row_numbers(pool: Pool) -> list[str]:
     ]
 
 
-def _warn_of_names(pool: Pool) -> list[str]:
+def _describe_name_columns(pool: Pool) -> list[str]:
     """Return a warning for each text column that seems to hold names, because most rows have a category of their own.
 
     Only tables with several tasks are checked.
@@ -285,5 +287,5 @@ def _warn_of_names(pool: Pool) -> list[str]:
         f"the column {name!r} has {len(levels):,} different texts in {len(pool.y):,} rows, and each is a category. "
         "If they are names, leave it out with " + advise("data.drop", (name,)) + "."
         for name, levels in pool.schema.categories.items()
-        if len(levels) > max(len(pool.y) / 2, _FIRST_ROWS)
+        if len(levels) > max(len(pool.y) / 2, _CONSECUTIVE_ROWS)
     ]

@@ -14,10 +14,10 @@ from dmtl.results._model.fit_record import FitRecord, TaskRecord
 from dmtl.runtime.backend import Backend
 from dmtl.runtime.observers import TrustLog
 
-__all__ = ["gather_results", "shares_errors"]
+__all__ = ["can_share_errors", "gather_results"]
 
 
-def shares_errors(plan: Plan) -> bool:
+def can_share_errors(plan: Plan) -> bool:
     """Return whether the processes may share their tasks' errors, which they may if all of them can read all rows.
 
     Otherwise the errors of a task stay at its site.
@@ -34,7 +34,7 @@ def gather_results(fitted: Fitted, trust_log: TrustLog, backend: Backend) -> tup
         return fitted.record, events
     tasks = dict(fitted.record.tasks)
     shared_ranks = [rank for rank in plan.held if plan.label(rank) in tasks and rank not in plan.byzantine]
-    errors = {rank: replace(tasks[plan.label(rank)], calibration=()) for rank in shared_ranks if shares_errors(plan)}
+    errors = {rank: replace(tasks[plan.label(rank)], calibration=()) for rank in shared_ranks if can_share_errors(plan)}
     own_events = {rank: events[rank] for rank in plan.held if events}
     decoder = msgspec.msgpack.Decoder(tuple[dict[int, TaskRecord], dict[int, list[Event]]])
     process_by_rank = dict(enumerate(plan.process.tolist()))

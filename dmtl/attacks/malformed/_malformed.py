@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.types import Block, Inbox, ProtocolAttack, Task, View
 
 __all__ = ["Malformed"]
@@ -18,4 +18,4 @@ class Malformed(ProtocolAttack):
     __slots__ = ()
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        return np.full_like(outbox, silence(outbox.dtype)), ()
+        return np.full_like(outbox, make_silence_marker(outbox.dtype)), ()

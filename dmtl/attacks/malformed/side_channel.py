@@ -16,7 +16,7 @@ from dmtl.core.types import Mat
 
 __all__ = ["SideChannel"]
 
-_BYTES = 8
+_NOTICE_BYTES = 8
 """The size in bytes of the notice by which a rank announces that a signal stops it or that it has finished."""
 
 
@@ -44,5 +44,5 @@ class SideChannel(Malformed):
 
     def transmit(self, message: Mat) -> Iterator[NDArray[Any]]:
         for status, signal, round in product((0, 1, 2, 3, 255), (9, 10, 15, 19, 99), (0, 255)):
-            yield np.array([status, signal, *[round] * (_BYTES - 2)], np.uint8)
+            yield np.array([status, signal, *[round] * (_NOTICE_BYTES - 2)], np.uint8)
         yield np.full(self.length, 65, np.uint8)

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from dmtl.cli.options import Sectioned, experiment, reader
+from dmtl.cli.options import Sectioned, add_experiment_options, make_settings_reader
 
 __all__ = ["check", "doctor", "fetch", "list_components", "show", "topology"]
 
@@ -50,17 +50,17 @@ def fetch(names: tuple[str, ...]) -> None:
     """
     import dmtl.data
     from dmtl.core.errors import ConfigError
-    from dmtl.experiment._aliases import describe_absent, find_alias
+    from dmtl.experiment._aliases import describe_missing_component, find_alias
 
     for name in names:
-        if absence_reason := describe_absent("data", name):
+        if absence_reason := describe_missing_component("data", name):
             raise ConfigError(absence_reason)
         alias = find_alias("data", name, dmtl.data.COMPONENTS["data"])
         dmtl.data.fetch(alias.component if alias else name)
 
 
 @click.command(cls=Sectioned)
-@experiment
+@add_experiment_options
 @click.option(
     "--b",
     type=click.IntRange(min=0),
@@ -79,7 +79,7 @@ def check(as_json: bool, b: int | None, hosts: int, **flags: Any) -> None:
     import_seconds = process_time()
     from dmtl.cli.check import print_check
 
-    print_check(reader(flags)(), as_json, b, hosts, import_seconds)
+    print_check(make_settings_reader(flags)(), as_json, b, hosts, import_seconds)
 
 
 @click.command()

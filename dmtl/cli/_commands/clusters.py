@@ -9,8 +9,8 @@ import click
 from dmtl.cli._commands.models import fit
 from dmtl.cli._commands.runs import print_plan, run
 from dmtl.cli._commands.studies import study
-from dmtl.cli.options import batch, confirm_code_in, reader
-from dmtl.legacy.commands import former_slurm_flags
+from dmtl.cli.options import add_batch_options, confirm_named_code, make_settings_reader
+from dmtl.legacy.commands import add_former_slurm_flags
 
 __all__ = ["launch", "lsf", "pbs", "slurm"]
 
@@ -48,19 +48,19 @@ def launch(
     the loss of any host, and of this launcher. --port, --workdir and --python hold for all hosts, or with HOST= for
     one, and may be repeated.
     """
-    from dmtl.cli._launch import lay_out, names_absent_files
+    from dmtl.cli._launch import has_missing_settings_files, resolve_hosts
     from dmtl.cli.hosts import start_network
     from dmtl.core.errors import CompatibilityError
 
-    layout = lay_out(ranks, hosts, ports, folders, pythons)
+    layout = resolve_hosts(ranks, hosts, ports, folders, pythons)
     run_options = run.make_context("dmtl run", list(arguments)).params
     flags = {key: value for key, value in run_options.items() if key not in ("quiet", "print_config")}
     if run_options["print_config"]:
-        return print_plan(reader(flags)(), sum(host.size for host in layout))
+        return print_plan(make_settings_reader(flags)(), sum(host.size for host in layout))
     settings = flags
-    if not ((hosts or folders) and names_absent_files(flags)):
-        settings = reader(flags)()
-        if (flags["config"] or flags["resume"]) and confirm_code_in(settings):
+    if not ((hosts or folders) and has_missing_settings_files(flags)):
+        settings = make_settings_reader(flags)()
+        if (flags["config"] or flags["resume"]) and confirm_named_code(settings):
             arguments = ("--trust-code", *arguments)
     if run_options["on_failure"] == "abort":
         raise CompatibilityError("the ranks of 'dmtl launch' outlive each other. For --on-failure abort use mpirun.")
@@ -68,9 +68,9 @@ def launch(
 
 
 @click.command()
-@batch
+@add_batch_options
 @click.option("--qos", metavar="NAME", help="Quality of service.")
-@former_slurm_flags
+@add_former_slurm_flags
 def slurm(arguments: tuple[str, ...], **options: Any) -> None:
     """Write a batch script for Slurm.
 
@@ -82,7 +82,7 @@ def slurm(arguments: tuple[str, ...], **options: Any) -> None:
 
 
 @click.command()
-@batch
+@add_batch_options
 def pbs(arguments: tuple[str, ...], **options: Any) -> None:
     """Write a batch script for PBS.
 
@@ -92,7 +92,7 @@ def pbs(arguments: tuple[str, ...], **options: Any) -> None:
 
 
 @click.command()
-@batch
+@add_batch_options
 def lsf(arguments: tuple[str, ...], **options: Any) -> None:
     """Write a batch script for LSF.
 

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from dmtl._inputs.advice import FIT_TABLE_OPTIONS
-from dmtl.cli.options import Sectioned, check_code
+from dmtl.cli.options import Sectioned, require_code_consent
 from dmtl.core.errors import ResultsError
 from dmtl.experiment.options import select_options
 
@@ -124,16 +124,16 @@ def fit(table: str, task_column: str | None, finished: str | None, quiet: bool, 
     \b
       dmtl fit sleep.csv --target Reaction --task Subject --out model
     """
-    from dmtl.runtime.memory import collect_rarely
+    from dmtl.runtime.memory import defer_garbage_collection
 
-    click.get_current_context().with_resource(collect_rarely())
+    click.get_current_context().with_resource(defer_garbage_collection())
     if "dmtl.cli._fit" not in sys.modules:  # The garbage collections at exit would visit every object.
         click.get_current_context().call_on_close(gc.freeze)
     from dmtl.cli._fit import fit_new_tasks, start_fit
 
     if finished:
-        _refuse_others("table", "finished", "task_column", "folder", "replaces", "quiet", "trust_code")
-        _check_code_of(finished, flags["trust_code"])
+        _refuse_other_options("table", "finished", "task_column", "folder", "replaces", "quiet", "trust_code")
+        _guard_run_code(finished, flags["trust_code"])
         fit_new_tasks(finished, table, task_column, flags["folder"], flags["replaces"], quiet)
         return 0
     return start_fit(*split_fit_flags(table, task_column, **flags), quiet)
@@ -150,12 +150,12 @@ def split_fit_flags(table: str, task_column: str | None, **flags: Any) -> tuple[
     is_trusted = options.pop("trust_code")
     if options["config"]:
         typed_values = [str(value) for value in (*flags.values(), *options["assignments"]) if isinstance(value, str)]
-        check_code([Path(options["config"])], typed_values, is_trusted)
+        require_code_consent([Path(options["config"])], typed_values, is_trusted)
     arguments = {name: flags[name] for name in _FIT_ARGUMENTS}
     return {"data": table, "task": task_column, **arguments}, options
 
 
-def _refuse_others(*allowed_names: str) -> None:
+def _refuse_other_options(*allowed_names: str) -> None:
     """Raise a usage error if ``dmtl fit --from`` was given a parameter whose name is not in ``allowed_names``."""
     context = click.get_current_context()
     for parameter in context.command.params:
@@ -166,14 +166,14 @@ def _refuse_others(*allowed_names: str) -> None:
             raise click.UsageError(f"with --from the finished run decides {parameter.opts[0]}. Leave it out.")
 
 
-def _check_code_of(run_folder: str, is_trusted: bool) -> None:
+def _guard_run_code(run_folder: str, is_trusted: bool) -> None:
     """Require consent to any code that the models in a folder name, unless this user has made the run.
 
     Raises ResultsError if there is no such folder.
     """
     if not Path(run_folder).expanduser().is_dir():
         raise ResultsError(f"{run_folder}: there is no run in it. Give the folder of a run.")
-    check_code([], [], is_trusted)
+    require_code_consent([], [], is_trusted)
 
 
 @click.command()
@@ -225,7 +225,7 @@ def predict(
     """
     from dmtl.cli.predict import print_predictions
 
-    _check_code_of(run_folder, trust_code)
+    _guard_run_code(run_folder, trust_code)
     print_predictions(run_folder, data, task, out, encoding, keep, interval, conformal)
 
 
@@ -238,11 +238,11 @@ def predict(
 @click.option("--trust-code", is_flag=True, help="Run code that somebody else's run names.")
 def export(run_folder: str, task: str, out: str, trust_code: bool = False) -> None:
     """Write a model of a finished run as an ONNX file."""
-    from dmtl.cli._console import say
+    from dmtl.cli._console import print_notice
     from dmtl.results._model.trained import load
 
-    _check_code_of(run_folder, trust_code)
+    _guard_run_code(run_folder, trust_code)
     run = load(run_folder)
     run.export(out, task)
     if run.facts.pixel_range > 1:
-        say(f"{out} takes flattened images whose pixels are divided by {run.facts.pixel_range}")
+        print_notice(f"{out} takes flattened images whose pixels are divided by {run.facts.pixel_range}")

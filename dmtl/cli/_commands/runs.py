@@ -9,13 +9,13 @@ from typing import Any
 
 import click
 
-from dmtl.cli.options import Sectioned, experiment, reader
+from dmtl.cli.options import Sectioned, add_experiment_options, make_settings_reader
 
 __all__ = ["print_plan", "rejoin", "report", "run", "timeline", "unpack", "watch"]
 
 
 @click.command(cls=Sectioned)
-@experiment
+@add_experiment_options
 @click.option("--print-config", is_flag=True, help="Print the effective configuration and exit.")
 @click.option("--resume", metavar="RUN", help="Resume the run in that folder from its last checkpoint.")
 @click.option("-q", "--quiet", is_flag=True, help="Print no progress, and warn only of tasks that do not fit.")
@@ -39,36 +39,36 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
     """
     is_first_import = "dmtl.cli.start" not in sys.modules
     gc.disable()  # Imports create many objects, none of which becomes garbage.
-    from dmtl.cli.start import start
+    from dmtl.cli.start import start_run
 
     if is_first_import:
         gc.freeze()  # Later collections, including the one at exit, need not visit these objects.
     gc.enable()
-    read_settings = reader(flags)
+    read_settings = make_settings_reader(flags)
     if print_config:
         return print_plan(read_settings())
     is_forced = bool(flags["force"]) or "force=true" in (text.replace(" ", "") for text in flags["assignments"])
-    return start(read_settings, quiet, flags.get("resume") or "", _suggest_for_job, is_forced)
+    return start_run(read_settings, quiet, flags.get("resume") or "", _suggest_mpi_command, is_forced)
 
 
-def _suggest_for_job() -> str:
+def _suggest_mpi_command() -> str:
     """Return a command that the processes of this MPI job would accept, as the end of an error message."""
     from dmtl.cli._remedy import suggest_command
-    from dmtl.runtime.mpi.world import launcher
+    from dmtl.runtime.mpi.world import detect_launcher
 
-    return suggest_command(run, sys.argv[2:], 0.0, max(2, launcher().size))
+    return suggest_command(run, sys.argv[2:], 0.0, max(2, detect_launcher().size))
 
 
 def print_plan(settings: dict[str, Any], ranks: int = 0) -> int:
     """Print the effective configuration of a run, and return the exit code."""
-    from dmtl.cli.start import say
-    from dmtl.experiment.config import load, to_toml
+    from dmtl.cli.start import print_notice
+    from dmtl.experiment.config import parse_config, to_toml
     from dmtl.experiment.plan import plan
-    from dmtl.results.earlier.corrections import correction
+    from dmtl.results.earlier.corrections import describe_correction
 
-    run_plan = plan(load(settings), ranks)
-    if warning := correction(run_plan):
-        say(warning, warning=True)
+    run_plan = plan(parse_config(settings), ranks)
+    if warning := describe_correction(run_plan):
+        print_notice(warning, warning=True)
     click.echo(to_toml(run_plan.config), nl=False)
     return 0
 
@@ -85,7 +85,7 @@ def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
     """
     from dmtl.cli import start
 
-    return start.rejoin(reader({"resume": run_folder, "trust_code": trust_code})(), rank, quiet)
+    return start.rejoin_run(make_settings_reader({"resume": run_folder, "trust_code": trust_code})(), rank, quiet)
 
 
 class _PlotKind(click.Choice):  # type: ignore[type-arg]  # Choice is generic only in recent versions of click.
@@ -169,7 +169,7 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
             study["form"] = "json"
         report_study(runs[0], html, out, **study)
         return
-    from dmtl.cli._console import say
+    from dmtl.cli._console import print_notice
     from dmtl.cli._figures import Request
     from dmtl.cli.report import print_report
     from dmtl.core.errors import ResultsError
@@ -177,7 +177,9 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
     if folder := next(filter(is_study, runs), None):
         raise ResultsError(f"{folder} is a study, which cannot be compared with other folders. Report it by itself.")
     if unused_options := [f"--{name}" for name in ("rows", "columns", "where", "against", "worst") if study[name]]:
-        say(f"{' and '.join(unused_options)} had no effect, because these folders are runs and no study.", warning=True)
+        print_notice(
+            f"{' and '.join(unused_options)} had no effect, because these folders are runs and no study.", warning=True
+        )
     request = Request(**{name: study[name] for name in Request._fields if study[name]})
     print_report(runs, as_json, html, out, everything, request)
 
@@ -200,11 +202,11 @@ def timeline(run_folder: str, out: str) -> None:
 
     The run needs --timeline; https://ui.perfetto.dev and chrome://tracing show the file.
     """
-    from dmtl.results.timeline import waiting, write_timeline
+    from dmtl.results.timeline import describe_time_shares, write_timeline
 
     path = Path(out) if out else Path(run_folder, "timeline.json")
     write_timeline(Path(run_folder), path)
-    print(f"{path}\n{waiting(Path(run_folder))}")
+    print(f"{path}\n{describe_time_shares(Path(run_folder))}")
 
 
 @click.command()

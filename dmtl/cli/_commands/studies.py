@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from dmtl.cli.options import Sectioned, experiment
+from dmtl.cli.options import Sectioned, add_experiment_options
 
 __all__ = ["leaderboard", "reproduce", "study"]
 
@@ -20,7 +20,7 @@ __all__ = ["leaderboard", "reproduce", "study"]
 @click.option("--mpi", is_flag=True, help="Compute each run on MPI ranks of this machine.")
 @click.option("--dry-run", is_flag=True, help="Count the runs, say which are impossible, and how long they take.")
 @click.option("-q", "--quiet", is_flag=True, help="Print nothing but errors.")
-@experiment
+@add_experiment_options
 def study(**options: Any) -> int:
     """Compare all combinations of some settings.
 
@@ -87,5 +87,5 @@ def leaderboard(
 
     if data and not tasks:
         raise click.UsageError("--data is for the board of methods. Add --tasks, or leave it out.")
-    board = KEPT.of(bool(data) or not (screens or table)) if tasks else None
+    board = KEPT.select_data_sets(bool(data) or not (screens or table)) if tasks else None
     print_leaderboard(screens, out, jobs, seeds, markdown, table, board, data)

@@ -15,17 +15,26 @@ from dmtl.core._batched.values import (
     PerNode,
     SplitError,
     from_batch,
-    joined,
+    join_batches,
     list_children,
-    pick,
-    rebuild,
-    taken,
+    rebuild_tree,
+    select_nodes,
     to_batch,
+    unbatch_nodes,
 )
 
-__all__ = ["FEWEST", "Piece", "Unjoined", "call_in_groups", "call_singly", "join_pieces", "make_pieces", "split_after"]
+__all__ = [
+    "MIN_BATCH_NODES",
+    "Piece",
+    "Unjoined",
+    "call_in_groups",
+    "call_singly",
+    "join_pieces",
+    "make_pieces",
+    "split_after_error",
+]
 
-FEWEST = 8
+MIN_BATCH_NODES = 8
 """The smallest number of nodes for which a batch is faster than single nodes."""
 
 
@@ -41,14 +50,14 @@ def make_pieces(values: Sequence[Any]) -> list[Piece]:
     return list(map(Piece, np.arange(len(values))[:, None], values))
 
 
-def split_after(error: Exception, indices: Indices) -> tuple[list[Indices], Indices]:
+def split_after_error(error: Exception, indices: Indices) -> tuple[list[Indices], Indices]:
     """Divide the nodes of a failed computation into groups to retry as batches, and nodes to compute singly."""
     if not (isinstance(error, SplitError) and len(error.keys) == len(indices)):
         return [], indices
     groups = []
     singles = [indices[:0]]
-    for group in error.groups():
-        if FEWEST <= len(group) < len(indices):
+    for group in error.list_groups():
+        if MIN_BATCH_NODES <= len(group) < len(indices):
             groups.append(indices[group])
         else:
             singles.append(indices[group])
@@ -57,7 +66,7 @@ def split_after(error: Exception, indices: Indices) -> tuple[list[Indices], Indi
 
 def call_singly(function: Callable[..., Any], arguments: tuple[Any, ...], indices: Indices) -> list[Piece]:
     """Call a function for each of these nodes, with the plain values of that node."""
-    calls = zip(indices[:, None], pick(arguments, indices), strict=True)
+    calls = zip(indices[:, None], unbatch_nodes(arguments, indices), strict=True)
     return [Piece(index, function(*node_arguments)) for index, node_arguments in calls]
 
 
@@ -66,7 +75,7 @@ def call_in_groups(
     arguments: tuple[Any, ...],
     nodes: int,
     report: Callable[[Exception], None],
-    min_nodes: int = FEWEST,
+    min_nodes: int = MIN_BATCH_NODES,
 ) -> list[Piece]:
     """Call a pure function for all nodes at once, or else for groups that take the same branches and for single nodes.
 
@@ -81,21 +90,23 @@ def call_in_groups(
     pieces = []
     failure = None
     # More failed attempts than this would take longer than calling the function for each node.
-    attempts_left = FEWEST + nodes // (2 * FEWEST)
+    attempts_left = MIN_BATCH_NODES + nodes // (2 * MIN_BATCH_NODES)
     while pending_groups and attempts_left:
         indices = pending_groups.pop()
         try:
-            pieces.append(Piece(indices, function(*(arguments if indices is all_nodes else taken(arguments, indices)))))
+            pieces.append(
+                Piece(indices, function(*(arguments if indices is all_nodes else select_nodes(arguments, indices))))
+            )
         except Exception as error:  # A real error is raised again in the call for a single node.
             failure = error
             attempts_left -= 1
-            groups, failed_nodes = split_after(error, indices)
+            groups, failed_nodes = split_after_error(error, indices)
             pending_groups += groups
             singles.append(failed_nodes)
     if failure is None:
         return pieces
     single_nodes = np.sort(np.concatenate(singles + pending_groups))
-    if 2 * len(single_nodes) > nodes >= FEWEST:
+    if 2 * len(single_nodes) > nodes >= MIN_BATCH_NODES:
         report(failure)
     del failure  # Its traceback refers to this frame, and the cycle would keep the arrays of a round alive.
     return pieces + call_singly(function, arguments, single_nodes) if len(single_nodes) else pieces
@@ -119,7 +130,7 @@ def _join_trees(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
         raise BatchError("nodes have values of different types")
     if type(first) is dict and len(set(map(tuple, trees))) > 1:
         raise BatchError("nodes have dictionaries with different keys")
-    return rebuild(first, [_join_trees(column, groups) for column in zip(*map(list_children, trees), strict=True)])
+    return rebuild_tree(first, [_join_trees(column, groups) for column in zip(*map(list_children, trees), strict=True)])
 
 
 def _join_leaves(leaves: Sequence[Any], groups: Sequence[Indices]) -> Any:
@@ -137,7 +148,7 @@ def _join_leaves(leaves: Sequence[Any], groups: Sequence[Indices]) -> Any:
     has_only_arrays = all(isinstance(value, np.ndarray) and value.ndim for value in values)
     if has_only_arrays and (any(type(value) is Ragged for value in values) or len(set(map(len, values))) > 1):
         return _join_ragged(pieces)
-    return joined(values, [piece.indices for piece in pieces])
+    return join_batches(values, [piece.indices for piece in pieces])
 
 
 def _join_ragged(pieces: Sequence[Piece]) -> Any:
@@ -178,19 +189,19 @@ class Unjoined(PerNode):
 
     def list_values(self, as_lists: bool = False) -> list[Any]:
         """Return the value of each node. With ``as_lists``, batched arrays become lists."""
-        values: list[Any] = [None] * self._count()
+        values: list[Any] = [None] * self._count_nodes()
         for indices, value in self._pieces:
             group_values = from_batch(value, len(indices), as_lists) if len(indices) > 1 else [value]
             for index, node_value in zip(indices.tolist(), group_values, strict=True):
                 values[index] = node_value
         return values
 
-    def _count(self) -> int:
+    def _count_nodes(self) -> int:
         return sum(len(piece.indices) for piece in self._pieces)
 
-    def _subset(self, indices: Indices) -> Unjoined:
-        return Unjoined(make_pieces(self._pick(indices)))
+    def _select_nodes(self, indices: Indices) -> Unjoined:
+        return Unjoined(make_pieces(self._unbatch_nodes(indices)))
 
-    def _pick(self, indices: Indices) -> list[Any]:
+    def _unbatch_nodes(self, indices: Indices) -> list[Any]:
         values = self.list_values()
         return [values[index] for index in indices.tolist()]

@@ -14,12 +14,21 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from dmtl.core._batched.functions import rows_of
-from dmtl.core._batched.groups import FEWEST, Piece, Unjoined, call_in_groups, join_pieces
+from dmtl.core._batched.functions import get_node_rows
+from dmtl.core._batched.groups import MIN_BATCH_NODES, Piece, Unjoined, call_in_groups, join_pieces
 from dmtl.core._batched.ragged import Layout, Ragged, apply_by_length, find_layout
 from dmtl.core._batched.task import BatchedTask
-from dmtl.core._batched.values import Batched, BatchError, Indices, PerNode, group_indices, list_children, pick, taken
-from dmtl.core.mailbox import inbox_of, rebalance, weighted_sum
+from dmtl.core._batched.values import (
+    Batched,
+    BatchError,
+    Indices,
+    PerNode,
+    group_indices,
+    list_children,
+    select_nodes,
+    unbatch_nodes,
+)
+from dmtl.core.mailbox import compute_weighted_sum, make_inbox, rebalance_weights
 from dmtl.core.mixing import Mixer, Rule
 from dmtl.core.types import Block, Mask, Mixed, Vec, View
 
@@ -62,18 +71,18 @@ class BatchedMixer(Mixer):
         """Return the robust weighted average of vector ``row``."""
         if not self.linear or own is not None or self.sums is not None:
             return super().__call__(row, own)
-        value, squared_norm = apply_by_length(weighted_sum, self.view.weights, self.inbox.flat)
+        value, squared_norm = apply_by_length(compute_weighted_sum, self.view.weights, self.inbox.flat)
         sums = value.reshape(self.rule.vectors, -1)
         average: Any = sums[row]
         is_within_limit = (squared_norm <= self.rule.limit).rows
         if is_within_limit.all():
-            self.sound = average
+            self.checked_average = average
             self.sums = sums if self.rule.vectors > 1 else None
         else:
-            self._average_valid(row, average.rows, ~is_within_limit)
+            self._average_valid_messages(row, average.rows, ~is_within_limit)
         return average  # type: ignore[no-any-return]
 
-    def _average_valid(self, row: int, averages: Any, is_corrupted: Mask) -> None:
+    def _average_valid_messages(self, row: int, averages: Any, is_corrupted: Mask) -> None:
         """Recompute in place the averages (n, d) that an invalid message has corrupted, from valid messages only."""
         layout = find_layout(self.inbox.flat, self.rule.nodes)
         valid = layout.tail.flatten(self.inbox.valid)
@@ -104,7 +113,7 @@ class BatchedMixer(Mixer):
         block[layout.tail_entries] = neighbour_messages
         self.linear = False
         self.sums = None
-        self.inbox = inbox_of(layout.unflatten(block), np.where(there, 0, -1))
+        self.inbox = make_inbox(layout.unflatten(block), np.where(there, 0, -1))
         self.view = self.view._replace(weights=weights)
 
     def _run_screen(self, row: int, own: Vec | None) -> Mixed:
@@ -114,7 +123,7 @@ class BatchedMixer(Mixer):
             return super()._run_screen(row, own)
         pieces, trust = self._screen_groups(row, own)
         if len(pieces) == 1:
-            return self._keep(row, pieces[0].value._replace(trust=trust))
+            return self._record_result(row, pieces[0].value._replace(trust=trust))
         first_value = pieces[0].value.value
         value: Any = Batched(np.empty((self.rule.nodes, len(first_value)), first_value.dtype))
         for members, screen_result in pieces:
@@ -123,7 +132,7 @@ class BatchedMixer(Mixer):
             value.rows[members] = getattr(screen_result.value, "rows", screen_result.value)
         memory = join_pieces(pieces, attrgetter("memory"))
         status: Any = Unjoined(pieces, attrgetter("status"))
-        return self._keep(row, Mixed(value, trust, memory, status))
+        return self._record_result(row, Mixed(value, trust, memory, status))
 
     def _screen_groups(self, row: int, own: Vec | None) -> tuple[list[Piece], Any]:
         """Run the screen for each group. Return its results, and the trust of all members."""
@@ -133,8 +142,10 @@ class BatchedMixer(Mixer):
         vectors = layout.flatten(self.inbox.rows[row])
         if own is not None:
             vectors = vectors.astype(np.result_type(vectors, own.dtype))
-            vectors[layout.starts] = rows_of(own, rule.nodes)
-        is_filled = rule.vacancies.choose_in_batch(valid, self.round_weights, layout.tail) if rule.vacancies else None
+            vectors[layout.starts] = get_node_rows(own, rule.nodes)
+        is_filled = (
+            rule.vacancies.choose_slots_in_batch(valid, self.round_weights, layout.tail) if rule.vacancies else None
+        )
         source_rows = None
         if is_filled is not None:
             valid = valid | is_filled
@@ -144,7 +155,7 @@ class BatchedMixer(Mixer):
         trust = np.zeros(len(valid), rule.dtype)
         memory = self.memory[row]
         # Screens that work by coordinate take so few operations that even a pair of nodes gains from a batch.
-        min_nodes = 2 if getattr(rule.screen, "by_coordinate", False) else FEWEST
+        min_nodes = 2 if getattr(rule.screen, "by_coordinate", False) else MIN_BATCH_NODES
         pieces = []
         for group in self._find_groups(
             layout, valid, np.ones(rule.nodes, bool), self._get_task(row), _has_ragged(memory)
@@ -154,7 +165,7 @@ class BatchedMixer(Mixer):
             positions = group.rows if source_rows is None else source_rows[group.rows]
             rows = layout.unflatten(vectors) if uses_all_rows else Batched(vectors.take(positions, 0))
             view = _LazyViews(partial(_restrict_views, self.view, layout.tail, group), count)
-            arguments = (rows, group.weights, taken(memory, group.members), group.task, view)
+            arguments = (rows, group.weights, select_nodes(memory, group.members), group.task, view)
             for indices, screen_result in call_in_groups(rule.screen, arguments, count, rule.report, min_nodes):
                 trust[group.links.take(indices, 0)] = getattr(screen_result.trust, "rows", screen_result.trust)
                 pieces.append(Piece(group.members[indices], screen_result))
@@ -183,8 +194,8 @@ class BatchedMixer(Mixer):
             group_weights = weights[rows]
             is_incomplete = layout.lengths[members] > rows.shape[1]
             if np.count_nonzero(is_incomplete):
-                group_weights[is_incomplete] = rebalance(group_weights[is_incomplete], rule.renormalises)
-            group_task = task if len(members) == rule.nodes else taken(task, members)
+                group_weights[is_incomplete] = rebalance_weights(group_weights[is_incomplete], rule.renormalises)
+            group_task = task if len(members) == rule.nodes else select_nodes(task, members)
             groups.append(_Group(members, rows, rows[:, 1:] - members[:, None] - 1, Batched(group_weights), group_task))
         rule.groups = groups
         rule.groups_key = key
@@ -200,7 +211,7 @@ def _restrict_views(view: View, links: Layout, group: _Group) -> Any:
     sources, couplings, trust = (
         Batched(links.flatten(values)[group.links]) for values in (view.sources, view.couplings, view.trust)
     )
-    rank, targets, out_weights = taken((view.rank, view.targets, view.out_weights), group.members)
+    rank, targets, out_weights = select_nodes((view.rank, view.targets, view.out_weights), group.members)
     neighbours = (tuple(sources.tolist()), targets, group.weights, out_weights, couplings)
     return View._make((rank, *neighbours, view.seed, view.stochastic, view.colluders, trust, view.round))
 
@@ -226,12 +237,12 @@ class _LazyViews(_LazyView, PerNode):
         super().__init__(create)
         self._nodes = nodes
 
-    def _count(self) -> int:
+    def _count_nodes(self) -> int:
         return self._nodes
 
-    def _subset(self, indices: Indices) -> _LazyViews:
-        return _LazyViews(lambda: taken(self._view, indices), len(indices))
+    def _select_nodes(self, indices: Indices) -> _LazyViews:
+        return _LazyViews(lambda: select_nodes(self._view, indices), len(indices))
 
-    def _pick(self, indices: Indices) -> list[_LazyView]:
-        views = _LazyView(lambda: pick(self._view, indices))
+    def _unbatch_nodes(self, indices: Indices) -> list[_LazyView]:
+        views = _LazyView(lambda: unbatch_nodes(self._view, indices))
         return [_LazyView(partial(lambda index: views._view[index], index)) for index in range(len(indices))]

@@ -15,8 +15,8 @@ from dmtl.core._batched.groups import Piece, Unjoined, call_in_groups, call_sing
 from dmtl.core._batched.mixer import BatchedMixer, BatchedRule
 from dmtl.core._batched.ragged import RaggedTuple, find_layout, make_layout
 from dmtl.core._batched.task import BatchedTask
-from dmtl.core._batched.values import BatchError, Indices, PerNode, RankSet, taken, to_batch
-from dmtl.core.mailbox import inbox_of
+from dmtl.core._batched.values import BatchError, Indices, PerNode, RankSet, select_nodes, to_batch
+from dmtl.core.mailbox import make_inbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Algorithm, Block, Inbox, Outbox, View
 
@@ -81,14 +81,14 @@ class BatchedNode(Node, PerNode):
         self._report = report
         self._has_one_attack = not self.attack or all(member.attack is self.attack for member in members)
 
-    def _count(self) -> int:
+    def _count_nodes(self) -> int:
         return len(self.members)
 
-    def _subset(self, indices: Indices) -> BatchedNode:
-        batched_parts = taken((self.view, self.task, self.rule.limit), indices)
-        return BatchedNode(self._pick(indices), batched_parts, self._merge_methods, self._report)
+    def _select_nodes(self, indices: Indices) -> BatchedNode:
+        batched_parts = select_nodes((self.view, self.task, self.rule.limit), indices)
+        return BatchedNode(self._unbatch_nodes(indices), batched_parts, self._merge_methods, self._report)
 
-    def _pick(self, indices: Indices) -> list[Node]:
+    def _unbatch_nodes(self, indices: Indices) -> list[Node]:
         return [self.members[index] for index in indices.tolist()]
 
     def join_states(self, pieces: Sequence[Piece]) -> NodeState:
@@ -99,7 +99,7 @@ class BatchedNode(Node, PerNode):
         fields = attrgetter("view.weights", "view.trust", "model", "memory", "channel", "inbox.flat", "inbox.age")
         weights, trust, model, memory, channel, flat, age = join_pieces(pieces, fields)
         layout = find_layout(flat, len(self.members))
-        inbox = inbox_of(layout.unflatten(layout.flatten(flat).reshape(layout.total, *self.message_shape)), age)
+        inbox = make_inbox(layout.unflatten(layout.flatten(flat).reshape(layout.total, *self.message_shape)), age)
         view = self.view._replace(weights=weights, trust=trust, round=first_state.view.round)
         attack = Unjoined(pieces, attrgetter("attack")).try_to_join()
         status: Any = Unjoined(pieces, attrgetter("status"))

@@ -1,8 +1,8 @@
 """The first draws of many numpy generators at once, without creating them.
 
 Creating a generator takes far longer than the few draws that a mini-batch or a lossy link needs. These functions give
-the same numbers by array arithmetic, so a batch draws exactly what single nodes draw. ``matches_numpy`` tests that
-against the installed numpy, and callers create real generators if it fails.
+the same numbers by array arithmetic, so a batch draws exactly what single nodes draw. ``can_reproduce_numpy`` tests
+that against the installed numpy, and callers create real generators if it fails.
 
 Seeds are hashed by O'Neill's seed_seq_fe, and PCG64 is a linear congruential generator with her output function XSL-RR.
 Subsets are drawn by Floyd's algorithm, and bounded integers by Lemire's multiplication.
@@ -18,7 +18,7 @@ import numpy as np
 from numpy.random.bit_generator import ISeedSequence
 from numpy.typing import NDArray
 
-__all__ = ["Seeds", "draw_subsets", "draw_uniform", "hash_keys", "make_generators", "matches_numpy"]
+__all__ = ["Seeds", "can_reproduce_numpy", "draw_subsets", "draw_uniform", "hash_keys", "make_generators"]
 
 Seeds = NDArray[np.uint32]
 """The eight words that seed each of n generators, of shape (8, n)."""
@@ -37,10 +37,10 @@ def hash_keys(seed: int, key: Sequence[Any]) -> Seeds:
     pool = _hash_seed(seed)
     for position, words in enumerate(key):
         # Mixing in the seed has used the first 16 factors.
-        hashes = _hash(np.asarray(words, np.uint32), _list_factors(0x43B0D7E5, 0x931E8875, 16 + 4 * position, 4))
+        hashes = _hash_words(np.asarray(words, np.uint32), _list_factors(0x43B0D7E5, 0x931E8875, 16 + 4 * position, 4))
         pool = 0xCA01F9DD * pool - 0x4973F715 * hashes
         pool ^= pool >> 16
-    return _hash(np.concatenate((pool, pool)), _list_factors(0x8B51F9DD, 0x58F38DED, 0, 8))
+    return _hash_words(np.concatenate((pool, pool)), _list_factors(0x8B51F9DD, 0x58F38DED, 0, 8))
 
 
 @lru_cache(maxsize=16)
@@ -54,7 +54,7 @@ def _list_factors(first: int, ratio: int, start: int, count: int) -> NDArray[np.
     return np.array([[first * ratio**step % 2**32] for step in range(start, start + count + 1)], np.uint32)
 
 
-def _hash(words: NDArray[np.uint32], factors: NDArray[np.uint32]) -> NDArray[np.uint32]:
+def _hash_words(words: NDArray[np.uint32], factors: NDArray[np.uint32]) -> NDArray[np.uint32]:
     hashes = words ^ factors[:-1]
     hashes *= factors[1:]
     hashes ^= hashes >> 16
@@ -78,7 +78,7 @@ def make_generators(seeds: Seeds) -> list[np.random.Generator]:
 
 
 @lru_cache(maxsize=4096)
-def _make_jump(draw: int) -> NDArray[np.float64]:
+def _make_jump_matrix(draw: int) -> NDArray[np.float64]:
     """Return the matrix (4, 17) that maps the 16-bit digits of a seed, and a 1, to the state that yields a later draw.
 
     That state is affine in the seed, modulo 2^128. The rows give its four 32-bit digits before any carry. Their sums
@@ -97,7 +97,7 @@ def _draw_bits(seeds: Seeds, draws: range) -> Any:
     digits[:8] = (seeds & 0xFFFF).view(np.int32)
     digits[8:16] = (seeds >> 16).view(np.int32)
     digits[16] = 1
-    jumps = np.stack([_make_jump(draw) for draw in draws], axis=1).reshape(-1, 17)
+    jumps = np.stack([_make_jump_matrix(draw) for draw in draws], axis=1).reshape(-1, 17)
     state = (jumps @ digits).astype(np.int64).view(np.uint64).reshape(4, len(draws), seeds.shape[1])
     low = state[0] + (state[1] << 32)
     high = ((state[1] + (state[0] >> 32)) >> 32) + state[2] + (state[3] << 32)
@@ -133,7 +133,7 @@ def draw_subsets(seeds: Seeds, used_words: int, population: Any, size: int) -> N
 
 
 @lru_cache(maxsize=16)
-def matches_numpy(seed: int) -> bool:
+def can_reproduce_numpy(seed: int) -> bool:
     """Return whether these functions give the numbers of the installed numpy for this seed."""
     key = (3, 1, 4)
     seeds = hash_keys(seed, key)

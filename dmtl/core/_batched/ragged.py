@@ -16,7 +16,7 @@ import numpy as np
 from numpy.lib.mixins import NDArrayOperatorsMixin
 from numpy.typing import NDArray
 
-from dmtl.core._batched.functions import rows_of
+from dmtl.core._batched.functions import get_node_rows
 from dmtl.core._batched.values import (
     FUNCTIONS,
     Batched,
@@ -25,11 +25,11 @@ from dmtl.core._batched.values import (
     SplitError,
     count_nodes,
     group_indices,
-    joined,
-    taken,
+    join_batches,
+    select_nodes,
 )
 
-__all__ = ["Layout", "Ragged", "RaggedTuple", "apply_by_length", "find_layout", "make_array", "make_layout"]
+__all__ = ["Layout", "Ragged", "RaggedTuple", "apply_by_length", "find_layout", "make_layout", "make_rank_array"]
 
 
 class Layout:
@@ -80,7 +80,7 @@ class Layout:
             return np.asarray(value)
         if issubclass(type(value), Ragged):
             return value.entries
-        rows = rows_of(value, len(self.lengths))
+        rows = get_node_rows(value, len(self.lengths))
         return rows.reshape(rows.shape[0] * rows.shape[1], *rows.shape[2:])
 
     def unflatten(self, entries: NDArray[Any]) -> Any:
@@ -93,7 +93,7 @@ class Layout:
 
     def repeat(self, value: Any) -> Any:
         """Return a plain array that has a node's value at each of its entries."""
-        return rows_of(value, len(self.lengths)).take(self.owners, 0)
+        return get_node_rows(value, len(self.lengths)).take(self.owners, 0)
 
 
 def make_layout(lengths: Any) -> Layout:
@@ -141,29 +141,31 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
         """The entries of all nodes."""
         return self.buffer if self._positions is None else self.buffer.take(self._positions, 0)
 
-    def _count(self) -> int:
+    def _count_nodes(self) -> int:
         return len(self.layout.lengths)
 
-    def _take(self, positions: Indices) -> NDArray[Any]:
+    def _take_entries(self, positions: Indices) -> NDArray[Any]:
         return self.buffer.take(positions if self._positions is None else self._positions[positions], 0)
 
-    def _subset(self, indices: Indices) -> Any:
-        return make_layout(self.layout.lengths[indices]).unflatten(self._take(self.layout.find_entries(indices)))
+    def _select_nodes(self, indices: Indices) -> Any:
+        return make_layout(self.layout.lengths[indices]).unflatten(
+            self._take_entries(self.layout.find_entries(indices))
+        )
 
-    def _pick(self, indices: Indices) -> list[Any]:
+    def _unbatch_nodes(self, indices: Indices) -> list[Any]:
         entries = self.entries
         spans = zip(self.layout.starts[indices].tolist(), self.layout.lengths[indices].tolist(), strict=True)
         return [entries[start : start + length].copy() for start, length in spans]
 
-    def _split(self, *_: Any, **__: Any) -> NoReturn:
+    def _raise_split_error(self, *_: Any, **__: Any) -> NoReturn:
         raise SplitError(self.layout.lengths, "the nodes differ in their numbers of neighbours or rows")
 
-    __len__ = __iter__ = __bool__ = __array__ = __str__ = _split
+    __len__ = __iter__ = __bool__ = __array__ = __str__ = _raise_split_error
 
     def __getattr__(self, name: str) -> NoReturn:
         if name.startswith("_"):
             raise AttributeError(name)
-        self._split()
+        self._raise_split_error()
 
     def __getitem__(self, index: Any) -> Any:
         first_index, *other_indices = index if type(index) is tuple else (index,)
@@ -174,53 +176,53 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
             and not other_indices
         ):
             if ((first_index.rows >= 0) & (first_index.rows < self.layout.lengths[:, None])).all():
-                return Batched(self._take(self.layout.starts[:, None] + first_index.rows))
+                return Batched(self._take_entries(self.layout.starts[:, None] + first_index.rows))
         elif type(first_index) is slice and all(part is None or type(part) in (slice, int) for part in other_indices):
             buffer = self.buffer[(slice(None), *other_indices)]
             if first_index == slice(None):
                 return Ragged(buffer, self.layout, self._positions)
             if first_index == slice(1, None) and self._positions is None and self.layout.lengths.all():
                 return Ragged(buffer, self.layout.tail, self.layout.tail_entries)
-        return self._split()
+        return self._raise_split_error()
 
     def __setitem__(self, index: Any, value: Any) -> None:
         if type(index) is not slice or index != slice(None) or self._positions is not None:
-            self._split()
-        Batched(self.buffer)[...] = self._spread(value)
+            self._raise_split_error()
+        Batched(self.buffer)[...] = self._expand_to_entries(value)
 
     def __array_ufunc__(self, ufunc: np.ufunc, method: str, *operands: Any, **settings: Any) -> Any:
         if method != "__call__" or settings or ufunc.nout > 1 or ufunc is np.power:
-            self._split()
+            self._raise_split_error()
         if ufunc is np.matmul and operands[0].ndim == 1:
             return apply_by_length(operator.matmul, *operands)
-        return self._split() if ufunc.signature else self._apply(ufunc, operands)
+        return self._raise_split_error() if ufunc.signature else self._apply_elementwise(ufunc, operands)
 
     def __array_function__(self, function: Any, _: Any, arguments: Any, settings: Any) -> Any:
         if function in (np.array, np.zeros, np.ones, np.empty, np.full):  # This array is their argument ``like``.
-            return FUNCTIONS[function](self._count(), *arguments, **settings)
+            return FUNCTIONS[function](self._count_nodes(), *arguments, **settings)
         is_choice = function is np.where and len(arguments) == 3
         if settings or not (is_choice or function in (np.full_like, np.zeros_like, np.ones_like, np.empty_like)):
-            self._split()
-        return self._apply(function, arguments)
+            self._raise_split_error()
+        return self._apply_elementwise(function, arguments)
 
-    def _apply(self, function: Any, operands: Any) -> Ragged:
+    def _apply_elementwise(self, function: Any, operands: Any) -> Ragged:
         """Apply an element-wise function, by treating each entry as a node of a larger batch."""
-        return Ragged(function(*map(self._spread, operands)).rows, self.layout)
+        return Ragged(function(*map(self._expand_to_entries, operands)).rows, self.layout)
 
-    def _spread(self, operand: Any) -> Any:
+    def _expand_to_entries(self, operand: Any) -> Any:
         """Return an operand as a batched value that has a row for each entry."""
         if type(operand) is Ragged and operand.ndim == self.ndim:
             return Batched(operand.entries)
         if isinstance(operand, Ragged | list | tuple) or getattr(operand, "ndim", 0) >= self.ndim:
-            self._split()
-        return taken(operand, self.layout.owners)
+            self._raise_split_error()
+        return select_nodes(operand, self.layout.owners)
 
     def _reduce(self, ufunc: np.ufunc, axis: int | None = None, initial: Any = None) -> Any:
         """Reduce by an operation whose order does not matter."""
         if axis is not None and axis % self.ndim:
             reduction: Any = Ragged(ufunc.reduce(self.entries, axis), self.layout)
         elif (axis is None and self.ndim > 1) or not self.layout.lengths.all():
-            self._split()
+            self._raise_split_error()
         else:
             reduction = Batched(ufunc.reduceat(self.entries, self.layout.starts))
         return reduction if initial is None else ufunc(reduction, initial)
@@ -233,8 +235,8 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
     def sum(self, axis: int | None = None) -> Any:
         """Return the sum of each node's entries."""
         if self.dtype == bool and self.ndim == 1:
-            return Batched(np.bincount(self.layout.owners[self.entries], minlength=self._count()))
-        return self._split() if axis else apply_by_length(lambda array: array.sum(axis), self)
+            return Batched(np.bincount(self.layout.owners[self.entries], minlength=self._count_nodes()))
+        return self._raise_split_error() if axis else apply_by_length(lambda array: array.sum(axis), self)
 
     def astype(self, dtype: Any, copy: bool = True) -> Ragged:
         """Return the values in another type."""
@@ -248,17 +250,17 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
 class RaggedTuple(Ragged):
     """A tuple of integers for each node, such as the ranks of its neighbours."""
 
-    __getitem__ = Ragged._split
+    __getitem__ = Ragged._raise_split_error
 
-    def _subset(self, indices: Indices) -> Any:
-        subset = Ragged._subset(self, indices)
+    def _select_nodes(self, indices: Indices) -> Any:
+        subset = Ragged._select_nodes(self, indices)
         return tuple(subset.tolist()) if type(subset) is Batched else RaggedTuple(subset.entries, subset.layout)
 
-    def _pick(self, indices: Indices) -> list[Any]:
-        return [tuple(array.tolist()) for array in Ragged._pick(self, indices)]
+    def _unbatch_nodes(self, indices: Indices) -> list[Any]:
+        return [tuple(array.tolist()) for array in Ragged._unbatch_nodes(self, indices)]
 
 
-def make_array(ranks: tuple[int, ...], rank: int) -> NDArray[np.int64]:
+def make_rank_array(ranks: tuple[int, ...], rank: int) -> NDArray[np.int64]:
     """Return the sources or the targets of a ``rank`` as an array, on a single node or in a batch."""
     layout = find_layout(ranks, count_nodes(rank))
     array: NDArray[np.int64] = layout.unflatten(layout.flatten(ranks).astype(np.int64, copy=False))
@@ -272,4 +274,4 @@ def apply_by_length(function: Callable[..., Any], *arrays: Any) -> Any:
     groups = arrays[0].layout.groups
     flat_arrays = [array.entries for array in arrays]
     results = [function(*[Batched(array.take(entries, 0)) for array in flat_arrays]) for _, entries in groups]
-    return joined(results, [nodes for nodes, _ in groups])
+    return join_batches(results, [nodes for nodes, _ in groups])

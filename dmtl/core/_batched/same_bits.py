@@ -13,11 +13,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-__all__ = ["alone", "same_bits"]
+__all__ = ["extract_node_operands", "is_bitwise_equal"]
 
-_NODES = 4
+_TRIAL_NODES = 4
 """The number of nodes in one trial. Their rows cover all alignments that occur in a batch."""
-_NUMBERS = 64
+_MIN_COMPARISONS = 64
 """The smallest number of results to compare. Two orders of addition often give the same sum by chance."""
 _ALIGNMENT = 16
 """The alignment of a new array, in bytes."""
@@ -25,7 +25,7 @@ _ALIGNMENT = 16
 _results: dict[Any, bool] = {}
 
 
-def same_bits(
+def is_bitwise_equal(
     node_function: Callable[..., Any],
     batch_function: Callable[..., Any],
     name: Any,
@@ -40,11 +40,11 @@ def same_bits(
     key = (name, is_batched, *layouts)
     is_equal = _results.get(key)
     if is_equal is None:
-        is_equal = _results[key] = _compare_on_random_numbers(node_function, batch_function, arrays, is_batched)
+        is_equal = _results[key] = _is_equal_on_random_numbers(node_function, batch_function, arrays, is_batched)
     return is_equal
 
 
-def alone(arrays: Sequence[Any], is_batched: Sequence[bool], node: int) -> list[Any]:
+def extract_node_operands(arrays: Sequence[Any], is_batched: Sequence[bool], node: int) -> list[Any]:
     """Return the operands of one node, with their own strides and the alignment of a new array."""
     operands = list(arrays)
     for position in np.flatnonzero(is_batched).tolist():
@@ -53,7 +53,7 @@ def alone(arrays: Sequence[Any], is_batched: Sequence[bool], node: int) -> list[
     return operands
 
 
-def _compare_on_random_numbers(
+def _is_equal_on_random_numbers(
     node_function: Callable[..., Any],
     batch_function: Callable[..., Any],
     arrays: Sequence[Any],
@@ -61,19 +61,21 @@ def _compare_on_random_numbers(
 ) -> bool:
     rng = np.random.default_rng(0)
     comparisons = 0
-    while comparisons < _NUMBERS:
+    while comparisons < _MIN_COMPARISONS:
         shapes = [
-            (_NODES, *array.shape[1:]) if has_node_axis else array.shape
+            (_TRIAL_NODES, *array.shape[1:]) if has_node_axis else array.shape
             for array, has_node_axis in zip(arrays, is_batched, strict=True)
         ]
         random_arrays = [
             _copy_with_layout(rng.random(shape) * 3 - 1, array) for array, shape in zip(arrays, shapes, strict=True)
         ]
         actual = batch_function(*random_arrays)
-        expected = np.array([node_function(*alone(random_arrays, is_batched, node)) for node in range(_NODES)])
+        expected = np.array(
+            [node_function(*extract_node_operands(random_arrays, is_batched, node)) for node in range(_TRIAL_NODES)]
+        )
         if (actual.shape, actual.dtype) != (expected.shape, expected.dtype) or actual.tobytes() != expected.tobytes():
             return False
-        comparisons += actual.size or _NUMBERS
+        comparisons += actual.size or _MIN_COMPARISONS
     return True
 
 

@@ -33,15 +33,15 @@ class Streams(PerNode):
         """Return a value that changes with every draw, to tell whether a failed computation can be repeated."""
         return self._used_words.tobytes()
 
-    def _count(self) -> int:
+    def _count_nodes(self) -> int:
         return len(self._nodes)
 
-    def _subset(self, indices: Indices) -> Streams:
+    def _select_nodes(self, indices: Indices) -> Streams:
         subset = object.__new__(Streams)
         vars(subset).update(vars(self), _nodes=self._nodes[indices])
         return subset
 
-    def _pick(self, indices: Indices) -> list[np.random.Generator]:
+    def _unbatch_nodes(self, indices: Indices) -> list[np.random.Generator]:
         nodes = self._nodes[indices]
         new_nodes = nodes[self._used_words[nodes] >= 0]
         for node, generator in zip(new_nodes.tolist(), make_generators(self._seeds[:, new_nodes]), strict=True):

@@ -8,9 +8,19 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core._batched.groups import join_pieces, make_pieces, split_after
+from dmtl.core._batched.groups import join_pieces, make_pieces, split_after_error
 from dmtl.core._batched.streams import Streams
-from dmtl.core._batched.values import Alike, Batched, BatchError, Indices, SplitError, joined, pick, taken, to_batch
+from dmtl.core._batched.values import (
+    Alike,
+    Batched,
+    BatchError,
+    Indices,
+    SplitError,
+    join_batches,
+    select_nodes,
+    to_batch,
+    unbatch_nodes,
+)
 
 __all__ = ["FALLBACK_LISTENERS", "BatchedTask"]
 
@@ -54,7 +64,7 @@ class BatchedTask(Alike):
         self._subsets: dict[bytes, BatchedTask] = {}
 
     def _bind(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        return partial(self._compute_gradients if function.__name__ == "grad" else self._call, function)
+        return partial(self._compute_gradients if function.__name__ == "grad" else self._call_in_groups, function)
 
     @cached_property
     def _uneven_gradients(self) -> Callable[[Any], Any] | None:
@@ -71,17 +81,17 @@ class BatchedTask(Alike):
     def _compute_gradients(self, function: Callable[..., Any], w: Any, rng: Any = None) -> Any:
         if rng is None and type(w) is Batched and w.dtype == np.float64 and self._uneven_gradients:
             return Batched(self._uneven_gradients(w.rows))
-        return self._call(function, w, rng)
+        return self._call_in_groups(function, w, rng)
 
-    def _subset(self, indices: Indices) -> BatchedTask:
+    def _select_nodes(self, indices: Indices) -> BatchedTask:
         key = indices.tobytes()
         if key not in self._subsets:
             if len(self._subsets) >= _CACHED_SUBSETS:
                 del self._subsets[next(iter(self._subsets))]
-            self._subsets[key] = BatchedTask(self._pick(indices), (self, indices))
+            self._subsets[key] = BatchedTask(self._unbatch_nodes(indices), (self, indices))
         return self._subsets[key]
 
-    def _call(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    def _call_in_groups(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """Call a method of all tasks, in as few groups as possible, and remember the groups for the next call."""
         count = len(self._members)
         cached_groups, singles = self._divisions.get(function) or ([np.arange(count)], np.arange(0))
@@ -92,14 +102,16 @@ class BatchedTask(Alike):
         has_lost_draws = False
         while pending_groups:
             indices = pending_groups.pop()
-            group_args, group_kwargs = (args, kwargs) if len(indices) == count else taken((args, kwargs), indices)
+            group_args, group_kwargs = (
+                (args, kwargs) if len(indices) == count else select_nodes((args, kwargs), indices)
+            )
             progress = [stream.describe_progress() for stream in streams]
             try:
-                results.append(function(self._group(indices), *group_args, **group_kwargs))
+                results.append(function(self._get_group(indices), *group_args, **group_kwargs))
                 groups.append(indices)
             except Exception as error:  # A real error is raised again in the call for a single task.
                 has_lost_draws |= progress != [stream.describe_progress() for stream in streams]
-                smaller_groups, failed_tasks = split_after(error, indices)
+                smaller_groups, failed_tasks = split_after_error(error, indices)
                 # Subsets change from round to round, and would repeat what the whole batch has reported.
                 for listener in FALLBACK_LISTENERS if len(failed_tasks) and not self._origin else ():
                     listener(f"{function.__qualname__} of {len(failed_tasks)} of {count} tasks", error)
@@ -109,18 +121,20 @@ class BatchedTask(Alike):
         if has_lost_draws:
             raise BatchError("an attempt that failed has used up random numbers")
         if not len(singles):
-            return joined(results, groups)
-        return joined([*results, self._call_singly(function, args, kwargs, singles)], [*groups, singles])
+            return join_batches(results, groups)
+        return join_batches([*results, self._call_singly(function, args, kwargs, singles)], [*groups, singles])
 
     def _call_singly(self, function: Callable[..., Any], args: Any, kwargs: Any, indices: Indices) -> Any:
-        calls = zip(self._pick(indices), pick(args, indices), pick(kwargs, indices), strict=True)
+        calls = zip(
+            self._unbatch_nodes(indices), unbatch_nodes(args, indices), unbatch_nodes(kwargs, indices), strict=True
+        )
         return to_batch([function(task, *task_args, **task_kwargs) for task, task_args, task_kwargs in calls])
 
-    def _group(self, indices: Indices) -> Alike:
+    def _get_group(self, indices: Indices) -> Alike:
         """Return the cached group of the tasks at these indices, and create it on first use."""
         if len(indices) == len(self._members):
             return self._whole
         key = indices.tobytes()
         if key not in self._groups:
-            self._groups[key] = self._whole._subset(indices)
+            self._groups[key] = self._whole._select_nodes(indices)
         return self._groups[key]

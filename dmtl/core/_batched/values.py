@@ -10,11 +10,11 @@ operation without a batched form is computed node by node, or raises a ``BatchEr
 on smaller batches or on single nodes, which is safe because components are pure.
 
 Products and sums equal those of a single node bit for bit only if numpy and BLAS add in the same order on a batch.
-``same_bits`` tests that once for each memory layout of the operands.
+``is_bitwise_equal`` tests that once for each memory layout of the operands.
 
 To stay batched, code writes ``number(x)`` for ``float(x)``, ``each(math.exp, x)`` for ``math.exp(x)`` and ``either``
-or ``choose`` for a choice between numbers or arrays. It branches on ``on_any_node(condition)``, and passes ``like=``
-when it creates an array that it will write into. On a single node these behave like what they replace.
+or ``choose_array`` for a choice between numbers or arrays. It branches on ``is_true_on_any_node(condition)``, and
+passes ``like=`` when it creates an array that it will write into. On a single node these behave like what they replace.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.same_bits import alone, same_bits
+from dmtl.core._batched.same_bits import extract_node_operands, is_bitwise_equal
 
 __all__ = [
     "FUNCTIONS",
@@ -42,22 +42,22 @@ __all__ = [
     "PerNode",
     "RankSet",
     "SplitError",
-    "aligned",
-    "choose",
-    "compared",
+    "align_operands",
+    "apply_batched_if_exact",
+    "choose_array",
     "count_nodes",
     "each",
     "either",
     "from_batch",
     "group_indices",
-    "joined",
+    "is_true_on_any_node",
+    "join_batches",
     "list_children",
     "number",
-    "on_any_node",
-    "pick",
-    "rebuild",
-    "taken",
+    "rebuild_tree",
+    "select_nodes",
     "to_batch",
+    "unbatch_nodes",
 ]
 
 SUCCESSOR = "dmtl.core.types"
@@ -66,15 +66,15 @@ SUCCESSOR = "dmtl.core.types"
 T = TypeVar("T")
 Indices = NDArray[np.intp]
 
-LARGEST = 2**19
+MAX_ARRAY_BYTES = 2**19
 """If one node's array has more bytes, a batch saves no time and doubles the memory."""
 
 FUNCTIONS: dict[Any, Callable[..., Any]] = {}
 """The batched forms of numpy's functions, from ``functions.py``. Each takes the number of nodes first."""
 
-_PYTHON = (bool, int, float)
-_KINDS = {"b": False, "i": 0, "f": 0.0}
-_DIVIDING = (np.true_divide, np.floor_divide, np.remainder)
+_PYTHON_NUMBERS = (bool, int, float)
+_PYTHON_ZEROS = {"b": False, "i": 0, "f": 0.0}
+_DIVISIONS = (np.true_divide, np.floor_divide, np.remainder)
 _LOGICAL = (np.bitwise_and, np.bitwise_or, np.bitwise_xor)
 
 
@@ -89,7 +89,7 @@ class SplitError(BatchError):
         super().__init__(reason or "the nodes take different branches, or their values differ in shape")
         self.keys = keys
 
-    def groups(self) -> list[Indices]:
+    def list_groups(self) -> list[Indices]:
         """Return the indices of the nodes, grouped by their keys."""
         if isinstance(self.keys, np.ndarray):
             return group_indices(self.keys)
@@ -106,18 +106,21 @@ def group_indices(keys: NDArray[Any]) -> list[Indices]:
 
 
 class PerNode:
-    """The base class of batched values other than ``Batched``. ``taken`` and ``pick`` divide them by its methods."""
+    """The base class of batched values other than ``Batched``.
+
+    ``select_nodes`` and ``unbatch_nodes`` divide them by its methods.
+    """
 
     __slots__ = ()
 
-    def _count(self) -> int:
+    def _count_nodes(self) -> int:
         raise NotImplementedError
 
-    def _subset(self, indices: Indices) -> Any:
+    def _select_nodes(self, indices: Indices) -> Any:
         """Return one batched value for the nodes at these indices."""
         raise NotImplementedError
 
-    def _pick(self, indices: Indices) -> list[Any]:
+    def _unbatch_nodes(self, indices: Indices) -> list[Any]:
         """Return a plain value for each of the nodes at these indices."""
         raise NotImplementedError
 
@@ -134,19 +137,19 @@ class RankSet(tuple[int, ...]):
         return np.isin(np.arange(max(self, default=0) + 2), self)
 
     def __contains__(self, rank: Any) -> bool:
-        return bool(Batched(self.mark(rank.rows))) if type(rank) is Batched else rank in self._set
+        return bool(Batched(self.mark_members(rank.rows))) if type(rank) is Batched else rank in self._set
 
-    def mark(self, ranks: NDArray[np.int64]) -> NDArray[np.bool_]:
+    def mark_members(self, ranks: NDArray[np.int64]) -> NDArray[np.bool_]:
         """Return a mask that is true for each of ``ranks`` that is in this set."""
         return self._table.take(ranks, mode="clip")
 
 
-def on_any_node(condition: Any) -> Any:
+def is_true_on_any_node(condition: Any) -> Any:
     """Reduce a condition by ``any`` over the nodes, so that all nodes of a batch take the same branch."""
     return condition.rows.any(axis=0) if type(condition) is Batched else condition
 
 
-def choose(condition: Any, first: T, second: T) -> T:
+def choose_array(condition: Any, first: T, second: T) -> T:
     """Return the array ``first if condition else second`` for each node."""
     if type(condition) is not Batched:
         return first if condition else second
@@ -174,37 +177,37 @@ def either(condition: Any, first: float, second: float) -> float:
     if type(condition) is not Batched:
         return first if condition else second
     result: Any = np.where(condition, first, second)
-    result.weak = first.__class__ in _PYTHON and second.__class__ in _PYTHON
+    result.weak = first.__class__ in _PYTHON_NUMBERS and second.__class__ in _PYTHON_NUMBERS
     return result  # type: ignore[no-any-return]
 
 
-def _binary(ufunc: np.ufunc, is_reflected: bool = False) -> Callable[[Batched, Any], Any]:
+def _make_binary_operator(ufunc: np.ufunc, is_reflected: bool = False) -> Callable[[Batched, Any], Any]:
     """Create the method for a binary operator."""
 
     def method(self: Batched, other: Any) -> Any:
         other_type = type(other)
-        if self.weak and (other_type in _PYTHON or (other_type is Batched and other.weak)):
-            return _as_python(ufunc, *((other, self) if is_reflected else (self, other)))
+        if self.weak and (other_type in _PYTHON_NUMBERS or (other_type is Batched and other.weak)):
+            return _apply_python_operator(ufunc, *((other, self) if is_reflected else (self, other)))
         self_rows = self.rows
         other_rows = other
         if other_type is Batched and not (self.weak or other.weak) and other.rows.ndim == self_rows.ndim:
             other_rows = other.rows
-        elif other_type not in _PYTHON:
+        elif other_type not in _PYTHON_NUMBERS:
             if issubclass(other_type, PerNode):
                 return NotImplemented
-            self_rows, other_rows = aligned(self, other)
+            self_rows, other_rows = align_operands(self, other)
         return Batched(ufunc(other_rows, self_rows) if is_reflected else ufunc(self_rows, other_rows))
 
     return method
 
 
-def _in_place(ufunc: np.ufunc) -> Callable[[Batched, Any], Any]:
+def _make_in_place_operator(ufunc: np.ufunc) -> Callable[[Batched, Any], Any]:
     """Create the method for an augmented assignment, which modifies an array but replaces a number."""
-    binary_operator = _binary(ufunc)
+    binary_operator = _make_binary_operator(ufunc)
     return lambda self, other: ufunc(self, other, out=self) if self.rows.ndim > 1 else binary_operator(self, other)
 
 
-def _method(function: Any) -> Callable[..., Any]:
+def _make_numpy_method(function: Any) -> Callable[..., Any]:
     """Create a method that calls a function of numpy."""
     return lambda self, *arguments, **settings: self.__array_function__(function, (), (self, *arguments), settings)
 
@@ -227,7 +230,7 @@ class Batched:
         """The type of one node's value, for ``isinstance``."""
         if self.rows.ndim > 1:
             return np.ndarray
-        scalar_type: type = type(_KINDS[self.rows.dtype.kind]) if self.weak else self.rows.dtype.type
+        scalar_type: type = type(_PYTHON_ZEROS[self.rows.dtype.kind]) if self.weak else self.rows.dtype.type
         return scalar_type
 
     shape = property(lambda self: self.rows.shape[1:])
@@ -239,21 +242,55 @@ class Batched:
     T = property(lambda self: Batched(self.rows.transpose(0, *range(self.rows.ndim - 1, 0, -1))))
     mT = property(lambda self: self.swapaxes(-1, -2))
 
-    __add__, __radd__, __iadd__ = _binary(np.add), _binary(np.add, True), _in_place(np.add)
-    __sub__, __rsub__, __isub__ = _binary(np.subtract), _binary(np.subtract, True), _in_place(np.subtract)
-    __mul__, __rmul__, __imul__ = _binary(np.multiply), _binary(np.multiply, True), _in_place(np.multiply)
-    __truediv__, __rtruediv__, __itruediv__ = _binary(np.divide), _binary(np.divide, True), _in_place(np.divide)
-    __and__, __rand__, __iand__ = _binary(np.bitwise_and), _binary(np.bitwise_and, True), _in_place(np.bitwise_and)
-    __or__, __ror__, __ior__ = _binary(np.bitwise_or), _binary(np.bitwise_or, True), _in_place(np.bitwise_or)
-    __floordiv__, __rfloordiv__ = _binary(np.floor_divide), _binary(np.floor_divide, True)
-    __mod__, __rmod__ = _binary(np.remainder), _binary(np.remainder, True)
-    __lt__, __le__, __eq__ = _binary(np.less), _binary(np.less_equal), _binary(np.equal)
-    __gt__, __ge__, __ne__ = _binary(np.greater), _binary(np.greater_equal), _binary(np.not_equal)
+    __add__, __radd__, __iadd__ = (
+        _make_binary_operator(np.add),
+        _make_binary_operator(np.add, True),
+        _make_in_place_operator(np.add),
+    )
+    __sub__, __rsub__, __isub__ = (
+        _make_binary_operator(np.subtract),
+        _make_binary_operator(np.subtract, True),
+        _make_in_place_operator(np.subtract),
+    )
+    __mul__, __rmul__, __imul__ = (
+        _make_binary_operator(np.multiply),
+        _make_binary_operator(np.multiply, True),
+        _make_in_place_operator(np.multiply),
+    )
+    __truediv__, __rtruediv__, __itruediv__ = (
+        _make_binary_operator(np.divide),
+        _make_binary_operator(np.divide, True),
+        _make_in_place_operator(np.divide),
+    )
+    __and__, __rand__, __iand__ = (
+        _make_binary_operator(np.bitwise_and),
+        _make_binary_operator(np.bitwise_and, True),
+        _make_in_place_operator(np.bitwise_and),
+    )
+    __or__, __ror__, __ior__ = (
+        _make_binary_operator(np.bitwise_or),
+        _make_binary_operator(np.bitwise_or, True),
+        _make_in_place_operator(np.bitwise_or),
+    )
+    __floordiv__, __rfloordiv__ = _make_binary_operator(np.floor_divide), _make_binary_operator(np.floor_divide, True)
+    __mod__, __rmod__ = _make_binary_operator(np.remainder), _make_binary_operator(np.remainder, True)
+    __lt__, __le__, __eq__ = (
+        _make_binary_operator(np.less),
+        _make_binary_operator(np.less_equal),
+        _make_binary_operator(np.equal),
+    )
+    __gt__, __ge__, __ne__ = (
+        _make_binary_operator(np.greater),
+        _make_binary_operator(np.greater_equal),
+        _make_binary_operator(np.not_equal),
+    )
 
-    sum, mean, var, std, max, min, prod = map(_method, (np.sum, np.mean, np.var, np.std, np.max, np.min, np.prod))
-    all, any, cumsum = map(_method, (np.all, np.any, np.cumsum))
-    argmax, argmin, argsort = map(_method, (np.argmax, np.argmin, np.argsort))
-    dot, clip, repeat, diagonal = map(_method, (np.dot, np.clip, np.repeat, np.diagonal))
+    sum, mean, var, std, max, min, prod = map(
+        _make_numpy_method, (np.sum, np.mean, np.var, np.std, np.max, np.min, np.prod)
+    )
+    all, any, cumsum = map(_make_numpy_method, (np.all, np.any, np.cumsum))
+    argmax, argmin, argsort = map(_make_numpy_method, (np.argmax, np.argmin, np.argsort))
+    dot, clip, repeat, diagonal = map(_make_numpy_method, (np.dot, np.clip, np.repeat, np.diagonal))
 
     def __neg__(self) -> Batched:
         return Batched(-self.rows, self.weak)
@@ -266,7 +303,7 @@ class Batched:
 
     def __pow__(self, exponent: Any) -> Any:
         # Scalars and arrays use different implementations of the power, whose last bits differ.
-        if self.rows.ndim == 1 or type(exponent) not in _PYTHON:
+        if self.rows.ndim == 1 or type(exponent) not in _PYTHON_NUMBERS:
             return each(operator.pow, self, exponent)
         return Batched(self.rows**exponent)
 
@@ -286,15 +323,15 @@ class Batched:
         return bool(true_count)
 
     def __float__(self) -> float:
-        return float(self._common_value())
+        return float(self._get_common_value())
 
     def __int__(self) -> int:
-        return int(self._common_value())
+        return int(self._get_common_value())
 
     def __index__(self) -> int:
-        return operator.index(self._common_value())
+        return operator.index(self._get_common_value())
 
-    def _common_value(self) -> Any:
+    def _get_common_value(self) -> Any:
         """Return the number that all nodes share. Raises SplitError if their numbers differ."""
         rows = self.rows.reshape(len(self.rows))
         if rows.tobytes() != rows[:1].tobytes() * len(rows):
@@ -322,9 +359,9 @@ class Batched:
 
     def __getitem__(self, index: Any) -> Any:
         index = index if type(index) is tuple else (index,)
-        if all(map(_is_basic, index)):
+        if all(map(_is_basic_index, index)):
             return Batched(self.rows[(slice(None), *index)])
-        if self._selects_all(index):
+        if self._is_full_mask(index):
             return self.copy()
         if (selection := self._take_rows(index)) is not None:
             return selection
@@ -337,14 +374,16 @@ class Batched:
 
     def __setitem__(self, index: Any, value: Any) -> None:
         index = index if type(index) is tuple else (index,)
-        index = (...,) if self._selects_all(index) else index
-        if all(map(_is_basic, index)):
+        index = (...,) if self._is_full_mask(index) else index
+        if all(map(_is_basic_index, index)):
             target = Batched(self.rows[(slice(None), *index)])
-            target.rows[...] = aligned(target, value)[1]
-        elif type(value) in _PYTHON and len(index) == 1 and type(index[0]) is Batched and index[0].dtype == bool:
+            target.rows[...] = align_operands(target, value)[1]
+        elif (
+            type(value) in _PYTHON_NUMBERS and len(index) == 1 and type(index[0]) is Batched and index[0].dtype == bool
+        ):
             self.rows[index[0].rows] = value
         elif (full_index := _extend_index(index, len(self.rows))) is not None:
-            self.rows[full_index] = aligned(Batched(self.rows[full_index]), value)[1]
+            self.rows[full_index] = align_operands(Batched(self.rows[full_index]), value)[1]
         else:
             for row, (node_index, part) in zip(self.rows, from_batch((index, value), len(self.rows)), strict=True):
                 row[node_index] = part
@@ -369,7 +408,7 @@ class Batched:
             self.rows.reshape(nodes * length, *shape).take(row_indices + length * np.arange(nodes)[:, None], 0)
         )
 
-    def _selects_all(self, index: tuple[Any, ...]) -> bool:
+    def _is_full_mask(self, index: tuple[Any, ...]) -> bool:
         """Return whether an index is a mask that is true everywhere, as the mask of valid messages usually is."""
         mask = index[0].rows if len(index) == 1 and type(index[0]) is Batched else None
         return mask is not None and mask.dtype == bool and mask.shape == self.rows.shape[:2] and bool(mask.all())
@@ -391,10 +430,10 @@ class Batched:
                 else _call_by_node(getattr(ufunc, method), inputs, settings)
             )
         if out is None:
-            return Batched(ufunc(*aligned(*inputs), **settings))
+            return Batched(ufunc(*align_operands(*inputs), **settings))
         if type(out[0]) is not Batched:
             raise BatchError("a plain array cannot hold the values of several nodes")
-        ufunc(*aligned(*inputs, ndim=out[0].ndim), out=out[0].rows, **settings)
+        ufunc(*align_operands(*inputs, ndim=out[0].ndim), out=out[0].rows, **settings)
         return out[0]
 
     def __array_function__(self, function: Any, types: Any, arguments: Any, settings: Any) -> Any:
@@ -435,7 +474,7 @@ class Batched:
         """Return the values as nested lists of batched Python numbers."""
         if self.rows.ndim > 1:
             return [part.tolist() for part in self]
-        return _batch_numbers(self.rows.astype(type(_KINDS[self.rows.dtype.kind])))
+        return _batch_numbers(self.rows.astype(type(_PYTHON_ZEROS[self.rows.dtype.kind])))
 
 
 class Alike(PerNode):
@@ -473,7 +512,7 @@ class Alike(PerNode):
         if self._origin and name not in self._origin[0]._uneven_attributes:
             parent_batch, indices = self._origin
             try:
-                return taken(getattr(parent_batch, name), indices)
+                return select_nodes(getattr(parent_batch, name), indices)
             except BatchError:
                 parent_batch._uneven_attributes.add(name)
         return to_batch([getattr(member, name) for member in self._members])
@@ -482,17 +521,17 @@ class Alike(PerNode):
         """Bind a function of the class to all objects."""
         return partial(function, self)
 
-    def _count(self) -> int:
+    def _count_nodes(self) -> int:
         return len(self._members)
 
-    def _subset(self, indices: Indices) -> Alike:
-        return type(self)(self._pick(indices), (self, indices))
+    def _select_nodes(self, indices: Indices) -> Alike:
+        return type(self)(self._unbatch_nodes(indices), (self, indices))
 
-    def _pick(self, indices: Indices) -> list[Any]:
+    def _unbatch_nodes(self, indices: Indices) -> list[Any]:
         return [self._members[index] for index in indices.tolist()]
 
 
-def aligned(*operands: Any, ndim: int = 0) -> list[Any]:
+def align_operands(*operands: Any, ndim: int = 0) -> list[Any]:
     """Return the operands of an element-wise function as arrays that broadcast. Batched ones keep their node axis.
 
     Python numbers get the type to which numpy would promote them in this operation.
@@ -504,19 +543,21 @@ def aligned(*operands: Any, ndim: int = 0) -> list[Any]:
             value = values[position] = (
                 FUNCTIONS[np.array](nodes, value) if (nodes := count_nodes(value)) else np.array(value)
             )
-        if not (value is None or type(value) in _PYTHON or (type(value) is Batched and value.weak)):
+        if not (value is None or type(value) in _PYTHON_NUMBERS or (type(value) is Batched and value.weak)):
             ndim = max(ndim, value.ndim)
             dtypes.append(value.dtype)
     for position, value in enumerate(values):
         if type(value) is Batched:
             rows = value.rows
             if value.weak and dtypes:
-                rows = rows.astype(np.result_type(*dtypes, _KINDS[rows.dtype.kind]), copy=False)
+                rows = rows.astype(np.result_type(*dtypes, _PYTHON_ZEROS[rows.dtype.kind]), copy=False)
             values[position] = rows if rows.ndim > ndim else rows[(slice(None), *(None,) * (ndim + 1 - rows.ndim))]
     return values
 
 
-def compared(node_function: Callable[..., Any], batch_function: Callable[..., Any], key: Any, *operands: Any) -> Any:
+def apply_batched_if_exact(
+    node_function: Callable[..., Any], batch_function: Callable[..., Any], key: Any, *operands: Any
+) -> Any:
     """Apply ``batch_function`` to the batch if the result is bitwise equal to that of ``node_function`` on each node.
 
     Otherwise apply ``node_function`` node by node.
@@ -525,16 +566,18 @@ def compared(node_function: Callable[..., Any], batch_function: Callable[..., An
     """
     is_batched = tuple([type(value) is Batched for value in operands])
     arrays = [value.rows if type(value) is Batched else value for value in operands]
-    if same_bits(node_function, batch_function, key, arrays, is_batched):
+    if is_bitwise_equal(node_function, batch_function, key, arrays, is_batched):
         return Batched(batch_function(*arrays))
-    return to_batch([node_function(*alone(arrays, is_batched, node)) for node in range(count_nodes(operands))])
+    return to_batch(
+        [node_function(*extract_node_operands(arrays, is_batched, node)) for node in range(count_nodes(operands))]
+    )
 
 
-def _as_python(ufunc: np.ufunc, left: Any, right: Any) -> Batched:
+def _apply_python_operator(ufunc: np.ufunc, left: Any, right: Any) -> Batched:
     """Apply an operator with the semantics of Python numbers."""
     left = left.rows if type(left) is Batched else np.array(left)
     right = right.rows if type(right) is Batched else np.array(right)
-    if ufunc in _DIVIDING and not right.all():
+    if ufunc in _DIVISIONS and not right.all():
         raise ZeroDivisionError
     if left.dtype == right.dtype == bool and ufunc not in _LOGICAL:
         left = left.astype(int)
@@ -549,7 +592,7 @@ def _call_by_node(function: Callable[..., Any], arguments: Any, settings: Any) -
     return result
 
 
-def _is_basic(part: Any) -> bool:
+def _is_basic_index(part: Any) -> bool:
     """Return whether part of an index is basic indexing in numpy's sense, which selects a view."""
     return type(part) in (slice, int) or part is None or part is ... or issubclass(type(part), np.integer)
 
@@ -576,7 +619,7 @@ def _extend_index(index: tuple[Any, ...], nodes: int) -> tuple[Any, ...] | None:
             parts.append(Batched(array.rows.nonzero()[1].reshape(nodes, counts[0])))
         else:
             parts.append(array.nonzero()[0])
-    return (*aligned(Batched(np.arange(nodes)), *parts), *index[count:])
+    return (*align_operands(Batched(np.arange(nodes)), *parts), *index[count:])
 
 
 def _batch_numbers(rows: Any) -> Any:
@@ -589,14 +632,14 @@ def count_nodes(tree: Any) -> int:
     if type(tree) is Batched:
         return len(tree.rows)
     if issubclass(type(tree), PerNode):
-        return int(tree._count())
+        return int(tree._count_nodes())
     for part in list_children(tree) or ():
         if nodes := count_nodes(part):
             return nodes
     return 0
 
 
-def rebuild(tree: Any, parts: Any) -> Any:
+def rebuild_tree(tree: Any, parts: Any) -> Any:
     """Return a tuple, list or dict like ``tree``, with ``parts`` as its children."""
     if type(tree) is dict:
         return dict(zip(tree, parts, strict=True))
@@ -626,12 +669,12 @@ def to_batch(values: Sequence[Any]) -> Any:
     if all(value is first for value in values):
         return first
     _require_equal(list(map(type, values)))
-    if type(first) in _PYTHON:
+    if type(first) in _PYTHON_NUMBERS:
         return _batch_numbers(np.array(values, type(first)))
     if isinstance(first, np.generic):
         return Batched(np.array(values))
     if type(first) is np.ndarray:
-        if first.nbytes > LARGEST:
+        if first.nbytes > MAX_ARRAY_BYTES:
             raise BatchError("arrays are too large to gain from a batch")
         # BLAS adds in another order on a column-major matrix.
         _require_equal([(value.shape, value.dtype, value.flags.fnc) for value in values])
@@ -639,7 +682,7 @@ def to_batch(values: Sequence[Any]) -> Any:
     if list_children(first) is not None:
         _require_equal(list(map(tuple if type(first) is dict else len, values)))
         rows = map(dict.values, values) if type(first) is dict else values
-        return rebuild(first, [to_batch(column) for column in zip(*rows, strict=True)])
+        return rebuild_tree(first, [to_batch(column) for column in zip(*rows, strict=True)])
     if is_dataclass(first):
         return Alike(values)
     _require_equal(
@@ -650,10 +693,10 @@ def to_batch(values: Sequence[Any]) -> Any:
 
 def from_batch(tree: Any, nodes: int, as_lists: bool = False) -> list[Any]:
     """Return each node's value. Arrays may share memory with the batch, or become lists with ``as_lists``."""
-    return pick(tree, np.arange(nodes), as_lists)
+    return unbatch_nodes(tree, np.arange(nodes), as_lists)
 
 
-def pick(tree: Any, indices: Indices, as_lists: bool = False) -> list[Any]:
+def unbatch_nodes(tree: Any, indices: Indices, as_lists: bool = False) -> list[Any]:
     """Return a plain value for each node at these ascending indices, as ``from_batch`` does for all nodes."""
     if type(tree) is Batched:
         rows = tree.rows if len(indices) == len(tree.rows) else tree.rows[indices]
@@ -662,26 +705,26 @@ def pick(tree: Any, indices: Indices, as_lists: bool = False) -> list[Any]:
         # Some kernels of BLAS add in another order if a vector is not aligned like a newly allocated one.
         return list(rows) if rows.ndim == 1 or not rows.strides[0] % 16 else [row.copy("K") for row in rows]
     if issubclass(type(tree), PerNode):
-        return list(tree._pick(indices))
+        return list(tree._unbatch_nodes(indices))
     if not count_nodes(tree):
         return [tree] * len(indices)
-    parts = zip(*[pick(part, indices, as_lists) for part in list_children(tree)], strict=True)
+    parts = zip(*[unbatch_nodes(part, indices, as_lists) for part in list_children(tree)], strict=True)
     if type(tree) is dict:
         return list(map(dict, map(zip, repeat(tuple(tree)), parts)))
     return list(map(list if type(tree) is list else partial(tuple.__new__, type(tree)), parts))
 
 
-def taken(tree: Any, indices: Indices) -> Any:
+def select_nodes(tree: Any, indices: Indices) -> Any:
     """Return a smaller batch that holds only the values of the nodes at these indices."""
     if type(tree) is Batched:
         return _batch_numbers(tree.rows[indices]) if tree.weak and len(indices) else Batched(tree.rows[indices])
     if issubclass(type(tree), PerNode):
-        return tree._subset(indices)
+        return tree._select_nodes(indices)
     parts = list_children(tree)
-    return tree if parts is None else rebuild(tree, [taken(part, indices) for part in parts])
+    return tree if parts is None else rebuild_tree(tree, [select_nodes(part, indices) for part in parts])
 
 
-def joined(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
+def join_batches(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
     """Join the values of several groups of nodes, given by their indices. Raises BatchError if they do not match."""
     first = trees[0]
     if len(trees) == 1 or all(tree is first for tree in trees):
@@ -691,8 +734,10 @@ def joined(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
     if list_children(first) is not None:
         if len({tuple(tree) if type(tree) is dict else len(tree) for tree in trees}) > 1:
             raise BatchError("nodes have different numbers of values")
-        return rebuild(first, [joined(column, groups) for column in zip(*map(list_children, trees), strict=True)])
-    if not isinstance(first, (np.ndarray, np.generic, *_PYTHON)):
+        return rebuild_tree(
+            first, [join_batches(column, groups) for column in zip(*map(list_children, trees), strict=True)]
+        )
+    if not isinstance(first, (np.ndarray, np.generic, *_PYTHON_NUMBERS)):
         if isinstance(first, str) and len(set(trees)) == 1:
             return first
         raise BatchError(f"objects of the type {first.__class__.__name__} cannot be joined")
@@ -706,4 +751,4 @@ def joined(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
     result = result.T if is_column_major else result
     for rows, indices in zip(arrays, groups, strict=True):
         result.rows[indices] = rows
-    return _batch_numbers(result.rows) if first.__class__ in _PYTHON else result
+    return _batch_numbers(result.rows) if first.__class__ in _PYTHON_NUMBERS else result

@@ -17,15 +17,15 @@ from numpy.typing import NDArray
 
 __all__ = ["read_batch"]
 
-_SHAPE = (3, 32, 32)
+_IMAGE_SHAPE = (3, 32, 32)
 _CONSTRUCTORS = ("_reconstruct", "_frombuffer", "ndarray", "dtype", "encode")
 """The functions that the pickle of an array names."""
 _LITERALS = frozenset(
     "BININT BININT1 BININT2 LONG1 NONE BINSTRING SHORT_BINSTRING BINBYTES SHORT_BINBYTES BINBYTES8 BYTEARRAY8 "  # noqa: SIM905
     "BINUNICODE SHORT_BINUNICODE BINUNICODE8".split()
 )
-_EMPTY: dict[str, Any] = {"EMPTY_DICT": dict, "EMPTY_LIST": list, "EMPTY_TUPLE": tuple}
-_MOST_INSTRUCTIONS = 2_000_000
+_EMPTY_CONTAINERS: dict[str, Any] = {"EMPTY_DICT": dict, "EMPTY_LIST": list, "EMPTY_TUPLE": tuple}
+_MAX_INSTRUCTIONS = 2_000_000
 """The limit on pickle instructions. The largest batch, the training set of CIFAR-100, has about 200,000."""
 
 
@@ -42,17 +42,17 @@ def read_batch(content: bytes) -> tuple[NDArray[np.uint8], NDArray[np.int64]]:
     """Return the images (m, 3, 32, 32) and the labels (m,) of a batch. Raises ValueError for any other content."""
     try:
         with warnings.catch_warnings(action="ignore"):  # Damaged names may have invalid escape sequences.
-            batch = _interpret(content)
+            batch = _interpret_pickle(content)
         labels = batch["fine_labels" if "fine_labels" in batch else "labels"]
         pixels = _read_array(batch["data"])
     except (LookupError, TypeError, AttributeError):
         raise ValueError("it is no batch of CIFAR, which has an array 'data' and a list of labels") from None
     if not (isinstance(labels, list) and all(type(label) is int and 0 <= label < 100 for label in labels)):
         raise ValueError("its labels are no list of numbers from 0 to 99")
-    return pixels.reshape(len(pixels), *_SHAPE), np.array(labels, np.int64)
+    return pixels.reshape(len(pixels), *_IMAGE_SHAPE), np.array(labels, np.int64)
 
 
-def _interpret(content: bytes) -> Any:
+def _interpret_pickle(content: bytes) -> Any:
     """Return the value of a pickle, with a ``_Call`` in place of each object."""
     stack: list[Any] = []
     marks: list[int] = []
@@ -66,13 +66,13 @@ def _interpret(content: bytes) -> Any:
 
     instructions: Any = pickletools.genops(content)
     for count, (opcode, argument, _) in enumerate(instructions):
-        if count > _MOST_INSTRUCTIONS:
+        if count > _MAX_INSTRUCTIONS:
             raise ValueError("it holds more values than any batch of CIFAR")
         match name := opcode.name:
             case _ if name in _LITERALS:
                 stack.append(argument)
-            case _ if name in _EMPTY:
-                stack.append(_EMPTY[name]())
+            case _ if name in _EMPTY_CONTAINERS:
+                stack.append(_EMPTY_CONTAINERS[name]())
             case "NEWTRUE" | "NEWFALSE":
                 stack.append(name == "NEWTRUE")
             case "MARK":
@@ -132,6 +132,6 @@ def _read_array(call: _Call) -> NDArray[np.uint8]:
         is_fortran = order == "F"
     else:
         _, shape, dtype, is_fortran, content = call.state
-    if _read_text(dtype.arguments[0]) != "u1" or len(shape) != 2 or shape[1] != np.prod(_SHAPE).item():
+    if _read_text(dtype.arguments[0]) != "u1" or len(shape) != 2 or shape[1] != np.prod(_IMAGE_SHAPE).item():
         raise ValueError("its array 'data' does not have rows of 3072 bytes")
     return np.frombuffer(_read_bytes(content), np.uint8).reshape(shape, order="F" if is_fortran else "C")

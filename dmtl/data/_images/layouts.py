@@ -21,21 +21,31 @@ from dmtl.core.errors import ConfigError
 from dmtl.data._images.cifar import read_batch
 from dmtl.data.tables._folders import list_folder
 from dmtl.data.tables.streams import check_archive, check_file, open_bytes
-from dmtl.data.tables.table import Reading, unreadable
+from dmtl.data.tables.table import ReadOptions, make_unreadable_error
 
-__all__ = ["OTHER_LAYOUTS", "ImageArrays", "find_reader", "holds_images", "names_sites", "narrow_pixels", "read_images"]
+__all__ = [
+    "OTHER_LAYOUTS_ADVICE",
+    "ImageArrays",
+    "find_reader",
+    "has_file_per_site",
+    "is_image_path",
+    "narrow_pixels",
+    "read_images",
+]
 
-OTHER_LAYOUTS = "For another layout, write a function that returns the data set, and give --data samples:FILE.py:NAME."
+OTHER_LAYOUTS_ADVICE = (
+    "For another layout, write a function that returns the data set, and give --data samples:FILE.py:NAME."
+)
 _SUBFOLDERS = (
     *("", "raw", "MNIST/raw", "FashionMNIST/raw"),
     *("cifar-10-batches-py", "cifar-100-python", "cifar-10-batches-py-target/cifar-10-batches-py"),
 )
 """The subfolders in which torchvision and Keras put the files, relative to the folder that a user may name."""
-_CIFAR_10 = (*(f"data_batch_{number}" for number in range(1, 6)), "test_batch")
-_PICTURES = (".png", ".jpg", ".jpeg", ".bmp", ".gif", ".tif", ".tiff", ".webp")
-_ARCHIVES = (".tar", ".tgz", ".tar.gz")
-_TENSORS = (".pt", ".pth", ".pkl", ".npy", ".bin")
-_FIELD = re.compile(r"\{(?:rank|host|task)\}")
+_CIFAR_10_FILES = (*(f"data_batch_{number}" for number in range(1, 6)), "test_batch")
+_PICTURE_SUFFIXES = (".png", ".jpg", ".jpeg", ".bmp", ".gif", ".tif", ".tiff", ".webp")
+_ARCHIVE_SUFFIXES = (".tar", ".tgz", ".tar.gz")
+_TENSOR_SUFFIXES = (".pt", ".pth", ".pkl", ".npy", ".bin")
+_PLACEHOLDER = re.compile(r"\{(?:rank|host|task)\}")
 _Part = tuple[NDArray[Any], NDArray[Any]]
 
 
@@ -50,30 +60,30 @@ class ImageArrays(NamedTuple):
     group: NDArray[Any] | None = None
 
 
-def holds_images(path: Path) -> bool:
+def is_image_path(path: Path) -> bool:
     """Return whether a path holds images rather than tables, even in a layout that ``read_images`` refuses."""
     try:
         if _is_pattern(path):
-            return _begin_with_images(map(Path, glob.iglob(_FIELD.sub("*", glob.escape(str(path))))))
-        if names_sites(path):
+            return _has_images_in_first_file(map(Path, glob.iglob(_PLACEHOLDER.sub("*", glob.escape(str(path))))))
+        if has_file_per_site(path):
             return True
         if not path.is_dir():
             is_idx = "-ubyte" in path.name and "idx" in path.name
             return _has_image_arrays(path) if path.suffix == ".npz" else is_idx or _is_other_layout(path)
         patterns = ("*", "*/*", "*/*/*")
         candidates = (file for pattern in patterns for file in path.glob(pattern))
-        has_tables = bool(list_folder(path, Reading())[0] or any(path.glob("**/*.json")))
+        has_tables = bool(list_folder(path, ReadOptions())[0] or any(path.glob("**/*.json")))
         return not has_tables and bool(_list_readers(path) or any(map(_is_other_layout, candidates)))
     except Exception:  # The readers of tables explain what is wrong with the path.
         return False
 
 
-def names_sites(path: Path) -> bool:
+def has_file_per_site(path: Path) -> bool:
     """Return whether a path has an image file for each site, as a pattern or as a folder of .npz files."""
     if not path.is_dir() or _list_readers(path):
         return _is_pattern(path)
-    files = [file for file, _ in list_folder(path, Reading())[0]]
-    return all(file.suffix == ".npz" for file in files) and _begin_with_images(files)
+    files = [file for file, _ in list_folder(path, ReadOptions())[0]]
+    return all(file.suffix == ".npz" for file in files) and _has_images_in_first_file(files)
 
 
 def narrow_pixels(x: NDArray[Any]) -> NDArray[Any]:
@@ -90,7 +100,7 @@ def read_images(path: Path) -> ImageArrays:
     if not (reader := find_reader(path)):
         raise ConfigError(
             f"{str(path)!r} is in no layout of images that dmtl reads. Give a .npz file or a folder of them, the "
-            f"folder with the four IDX files of MNIST, or the unpacked Python version of CIFAR. {OTHER_LAYOUTS}"
+            f"folder with the four IDX files of MNIST, or the unpacked Python version of CIFAR. {OTHER_LAYOUTS_ADVICE}"
         )
     images = reader()
     _check_arrays(path, images)
@@ -111,20 +121,20 @@ def _list_readers(root: Path) -> dict[Path, Callable[[], ImageArrays]]:
     """Return a reader for each of the usual subfolders of ``root`` that holds MNIST or CIFAR files."""
     readers: dict[Path, Callable[[], ImageArrays]] = {}
     for folder in (root / name for name in _SUBFOLDERS):
-        if any(_find_idx(folder, part, "images", 3).exists() for part in ("train", "t10k")):
+        if any(_find_idx_file(folder, part, "images", 3).exists() for part in ("train", "t10k")):
             readers[folder] = partial(_read_idx_files, folder)
-        elif any((folder / name).exists() for name in _CIFAR_10):
-            readers[folder] = partial(_read_batches, folder, _CIFAR_10)
+        elif any((folder / name).exists() for name in _CIFAR_10_FILES):
+            readers[folder] = partial(_read_batches, folder, _CIFAR_10_FILES)
         elif (folder / "meta").is_file() and any((folder / name).is_file() for name in ("train", "test")):
             readers[folder] = partial(_read_batches, folder, ("train", "test"))
     return readers
 
 
 def _is_pattern(path: Path) -> bool:
-    return bool(_FIELD.search(str(path))) and not path.exists()
+    return bool(_PLACEHOLDER.search(str(path))) and not path.exists()
 
 
-def _begin_with_images(files: Iterable[Path]) -> bool:
+def _has_images_in_first_file(files: Iterable[Path]) -> bool:
     """Return whether the first readable .npz file has images. Other sites' files may be unreadable for this user."""
     for file in sorted(file for file in files if file.suffix == ".npz"):
         with suppress(Exception):  # The rank that reads this file reports its error.
@@ -134,7 +144,7 @@ def _begin_with_images(files: Iterable[Path]) -> bool:
 
 def _is_other_layout(file: Path) -> bool:
     """Return whether a file is a picture, archive or tensor file, none of which ``read_images`` can read."""
-    return file.name.lower().endswith((*_PICTURES, *_ARCHIVES, *_TENSORS)) and file.is_file()
+    return file.name.lower().endswith((*_PICTURE_SUFFIXES, *_ARCHIVE_SUFFIXES, *_TENSOR_SUFFIXES)) and file.is_file()
 
 
 def _has_image_arrays(path: Path) -> bool:
@@ -148,7 +158,7 @@ def _has_image_arrays(path: Path) -> bool:
 
 
 @contextmanager
-def _reading(path: Path, advice: str) -> Iterator[None]:
+def _guard_reading(path: Path, advice: str) -> Iterator[None]:
     """Check a file against the size limits, and turn any error while it is read into a ConfigError with ``advice``."""
     try:
         if not path.exists():
@@ -158,12 +168,12 @@ def _reading(path: Path, advice: str) -> Iterator[None]:
     except MemoryError:
         raise ConfigError(f"{str(path)!r} claims more images than fit into memory. {advice}") from None
     except Exception as error:
-        raise unreadable(repr(str(path)), error, advice) from error
+        raise make_unreadable_error(repr(str(path)), error, advice) from error
 
 
 def _read_npz(path: Path) -> ImageArrays:
     advice = "Save the arrays x and y, or x_train, y_train, x_test and y_test, with numpy.savez."
-    with _reading(path, advice):
+    with _guard_reading(path, advice):
         check_archive(path)
         with open_regular(path) as file, np.load(file, allow_pickle=False) as archive:
 
@@ -182,11 +192,11 @@ def _read_npz(path: Path) -> ImageArrays:
                     read_first_array("group"),
                 )
             else:
-                return _join([(archive[f"x_{part}"], archive[f"y_{part}"]) for part in ("train", "test")])
+                return _join_parts([(archive[f"x_{part}"], archive[f"y_{part}"]) for part in ("train", "test")])
             return images._replace(y=_as_vector(images.y))
 
 
-def _find_idx(folder: Path, part: str, content: str, axes: int) -> Path:
+def _find_idx_file(folder: Path, part: str, content: str, axes: int) -> Path:
     """Return the path of an IDX file under any of its usual names, or the commonest name if there is none."""
     paths = [
         folder / f"{part}-{content}{separator}idx{axes}-ubyte{suffix}" for suffix in ("", ".gz") for separator in "-."
@@ -196,7 +206,10 @@ def _find_idx(folder: Path, part: str, content: str, axes: int) -> Path:
 
 def _read_idx_files(folder: Path) -> ImageArrays:
     parts = [
-        (_read_idx(_find_idx(folder, part, "images", 3), 3), _read_idx(_find_idx(folder, part, "labels", 1), 1))
+        (
+            _read_idx(_find_idx_file(folder, part, "images", 3), 3),
+            _read_idx(_find_idx_file(folder, part, "labels", 1), 1),
+        )
         for part in ("train", "t10k")
     ]
     return _join_files(folder, parts)
@@ -204,7 +217,7 @@ def _read_idx_files(folder: Path) -> ImageArrays:
 
 def _read_idx(path: Path, axes: int) -> NDArray[np.uint8]:
     """Read an IDX file: two zeros, the type 8 for bytes, the number of axes, their lengths, and the values."""
-    with _reading(path, "Download the file again."), open_bytes(path) as file:
+    with _guard_reading(path, "Download the file again."), open_bytes(path) as file:
         header = file.read(4 + 4 * axes)
         if header[:4] != bytes([0, 0, 8, axes]) or len(header) < 4 + 4 * axes:
             raise ValueError("it does not begin like an IDX file of MNIST")
@@ -218,20 +231,23 @@ def _read_idx(path: Path, axes: int) -> NDArray[np.uint8]:
 def _read_batches(folder: Path, names: Sequence[str]) -> ImageArrays:
     parts = []
     for name in names:
-        with _reading(folder / name, "Download the Python version of CIFAR again."), open_bytes(folder / name) as file:
+        with (
+            _guard_reading(folder / name, "Download the Python version of CIFAR again."),
+            open_bytes(folder / name) as file,
+        ):
             parts.append(read_batch(file.read()))
     return _join_files(folder, parts)
 
 
 def _join_files(folder: Path, parts: Sequence[_Part]) -> ImageArrays:
-    """Call ``_join``, and turn its ValueError into a ConfigError that names the folder."""
+    """Call ``_join_parts``, and turn its ValueError into a ConfigError that names the folder."""
     try:
-        return _join(parts)
+        return _join_parts(parts)
     except ValueError as error:
-        raise unreadable(repr(str(folder)), error, "Download the files again.") from error
+        raise make_unreadable_error(repr(str(folder)), error, "Download the files again.") from error
 
 
-def _join(parts: Sequence[_Part]) -> ImageArrays:
+def _join_parts(parts: Sequence[_Part]) -> ImageArrays:
     """Join pairs of images and labels, of which the last is the test set."""
     for x, y in parts:
         if len(x) != len(y):
@@ -257,7 +273,7 @@ def _check_arrays(path: Path, images: ImageArrays) -> None:
     if x.ndim not in (3, 4) or not x.size or x.dtype.kind not in "buif":
         raise ConfigError(
             f"{quoted_path} has images of shape {x.shape} and type {x.dtype}. Give numbers of shape "
-            f"(images, height, width), perhaps with an axis of channels. {OTHER_LAYOUTS}"
+            f"(images, height, width), perhaps with an axis of channels. {OTHER_LAYOUTS_ADVICE}"
         )
     for name, column in zip(images._fields[1:], images[1:], strict=True):
         if column is not None and (column.shape != x.shape[:1] or column.dtype.kind not in "buifUS"):

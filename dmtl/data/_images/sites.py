@@ -18,7 +18,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import list_names, name_order
+from dmtl._inputs.text import make_name_key, quote_names
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate, TableError
 from dmtl.data._images.layouts import ImageArrays, narrow_pixels, read_images
@@ -26,24 +26,24 @@ from dmtl.data._images.pixels import (
     BYTE_RANGE,
     UNIT_RANGE,
     Bounds,
-    differ_in_scale,
     find_channel_move,
+    format_image_shape,
+    format_pixel_bounds,
+    has_different_scale,
     measure_bounds,
-    spell_bounds,
-    spell_shape,
 )
-from dmtl.data._images.targets import MOST_CLASSES, find_labels, number_values, read_targets
+from dmtl.data._images.targets import MAX_IMAGE_CLASSES, encode_values, find_labels, read_targets
 from dmtl.data.collective import OwnRanks
 from dmtl.data.file import File
 from dmtl.data.pool import Data, Pool
-from dmtl.data.tables.formats import files_of
-from dmtl.data.tables.own import ask_task_names, number_equal_names
-from dmtl.data.tables.table import Reading
+from dmtl.data.tables.formats import find_task_files
+from dmtl.data.tables.own import gather_task_names, number_equal_names
+from dmtl.data.tables.table import ReadOptions
 
 __all__ = ["SiteImages"]
 
 _GATE = Gate(MIN_COUNT)
-_LARGEST = 2.0**1023
+_MAX_PIXEL_BOUND = 2.0**1023
 
 
 class _Description(msgspec.Struct, frozen=True):
@@ -51,7 +51,10 @@ class _Description(msgspec.Struct, frozen=True):
 
     shape: Annotated[tuple[int, ...], msgspec.Meta(min_length=2, max_length=3)]
     dtype: Literal["uint8", "float32", "float64"]
-    bounds: tuple[Annotated[float, msgspec.Meta(ge=-_LARGEST, le=0)], Annotated[float, msgspec.Meta(ge=0, le=_LARGEST)]]
+    bounds: tuple[
+        Annotated[float, msgspec.Meta(ge=-_MAX_PIXEL_BOUND, le=0)],
+        Annotated[float, msgspec.Meta(ge=0, le=_MAX_PIXEL_BOUND)],
+    ]
     has_test_rows: bool
     has_texts: bool
     labels: list[bool | int | str] | None
@@ -73,17 +76,19 @@ class SiteImages(Data):
     def load(self, ranks: int, seed: int) -> Pool:
         listing_ranks = range(ranks if "{rank}" in self.path else 1)
         sites = {name: _read_site(file) for rank in listing_ranks for name, file in self._list_files(rank).items()}
-        return self._join(sites, [*sites], {name: self._describe(images) for name, images in sites.items()})
+        return self._join_sites(
+            sites, [*sites], {name: self._describe_images(images) for name, images in sites.items()}
+        )
 
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
         labels, files = self._assign_files(own, arranged)
         sites = {}
         for rank in own.ranks:
-            with _GATE.guard(f"rank {rank}"):
+            with _GATE.keep_errors_private(f"rank {rank}"):
                 sites[rank] = {name: _read_site(file) for name, file in files[rank].items()}
 
         def describe(rank: int) -> dict[str, _Description]:
-            return {name: self._describe(images) for name, images in sites[rank].items()}
+            return {name: self._describe_images(images) for name, images in sites[rank].items()}
 
         answers = own.ask("images", describe, dict[str, _Description])
         descriptions = dict(answers[0])  # Rank 0 also answers for the sites that --tasks leaves out.
@@ -91,15 +96,15 @@ class SiteImages(Data):
             if label not in answer:
                 raise ConfigError(f"rank {rank} does not describe its images. Start all ranks with the same command.")
             descriptions[label] = answer[label]
-        return self._join({labels[rank]: sites[rank][labels[rank]] for rank in own.ranks}, labels, descriptions)
+        return self._join_sites({labels[rank]: sites[rank][labels[rank]] for rank in own.ranks}, labels, descriptions)
 
     def _list_files(self, rank: int) -> dict[str, Path]:
         """Return the files that a rank finds, by the names of their sites."""
         path = File(self.path).place(rank)
         if "{rank}" in self.path:
             return {str(rank): path}
-        files = files_of(path, Reading())[0] or {path.stem: path}
-        return {name: files[name] for name in sorted(files, key=name_order)}
+        files = find_task_files(path, ReadOptions())[0] or {path.stem: path}
+        return {name: files[name] for name in sorted(files, key=make_name_key)}
 
     def _assign_files(
         self, own_ranks: OwnRanks, assign_tasks: Callable[[tuple[str, ...]], list[str]]
@@ -108,7 +113,7 @@ class SiteImages(Data):
         has_rank = "{rank}" in self.path
         list_files = cache(self._list_files)
         listings = {rank: list_files(rank if has_rank else 0) for rank in own_ranks.ranks}
-        names = ask_task_names(own_ranks, lambda rank: tuple(listings[rank]), repr(self.path))
+        names = gather_task_names(own_ranks, lambda rank: tuple(listings[rank]), repr(self.path))
         if names is None:
             all_files = list_files(0)
             labels = assign_tasks(tuple(all_files))
@@ -119,7 +124,7 @@ class SiteImages(Data):
         paths = {rank: next(iter(listing.values())) for rank, listing in listings.items()}
         if (
             len({*names}) < own_ranks.size
-            and len({*own_ranks.ask("content", lambda rank: _hash(paths[rank]), str)}) < own_ranks.size
+            and len({*own_ranks.ask("content", lambda rank: _hash_images(paths[rank]), str)}) < own_ranks.size
         ):
             raise ConfigError(
                 f"several ranks find the same single file of images in {self.path!r}. Give each a file of its own, or "
@@ -128,21 +133,21 @@ class SiteImages(Data):
         labels = number_equal_names(names)
         return labels, {rank: {labels[rank]: path} for rank, path in paths.items()}
 
-    def _describe(self, images: ImageArrays) -> _Description:
+    def _describe_images(self, images: ImageArrays) -> _Description:
         has_texts = images.y.dtype.kind == "U"
         labels = None
         if (targets := find_labels(images.y, self.loss)) is not None:
             values, counts = (array.tolist() for array in np.unique(targets, return_counts=True))
-            labels = (_GATE.select_frequent(values, counts) if has_texts else values)[: MOST_CLASSES + 1]
+            labels = (_GATE.select_frequent(values, counts) if has_texts else values)[: MAX_IMAGE_CLASSES + 1]
         has_test_rows = images.test is not None and bool(images.test.any())
         dtype: Any = images.x.dtype.name
         return _Description(images.x.shape[1:], dtype, measure_bounds(images.x), has_test_rows, has_texts, labels)
 
-    def _join(
+    def _join_sites(
         self, sites: Mapping[str, ImageArrays], labels: Sequence[str], descriptions: Mapping[str, _Description]
     ) -> Pool:
         """Return a pool with the images of ``sites``, in the format that the descriptions of all sites determine."""
-        descriptions = {name: descriptions[name] for name in sorted(descriptions, key=name_order)}
+        descriptions = {name: descriptions[name] for name in sorted(descriptions, key=make_name_key)}
         shape, moves = _agree_on_shape(descriptions)
         bounds, sites_to_rescale, notes = _agree_on_range(descriptions)
         class_indices, class_names = self._agree_on_classes(descriptions)
@@ -152,15 +157,16 @@ class SiteImages(Data):
         for name, images in sites.items():
             count = len(images.y)
             x = np.moveaxis(images.x, *moves[name]).reshape(count, -1).astype(dtype, copy=False)
-            y = _number_classes(name, images.y, class_indices) if class_names else images.y.astype(np.float64)
-            group = np.arange(count) if images.group is None else number_values(images.group)[0]
+            y = _encode_classes(name, images.y, class_indices) if class_names else images.y.astype(np.float64)
+            group = np.arange(count) if images.group is None else encode_values(images.group)[0]
             test = np.zeros(count, bool) if images.test is None else images.test.astype(bool)
             task = np.full(count, labels.index(name))
             columns.append((x / 255 if name in sites_to_rescale else x, y, task, start + group, test))
             start += count
         x, y, task, group, test = map(np.concatenate, zip(*columns, strict=True))
         note = (
-            f"{self.path!r} has images of {spell_shape(shape)} for each site, with {len(class_names) or 'no'} classes"
+            f"{self.path!r} has images of {format_image_shape(shape)} for each site, with {len(class_names) or 'no'} "
+            f"classes"
         )
         return Pool(
             x,
@@ -207,7 +213,7 @@ def _read_site(file: Path) -> ImageArrays:
     return images._replace(x=narrow_pixels(images.x), y=y)
 
 
-def _hash(file: Path) -> str:
+def _hash_images(file: Path) -> str:
     return hashlib.sha256(np.ascontiguousarray(_read_site(file).x).data).hexdigest()
 
 
@@ -221,8 +227,8 @@ def _agree_on_shape(descriptions: Mapping[str, _Description]) -> tuple[tuple[int
                 reference_site for reference_site in descriptions if descriptions[reference_site].shape == shape
             )
             raise ConfigError(
-                f"the site {name!r} has images of {spell_shape(site.shape)}, and {reference_site!r} has "
-                f"{spell_shape(shape)}. Give all sites images of one size and number of channels."
+                f"the site {name!r} has images of {format_image_shape(site.shape)}, and {reference_site!r} has "
+                f"{format_image_shape(shape)}. Give all sites images of one size and number of channels."
             )
         moves[name] = move
     return shape, moves
@@ -234,7 +240,7 @@ def _agree_on_range(descriptions: Mapping[str, _Description]) -> tuple[Bounds, l
     has_unit_range = UNIT_RANGE in [site.bounds for site in descriptions.values() if site.dtype != "uint8"]
     sites_to_rescale = [name for name, bounds in ranges.items() if has_unit_range and bounds == BYTE_RANGE]
     notes = (
-        [f"pixels are divided by 255 to match the other sites at {list_names(sites_to_rescale)}"]
+        [f"pixels are divided by 255 to match the other sites at {quote_names(sites_to_rescale)}"]
         if sites_to_rescale
         else []
     )
@@ -243,10 +249,10 @@ def _agree_on_range(descriptions: Mapping[str, _Description]) -> tuple[Bounds, l
     reference_site = next(name for name, bounds in ranges.items() if bounds == usual_bounds)
     for name, bounds in ranges.items():
         difference = (
-            f"the pixels of the site {name!r} lie within {spell_bounds(descriptions[name].bounds)}, and those of "
-            f"{reference_site!r} within {spell_bounds(descriptions[reference_site].bounds)}"
+            f"the pixels of the site {name!r} lie within {format_pixel_bounds(descriptions[name].bounds)}, and those "
+            f"of {reference_site!r} within {format_pixel_bounds(descriptions[reference_site].bounds)}"
         )
-        if differ_in_scale(bounds, usual_bounds):
+        if has_different_scale(bounds, usual_bounds):
             raise ConfigError(f"{difference}. Give all sites the same range, such as 0 to 255 or 0 to 1.")
         if (
             (bounds[0] < 0) != (usual_bounds[0] < 0)
@@ -258,11 +264,11 @@ def _agree_on_range(descriptions: Mapping[str, _Description]) -> tuple[Bounds, l
     return (min(lows), max(highs)), sites_to_rescale, notes
 
 
-def _number_classes(site: str, targets: NDArray[Any], class_indices: Mapping[Any, float]) -> NDArray[np.float64]:
+def _encode_classes(site: str, targets: NDArray[Any], class_indices: Mapping[Any, float]) -> NDArray[np.float64]:
     """Return the class index of each target; raise TableError for a class that is too rare to have been disclosed."""
     labels = targets.tolist()
     if rare_labels := sorted({*labels} - class_indices.keys()):
         reason = f"has fewer than {MIN_COUNT} images at every site, so none may name it. Number the classes instead."
-        with _GATE.guard(f"the site {site!r}"):
+        with _GATE.keep_errors_private(f"the site {site!r}"):
             raise TableError(f"the class {rare_labels[0]!r} {reason}", f"a class {reason}")
     return np.array([class_indices[label] for label in labels])

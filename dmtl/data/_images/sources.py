@@ -11,14 +11,14 @@ from typing import ClassVar
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.data._images.layouts import ImageArrays, find_reader, names_sites, narrow_pixels, read_images
-from dmtl.data._images.pixels import measure_bounds, spell_shape
+from dmtl.data._images.layouts import ImageArrays, find_reader, has_file_per_site, narrow_pixels, read_images
+from dmtl.data._images.pixels import format_image_shape, measure_bounds
 from dmtl.data._images.sites import SiteImages
-from dmtl.data._images.targets import number_values, read_targets
+from dmtl.data._images.targets import encode_values, read_targets
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
 
-__all__ = ["CIFAR10", "CIFAR100", "MNIST", "FashionMNIST", "Images", "read_images_for"]
+__all__ = ["CIFAR10", "CIFAR100", "MNIST", "FashionMNIST", "Images", "adapt_images_to_loss"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,21 +45,21 @@ class Images(Data):
     """path of the file or folder; {rank}, {host} and {task} in it are filled in"""
 
     def load(self, ranks: int, seed: int) -> Pool:
-        return read_images_for(self, "").load(ranks, seed)
+        return adapt_images_to_loss(self, "").load(ranks, seed)
 
     @property
     def splits(self) -> bool:
         """Whether each site has a file of its own. It is false for a subclass that overrides ``load``."""
-        return type(self).load is Images.load and names_sites(Path(self.path).expanduser())
+        return type(self).load is Images.load and has_file_per_site(Path(self.path).expanduser())
 
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
         return SiteImages(self.path).load_ranks(own, arranged)
 
 
-def read_images_for(images: Images, loss: str) -> Data:
+def adapt_images_to_loss(images: Images, loss: str) -> Data:
     """Return a source that reads the targets of ``images`` as the classes or quantities that ``loss`` needs."""
     path = Path(images.path).expanduser()
-    return SiteImages(images.path, loss) if names_sites(path) else _PooledImages(path, loss)
+    return SiteImages(images.path, loss) if has_file_per_site(path) else _PooledImages(path, loss)
 
 
 @dataclass(frozen=True)
@@ -188,15 +188,15 @@ def _make_pool(path: Path, images: ImageArrays, loss: str = "") -> Pool:
     count = len(images.x)
     x = narrow_pixels(images.x.reshape(count, -1))
     y, class_names = read_targets(str(path), images.y, loss)
-    task, labels = (np.zeros(count, np.int64), ()) if images.task is None else number_values(images.task)
+    task, labels = (np.zeros(count, np.int64), ()) if images.task is None else encode_values(images.task)
     is_test = images.test.astype(bool) if images.test is not None and images.test.any() else None
-    shape_text = spell_shape(images.x.shape[1:])
+    shape_text = format_image_shape(images.x.shape[1:])
     test_note = "" if is_test is None else f", of which {is_test.sum():,} are test images"
     return Pool(
         x,
         y,
         task,
-        np.arange(count) if images.group is None else number_values(images.group)[0],
+        np.arange(count) if images.group is None else encode_values(images.group)[0],
         classes=len(class_names),
         labels=labels,
         test=is_test,

@@ -11,10 +11,10 @@ from collections.abc import Collection
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.text import visible
-from dmtl.data.tables.table import Reading, Table, Text
+from dmtl._inputs.text import escape_controls
+from dmtl.data.tables.table import ReadOptions, Table, Text
 
-__all__ = ["advise_target", "undivided"]
+__all__ = ["advise_target", "explain_missing_task_column"]
 
 _TARGET_NAMES = ("target", "label", "outcome", "response")
 
@@ -30,20 +30,20 @@ def advise_target(table: Table) -> str:
     return advise("data.target", candidates[0], " Perhaps {}.") if len(candidates) == 1 else ""
 
 
-def undivided(table: Table, options: Reading) -> str:
+def explain_missing_task_column(table: Table, options: ReadOptions) -> str:
     """Return the error message for a table without a task column, with candidates and ways to divide its rows."""
-    candidates = ", ".join(map(visible, _repeating_columns(table, options.known)[:10]))
+    candidates = ", ".join(map(escape_controls, _list_repeating_columns(table, options.named_columns)[:10]))
     hint = f" Values repeat in: {candidates}." if candidates else ""
     return (
-        f"{table.place} has no {table.unit} 'task'. It has: {table.held}.{hint} Name the {table.unit} that says whose "
-        "row it is"
+        f"{table.location} has no {table.unit} 'task'. It has: {table.column_listing}.{hint} Name the {table.unit} "
+        f"that says whose row it is"
         + advise("data.task", "NAME", " with {}")
         + advise("partition", "iid", ", or divide the rows at random with {}")
         + "."
     )
 
 
-def _repeating_columns(table: Table, excluded: Collection[str]) -> list[str]:
+def _list_repeating_columns(table: Table, excluded: Collection[str]) -> list[str]:
     """Return the names of the text or integer columns whose values occur in at least two rows on average."""
     names = []
     for name, column in list(table.columns.items())[:200]:

@@ -13,7 +13,7 @@ import io
 from pathlib import Path
 from typing import IO
 
-from dmtl.data.tables.layout import Layout, records_in
+from dmtl.data.tables.layout import Layout, iterate_records
 from dmtl.data.tables.streams import open_bytes
 
 __all__ = ["read_range"]
@@ -21,7 +21,7 @@ __all__ = ["read_range"]
 _ENCODINGS = ("utf-8", "ascii", "iso8859", "cp125", "gb")
 """Prefixes of the names of the encodings that can be decoded from the start of any line."""
 _WINDOW_BYTES = 2**15
-_LONGEST_LINE = 2**25
+_MAX_LINE_BYTES = 2**25
 
 
 def read_range(path: Path, share: tuple[float, float], layout: Layout, encoding: str) -> IO[str]:
@@ -31,14 +31,14 @@ def read_range(path: Path, share: tuple[float, float], layout: Layout, encoding:
         raise ValueError(f"{encoding} can only be read from its start")
     size = path.stat().st_size
     with open_bytes(path) as file:
-        start, end = (_find_row(file, round(fraction * size), layout) for fraction in share)
+        start, end = (_find_row_start(file, round(fraction * size), layout) for fraction in share)
         if end <= start:
             raise ValueError("it has too few rows to divide")
         file.seek(start)
         return io.TextIOWrapper(io.BytesIO(file.read(end - start)), encoding.removesuffix("-sig" if start else ""))
 
 
-def _find_row(file: IO[bytes], offset: int, layout: Layout) -> int:
+def _find_row_start(file: IO[bytes], offset: int, layout: Layout) -> int:
     """Return the byte offset at which the first row after ``offset`` most likely begins."""
     if not offset:
         return 0
@@ -47,10 +47,10 @@ def _find_row(file: IO[bytes], offset: int, layout: Layout) -> int:
     window = file.read(_WINDOW_BYTES) + _read_line(file)
     lines = [line.decode("latin-1") for line in window.splitlines(keepends=True)]
     width = len(layout.names)
-    rows = [*records_in(lines, layout.separator)]
+    rows = [*iterate_records(lines, layout.separator)]
     if b'"' in window:
         # If the window begins inside a cell, more rows have the right length after an opening quote is put in front.
-        open_row, *later_rows = records_in([f'"?{lines[0]}', *lines[1:]], layout.separator)
+        open_row, *later_rows = iterate_records([f'"?{lines[0]}', *lines[1:]], layout.separator)
         wrong_length_count = sum(len(row.cells) != width for row in rows[:-1] or rows)
         if later_rows and sum(len(row.cells) != width for row in later_rows[:-1]) < wrong_length_count:
             start += sum(map(len, lines[: open_row.end]))
@@ -61,7 +61,7 @@ def _find_row(file: IO[bytes], offset: int, layout: Layout) -> int:
 
 
 def _read_line(file: IO[bytes]) -> bytes:
-    line = file.readline(_LONGEST_LINE)
-    if len(line) == _LONGEST_LINE:
+    line = file.readline(_MAX_LINE_BYTES)
+    if len(line) == _MAX_LINE_BYTES:
         raise ValueError("a line is too long")
     return line

@@ -8,20 +8,27 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import NUMBERS, is_quantity, kind_of
-from dmtl._inputs.text import natural
+from dmtl._inputs.cells import NUMBERS, classify_cell, is_quantity
+from dmtl._inputs.text import make_natural_key
 from dmtl.data._disclosure import Gate, SharedError
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables.columns import Seen, as_names
-from dmtl.data.tables.table import Reading, Table, Text
+from dmtl.data.tables.table import ReadOptions, Table, Text
 
-__all__ = ["CODES", "agree_on_categories", "are_quantities", "count_pooled_rows", "group_is_feature", "may_be_text"]
+__all__ = [
+    "MAX_CODES",
+    "agree_on_categories",
+    "count_rare_category_rows",
+    "has_quantities",
+    "is_group_a_feature",
+    "is_likely_text",
+]
 
-MOST_CATEGORIES = 20_000
+MAX_CATEGORIES = 20_000
 """The largest number of distinct texts that a categorical column may have."""
-CODES = 20
+MAX_CODES = 20
 """The largest count of distinct numbers in a text column that are still taken for codes and not for quantities."""
-FEW = 0.05
+MIN_TEXT_SHARE = 0.05
 """The share of texts among numbers below which they are taken for mistakes."""
 
 
@@ -33,29 +40,29 @@ class _Levels(msgspec.Struct, frozen=True):
     """Whether the table withholds rare texts, and its column with these texts included holds amounts or dates."""
 
 
-def may_be_text(cell_counts: Seen, options: Reading) -> bool:
+def is_likely_text(cell_counts: Seen, options: ReadOptions) -> bool:
     """Return whether a column more likely holds names or codes than numbers with some mistakes."""
     if cell_counts.texts >= options.rules.texts_per_number * cell_counts.numbers:
         return cell_counts.texts > 0
-    has_many_texts = cell_counts.texts >= max(2, FEW * (cell_counts.texts + cell_counts.numbers))
+    has_many_texts = cell_counts.texts >= max(2, MIN_TEXT_SHARE * (cell_counts.texts + cell_counts.numbers))
     return cell_counts.texts > 0 and not cell_counts.fractions and (cell_counts.padded or has_many_texts)
 
 
-def are_quantities(texts: set[str], cell_counts: Seen) -> bool:
+def has_quantities(texts: set[str], cell_counts: Seen) -> bool:
     """Return whether a column's distinct texts include too many numbers, amounts or dates to be categories."""
     if cell_counts.padded or cell_counts.declared:
         return False
-    number_count = sum(kind_of(text) in NUMBERS for text in texts)
-    if number_count > CODES and cell_counts.texts < 4 * cell_counts.numbers:
+    number_count = sum(classify_cell(text) in NUMBERS for text in texts)
+    if number_count > MAX_CODES and cell_counts.texts < 4 * cell_counts.numbers:
         return True
-    has_many_values = len(texts) > CODES or (
+    has_many_values = len(texts) > MAX_CODES or (
         len(texts) > 5 and 2 * len(texts) > cell_counts.texts + cell_counts.numbers
     )
     return has_many_values and sum(map(is_quantity, texts)) >= 0.8 * len(texts)
 
 
 def agree_on_categories(
-    sources: Sources, tables: Sequence[Table], names: Sequence[str], counts: Mapping[str, Seen], options: Reading
+    sources: Sources, tables: Sequence[Table], names: Sequence[str], counts: Mapping[str, Seen], options: ReadOptions
 ) -> dict[str, tuple[str, ...]]:
     """Return the sorted categories of each named column that is categorical. All ranks must call this function."""
 
@@ -68,44 +75,44 @@ def agree_on_categories(
     for name in names:
         levels = [columns[name] for columns in answers if name in columns]
         texts = {text for level in levels for text in level.texts} - {""}
-        is_quantitative = any(level.quantities for level in levels) or are_quantities(texts, counts[name])
+        is_quantitative = any(level.quantities for level in levels) or has_quantities(texts, counts[name])
         if is_quantitative and not options.is_exact(name):
             continue
-        if len(texts) > MOST_CATEGORIES:
+        if len(texts) > MAX_CATEGORIES:
             raise SharedError(
-                f"{tables[0].at(name)} has more than {MOST_CATEGORIES:,} different texts. Leave it out"
+                f"{tables[0].locate(name)} has more than {MAX_CATEGORIES:,} different texts. Leave it out"
                 + advise("data.drop", (*options.drop, name), ": {}")
                 + "."
             )
-        categories[name] = tuple(sorted(texts, key=natural))
+        categories[name] = tuple(sorted(texts, key=make_natural_key))
     return categories
 
 
 def _list_levels(column: Text, cell_counts: Seen, gate: Gate) -> _Levels:
     """Return the report on a text column, which lists only the texts that are frequent enough to be disclosed."""
     frequent_texts = gate.select_frequent(column.values, np.bincount(column.codes).tolist())
-    is_quantitative = len(frequent_texts) < len(column.values) and are_quantities({*column.values} - {""}, cell_counts)
-    return _Levels(sorted(frequent_texts)[: MOST_CATEGORIES + 2], is_quantitative)
+    is_quantitative = len(frequent_texts) < len(column.values) and has_quantities({*column.values} - {""}, cell_counts)
+    return _Levels(sorted(frequent_texts)[: MAX_CATEGORIES + 2], is_quantitative)
 
 
-def count_pooled_rows(
+def count_rare_category_rows(
     sources: Sources,
     tables: Sequence[Table],
     categories: Mapping[str, Sequence[str]],
     counts: Mapping[str, Seen],
-    options: Reading,
+    options: ReadOptions,
 ) -> dict[str, int]:
     """Return the number of rows in each column whose text is too rare for any site to disclose.
 
     Raise ConfigError if they are the majority, or if a column has no category left.
     """
-    if not (sources.gate.active and categories):
+    if not (sources.gate.is_active and categories):
         return {}
     disclosed_texts = {name: {"", *texts} for name, texts in categories.items()}
 
     def count_rare_rows(table: Table) -> dict[str, int]:
         return {
-            name: int((~as_names(table, name, options).where(disclosed_texts[name].__contains__)).sum())
+            name: int((~as_names(table, name, options).match_rows(disclosed_texts[name].__contains__)).sum())
             for name in disclosed_texts
         }
 
@@ -123,7 +130,7 @@ def count_pooled_rows(
     return {name: rows for name, rows in rare_row_counts.items() if rows}
 
 
-def group_is_feature(sources: Sources, tables: Sequence[Table], options: Reading) -> bool:
+def is_group_a_feature(sources: Sources, tables: Sequence[Table], options: ReadOptions) -> bool:
     """Return whether a column called ``group``, which no setting names, has too few values to split rows by.
 
     Such a column usually holds the arms of a trial, so it is a feature. All ranks must call this function.
@@ -134,9 +141,9 @@ def group_is_feature(sources: Sources, tables: Sequence[Table], options: Reading
     def report_groups(table: Table) -> list[str]:
         if table.unit == "array" or "group" not in table.columns:
             return []
-        values = sorted({*table.text("group").values} - {""})[: options.min_groups]
+        values = sorted({*table.get_text_column("group").values} - {""})[: options.min_groups]
         # Groups may be patients, so a site reports only their number.
-        return [*map(str, range(len(values)))] if sources.gate.active else values
+        return [*map(str, range(len(values)))] if sources.gate.is_active else values
 
     values = {value for values in sources.ask("groups", tables, report_groups, list[str]) for value in values}
     return 0 < len(values) < options.min_groups

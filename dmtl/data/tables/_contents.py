@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dmtl._inputs.files import BYTES, COLUMNS, check_unpacked
-from dmtl.data.optional import optional_module
+from dmtl.data.optional import import_optional_module
 from dmtl.data.tables.frames import frame_table
-from dmtl.data.tables.table import Reading, Table
+from dmtl.data.tables.table import ReadOptions, Table
 
 __all__ = ["Contents", "Selection", "collect_batches", "select_contents"]
 
@@ -40,21 +40,21 @@ class Selection(NamedTuple):
     """The names of the remaining columns, as the settings spell them."""
 
 
-def select_contents(path: Path, contents: Contents, options: Reading) -> Selection:
+def select_contents(path: Path, contents: Contents, options: ReadOptions) -> Selection:
     """Return the columns to read.
 
     Raise ConfigError if the table exceeds a limit, and MemoryError if the columns cannot fit into memory.
     """
     COLUMNS.check(path, len(contents.names))
     BYTES.check(path, contents.stored_bytes)
-    names = options.spell_names(contents.names)
+    names = options.normalise_names(contents.names)
     unused_names = options.list_unused(names)
     wanted_names = {*names}.difference(unused_names)
     if options.only and wanted_names.issuperset(options.only):
         wanted_names = {*options.only}
     indices = [index for index, name in enumerate(names) if name in wanted_names]
     needed_bytes = _CELL_BYTES * contents.rows * len(indices)
-    if not (options.keep or options.share) and needed_bytes > (memory := _measure_memory()):
+    if not (options.keep or options.share) and needed_bytes > (memory := _measure_memory_limit()):
         raise MemoryError(
             f"its {contents.rows:,} rows of {len(indices):,} columns need at least {needed_bytes / 1e9:.1f} GB, and "
             f"this process may use {memory / 1e9:.1f} GB"
@@ -63,12 +63,12 @@ def select_contents(path: Path, contents: Contents, options: Reading) -> Selecti
     return Selection(indices, [contents.names[index] for index in indices], unused_names)
 
 
-def collect_batches(path: Path, batches: Iterable[Any], selection: Selection, options: Reading) -> list[Table]:
+def collect_batches(path: Path, batches: Iterable[Any], selection: Selection, options: ReadOptions) -> list[Table]:
     """Join Arrow batches or tables, and return a list with the one table, or an empty list if there are no rows.
 
     The size limit is checked again here, because the size of text columns is not known earlier.
     """
-    arrow = optional_module("file", "pyarrow", "pyarrow")
+    arrow = import_optional_module("file", "pyarrow", "pyarrow")
     parts = []
     size = 0
     for part in map(arrow.table, batches):
@@ -81,7 +81,7 @@ def collect_batches(path: Path, batches: Iterable[Any], selection: Selection, op
     return [frame_table(str(path), arrow.concat_tables(parts), options)._replace(dropped=selection.unused)]
 
 
-def _measure_memory() -> int:
+def _measure_memory_limit() -> int:
     """Return the largest number of bytes of memory that this process may use."""
     limits = [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
     physical_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")

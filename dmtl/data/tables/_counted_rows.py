@@ -11,8 +11,8 @@ from dmtl._inputs.cells import GAPS
 from dmtl.core.types import Mask
 from dmtl.data.tables._formula.expressions import list_columns
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import as_names, as_numbers, likeness, seen
-from dmtl.data.tables.table import Reading, Table, Text
+from dmtl.data.tables.columns import as_names, as_numbers, count_cells, normalise_category
+from dmtl.data.tables.table import ReadOptions, Table, Text
 
 __all__ = ["drop_uncounted_rows", "find_gaps"]
 
@@ -34,14 +34,16 @@ class _Counts(msgspec.Struct, frozen=True):
     """The number of rows without a target if the target is read as numbers, and if it is read as texts."""
 
 
-def drop_uncounted_rows(sources: Sources, tables: Sequence[Table], options: Reading) -> tuple[list[Table], list[str]]:
+def drop_uncounted_rows(
+    sources: Sources, tables: Sequence[Table], options: ReadOptions
+) -> tuple[list[Table], list[str]]:
     """Return the tables without the rows that the settings exclude, and notes on these rows.
 
     All ranks must call this function.
     """
     if not (options.fill or options.counted_rows or options.row_weights):
         return [*tables], []
-    findings = {id(table): _find_rows(table, options) for table in tables}
+    findings = {id(table): _classify_rows(table, options) for table in tables}
     answers = sources.ask("rows that count", tables, lambda table: findings[id(table)][0], _Counts)
     has_texts = any(answer.has_texts for answer in answers)
     rows_without_task = sum({answer.number: answer.unnamed for answer in answers}.values())
@@ -58,29 +60,34 @@ def drop_uncounted_rows(sources: Sources, tables: Sequence[Table], options: Read
     filtered_tables = []
     for table in tables:
         _, has_task, counted_masks = findings[id(table)]
-        filtered_tables.append(table.only(counted_masks[has_texts] & (has_task | (not drops_rows_without_task))))
+        filtered_tables.append(table.select_rows(counted_masks[has_texts] & (has_task | (not drops_rows_without_task))))
     notes = [f"rows {reason}, which are left out: {total}" for reason, total in totals.items() if total]
     if notes and options.revised:
         sources.check_tasks_remain(filtered_tables, options)
     return filtered_tables, notes
 
 
-def _find_rows(table: Table, options: Reading) -> tuple[_Counts, Mask, list[Mask]]:
+def _classify_rows(table: Table, options: ReadOptions) -> tuple[_Counts, Mask, list[Mask]]:
     """Return the row counts of a table, the mask of the rows with a task, and two masks of the rows to keep.
 
     The first of the two masks applies if the target holds numbers, and the second if it holds texts.
     """
     row_count = len(table.columns[options.targets[0]])
-    has_task = table.text(options.task).where(bool) if options.task in table.columns else np.ones(row_count, np.bool_)
-    reasons = _find_reasons(table, options)
+    has_task = (
+        table.get_text_column(options.task).match_rows(bool)
+        if options.task in table.columns
+        else np.ones(row_count, np.bool_)
+    )
+    reasons = _find_excluded_rows(table, options)
     is_usable = ~np.any([np.zeros(row_count, np.bool_), *reasons.values()], axis=0)
     counted_masks = [is_usable, is_usable]
     has_texts = False
     if options.fill and options.revised:
-        targets = table._replace(columns={name: table.columns[name] for name in options.targets}).only(is_usable)
+        targets = table._replace(columns={name: table.columns[name] for name in options.targets}).select_rows(is_usable)
         text_targets = [name for name, column in targets.columns.items() if isinstance(column, Text)]
         has_texts = any(
-            (options.stored and name in options.names) or seen(targets.only(has_task[is_usable]), name, options).texts
+            (options.stored and name in options.names)
+            or count_cells(targets.select_rows(has_task[is_usable]), name, options).texts
             for name in text_targets
         )
         counted_masks = [is_usable.copy(), is_usable.copy()]
@@ -101,7 +108,7 @@ def _find_rows(table: Table, options: Reading) -> tuple[_Counts, Mask, list[Mask
     return counts, has_task, counted_masks
 
 
-def _find_reasons(table: Table, options: Reading) -> dict[str, Mask]:
+def _find_excluded_rows(table: Table, options: ReadOptions) -> dict[str, Mask]:
     """Return a mask of the excluded rows for each reason.
 
     A row is excluded if its weight or number of trials is 0, or if it lacks its weight, exposure, offset, number of
@@ -120,19 +127,19 @@ def _find_reasons(table: Table, options: Reading) -> dict[str, Mask]:
     return reasons
 
 
-def find_gaps(table: Table, name: str, options: Reading, is_text: bool) -> Mask:
+def find_gaps(table: Table, name: str, options: ReadOptions, is_text: bool) -> Mask:
     """Return the mask of the rows that have no value in a text or numeric column, whatever its decimal mark is."""
     column = table.columns[name]
     if is_text:
-        return ~as_names(table, name, options).where(bool)
+        return ~as_names(table, name, options).match_rows(bool)
     if isinstance(column, Text):
-        return np.isin(column.kinds(options.gaps), GAPS)[column.codes]
+        return np.isin(column.classify_values(options.gaps), GAPS)[column.codes]
     return np.isnan(as_numbers(table, name, options))
 
 
-def _find_zeros(table: Table, name: str, options: Reading) -> Mask:
+def _find_zeros(table: Table, name: str, options: ReadOptions) -> Mask:
     column = table.columns[name]
     if isinstance(column, Text):
-        return column.where(lambda cell: likeness(cell) == 0 or cell.lower() == "false")
+        return column.match_rows(lambda cell: normalise_category(cell) == 0 or cell.lower() == "false")
     zeros: Mask = as_numbers(table, name, options) == 0
     return zeros

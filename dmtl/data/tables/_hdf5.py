@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from dmtl._inputs.files import NESTING, check_unpacked
-from dmtl._inputs.text import name_order, tidy
+from dmtl._inputs.text import make_name_key, normalise_name
 from dmtl.core.errors import ConfigError
-from dmtl.data.optional import optional_module
-from dmtl.data.tables._notes import list_names
-from dmtl.data.tables.table import Reading, Table, Text, unreadable
+from dmtl.data.optional import import_optional_module
+from dmtl.data.tables._notes import quote_names
+from dmtl.data.tables.table import ReadOptions, Table, Text, make_unreadable_error
 
 __all__ = ["DatasetReader", "flatten_rows", "list_members", "read_hdf5"]
 
@@ -23,7 +23,7 @@ GroupPath = tuple[str, ...]
 _TRAINING = frozenset({"train", "training"})
 _VALIDATION = frozenset({"val", "valid", "validation"})
 _TEST = frozenset({"test", "testing"})
-_MOST_NAMES = 5
+_MAX_LISTED_NAMES = 5
 
 
 class DatasetReader:
@@ -67,14 +67,14 @@ def list_members(h5py: Any, group: Any) -> dict[str, Any]:
     return {name: group[name] for name in group if isinstance(group.get(name, getlink=True), h5py.HardLink)}
 
 
-def read_hdf5(path: Path, options: Reading) -> list[Table]:
+def read_hdf5(path: Path, options: ReadOptions) -> list[Table]:
     """Return a table for each group of arrays at any depth, or one table for the arrays at the top level."""
-    h5py = optional_module("file", "h5py", "h5py", "formats")
+    h5py = import_optional_module("file", "h5py", "h5py", "formats")
     read_dataset = DatasetReader(path)
     tables = []
     try:
         with h5py.File(path, "r") as file:
-            groups, notes = _choose_groups(path, list(_walk(h5py, path, file, (), set())), options)
+            groups, notes = _choose_groups(path, list(_walk_groups(h5py, path, file, (), set())), options)
             splits = _find_splits(groups)
             task_paths = {
                 group_path: tuple(part for part in group_path if part.lower() not in splits.names)
@@ -83,7 +83,7 @@ def read_hdf5(path: Path, options: Reading) -> list[Table]:
             names = _name_tasks({*task_paths.values()})
             notes += filter(None, [splits.note])
             for number, group_path in enumerate(
-                sorted(groups, key=lambda group_path: [*map(name_order, group_path)]), 1
+                sorted(groups, key=lambda group_path: [*map(make_name_key, group_path)]), 1
             ):
                 name = names[task_paths[group_path]]
                 if options.keep and name and not options.keep(name):
@@ -96,11 +96,13 @@ def read_hdf5(path: Path, options: Reading) -> list[Table]:
                 part = f"group {'/'.join(group_path)!r}" if group_path else ""
                 tables.append(Table(str(path), unit, columns, name, part, number, notes=tuple(notes)))
     except Exception as error:
-        raise unreadable(repr(str(path)), error, "Write a group with arrays x and y for each task.") from error
+        raise make_unreadable_error(
+            repr(str(path)), error, "Write a group with arrays x and y for each task."
+        ) from error
     return tables
 
 
-def _walk(h5py: Any, path: Path, group: Any, group_path: GroupPath, visited_ids: set[Any]) -> Iterator[_Group]:
+def _walk_groups(h5py: Any, path: Path, group: Any, group_path: GroupPath, visited_ids: set[Any]) -> Iterator[_Group]:
     """Yield a group and all groups below it, each once."""
     NESTING.check(path, len(group_path))
     visited_ids.add(group.id)
@@ -109,17 +111,17 @@ def _walk(h5py: Any, path: Path, group: Any, group_path: GroupPath, visited_ids:
     yield _Group(group_path, datasets, [name for name in group if name not in members])
     for name, member in members.items():
         if isinstance(member, h5py.Group) and member.id not in visited_ids:
-            yield from _walk(h5py, path, member, (*group_path, name), visited_ids)
+            yield from _walk_groups(h5py, path, member, (*group_path, name), visited_ids)
 
 
 def _choose_groups(
-    path: Path, groups: list[_Group], options: Reading
+    path: Path, groups: list[_Group], options: ReadOptions
 ) -> tuple[dict[GroupPath, Mapping[str, Any]], list[str]]:
     """Return the data sets of the groups that hold rows, and a note on ignored links.
 
     Raise ConfigError if the required data are behind links.
     """
-    wanted_names = {*options.wanted, "x", "X"}
+    wanted_names = {*options.required_columns, "x", "X"}
     nonempty_groups = {group.path: group.datasets for group in groups if group.datasets}
     data_groups = {
         group_path: datasets for group_path, datasets in nonempty_groups.items() if wanted_names & datasets.keys()
@@ -132,14 +134,14 @@ def _choose_groups(
     links = [(*group.path, name) for group in groups for name in group.links]
     if needed_links := [link for link in links if link[-1] in wanted_names or not data_groups]:
         raise ConfigError(
-            f"{str(path)!r} has its data in links, which are not followed: {_list_paths(needed_links)}. "
+            f"{str(path)!r} has its data in links, which are not followed: {_format_paths(needed_links)}. "
             f"Copy them into the file, or give a folder with one file for each task."
         )
-    return data_groups, [f"links are not followed, so these are left out: {_list_paths(links)}"] if links else []
+    return data_groups, [f"links are not followed, so these are left out: {_format_paths(links)}"] if links else []
 
 
-def _list_paths(paths: list[GroupPath]) -> str:
-    return list_names(map("/".join, paths), _MOST_NAMES)
+def _format_paths(paths: list[GroupPath]) -> str:
+    return quote_names(map("/".join, paths), _MAX_LISTED_NAMES)
 
 
 def _find_splits(paths: Collection[GroupPath]) -> _Splits:
@@ -155,13 +157,13 @@ def _find_splits(paths: Collection[GroupPath]) -> _Splits:
 
 def _name_tasks(paths: Collection[GroupPath]) -> dict[GroupPath, str]:
     """Name each task by its group, or by the differing parts of the paths if two tasks would get the same name."""
-    names = {path: tidy(path[-1]) if path else "" for path in paths}
+    names = {path: normalise_name(path[-1]) if path else "" for path in paths}
     if len({*names.values()}) == len(names):
         return names
     min_depth = min(map(len, paths))
     start = min(_count_common_parts(paths), max(min_depth - 1, 0))
     end = min(_count_common_parts([path[::-1] for path in paths]), max(min_depth - start - 1, 0))
-    return {path: tidy("/".join(path[start : len(path) - end])) for path in paths}
+    return {path: normalise_name("/".join(path[start : len(path) - end])) for path in paths}
 
 
 def _count_common_parts(paths: Collection[GroupPath]) -> int:
@@ -173,4 +175,4 @@ def _count_common_parts(paths: Collection[GroupPath]) -> int:
 def _read_columns(datasets: Mapping[str, Any], read_dataset: DatasetReader) -> dict[str, Any]:
     """Return the arrays of a group, without scalars."""
     arrays = {name: flatten_rows(read_dataset(dataset)) for name, dataset in datasets.items() if dataset.shape}
-    return {name: Text.of(array) if array.dtype.kind == "O" else array for name, array in arrays.items()}
+    return {name: Text.from_column(array) if array.dtype.kind == "O" else array for name, array in arrays.items()}

@@ -15,63 +15,70 @@ import numpy as np
 from msgspec.structs import replace
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import GAPS, NUMBERS, kind_of
-from dmtl._inputs.text import visible
+from dmtl._inputs.cells import GAPS, NUMBERS, classify_cell
+from dmtl._inputs.text import escape_controls
 from dmtl.data._disclosure import SharedError
-from dmtl.data.tables._categories import CODES
+from dmtl.data.tables._categories import MAX_CODES
 from dmtl.data.tables._counted_rows import find_gaps
 from dmtl.data.tables._formula.expressions import Column, Node, parse_expression
 from dmtl.data.tables._labels.codebook import Codebook, MissingCodes
-from dmtl.data.tables._notes import list_names
+from dmtl.data.tables._notes import quote_names
 from dmtl.data.tables._single_sites import find_ranges
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import as_names, likeness
+from dmtl.data.tables.columns import as_names, normalise_category
 from dmtl.data.tables.survey import Agreed
-from dmtl.data.tables.table import Reading, Table, shown
+from dmtl.data.tables.table import ReadOptions, Table, quote_cell
 from dmtl.data.tables.targets import Targets
 
 __all__ = ["order_classes", "order_levels"]
 
 
-def order_levels(sources: Sources, agreement: Agreed, options: Reading, can_outvote: bool, lost_rows: bool) -> Agreed:
+def order_levels(
+    sources: Sources, agreement: Agreed, options: ReadOptions, can_outvote: bool, has_dropped_rows: bool
+) -> Agreed:
     """Return the agreement with the final levels of each column, and with notes.
 
-    ``can_outvote`` says whether there are enough sites to overrule a single one. ``lost_rows`` says whether rows were
-    left out, which may have had a level that the formula names. All ranks must call this function.
+    ``can_outvote`` says whether there are enough sites to overrule a single one. ``has_dropped_rows`` says whether rows
+    were left out, which may have had a level that the formula names. All ranks must call this function.
     """
-    for name in options.formula.declared if options.formula else ():
+    for name in options.formula.categorical_columns if options.formula else ():
         if name in agreement.schema.categories and name not in options.text:
-            agreement = _read_as_numbers(agreement, name)
+            agreement = _normalise_numeric_levels(agreement, name)
     categories = {**agreement.schema.categories}
     trees = [factor.tree for term in options.formula.terms for factor in term] if options.formula else []
     notes: list[str] = []
-    tables_with_target = _keep_known(agreement, options, options.targets) if categories else []
+    tables_with_target = _select_complete_rows(agreement, options, options.targets) if categories else []
     complete_tables = (
-        _keep_known(agreement, options, (*options.targets, *agreement.schema.columns)) if categories else []
+        _select_complete_rows(agreement, options, (*options.targets, *agreement.schema.columns)) if categories else []
     )
     pending_sites = {}
     pending_complete_sites = {}
     for name in categories if can_outvote or options.counted_rows else ():
-        pending_sites[name] = _ask_holders(sources, tables_with_target, options, name, "rows")
+        pending_sites[name] = _request_level_sites(sources, tables_with_target, options, name, "rows")
         if options.counted_rows:
-            pending_complete_sites[name] = _ask_holders(sources, complete_tables, options, name, "complete rows")
+            pending_complete_sites[name] = _request_level_sites(
+                sources, complete_tables, options, name, "complete rows"
+            )
     has_orders = options.formula or (categories and options.revised)
-    orders = _ask_orders(sources, agreement.tables, options, "categories", categories) if has_orders else {}
+    orders = _gather_level_orders(sources, agreement.tables, options, "categories", categories) if has_orders else {}
     for name, levels in categories.items():
         book = agreement.schema.get_codebook(name)
-        leading_levels = (*_list_asked(name, levels, book, trees, notes if lost_rows else None), *orders.get(name, ()))
+        leading_levels = (
+            *_list_formula_levels(name, levels, book, trees, notes if has_dropped_rows else None),
+            *orders.get(name, ()),
+        )
         levels = tuple(dict.fromkeys((*leading_levels, *levels)))
         if can_outvote or options.counted_rows:
-            sites_by_level = _merge_holders(pending_sites[name]())
+            sites_by_level = _merge_level_sites(pending_sites[name]())
             if options.counted_rows:
                 levels = tuple(level for level in levels if level in sites_by_level) or levels
             if can_outvote:
-                levels = _drop_flood(name, levels, sites_by_level, notes)
+                levels = _drop_single_site_levels(name, levels, sites_by_level, notes)
             if options.counted_rows:
-                sites_by_level = _merge_holders(pending_complete_sites[name]())
+                sites_by_level = _merge_level_sites(pending_complete_sites[name]())
             levels = _choose_reference(name, levels, sites_by_level, options, can_outvote and not leading_levels, notes)
         if not leading_levels:
-            notes += _describe_numbers(name, levels, options)
+            notes += _describe_numeric_levels(name, levels, options)
         categories[name] = levels
     if not options.formula:
         name_sorted_levels = {name: levels for name, levels in categories.items() if name not in orders}
@@ -80,7 +87,7 @@ def order_levels(sources: Sources, agreement: Agreed, options: Reading, can_outv
     return agreement._replace(schema=schema, orders=orders, notes=[*agreement.notes, *notes])
 
 
-def order_classes(sources: Sources, agreement: Agreed, options: Reading, y: Targets) -> Targets:
+def order_classes(sources: Sources, agreement: Agreed, options: ReadOptions, y: Targets) -> Targets:
     """Return the targets with their classes in the order that the formula or a data frame gives.
 
     All ranks must call this function.
@@ -91,9 +98,9 @@ def order_classes(sources: Sources, agreement: Agreed, options: Reading, y: Targ
     tables = agreement.tables
     if not options.formula:
         return y._replace(notes=[*_describe_categoricals(tables, {target: y.classes}), *y.notes])
-    frame_order = _ask_orders(sources, tables, options, "classes", {target: y.classes}).get(target, ())
+    frame_order = _gather_level_orders(sources, tables, options, "classes", {target: y.classes}).get(target, ())
     book = agreement.schema.get_codebook(target)
-    formula_order = _list_asked(target, y.classes, book, parse_expression(options.formula.response.expression))
+    formula_order = _list_formula_levels(target, y.classes, book, parse_expression(options.formula.response.expression))
     classes = tuple(dict.fromkeys((*formula_order, *frame_order, *y.classes)))
     new_indices = [*map(classes.index, y.classes)]
     return y._replace(
@@ -101,23 +108,23 @@ def order_classes(sources: Sources, agreement: Agreed, options: Reading, y: Targ
     )
 
 
-def _read_as_numbers(agreement: Agreed, name: str) -> Agreed:
+def _normalise_numeric_levels(agreement: Agreed, name: str) -> Agreed:
     """Return the agreement with the levels of ``factor(dose)`` read as R reads numbers: 5.0 is 5, and NA is missing."""
     levels = agreement.schema.categories[name]
-    numbers = {level for level in levels if kind_of(level) in NUMBERS}
-    if not numbers or any(kind_of(level) not in GAPS for level in {*levels} - numbers):
+    numbers = {level for level in levels if classify_cell(level) in NUMBERS}
+    if not numbers or any(classify_cell(level) not in GAPS for level in {*levels} - numbers):
         return agreement
 
     def normalise_cell(cell: str) -> str:
         integer_text = re.sub(r"^(-?\d+)[.,]0{1,2}$", r"\1", cell)  # Three zeros may be a group of thousands.
-        return "" if kind_of(cell) in GAPS else integer_text if integer_text in numbers else cell
+        return "" if classify_cell(cell) in GAPS else integer_text if integer_text in numbers else cell
 
     categories = {
         **agreement.schema.categories,
         name: tuple(level for level in levels if normalise_cell(level) == level),
     }
     tables = [
-        table._replace(columns={**table.columns, name: table.text(name).mapped(normalise_cell)})
+        table._replace(columns={**table.columns, name: table.get_text_column(name).map_values(normalise_cell)})
         for table in agreement.tables
     ]
     schema = replace(agreement.schema, categories=categories)
@@ -127,7 +134,7 @@ def _read_as_numbers(agreement: Agreed, name: str) -> Agreed:
     return agreement._replace(schema=schema, tables=tables)
 
 
-def _keep_known(agreement: Agreed, options: Reading, names: Sequence[str]) -> list[Table]:
+def _select_complete_rows(agreement: Agreed, options: ReadOptions, names: Sequence[str]) -> list[Table]:
     """Return the task, target and categorical columns of the rows that have a value in all named columns.
 
     The tables are returned unchanged if ``counted_rows`` is off or if there are several targets.
@@ -140,12 +147,12 @@ def _keep_known(agreement: Agreed, options: Reading, names: Sequence[str]) -> li
         is_text = {name: name in agreement.schema.categories or agreement.counts[name].texts > 0 for name in names}
         gaps = [find_gaps(table, name, options, is_text[name]) for name in names]
         columns = {name: table.columns[name] for name in table.columns.keys() & needed_columns}
-        tables.append(table._replace(columns=columns).only(~np.any(gaps, axis=0)))
+        tables.append(table._replace(columns=columns).select_rows(~np.any(gaps, axis=0)))
     return tables
 
 
-def _ask_orders(
-    sources: Sources, tables: Sequence[Table], options: Reading, topic: str, levels: Mapping[str, Sequence[str]]
+def _gather_level_orders(
+    sources: Sources, tables: Sequence[Table], options: ReadOptions, topic: str, levels: Mapping[str, Sequence[str]]
 ) -> dict[str, list[str]]:
     """Return the agreed ``levels`` of each column in the order of the first table that declares one."""
 
@@ -161,7 +168,7 @@ def _ask_orders(
     return {name: order for answer in reversed(answers) for name, order in restrict_to_levels(answer).items()}
 
 
-def _list_asked(
+def _list_formula_levels(
     name: str, levels: Sequence[str], book: Codebook, trees: Sequence[Node], notes: list[str] | None = None
 ) -> list[str]:
     """Return the levels of a column that the formula's expressions name, in their order.
@@ -170,32 +177,34 @@ def _list_asked(
     """
     columns = [tree for tree in trees if isinstance(tree, Column) and tree.name == name]
     formula_levels = [book.find_code(level) for column in columns for level in column.first_levels or ()]
-    level_by_key = {likeness(level): level for level in levels}
-    leading_levels = [level if level in levels else level_by_key.get(likeness(level), "") for level in formula_levels]
+    level_by_key = {normalise_category(level): level for level in levels}
+    leading_levels = [
+        level if level in levels else level_by_key.get(normalise_category(level), "") for level in formula_levels
+    ]
     if "" in leading_levels and notes is not None:
         notes.append(
-            f"no complete row has the level {shown(formula_levels[leading_levels.index('')])} of {name!r}, which the "
-            "formula names"
+            f"no complete row has the level {quote_cell(formula_levels[leading_levels.index('')])} of {name!r}, which "
+            f"the formula names"
         )
         leading_levels = [*filter(None, leading_levels)]
     if "" in leading_levels:
         raise SharedError(
-            visible(f"the formula names the level {formula_levels[leading_levels.index('')]!r} of {name!r}. ")
-            + f"That column has: {list_names(book.name_codes(levels).values())}."
+            escape_controls(f"the formula names the level {formula_levels[leading_levels.index('')]!r} of {name!r}. ")
+            + f"That column has: {quote_names(book.name_codes(levels).values())}."
         )
     if any(column.lists_all for column in columns) and (
         unlisted_levels := [level for level in levels if level not in leading_levels]
     ):
         raise SharedError(
-            visible(f"the formula lists the levels of {name!r} without ")
-            + f"{list_names(unlisted_levels)}. List them all, "
+            escape_controls(f"the formula lists the levels of {name!r} without ")
+            + f"{quote_names(unlisted_levels)}. List them all, "
             "remove those rows, or name only the reference level as in relevel(arm, 'B')."
         )
     return leading_levels
 
 
-def _ask_holders(
-    sources: Sources, tables: Sequence[Table], options: Reading, name: str, row_description: str
+def _request_level_sites(
+    sources: Sources, tables: Sequence[Table], options: ReadOptions, name: str, row_description: str
 ) -> Callable[[], list[dict[str, list[str]]]]:
     """Return a function that gathers, from each table, the first and the last site that has each level of a column.
 
@@ -205,7 +214,7 @@ def _ask_holders(
 
     def list_level_sites(table: Table) -> dict[str, list[str]]:
         column = as_names(table, name, options)
-        sites = table.sites(options)
+        sites = table.get_row_tasks(options)
         first, last = find_ranges(column.codes, sites.codes, len(column.values))
         codes = sources.gate.select_frequent(range(len(column.values)), np.bincount(column.codes).tolist())
         return {column.values[code]: [sites.values[int(first[code])], sites.values[int(last[code])]] for code in codes}
@@ -215,7 +224,7 @@ def _ask_holders(
     )
 
 
-def _merge_holders(answers: Sequence[Mapping[str, Sequence[str]]]) -> dict[str, set[str]]:
+def _merge_level_sites(answers: Sequence[Mapping[str, Sequence[str]]]) -> dict[str, set[str]]:
     sites_by_level: dict[str, set[str]] = {}
     for answer in answers:
         for level, sites in answer.items():
@@ -223,7 +232,7 @@ def _merge_holders(answers: Sequence[Mapping[str, Sequence[str]]]) -> dict[str, 
     return sites_by_level
 
 
-def _drop_flood(
+def _drop_single_site_levels(
     name: str, levels: tuple[str, ...], sites_by_level: Mapping[str, set[str]], notes: list[str]
 ) -> tuple[str, ...]:
     """Return the levels without those that only one site has, if they are many and the majority of all levels."""
@@ -231,8 +240,8 @@ def _drop_flood(
         level: min(sites_by_level[level]) for level in levels if len(sites_by_level.get(level, ())) == 1
     }
     for site, count in Counter(only_site_by_level.values()).most_common(1):
-        if count > max(CODES, len(levels) - count):
-            notes.append(f"{shown(site)} alone has {count:,} of the levels of {name!r}, which get no effects")
+        if count > max(MAX_CODES, len(levels) - count):
+            notes.append(f"{quote_cell(site)} alone has {count:,} of the levels of {name!r}, which get no effects")
             return tuple(level for level in levels if only_site_by_level.get(level) != site)
     return levels
 
@@ -241,7 +250,7 @@ def _choose_reference(
     name: str,
     levels: tuple[str, ...],
     sites_by_level: Mapping[str, set[str]],
-    options: Reading,
+    options: ReadOptions,
     can_outvote: bool,
     notes: list[str],
 ) -> tuple[str, ...]:
@@ -255,19 +264,19 @@ def _choose_reference(
     reference = next(iter(shared_levels or eligible_levels), "")
     if not reference or reference == levels[0]:
         return levels
-    owner = f"{shown(min(sites_by_level[levels[0]]))} alone" if levels[0] in sites_by_level else "no complete row"
-    notes.append(f"{owner} has the level {shown(levels[0])} of {name!r}, so {shown(reference)} comes first")
+    owner = f"{quote_cell(min(sites_by_level[levels[0]]))} alone" if levels[0] in sites_by_level else "no complete row"
+    notes.append(f"{owner} has the level {quote_cell(levels[0])} of {name!r}, so {quote_cell(reference)} comes first")
     return (reference, *(level for level in levels if level != reference))
 
 
-def _describe_numbers(name: str, levels: Sequence[str], options: Reading) -> Iterator[str]:
+def _describe_numeric_levels(name: str, levels: Sequence[str], options: ReadOptions) -> Iterator[str]:
     """Yield notes if the levels are numbers but are not ordered or distinguished as numbers would be."""
-    numbers = [*map(likeness, levels)]
+    numbers = [*map(normalise_category, levels)]
     if not (levels and all(isinstance(number, float) for number in numbers)):
         return
     if min(numbers) != numbers[0] and any(not level.isdecimal() for level in levels):
         advice = advise("formula", None, "; relevel() in {} chooses another")
-        yield f"the reference level of {name!r} is {shown(levels[0])}, which is not its least number" + advice
+        yield f"the reference level of {name!r} is {quote_cell(levels[0])}, which is not its least number" + advice
     if len({*numbers}) < len(numbers):
         yield f"the column {name!r} spells a number in two ways, and each spelling is a level of its own"
 
@@ -280,6 +289,6 @@ def _describe_categoricals(tables: Sequence[Table], levels: Mapping[str, Sequenc
             first_declared_level := next((level for level in order if level in column_levels), None)
         ) and first_declared_level != column_levels[0]:
             yield (
-                f"the reference level of {name!r} is {shown(column_levels[0])}, the first by name, and not "
-                f"{shown(first_declared_level)}, the first of its Categorical; a formula follows that order"
+                f"the reference level of {name!r} is {quote_cell(column_levels[0])}, the first by name, and not "
+                f"{quote_cell(first_declared_level)}, the first of its Categorical; a formula follows that order"
             )

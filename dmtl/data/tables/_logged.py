@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dmtl._inputs.files import read_text
-from dmtl._inputs.text import list_some, name_order
+from dmtl._inputs.text import join_first_items, make_name_key
 from dmtl.core.errors import ConfigError
-from dmtl.data.optional import optional_module
+from dmtl.data.optional import import_optional_module
 from dmtl.data.tables._contents import Contents, collect_batches, select_contents
-from dmtl.data.tables.table import Reading, Table, unreadable
+from dmtl.data.tables.table import ReadOptions, Table, make_unreadable_error
 
-__all__ = ["explain_several_tables", "find_log", "read_logged"]
+__all__ = ["detect_log_format", "explain_several_tables", "read_logged_table"]
 
 _Opened = tuple[Contents, Callable[[list[str]], Iterable[Any]]]
 """The metadata of a table, and a function that reads the given columns in batches."""
@@ -33,7 +33,7 @@ class _Format(NamedTuple):
     """The function that opens a table, given the module pyarrow, the folder and the paths of the log."""
 
 
-def find_log(path: Path) -> str:
+def detect_log_format(path: Path) -> str:
     """Return the format of a table with a transaction log, given its folder or its log, or else an empty string."""
     return next(iter(_list_logs(path)), "")
 
@@ -46,17 +46,19 @@ def _list_logs(path: Path) -> dict[str, list[Path]]:
             return {name: [path.absolute()]}
         inner_pattern = table_format.pattern.removeprefix(f"{path.name}/")
         if matches := glob(table_format.pattern, root_dir=path) or glob(inner_pattern, root_dir=path):
-            logs[name] = [path / match for match in sorted(matches, key=name_order, reverse=True)]
+            logs[name] = [path / match for match in sorted(matches, key=make_name_key, reverse=True)]
     return logs
 
 
 def explain_several_tables(folder: Path, choices: list[str]) -> ConfigError:
     """Return the error for a folder that holds tables, of which the user must choose one."""
     tables = f"{len(choices)} tables" if len(choices) > 1 else "a table"
-    return ConfigError(f"{str(folder)!r} holds {tables}. Give the path of the one to read: {list_some(choices, 5)}.")
+    return ConfigError(
+        f"{str(folder)!r} holds {tables}. Give the path of the one to read: {join_first_items(choices, 5)}."
+    )
 
 
-def read_logged(path: Path, options: Reading) -> list[Table]:
+def read_logged_table(path: Path, options: ReadOptions) -> list[Table]:
     """Read the current rows of a table, in an order that is the same for every process."""
     logs_by_format = _list_logs(path)
     if len(logs_by_format) > 1:
@@ -65,7 +67,7 @@ def read_logged(path: Path, options: Reading) -> list[Table]:
     ((name, logs),) = logs_by_format.items()
     table_format = _FORMATS[name]
     folder = logs[0].parents[table_format.pattern.count("/")].resolve()
-    arrow = optional_module("file", "pyarrow", "pyarrow")
+    arrow = import_optional_module("file", "pyarrow", "pyarrow")
     try:
         contents, read_batches = table_format.open(arrow, folder, logs)
         selection = select_contents(path, contents, options)
@@ -75,7 +77,7 @@ def read_logged(path: Path, options: Reading) -> list[Table]:
             f"{str(path)!r} is a table of {name}, which needs: pip install {table_format.package}"
         ) from error
     except Exception as error:
-        raise unreadable(f"the {name} table {str(path)!r}", error, "Export its rows as Parquet.") from error
+        raise make_unreadable_error(f"the {name} table {str(path)!r}", error, "Export its rows as Parquet.") from error
 
 
 def _open_delta(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
@@ -94,7 +96,7 @@ def _open_delta(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
             dataset = table.to_pyarrow_dataset(filesystem=files)
         except deltalake.exceptions.DeltaProtocolError:
             return query_engine(names)
-        parts = sorted(dataset.get_fragments(), key=lambda part: name_order(part.path))
+        parts = sorted(dataset.get_fragments(), key=lambda part: make_name_key(part.path))
         return (part.to_table(dataset.schema, columns=names) for part in parts)
 
     def query_engine(names: list[str]) -> Iterable[Any]:

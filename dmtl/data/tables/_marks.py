@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 
 from dmtl._inputs.cells import Kind
-from dmtl.data.tables.columns import MARKS, Seen, seen
+from dmtl.data.tables.columns import MARKS, Seen, count_cells
 from dmtl.data.tables.schema import Schema
-from dmtl.data.tables.table import Reading, Table, Text
+from dmtl.data.tables.table import ReadOptions, Table, Text
 
-__all__ = ["assign_marks", "marks_by_separator", "proven_marks", "with_marks"]
+__all__ = ["add_decimal_marks", "assign_marks", "collect_proven_marks", "merge_marks_by_separator"]
 
 
-def proven_marks(counts: Mapping[str, Seen], numeric_columns: Collection[str]) -> dict[str, str]:
+def collect_proven_marks(counts: Mapping[str, Seen], numeric_columns: Collection[str]) -> dict[str, str]:
     """Return the decimal marks that the unambiguous numbers of each numeric column use.
 
     The empty key holds the marks of all these columns together.
@@ -22,7 +22,7 @@ def proven_marks(counts: Mapping[str, Seen], numeric_columns: Collection[str]) -
     return marks_by_column | {"": "".join(mark for mark in MARKS if mark in all_marks)}
 
 
-def marks_by_separator(files: Iterable[tuple[str, str]]) -> dict[str, str]:
+def merge_marks_by_separator(files: Iterable[tuple[str, str]]) -> dict[str, str]:
     """Return the common decimal mark of the files with each separator, or an empty string if they disagree.
 
     ``files`` holds a pair of the separator and the decimal marks for each file.
@@ -40,8 +40,8 @@ def assign_marks(
 ) -> Table:
     """Return a training table with its proven decimal marks, and the default mark for columns that prove none.
 
-    ``marks`` is the result of ``marks_by_separator``, and ``stated_mark`` is the user's setting. If there are several
-    files, the setting applies only to the files that prove no mark.
+    ``marks`` is the result of ``merge_marks_by_separator``, and ``stated_mark`` is the user's setting. If there are
+    several files, the setting applies only to the files that prove no mark.
     """
     if column_marks[""] in MARKS and not (stated_mark and is_only_file):
         default_mark = column_marks[""]
@@ -54,27 +54,29 @@ def assign_marks(
     return table._replace(marks=column_marks, usual=default_mark)
 
 
-def with_marks(table: Table, schema: Schema, options: Reading) -> Table:
+def add_decimal_marks(table: Table, schema: Schema, options: ReadOptions) -> Table:
     """Return a table of new rows with its decimal marks.
 
     Other rows may prove a mark that the schema leaves open, but they never change a number that is unambiguous alone.
     """
     numeric_columns = [name for name in schema.columns if name not in schema.categories]
     numeric_columns += [name for name in (schema.row_weights, schema.exposure) if name in table.columns]
-    column_marks = proven_marks({name: seen(table, name, options) for name in numeric_columns}, numeric_columns)
+    column_marks = collect_proven_marks(
+        {name: count_cells(table, name, options) for name in numeric_columns}, numeric_columns
+    )
     columns = [table.columns[name] for name in numeric_columns]
     ambiguous_text = "".join(
-        cell for column in columns if isinstance(column, Text) for cell in column.of_kind(Kind.EITHER)
+        cell for column in columns if isinstance(column, Text) for cell in column.list_values_of_kind(Kind.EITHER)
     )
     stored_mark = schema.marks.get(table.separator, "")
     fallback = stored_mark if schema.commas or "," not in ambiguous_text else ""
     default_mark = options.decimal or (column_marks[""] if column_marks[""] in MARKS else fallback)
     return table._replace(
-        marks=column_marks, usual=default_mark, expected=_expected_mark(table.separator, schema, ambiguous_text)
+        marks=column_marks, usual=default_mark, expected=_find_expected_mark(table.separator, schema, ambiguous_text)
     )
 
 
-def _expected_mark(separator: str, schema: Schema, ambiguous_text: str) -> str:
+def _find_expected_mark(separator: str, schema: Schema, ambiguous_text: str) -> str:
     """Return the decimal mark that the model expects in ambiguous numbers, or else an empty string."""
     if "." in ambiguous_text:
         return schema.marks.get(separator, "" if separator == ";" else ".")

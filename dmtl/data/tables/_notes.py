@@ -5,22 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import NUMBERS, is_date, kind_of
-from dmtl._inputs.text import list_names
-from dmtl.data.tables._categories import CODES
+from dmtl._inputs.cells import NUMBERS, classify_cell, is_date
+from dmtl._inputs.text import quote_names
+from dmtl.data.tables._categories import MAX_CODES
 from dmtl.data.tables.columns import Seen
 from dmtl.data.tables.schema import Schema
-from dmtl.data.tables.table import IDENTIFIER, Reading, shown
+from dmtl.data.tables.table import IDENTIFIER, ReadOptions, quote_cell
 
-__all__ = ["describe_schema", "list_names"]
+__all__ = ["describe_schema", "quote_names"]
 
 
 def describe_schema(
-    schema: Schema, counts: Mapping[str, Seen], empty_columns: Sequence[str], options: Reading
+    schema: Schema, counts: Mapping[str, Seen], empty_columns: Sequence[str], options: ReadOptions
 ) -> Iterator[str]:
     """Yield the notes on a schema. ``empty_columns`` names the columns that have no value at all."""
     if empty_columns:
-        yield f"columns without a value are left out: {list_names(empty_columns)}"
+        yield f"columns without a value are left out: {quote_names(empty_columns)}"
     if not (schema.columns or schema.width):
         yield "there are no features, so only intercepts are learnt"
     yield from _describe_role("group", "decides which rows stay together", schema, options)
@@ -28,15 +28,15 @@ def describe_schema(
     numeric_counts = {name: counts[name] for name in schema.columns if name not in schema.categories}
     yield from _describe_numbers(numeric_counts, options)
     if schema.categories:
-        yield f"columns of categories: {list_names(schema.categories)}"
+        yield f"columns of categories: {quote_names(schema.categories)}"
     for name, texts in schema.categories.items():
         yield from _describe_categories(name, texts, counts[name], options)
     gap_counts = {name: count.gaps for name, count in numeric_counts.items() if count.gaps}
     if options.fill and gap_counts:
-        yield f"missing numbers, which are filled in: {sum(gap_counts.values())} in {list_names(gap_counts)}"
+        yield f"missing numbers, which are filled in: {sum(gap_counts.values())} in {quote_names(gap_counts)}"
 
 
-def _describe_role(role: str, effect: str, schema: Schema, options: Reading) -> Iterator[str]:
+def _describe_role(role: str, effect: str, schema: Schema, options: ReadOptions) -> Iterator[str]:
     """Yield a note if a column is, or nearly is, called ``group`` or ``test`` and no setting names it."""
     if getattr(options, role):
         return
@@ -49,7 +49,7 @@ def _describe_role(role: str, effect: str, schema: Schema, options: Reading) -> 
         )
 
 
-def _describe_numbers(counts: Mapping[str, Seen], options: Reading) -> Iterator[str]:
+def _describe_numbers(counts: Mapping[str, Seen], options: ReadOptions) -> Iterator[str]:
     identifiers = [name for name, count in counts.items() if IDENTIFIER.fullmatch(name) and not count.fractions]
     for name in identifiers[:10]:
         yield f"the column {name!r} is a feature" + advise(
@@ -60,10 +60,10 @@ def _describe_numbers(counts: Mapping[str, Seen], options: Reading) -> Iterator[
         yield f"the column {name!r} has leading zeros and is read as numbers" + advice
 
 
-def _describe_categories(name: str, texts: Sequence[str], cell_counts: Seen, options: Reading) -> Iterator[str]:
-    example = next((text for text in texts if kind_of(text) not in NUMBERS), "")
+def _describe_categories(name: str, texts: Sequence[str], cell_counts: Seen, options: ReadOptions) -> Iterator[str]:
+    example = next((text for text in texts if classify_cell(text) not in NUMBERS), "")
     if cell_counts.numbers and example and not options.is_exact(name):
-        yield f"the column {name!r} has numbers and texts such as {shown(example)}: all are categories"
+        yield f"the column {name!r} has numbers and texts such as {quote_cell(example)}: all are categories"
     if word := next((word for word in ("NA", "None") if word in texts), ""):
         advice = advise("data.gaps", (*options.gaps, word), "; {} makes it a missing value")
         yield f"{word} is a category of {name!r}" + advice
@@ -72,7 +72,7 @@ def _describe_categories(name: str, texts: Sequence[str], cell_counts: Seen, opt
             f"each date in {name!r} is a category, so the error on other dates can be far above the measured one"
             + advise("data.drop", (*options.drop, name), "; {} leaves them out")
         )
-    elif len(texts) > max(CODES, 0.9 * (cell_counts.texts + cell_counts.numbers)):
+    elif len(texts) > max(MAX_CODES, 0.9 * (cell_counts.texts + cell_counts.numbers)):
         yield f"nearly every row has its own {name!r}" + advise(
             "data.drop", (*options.drop, name), "; {} leaves that out"
         )

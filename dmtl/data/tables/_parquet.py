@@ -10,10 +10,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.cells import NUMBERS
-from dmtl.data.optional import optional_module
+from dmtl.data.optional import import_optional_module
 from dmtl.data.tables._contents import Contents, select_contents
-from dmtl.data.tables.frames import frame_table, list_categorical, to_pandas
-from dmtl.data.tables.table import Reading, Table, concatenate_tables, name_key, unreadable
+from dmtl.data.tables.frames import frame_table, list_categorical_columns, to_pandas
+from dmtl.data.tables.table import ReadOptions, Table, concatenate_tables, make_unreadable_error, normalise_column_name
 
 __all__ = ["list_parquet_columns", "read_parquet"]
 
@@ -27,17 +27,19 @@ _DASK_INDEX = "__null_dask_index__"
 """The column name under which Dask stores the row numbers."""
 
 
-def read_parquet(path: Path, options: Reading) -> list[Table]:
+def read_parquet(path: Path, options: ReadOptions) -> list[Table]:
     """Return a list with the table of a Parquet file, or an empty list if the file has no rows."""
     return [*filter(None, [_read_file(path, options)])]
 
 
-def list_parquet_columns(path: Path, options: Reading) -> list[str]:
+def list_parquet_columns(path: Path, options: ReadOptions) -> list[str]:
     """Return the names of the columns without reading a row."""
     try:
-        return options.spell_names(optional_module("file", "pyarrow", "pyarrow.parquet").read_schema(path).names)
+        return options.normalise_names(
+            import_optional_module("file", "pyarrow", "pyarrow.parquet").read_schema(path).names
+        )
     except Exception as error:
-        raise unreadable(repr(str(path)), error, "Write it again.") from error
+        raise make_unreadable_error(repr(str(path)), error, "Write it again.") from error
 
 
 def _find_boundary(fraction: float, starts: NDArray[np.int64]) -> int:
@@ -47,10 +49,10 @@ def _find_boundary(fraction: float, starts: NDArray[np.int64]) -> int:
     return nearest if abs(nearest - row) <= _SHIFT_ROWS else row
 
 
-def _read_file(path: Path, options: Reading) -> Table | None:
+def _read_file(path: Path, options: ReadOptions) -> Table | None:
     """Return the rows of the wanted tasks, read in batches, or None if the file or this process's share has no rows."""
-    optional_module("file", "pandas", "pandas")
-    parquet = optional_module("file", "pyarrow", "pyarrow.parquet")
+    import_optional_module("file", "pandas", "pandas")
+    parquet = import_optional_module("file", "pyarrow", "pyarrow.parquet")
     batches = []
     try:
         with parquet.ParquetFile(path, pre_buffer=False, buffer_size=_BUFFER_BYTES) as file:
@@ -74,10 +76,12 @@ def _read_file(path: Path, options: Reading) -> Table | None:
                 frame = to_pandas(batch) if options.rules.reads_frame_metadata else batch.to_pandas()
                 table = frame_table(str(path), frame, options)
                 batches.append(
-                    table._replace(lines=row_numbers).only((row_numbers >= start) & (row_numbers < end)).kept(options)
+                    table._replace(lines=row_numbers)
+                    .select_rows((row_numbers >= start) & (row_numbers < end))
+                    .select_tasks(options)
                 )
     except Exception as error:
-        raise unreadable(repr(str(path)), error, "Write it again.") from error
+        raise make_unreadable_error(repr(str(path)), error, "Write it again.") from error
     table = concatenate_tables(batches)._replace(dropped=dropped_columns)
     if not options.rules.reads_frame_metadata:
         return table
@@ -104,22 +108,24 @@ def _read_batches(
             return
 
 
-def _has_categories(file: Any, wanted_columns: Sequence[str], options: Reading) -> bool:
+def _has_categories(file: Any, wanted_columns: Sequence[str], options: ReadOptions) -> bool:
     """Return whether a wanted column other than the task column is stored as categorical."""
     return bool(
-        {*list_categorical(file.schema_arrow)}.intersection(wanted_columns).difference(
+        {*list_categorical_columns(file.schema_arrow)}.intersection(wanted_columns).difference(
             _find_task_column(wanted_columns, options)
         )
     )
 
 
-def _find_task_column(names: Sequence[str], options: Reading) -> list[str]:
+def _find_task_column(names: Sequence[str], options: ReadOptions) -> list[str]:
     """Return the stored names that match the task column. A valid file has at most one."""
-    return [name for name, spelling in zip(names, options.spell_names(names), strict=True) if spelling == options.task]
+    return [
+        name for name, spelling in zip(names, options.normalise_names(names), strict=True) if spelling == options.task
+    ]
 
 
 def _choose_row_groups(
-    path: Path, file: Any, wanted_columns: Sequence[str], sizes: Sequence[int], options: Reading
+    path: Path, file: Any, wanted_columns: Sequence[str], sizes: Sequence[int], options: ReadOptions
 ) -> NDArray[Any]:
     """Return the row groups that hold the wanted tasks, and the row groups that decide how a column is read."""
     task_table = _read_file(path, options._replace(only=(options.task,)))
@@ -143,12 +149,15 @@ def _describe_contents(path: Path, file: Any) -> Contents:
     return Contents(file.schema_arrow.names, metadata.num_rows, path.stat().st_size, unpacked_bytes)
 
 
-def _describe_columns(table: Table, frame: Any, stored_names: list[str], options: Reading) -> Iterator[str]:
+def _describe_columns(table: Table, frame: Any, stored_names: list[str], options: ReadOptions) -> Iterator[str]:
     """Yield notes on a stored index that is left out, and on categories that are read as numbers."""
-    column_keys = {*map(name_key, table.columns)}
+    column_keys = {*map(normalise_column_name, table.columns)}
     for name in frame.index.names:
-        if name in stored_names and name_key(name) not in (*column_keys, name_key(_DASK_INDEX)):
+        if name in stored_names and normalise_column_name(name) not in (
+            *column_keys,
+            normalise_column_name(_DASK_INDEX),
+        ):
             yield f"the stored index {name!r} is left out; write the frame with reset_index() to make it a feature"
     for name in () if options.onehot else table.categorical:
-        if np.isin(table.text(name).kinds(), NUMBERS).any() and name not in options.known:
+        if np.isin(table.get_text_column(name).classify_values(), NUMBERS).any() and name not in options.named_columns:
             yield f"the column {name!r} is stored as categories and read as numbers; categories=onehot keeps them"

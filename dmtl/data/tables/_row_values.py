@@ -7,34 +7,36 @@ import numpy as np
 from dmtl.core.types import Mask, Vec
 from dmtl.data._disclosure import TableError
 from dmtl.data.tables.columns import as_numbers
-from dmtl.data.tables.table import Reading, Table
+from dmtl.data.tables.table import ReadOptions, Table
 
 __all__ = ["read_exposure", "read_weights"]
 
 
-def read_weights(table: Table, name: str, options: Reading, required_rows: Mask | None = None) -> Vec:
+def read_weights(table: Table, name: str, options: ReadOptions, required_rows: Mask | None = None) -> Vec:
     """Return the weights (m,) in a column.
 
     Raise ConfigError if a row in the mask ``required_rows``, which by default covers all rows, has no valid weight.
     """
     table.get(name, "row_weights")
     weights = as_numbers(table, name, options)
-    _check(table, name, weights, weights >= 0, required_rows, "A weight is a finite number of at least 0")
+    _check_values(table, name, weights, weights >= 0, required_rows, "A weight is a finite number of at least 0")
     return weights
 
 
-def read_exposure(table: Table, name: str, options: Reading, required_rows: Mask | None = None) -> Vec:
+def read_exposure(table: Table, name: str, options: ReadOptions, required_rows: Mask | None = None) -> Vec:
     """Return the exposure (m,) in a column.
 
     Raise ConfigError if a row in the mask ``required_rows``, which by default covers all rows, has no valid exposure.
     """
     table.get(name, "exposure")
     exposure = as_numbers(table, name, options)
-    _check(table, name, exposure, exposure > 0, required_rows, "An exposure is a finite number above 0")
+    _check_values(table, name, exposure, exposure > 0, required_rows, "An exposure is a finite number above 0")
     return exposure
 
 
-def _check(table: Table, name: str, values: Vec, is_in_range: Mask, required_rows: Mask | None, rule: str) -> None:
+def _check_values(
+    table: Table, name: str, values: Vec, is_in_range: Mask, required_rows: Mask | None, rule: str
+) -> None:
     """Raise ConfigError, quoting ``rule``, at the first required row whose value is out of range or not finite."""
     is_invalid = ~(is_in_range & np.isfinite(values))
     if required_rows is not None:
@@ -43,4 +45,6 @@ def _check(table: Table, name: str, values: Vec, is_in_range: Mask, required_row
         row = int(is_invalid.argmax())
         fault = "has no value" if np.isnan(values[row]) else f"is {values[row]:g}"
         advice = f"{rule}: correct it or remove the row."
-        raise TableError(f"{table.at(name, row)} {fault}. {advice}", f"{table.at(name, row)} is not allowed. {advice}")
+        raise TableError(
+            f"{table.locate(name, row)} {fault}. {advice}", f"{table.locate(name, row)} is not allowed. {advice}"
+        )

@@ -19,12 +19,12 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.data.collective import OwnRanks
 from dmtl.data.tables._formula.agreement import select_columns
-from dmtl.data.tables.formats import read
-from dmtl.data.tables.table import Reading, Table, Text
+from dmtl.data.tables.formats import read_file_tables
+from dmtl.data.tables.table import ReadOptions, Table, Text
 
 __all__ = ["check_same_files", "check_same_rows", "hash_rows", "hash_sample"]
 
-_SAMPLES = 9
+_SAMPLE_COUNT = 9
 _SAMPLE_BYTES = 2**13
 _MULTIPLIER = np.uint64(0x9E3779B97F4A7C15)
 """An odd number near 2^64 divided by the golden ratio, which mixes the bits of a hash by multiplication."""
@@ -50,13 +50,13 @@ def check_same_rows(
             )
 
 
-def check_same_files(own_ranks: OwnRanks, get_path: Callable[[int], Path], options: Reading, source: str) -> None:
+def check_same_files(own_ranks: OwnRanks, get_path: Callable[[int], Path], options: ReadOptions, source: str) -> None:
     """Read the table of each local rank, and raise ConfigError unless all ranks have the same rows."""
-    hash_file = cache(lambda path: hash_rows(read(path, options), options))
+    hash_file = cache(lambda path: hash_rows(read_file_tables(path, options), options))
     check_same_rows(own_ranks, lambda rank: hash_file(get_path(rank)), source)
 
 
-def hash_rows(tables: Iterable[Table], options: Reading) -> tuple[int, int]:
+def hash_rows(tables: Iterable[Table], options: ReadOptions) -> tuple[int, int]:
     """Return the number of rows and a hash of the used cells that does not depend on the order of the rows."""
     count = total = 0
     for table in tables:
@@ -105,7 +105,7 @@ def hash_sample(path: Path, as_proof: bool = False) -> str:
     if as_proof or not path.is_dir():  # In a partitioned folder, a process opens no file of another process's task.
         size, name = max(sizes)
         with (path / name).open("rb", buffering=0) as file:
-            for offset in np.linspace(0, max(size - _SAMPLE_BYTES, 0), _SAMPLES):
+            for offset in np.linspace(0, max(size - _SAMPLE_BYTES, 0), _SAMPLE_COUNT):
                 file.seek(round(offset))
                 digest.update(file.read(_SAMPLE_BYTES))
     return digest.hexdigest()

@@ -29,14 +29,14 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.data.collective import Collective
 from dmtl.data.tables._same_rows import hash_sample
-from dmtl.data.tables.formats import count_divisible_bytes, read
-from dmtl.data.tables.table import Reading, Table, Text, concatenate_tables
+from dmtl.data.tables.formats import count_divisible_bytes, read_file_tables
+from dmtl.data.tables.table import ReadOptions, Table, Text, concatenate_tables
 
 __all__ = ["Share", "read_share"]
 
-_SMALLEST_BYTES = 2**18
+_MIN_TABLE_BYTES = 2**18
 """The minimum size for reading in parallel. A smaller table takes milliseconds and could be guessed from its hash."""
-_MOST_REPORT_BYTES = 2**27
+_MAX_REPORT_BYTES = 2**27
 """The limit on the total size of the reports of all processes, each of which may name every task."""
 
 
@@ -94,7 +94,9 @@ class Share:
             return []
         self._is_delivered = True
         fragments = defaultdict[int, list[Table]](list)
-        for sender, message in enumerate(self._collective.deliver("rows of the table", self._pack(process_by_task))):
+        for sender, message in enumerate(
+            self._collective.deliver("rows of the table", self._pack_messages(process_by_task))
+        ):
             try:
                 for fragment in msgspec.msgpack.decode(message, type=list[_Piece]):
                     fragments[fragment.number].append(_decode_table(fragment))
@@ -102,38 +104,38 @@ class Share:
                 raise ConfigError(
                     f"process {sender} has sent rows that cannot be read: {error}. Start all with the same command."
                 ) from None
-        return [_join(fragments[number]) for number in sorted(fragments)]
+        return [_join_fragments(fragments[number]) for number in sorted(fragments)]
 
-    def _pack(self, process_by_task: Mapping[str, int]) -> list[bytes]:
+    def _pack_messages(self, process_by_task: Mapping[str, int]) -> list[bytes]:
         """Return the message for each process, and release the tables. An empty fragment still carries the types."""
-        parts = [self._divide(table, process_by_task) for table in self._tables]
+        parts = [self._split_by_process(table, process_by_task) for table in self._tables]
         self._tables.clear()
         return [msgspec.msgpack.encode([*filter(None, map(next, parts))]) for _ in range(self._collective.size)]
 
-    def _divide(self, table: Table, process_by_task: Mapping[str, int]) -> Iterator[_Piece | None]:
+    def _split_by_process(self, table: Table, process_by_task: Mapping[str, int]) -> Iterator[_Piece | None]:
         """Yield the encoded rows of a table for each process in turn, or None if a whole text file has none for it."""
-        tasks = table.text(self._task_column)
+        tasks = table.get_text_column(self._task_column)
         receivers = np.array([process_by_task.get(name, -1) for name in tasks.values], np.int32)[tasks.codes]
-        has_no_task = ~tasks.where(bool)
+        has_no_task = ~tasks.match_rows(bool)
         for process in range(self._collective.size):
             rows = (receivers == process) | has_no_task
             is_whole_file = table.separator and not table.parsed_rows
-            yield None if is_whole_file and not rows.any() else _encode_table(table.only(rows))
+            yield None if is_whole_file and not rows.any() else _encode_table(table.select_rows(rows))
 
 
-def read_share(collective: Collective, path: Path | None, options: Reading) -> Share | None:
+def read_share(collective: Collective, path: Path | None, options: ReadOptions) -> Share | None:
     """Return this process's share of a table of several tasks, or None if each process must read the table alone.
 
     All processes must call this function. A process with a file of its own passes None as ``path``, because the other
     processes may have been given a common path.
     """
-    if not (collective.delivers and collective.size > 1 and _have_same_table(collective, path, options) and path):
+    if not (collective.delivers and collective.size > 1 and _is_table_shared(collective, path, options) and path):
         return None
     options = options._replace(share=(collective.rank / collective.size, (collective.rank + 1) / collective.size))
     tables: list[Table] = []
     report = None
     with suppress(ConfigError):
-        tables = read(path, options)
+        tables = read_file_tables(path, options)
         report = _make_report(tables, options.task, collective.size)
     reports = [*filter(None, collective.ask_anew("tasks of each share", report, _Report | None))]
     tasks = {name for report in reports for name in report.tasks} - {""}
@@ -142,17 +144,17 @@ def read_share(collective: Collective, path: Path | None, options: Reading) -> S
     text_columns = {name for report in reports for name in report.text_columns}
     if text_columns.difference(reports[collective.rank].text_columns):
         tables.clear()
-        tables = read(path, options._replace(names=(*options.names, *sorted(text_columns))))
+        tables = read_file_tables(path, options._replace(names=(*options.names, *sorted(text_columns))))
     earlier_rows = sum(report.parsed_rows for report in reports[: collective.rank])
     tables = [table._replace(lines=np.asarray(table.lines) + earlier_rows) for table in tables]
     return Share(collective, tables, options.task, tasks)
 
 
-def _have_same_table(collective: Collective, path: Path | None, options: Reading) -> bool:
+def _is_table_shared(collective: Collective, path: Path | None, options: ReadOptions) -> bool:
     """Return whether all processes prove that they have the same table, and the table can be divided."""
     sample = ""
     with suppress(ConfigError, OSError):
-        if path and count_divisible_bytes(path, options) >= _SMALLEST_BYTES:
+        if path and count_divisible_bytes(path, options) >= _MIN_TABLE_BYTES:
             sample = hash_sample(path, as_proof=True)
 
     def make_proof(process: int) -> bytes:
@@ -168,11 +170,11 @@ def _make_report(tables: Sequence[Table], task_column: str, process_count: int) 
         return None
     if any(table.holds_codes or table.codebooks for table in tables):  # Codebooks are not sent with the rows.
         return None
-    tasks = {name for table in tables for name in table.text(task_column).values}
+    tasks = {name for table in tables for name in table.get_text_column(task_column).values}
     columns = tables[0].columns if tables and tables[0].parsed_rows else {}
     text_columns = [name for name, column in columns.items() if isinstance(column, Text)]
     report = _Report(sorted(tasks), sum(table.parsed_rows for table in tables), text_columns)
-    return report if process_count * len(msgspec.msgpack.encode(report)) <= _MOST_REPORT_BYTES else None
+    return report if process_count * len(msgspec.msgpack.encode(report)) <= _MAX_REPORT_BYTES else None
 
 
 def _encode_table(table: Table) -> _Piece:
@@ -206,7 +208,7 @@ def _decode_column(array: _Array, row_count: int) -> NDArray[Any] | Text:
     return Text(array.texts, numbers)
 
 
-def _join(fragments: list[Table]) -> Table:
+def _join_fragments(fragments: list[Table]) -> Table:
     notes = dict.fromkeys(note for fragment in fragments for note in fragment.notes)
     categorical_columns = dict.fromkeys(name for fragment in fragments for name in fragment.categorical)
     return concatenate_tables(fragments)._replace(notes=tuple(notes), categorical=tuple(categorical_columns))

@@ -15,27 +15,29 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.text import folded
+from dmtl._inputs.text import fold_name
 from dmtl.core.types import Mask
-from dmtl.data.tables._notes import list_names
+from dmtl.data.tables._notes import quote_names
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables.columns import as_names, as_numbers, blank_cells
 from dmtl.data.tables.survey import Agreed
-from dmtl.data.tables.table import Reading, Table, shown
+from dmtl.data.tables.table import ReadOptions, Table, quote_cell
 
-__all__ = ["FEWEST_SITES", "count_sites_later", "find_ranges", "keep_two_classes"]
+__all__ = ["MIN_SITES_TO_OUTVOTE", "count_sites_later", "find_ranges", "keep_two_classes"]
 
-FEWEST_SITES = 5
+MIN_SITES_TO_OUTVOTE = 5
 """The fewest sites that can overrule one. Among fewer, one site exceeds the fifth of all sites that may be wrong."""
 
 
-def count_sites_later(sources: Sources, tables: Sequence[Table], options: Reading) -> Callable[[], int]:
+def count_sites_later(sources: Sources, tables: Sequence[Table], options: ReadOptions) -> Callable[[], int]:
     """Return a function that counts the sites. All ranks must call both this function and the returned one."""
-    gather_sites = sources.ask_later("sites", tables, lambda table: table.sites(options).values, list[str])
+    gather_sites = sources.ask_later("sites", tables, lambda table: table.get_row_tasks(options).values, list[str])
     return lambda: len({site for names in gather_sites() for site in names})
 
 
-def keep_two_classes(sources: Sources, agreement: Agreed, options: Reading, count_sites: Callable[[], int]) -> Agreed:
+def keep_two_classes(
+    sources: Sources, agreement: Agreed, options: ReadOptions, count_sites: Callable[[], int]
+) -> Agreed:
     """Blank the outlying targets of a single site if all other sites have only the same two target values.
 
     If several sites have further values, they keep their targets, and the returned agreement records the number of
@@ -54,13 +56,13 @@ def keep_two_classes(sources: Sources, agreement: Agreed, options: Reading, coun
         if not is_text:
             numbers = as_numbers(table, name, options)
             return np.where(np.isinf(numbers), np.nan, numbers), {}
-        column = as_names(table, name, options).mapped(folded)  # Other spellings of a class are refused later.
-        return np.where(column.where(bool), column.codes, np.nan), dict(enumerate(column.values))
+        column = as_names(table, name, options).map_values(fold_name)  # Other spellings of a class are refused later.
+        return np.where(column.match_rows(bool), column.codes, np.nan), dict(enumerate(column.values))
 
     def count_votes(table: Table) -> dict[str, int]:
         """Return, for each value, the number of sites that have it and at most one other."""
         targets, texts = read_targets(table)
-        sites = table.sites(options)
+        sites = table.get_row_tasks(options)
         minima, maxima = find_ranges(sites.codes, targets, len(sites.values))
         votes = Counter[str]()
         is_between = (minima[sites.codes] < targets) & (targets < maxima[sites.codes])
@@ -88,23 +90,24 @@ def keep_two_classes(sources: Sources, agreement: Agreed, options: Reading, coun
         return is_outlying
 
     def list_outlying_sites(table: Table) -> list[str]:
-        return table.sites(options)[find_outlying_rows(table)].values
+        return table.get_row_tasks(options)[find_outlying_rows(table)].values
 
     answers = sources.ask("sites with other targets", agreement.tables, list_outlying_sites, list[str])
     outlying_sites = {site for names in answers for site in names}
     site_count = count_sites()
-    if len(outlying_sites) != 1 or site_count < FEWEST_SITES:
+    if len(outlying_sites) != 1 or site_count < MIN_SITES_TO_OUTVOTE:
         notes = []
-        if 0 < FEWEST_SITES * len(outlying_sites) <= site_count:
+        if 0 < MIN_SITES_TO_OUTVOTE * len(outlying_sites) <= site_count:
             notes.append(
-                f"only {list_names(sorted(outlying_sites), 5)} have other values of {name!r} than the two of all other "
+                f"only {quote_names(sorted(outlying_sites), 5)} have other values of {name!r} than the two of all "
+                f"other "
                 "tasks, and so decide the loss; correct these cells" + advise("loss", None, ", or confirm it with {}")
             )
         return agreement._replace(odd_tasks=len(outlying_sites), notes=[*agreement.notes, *notes])
-    tables = [_without_cells(table, name, find_outlying_rows(table)) for table in agreement.tables]
+    tables = [_blank_column_cells(table, name, find_outlying_rows(table)) for table in agreement.tables]
     note = (
-        f"{shown(outlying_sites.pop())} alone has other values of {name!r} than the two of all other tasks, so these "
-        "rows "
+        f"{quote_cell(outlying_sites.pop())} alone has other values of {name!r} than the two of all other tasks, so "
+        f"these rows "
         "count as without a target" + advise("loss", "softmax" if is_text else "least-squares", "; {} keeps them")
     )
     return agreement._replace(tables=tables, notes=[*agreement.notes, note])
@@ -118,5 +121,5 @@ def find_ranges(groups: NDArray[np.int64], values: NDArray[Any], count: int) -> 
     return ranges
 
 
-def _without_cells(table: Table, name: str, rows: Mask) -> Table:
+def _blank_column_cells(table: Table, name: str, rows: Mask) -> Table:
     return table._replace(columns={**table.columns, name: blank_cells(table.columns[name], rows)})

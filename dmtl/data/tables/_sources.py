@@ -9,7 +9,7 @@ from dmtl._inputs.advice import advise
 from dmtl.data._disclosure import Gate, SharedError, TableError
 from dmtl.data.collective import OwnRanks
 from dmtl.data.partition import MoreTasksError
-from dmtl.data.tables.table import Reading, Table
+from dmtl.data.tables.table import ReadOptions, Table
 
 __all__ = ["RankSources", "Sources"]
 
@@ -20,7 +20,7 @@ class Sources:
     """The table reader of a single process that holds all tables, so that gathering needs no communication."""
 
     def __init__(
-        self, read: Callable[[Reading], list[Table]], labels: Sequence[str] = (), gate: Gate | None = None
+        self, read: Callable[[ReadOptions], list[Table]], labels: Sequence[str] = (), gate: Gate | None = None
     ) -> None:
         """Store the reader, the task of each rank (``labels``) and the disclosure rules, which by default allow all."""
         self.read = read
@@ -35,22 +35,26 @@ class Sources:
         self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], T], answer_type: Any
     ) -> Callable[[], list[T]]:
         """Return a function that performs ``ask``. Between processes, the answers are sent with the next request."""
-        self._send_ahead(topic, tables, get_fact)
+        self._queue_answers(topic, tables, get_fact)
         return lambda: self.ask(topic, tables, get_fact, answer_type)
 
-    def _send_ahead(self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], object]) -> None:
+    def _queue_answers(self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], object]) -> None:
         """Queue the answers to be sent with the next request. A single process has nothing to send."""
 
-    def check_tasks_remain(self, tables: Sequence[Table], options: Reading) -> None:
+    def check_tasks_remain(self, tables: Sequence[Table], options: ReadOptions) -> None:
         """Raise ConfigError if dropping rows has left the run, or one of its ranks, without any row."""
         if not any(len(table.columns[options.targets[0]]) for table in tables):
             raise TableError(
-                f"{tables[0].place} has no rows with a target{' and a weight' if options.row_weights else ''}."
+                f"{tables[0].location} has no rows with a target{' and a weight' if options.row_weights else ''}."
             )
 
-    def who(self, table: Table) -> str:
+    def describe_table(self, table: Table) -> str:
         """Return the location of a table, including its rank if it has one, for a message that all ranks print."""
-        return table.place if table.rank < 0 else f"rank {table.rank} ({self._labels[table.rank]!r}) in {table.place}"
+        return (
+            table.location
+            if table.rank < 0
+            else f"rank {table.rank} ({self._labels[table.rank]!r}) in {table.location}"
+        )
 
 
 class RankSources(Sources):
@@ -58,7 +62,7 @@ class RankSources(Sources):
 
     def __init__(
         self,
-        read: Callable[[Reading], list[Table]],
+        read: Callable[[ReadOptions], list[Table]],
         labels: Sequence[str],
         own_ranks: OwnRanks,
         gate: Gate | None = None,
@@ -67,20 +71,22 @@ class RankSources(Sources):
         self._own = own_ranks
 
     def ask(self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], T], answer_type: Any) -> list[T]:
-        answers_by_rank = self._own.ask(topic, self._answer_by_rank(tables, get_fact), list[tuple[int, answer_type]])
+        answers_by_rank = self._own.ask(
+            topic, self._make_rank_reporter(tables, get_fact), list[tuple[int, answer_type]]
+        )
         numbered_answers = [pair for pairs in answers_by_rank for pair in pairs]
         return [answer for _, answer in sorted(numbered_answers, key=lambda pair: pair[0])]
 
-    def _send_ahead(self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], object]) -> None:
-        self._own.send_ahead(topic, self._answer_by_rank(tables, get_fact))
+    def _queue_answers(self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], object]) -> None:
+        self._own.send_ahead(topic, self._make_rank_reporter(tables, get_fact))
 
-    def check_tasks_remain(self, tables: Sequence[Table], options: Reading) -> None:
+    def check_tasks_remain(self, tables: Sequence[Table], options: ReadOptions) -> None:
         """Record the tasks without rows, and raise an error that requests a new plan without them.
 
         A new plan is needed because each task has already been given a rank.
         """
         own_ranks = self._own
-        tasks = {name for table in tables for name in table.sites(options).values}
+        tasks = {name for table in tables for name in table.get_row_tasks(options).values}
         answers = own_ranks.ask("task without rows", lambda rank: self._labels[rank] not in tasks, bool)
         if empty_tasks := [label for label, is_empty in zip(self._labels, answers, strict=True) if is_empty]:
             message = f"all rows of the task {empty_tasks[0]!r} are left out, as for lack of a target. Leave it out"
@@ -90,7 +96,9 @@ class RankSources(Sources):
             own_ranks.collective.empty_tasks = frozenset(empty_tasks)
             raise MoreTasksError(message, own_ranks.size - len(empty_tasks))
 
-    def _answer_by_rank(self, tables: Sequence[Table], get_fact: Callable[[Table], Any]) -> Callable[[int], list[Any]]:
+    def _make_rank_reporter(
+        self, tables: Sequence[Table], get_fact: Callable[[Table], Any]
+    ) -> Callable[[int], list[Any]]:
         """Return a function that maps a local rank to the pairs (table number, answer) of its tables."""
         tables_by_rank: dict[int, list[Table]] = {rank: [] for rank in self._own.ranks}
         for table in tables:

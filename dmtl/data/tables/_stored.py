@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dmtl.data.tables.layout import SEPARATORS
 from dmtl.data.tables.schema import Schema
-from dmtl.data.tables.table import Reading
+from dmtl.data.tables.table import ReadOptions
 
 __all__ = ["follow_schema"]
 
 
-def follow_schema(options: Reading, schema: Schema) -> Reading:
+def follow_schema(options: ReadOptions, schema: Schema) -> ReadOptions:
     """Return the options for a new file, extended by the options with which the model's training table was read."""
     labelled_columns = [name for name, book in schema.codebooks.items() if book.labels]
     return options._replace(

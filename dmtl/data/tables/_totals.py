@@ -18,16 +18,16 @@ from dmtl.data.pool import Pool
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables.columns import as_numbers
 from dmtl.data.tables.survey import Agreed
-from dmtl.data.tables.table import Reading, Table
-from dmtl.data.tables.targets import Asked, Targets, targets
+from dmtl.data.tables.table import ReadOptions, Table
+from dmtl.data.tables.targets import Asked, Targets, read_target_values
 
-__all__ = ["has_totals", "read_shares", "split_outcomes"]
+__all__ = ["has_totals", "read_success_rates", "split_outcomes"]
 
-_ROUNDING = 1e-6
+_COUNT_TOLERANCE = 1e-6
 """The amount by which a count that was computed from a proportion may differ from an integer."""
 
 
-def has_totals(sources: Sources, agreement: Agreed, options: Reading, target_options: Asked) -> bool:
+def has_totals(sources: Sources, agreement: Agreed, options: ReadOptions, target_options: Asked) -> bool:
     """Return whether the target is binomial: the rows have trials, or classes are requested for weighted proportions.
 
     All ranks must call this function.
@@ -35,7 +35,7 @@ def has_totals(sources: Sources, agreement: Agreed, options: Reading, target_opt
     if options.trials or options.stored:
         return bool(options.trials or (options.stored and options.stored.has_totals))
     target, *other_targets = options.targets
-    if other_targets or not (target_options.named and options.row_weights) or agreement.counts[target].texts:
+    if other_targets or not (target_options.requires_classes and options.row_weights) or agreement.counts[target].texts:
         return False
     return any(
         sources.ask(
@@ -44,33 +44,35 @@ def has_totals(sources: Sources, agreement: Agreed, options: Reading, target_opt
     )
 
 
-def read_shares(sources: Sources, agreement: Agreed, options: Reading, target_options: Asked) -> Targets:
+def read_success_rates(sources: Sources, agreement: Agreed, options: ReadOptions, target_options: Asked) -> Targets:
     """Return the proportion of successes in each row; raise ConfigError if a proportion is impossible.
 
     All ranks must call this function.
     """
-    if target_options.numbers or len(options.targets) > 1:
+    if target_options.requires_quantities or len(options.targets) > 1:
         raise SharedError(
             f"{target_options.place} has trials, which are for the successes of one target under the logistic loss. "
             "Leave out the trials, or the other loss."
         )
-    y = targets(sources, agreement, options, target_options._replace(kind="numbers", stored=()))
-    proportions = [[_divide(table, column, options)] for table, (column,) in zip(agreement.tables, y.y, strict=True)]
+    y = read_target_values(sources, agreement, options, target_options._replace(kind="numbers", stored=()))
+    proportions = [
+        [_compute_success_rates(table, column, options)] for table, (column,) in zip(agreement.tables, y.y, strict=True)
+    ]
     note = f"{options.targets[0]!r} is binomial: a row with both outcomes counts as two, its successes and its failures"
     return Targets(proportions, ("failure", "success"), [*y.notes[:-1], note], are_shares=True)
 
 
-def _divide(table: Table, successes: Vec, options: Reading) -> Vec:
+def _compute_success_rates(table: Table, successes: Vec, options: ReadOptions) -> Vec:
     """Return the proportions of successes (m,), with NaN for a row without a target or without a trial."""
     trials = as_numbers(table, options.trials, options) if options.trials else np.ones(len(successes))
     is_valid = (successes >= 0) & (successes <= trials) & np.isfinite(trials)
     rule = "is no share from 0 to 1. Correct it" + advise("data.trials", "COLUMN", ", or give counts and {}") + "."
     if options.trials:
-        is_valid &= np.abs(successes - np.rint(successes)) < _ROUNDING
+        is_valid &= np.abs(successes - np.rint(successes)) < _COUNT_TOLERANCE
         weights_advice = advise("data.row_weights", options.trials, "; the total of a share is its weight: {}")
         rule = f"is no whole number from 0 to the row's {options.trials!r}. Correct it" + weights_advice + "."
     if (is_invalid := ~(is_valid | np.isnan(successes))).any():
-        raise TableError(f"{table.at(options.targets[0], int(is_invalid.argmax()))} " + rule)
+        raise TableError(f"{table.locate(options.targets[0], int(is_invalid.argmax()))} " + rule)
     proportions: Vec = successes / np.where(trials > 0, trials, np.nan)
     return proportions
 

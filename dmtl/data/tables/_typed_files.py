@@ -18,14 +18,14 @@ import numpy as np
 from dmtl._inputs.advice import advise
 from dmtl._inputs.files import CELL
 from dmtl.core.errors import ConfigError
-from dmtl.data.optional import optional_module
+from dmtl.data.optional import import_optional_module
 from dmtl.data.tables._contents import Contents, collect_batches, select_contents
 from dmtl.data.tables._labels.cells import attach_codebooks
 from dmtl.data.tables._labels.codebook import Codebook, MissingCodes
 from dmtl.data.tables._labels.former import replace_codes
 from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.streams import choose_encoding, explain_encoding, open_bytes
-from dmtl.data.tables.table import Reading, Table, spell_cell, unreadable
+from dmtl.data.tables.table import ReadOptions, Table, format_cell, make_unreadable_error
 
 __all__ = ["read_feather", "read_spss", "read_stata"]
 
@@ -48,11 +48,11 @@ class _Rows(NamedTuple):
     variables: list[_Variable]
 
 
-def read_feather(path: Path, options: Reading) -> list[Table]:
+def read_feather(path: Path, options: ReadOptions) -> list[Table]:
     """Read a Feather (Arrow IPC) file."""
-    ipc = optional_module("file", "pyarrow", "pyarrow.ipc")
-    datasets = optional_module("file", "pyarrow", "pyarrow.dataset")
-    files = optional_module("file", "pyarrow", "pyarrow.fs").LocalFileSystem()
+    ipc = import_optional_module("file", "pyarrow", "pyarrow.ipc")
+    datasets = import_optional_module("file", "pyarrow", "pyarrow.dataset")
+    files = import_optional_module("file", "pyarrow", "pyarrow.fs").LocalFileSystem()
     try:
         names = ipc.open_file(str(path)).schema.names
         rows = datasets.IpcFileFormat().make_fragment(str(path.resolve()), files).count_rows()
@@ -60,34 +60,36 @@ def read_feather(path: Path, options: Reading) -> list[Table]:
         file = ipc.open_file(str(path), options=ipc.IpcReadOptions(included_fields=selection.indices))
         return collect_batches(path, map(file.get_batch, range(file.num_record_batches)), selection, options)
     except Exception as error:
-        raise unreadable(repr(str(path)), error, "Write it again as Feather of version 2.") from error
+        raise make_unreadable_error(repr(str(path)), error, "Write it again as Feather of version 2.") from error
 
 
-def read_stata(path: Path, options: Reading) -> list[Table]:
+def read_stata(path: Path, options: ReadOptions) -> list[Table]:
     """Read a Stata file, in which ``.`` and ``.a`` to ``.z`` are missing values."""
     try:
         with open_bytes(path) as file, _open_stata(file, options) as reader:
             names = [*reader.variable_labels()]
             contents = Contents(names, reader._nobs, path.stat().st_size, reader._nobs * reader._dtype.itemsize)
-        encoding = (options.other_encoding or "latin-1") if options.by_codes else ""
-        return [_read_labelled(path, contents, partial(_read_stata_rows, path, options), encoding, options)]
+        encoding = (options.fallback_encoding or "latin-1") if options.by_codes else ""
+        return [_read_labelled_table(path, contents, partial(_read_stata_rows, path, options), encoding, options)]
     except Exception as error:
-        raise unreadable(repr(str(path)), error, "Save it again in Stata.") from error
+        raise make_unreadable_error(repr(str(path)), error, "Save it again in Stata.") from error
 
 
-def _open_stata(file: IO[bytes], options: Reading) -> Any:
+def _open_stata(file: IO[bytes], options: ReadOptions) -> Any:
     """Return the Stata reader of pandas.
 
     It has no public members for the encoding, the formats or the label sets, so private ones are used.
     """
-    reader = optional_module("file", "pandas", "pandas").read_stata(file, convert_categoricals=False, iterator=True)
+    reader = import_optional_module("file", "pandas", "pandas").read_stata(
+        file, convert_categoricals=False, iterator=True
+    )
     if options.by_codes:
         reader._set_encoding = partial(setattr, reader, "_encoding", "latin-1")
     return reader
 
 
-def _read_stata_rows(path: Path, options: Reading, names: list[str], convert_dates: bool) -> _Rows:
-    pandas = optional_module("file", "pandas", "pandas")
+def _read_stata_rows(path: Path, options: ReadOptions, names: list[str], convert_dates: bool) -> _Rows:
+    pandas = import_optional_module("file", "pandas", "pandas")
     with open_bytes(path) as file, _open_stata(file, options) as reader:
         label_set_by_column = dict(zip(reader.variable_labels(), reader._lbllist, strict=True))
         # Years are stored as plain numbers.
@@ -105,10 +107,10 @@ def _read_stata_rows(path: Path, options: Reading, names: list[str], convert_dat
     return _Rows(frame, [*map(_Variable, labels, missing_codes)])
 
 
-def read_spss(path: Path, options: Reading) -> list[Table]:
+def read_spss(path: Path, options: ReadOptions) -> list[Table]:
     """Read an SPSS file, and blank the values that a column declares as missing."""
-    pyreadstat = optional_module("file", "pyreadstat", "pyreadstat", "formats")
-    encoding = options.other_encoding if options.by_codes else ""
+    pyreadstat = import_optional_module("file", "pyreadstat", "pyreadstat", "formats")
+    encoding = options.fallback_encoding if options.by_codes else ""
     read = partial(pyreadstat.read_sav, str(path), encoding="ISO-8859-1" if encoding else None)
 
     def describe_variable(name: str) -> _Variable:
@@ -126,15 +128,15 @@ def read_spss(path: Path, options: Reading) -> list[Table]:
     try:
         _, metadata = read(metadataonly=True, user_missing=True)
         contents = Contents(metadata.column_names, metadata.number_rows or 0, path.stat().st_size)
-        return [_read_labelled(path, contents, read_rows, encoding, options)]
+        return [_read_labelled_table(path, contents, read_rows, encoding, options)]
     except Exception as error:
         if isinstance(error, UnicodeError) or "byte sequence" in str(error):
             raise explain_encoding(path, "the encoding that it declares") from error
-        raise unreadable(repr(str(path)), error, "Save it again in SPSS.") from error
+        raise make_unreadable_error(repr(str(path)), error, "Save it again in SPSS.") from error
 
 
-def _read_labelled(
-    path: Path, contents: Contents, read_rows: Callable[[list[str], bool], _Rows], encoding: str, options: Reading
+def _read_labelled_table(
+    path: Path, contents: Contents, read_rows: Callable[[list[str], bool], _Rows], encoding: str, options: ReadOptions
 ) -> Table:
     """Return a table of the used columns with their codebooks.
 
@@ -144,7 +146,7 @@ def _read_labelled(
     decode_name = _make_decoder(path, contents.names, encoding, options, notes)
     selection = select_contents(path, contents._replace(names=[*map(decode_name, contents.names)]), options)
     stored_names = [contents.names[index] for index in selection.indices]
-    names = options.spell_names(selection.names)
+    names = options.normalise_names(selection.names)
     try:
         frame, variables = read_rows(stored_names, True)
     except (OverflowError, ValueError):
@@ -177,7 +179,7 @@ def _read_labelled(
 
 
 def _read_dates(
-    path: Path, read_rows: Callable[[list[str], bool], _Rows], stored_name: str, name: str, options: Reading
+    path: Path, read_rows: Callable[[list[str], bool], _Rows], stored_name: str, name: str, options: ReadOptions
 ) -> Any:
     """Return one column with its dates converted, if it has any; raise ConfigError if one is impossible."""
     with suppress(OverflowError, ValueError):
@@ -189,7 +191,7 @@ def _read_dates(
 
 
 def _make_decoder(
-    path: Path, cells: Iterable[Any], encoding: str, options: Reading, notes: list[str]
+    path: Path, cells: Iterable[Any], encoding: str, options: ReadOptions, notes: list[str]
 ) -> Callable[[Any], Any]:
     """Return a function that decodes texts which were read as Latin-1, and leaves other values unchanged.
 
@@ -200,7 +202,7 @@ def _make_decoder(
     actual_encoding = choose_encoding(
         path, [cell.encode("latin-1") for cell in cells if isinstance(cell, str)], encoding
     )
-    if actual_encoding != "utf-8" and not options.other_encoding:
+    if actual_encoding != "utf-8" and not options.fallback_encoding:
         advice = advise("data.encoding", None, "; {} names another encoding")
         notes.append("texts that are not in UTF-8 are read as Latin-1" + advice)
         actual_encoding = "utf-8"
@@ -214,9 +216,9 @@ def _make_decoder(
     return decode
 
 
-def _make_codebook(variable: _Variable, decode: Callable[[Any], Any], options: Reading) -> Codebook:
+def _make_codebook(variable: _Variable, decode: Callable[[Any], Any], options: ReadOptions) -> Codebook:
     def format_value(value: Any) -> str:
-        return options.rules.clean(spell_cell(decode(value)))
+        return options.rules.clean_text(format_cell(decode(value)))
 
     def convert_bound(end: float | str) -> float | str:
         # A schema is stored as JSON, which has no infinity.

@@ -13,15 +13,15 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.files import FEATURES, check_nesting, check_unpacked
-from dmtl._inputs.text import folded, tidy
+from dmtl._inputs.text import fold_name, normalise_name
 from dmtl.core.errors import ConfigError
-from dmtl.data.optional import optional_module
-from dmtl.data.sparse import compressed
+from dmtl.data.optional import import_optional_module
+from dmtl.data.sparse import to_csr
 from dmtl.data.tables._hdf5 import DatasetReader, flatten_rows, list_members, read_hdf5
 from dmtl.data.tables.streams import check_archive, check_file, open_bytes, open_text
-from dmtl.data.tables.table import Reading, Table, shown, unreadable
+from dmtl.data.tables.table import ReadOptions, Table, make_unreadable_error, quote_cell
 
-__all__ = ["is_libsvm", "leaf_files", "read_hdf5", "read_leaf", "read_libsvm", "read_matlab", "read_npz"]
+__all__ = ["is_libsvm", "list_leaf_files", "read_hdf5", "read_leaf", "read_libsvm", "read_matlab", "read_npz"]
 
 _LIBSVM = re.compile(
     rb"(\xef\xbb\xbf)?(#.*\n|\s*\n)*[+-]?[\d.][\d.eE+-]*([ \t]+(qid|\d+):[\d.eE+-]+)+[ \t]*(#|\r?$)", re.M
@@ -32,7 +32,7 @@ _MATLAB_COMPRESSED = 15
 _BYTE_ORDERS: dict[bytes, Literal["little", "big"]] = {b"IM": "little", b"MI": "big"}
 
 
-def read_npz(path: Path, options: Reading) -> list[Table]:
+def read_npz(path: Path, options: ReadOptions) -> list[Table]:
     """Read the arrays of a .npz file; pickled objects are never loaded."""
     columns: dict[str, Any] = {}
     location = repr(str(path))
@@ -42,9 +42,9 @@ def read_npz(path: Path, options: Reading) -> list[Table]:
         check_archive(path)
         # The file is opened here, because NumPy leaves it open if the archive is broken.
         with path.open("rb") as file, np.load(file, allow_pickle=False) as archive:
-            needed_names = {*map(folded, options.only)}
+            needed_names = {*map(fold_name, options.only)}
             dropped_names = {*options.drop, *(options.model.drop if options.model else ())} - {options.task, "x", "X"}
-            for name in (name for name in archive.files if not needed_names or folded(name) in needed_names):
+            for name in (name for name in archive.files if not needed_names or fold_name(name) in needed_names):
                 location = f"{str(path)!r}, array {name!r}"
                 try:
                     columns[name] = archive[name]
@@ -55,7 +55,7 @@ def read_npz(path: Path, options: Reading) -> list[Table]:
                 if not isinstance(columns[name], np.ndarray):
                     raise ValueError("it is no array")
     except Exception as error:
-        raise unreadable(location, error, "Save plain arrays with numpy.savez.") from error
+        raise make_unreadable_error(location, error, "Save plain arrays with numpy.savez.") from error
     return [Table(str(path), "array", columns)]
 
 
@@ -66,39 +66,39 @@ def is_libsvm(path: Path) -> bool:
     return bool(_LIBSVM.match(start if len(start) < 2**12 else start.rpartition(b" ")[0]))
 
 
-def read_libsvm(path: Path, options: Reading) -> list[Table]:
+def read_libsvm(path: Path, options: ReadOptions) -> list[Table]:
     """Read sparse rows ``target qid:task feature:value ..``, in which a feature's number is its column index.
 
     Other readers count from 1 if no row has a feature 0, so their column indices depend on the file.
     """
-    datasets = optional_module("file", "scikit-learn", "sklearn.datasets")
+    datasets = import_optional_module("file", "scikit-learn", "sklearn.datasets")
     try:
         with open_bytes(path) as file:
             file.seek(3 if file.read(3) == b"\xef\xbb\xbf" else 0)
             x, y, task = datasets.load_svmlight_file(file, query_id=True, zero_based=True)
     except Exception as error:
-        raise unreadable(repr(str(path)), error, "Write rows such as '1 qid:3 5:0.5 17:2'.") from error
+        raise make_unreadable_error(repr(str(path)), error, "Write rows such as '1 qid:3 5:0.5 17:2'.") from error
     if not len(y):
         raise ConfigError(f"{str(path)!r} has no rows.")
     FEATURES.check(path, x.shape[1])
-    return [Table(str(path), "array", {"x": compressed(x), "y": y} | ({"task": task} if task.any() else {}))]
+    return [Table(str(path), "array", {"x": to_csr(x), "y": y} | ({"task": task} if task.any() else {}))]
 
 
 class _Leaf(msgspec.Struct):
     user_data: dict[str, dict[str, msgspec.Raw]]
 
 
-def leaf_files(folder: Path) -> list[Path]:
+def list_leaf_files(folder: Path) -> list[Path]:
     """Return the .json files of a LEAF data set, from its folders ``train`` and ``test`` or else from its top level."""
     train, test = (sorted((folder / split).glob("*.json")) for split in ("train", "test"))
     return [*train, *test] if train and test else sorted(folder.glob("[!.]*.json"))
 
 
-def read_leaf(path: Path, options: Reading) -> list[Table]:
+def read_leaf(path: Path, options: ReadOptions) -> list[Table]:
     """Read a file or a folder of LEAF: each user is a task, and the rows in the folder ``test`` are test rows."""
     tables = []
     number = 0
-    for file in leaf_files(path) if path.is_dir() else [path]:
+    for file in list_leaf_files(path) if path.is_dir() else [path]:
         check_file(file)
         location = repr(str(file))
         try:
@@ -108,7 +108,7 @@ def read_leaf(path: Path, options: Reading) -> list[Table]:
             for user, arrays in msgspec.json.decode(text, type=_Leaf).user_data.items():
                 number += 1
                 location = f"{str(file)!r}, user {user!r}"
-                if options.keep and not options.keep(tidy(user)):
+                if options.keep and not options.keep(normalise_name(user)):
                     continue
                 columns = {
                     name: flatten_rows(np.array(msgspec.json.decode(raw_json))) for name, raw_json in arrays.items()
@@ -118,26 +118,28 @@ def read_leaf(path: Path, options: Reading) -> list[Table]:
                     continue
                 if path.is_dir() and file.parent != path:
                     columns["test"] = np.full(row_count, file.parent.name == "test")
-                tables.append(Table(str(file), "array", columns, tidy(user), f"user {user!r}", number))
+                tables.append(Table(str(file), "array", columns, normalise_name(user), f"user {user!r}", number))
         except (ValueError, RecursionError, OverflowError, msgspec.DecodeError) as error:
             advice = 'JSON is read in the form of LEAF: {"user_data": {"NAME": {"x": rows, "y": targets}}}.'
-            raise unreadable(location, error, advice) from error
+            raise make_unreadable_error(location, error, advice) from error
     return tables
 
 
-def read_matlab(path: Path, options: Reading) -> list[Table]:
+def read_matlab(path: Path, options: ReadOptions) -> list[Table]:
     """Read cell arrays X and Y with a cell for each task, or plain arrays."""
     try:
         with path.open("rb") as file:
             is_hdf5 = file.read(10) == b"MATLAB 7.3"
             variables = _read_matlab_73(path) if is_hdf5 else _read_matlab_5(path, file)
     except Exception as error:
-        raise unreadable(repr(str(path)), error, "Save cell arrays X and Y with a cell for each task.") from error
+        raise make_unreadable_error(
+            repr(str(path)), error, "Save cell arrays X and Y with a cell for each task."
+        ) from error
     cell_arrays = {name: value for name, value in variables.items() if isinstance(value, list)}
     task_count = len(cell_arrays.get("X", cell_arrays.get("x", ())))
     if not task_count and cell_arrays and not {"x", "X"} & variables.keys():
         raise ConfigError(
-            f"{str(path)!r} has the cell arrays {shown(', '.join(cell_arrays))}. Save those to use as X and Y."
+            f"{str(path)!r} has the cell arrays {quote_cell(', '.join(cell_arrays))}. Save those to use as X and Y."
         )
     if not task_count:
         arrays = {
@@ -157,7 +159,7 @@ def _convert_matlab_array(name: str, value: Any) -> Any:
     """Return the features ``x`` as a matrix, and any other matrix of one row or one column as a vector."""
     if not isinstance(value, np.ndarray):
         if name.lower() == "x" or 1 not in value.shape:
-            return compressed(value)
+            return to_csr(value)
         value = value.toarray()
     return value.ravel() if name.lower() != "x" and value.ndim == 2 and 1 in value.shape else value
 
@@ -201,7 +203,7 @@ def _check_matlab_elements(path: Path, file: IO[bytes]) -> None:
 
 def _read_matlab_73(path: Path) -> dict[str, Any]:
     """Read the variables of a version 7.3 file, which is HDF5 with reversed axes and with references as cells."""
-    h5py = optional_module("file", "h5py", "h5py", "formats")
+    h5py = import_optional_module("file", "h5py", "h5py", "formats")
     variables: dict[str, Any] = {}
     read_dataset = DatasetReader(path)
     with h5py.File(path, "r") as file:

@@ -9,13 +9,13 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import GAPS, MARKED, NUMBERS, Kind, is_date, is_quantity, kind_of, plain
-from dmtl._inputs.text import folded
+from dmtl._inputs.cells import GAPS, MARKED, NUMBERS, Kind, classify_cell, is_date, is_quantity, to_float_text
+from dmtl._inputs.text import fold_name
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, Vec
 from dmtl.data._disclosure import TableError
-from dmtl.data.optional import optional_module
-from dmtl.data.tables.table import Reading, Rules, Table, Text, shown
+from dmtl.data.optional import import_optional_module
+from dmtl.data.tables.table import ReadOptions, Rules, Table, Text, quote_cell
 
 __all__ = [
     "MARKS",
@@ -23,10 +23,10 @@ __all__ = [
     "as_names",
     "as_numbers",
     "blank_cells",
-    "check_distinct",
-    "likeness",
-    "seen",
-    "without_gaps",
+    "blank_gap_codes",
+    "check_consistent_spelling",
+    "count_cells",
+    "normalise_category",
 ]
 
 MARKS = {".": "point", ",": "comma"}
@@ -70,11 +70,11 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
         )
 
 
-def seen(table: Table, name: str, options: Reading) -> Seen:
+def count_cells(table: Table, name: str, options: ReadOptions) -> Seen:
     """Return the number of numeric, text, Boolean and missing cells in a column."""
     column = table.columns[name]
     if not isinstance(column, Text):
-        valid_numbers = (numbers := _convert_typed(table, name, options))[~np.isnan(numbers)]
+        valid_numbers = (numbers := _convert_typed_column(table, name, options))[~np.isnan(numbers)]
         if column.dtype.kind == "b":
             return Seen(truths=len(valid_numbers))
         has_fractions = bool((valid_numbers != np.rint(valid_numbers)).any())
@@ -86,9 +86,9 @@ def seen(table: Table, name: str, options: Reading) -> Seen:
         )
     is_declared = options.onehot and name in table.categorical
     if options.is_exact(name) or is_declared:
-        gap_count = int(np.count_nonzero(column.where(("", *options.gaps).__contains__)))
+        gap_count = int(np.count_nonzero(column.match_rows(("", *options.gaps).__contains__)))
         return Seen(texts=len(column) - gap_count, gaps=gap_count, declared=is_declared)
-    kind_counts = np.bincount(column.kinds(options.gaps)[column.codes], minlength=len(Kind)).tolist()
+    kind_counts = np.bincount(column.classify_values(options.gaps)[column.codes], minlength=len(Kind)).tolist()
     return Seen(
         numbers=sum(kind_counts[kind] for kind in NUMBERS),
         texts=kind_counts[Kind.TEXT] + kind_counts[Kind.ERROR],
@@ -101,42 +101,42 @@ def seen(table: Table, name: str, options: Reading) -> Seen:
     )
 
 
-def as_numbers(table: Table, name: str, options: Reading) -> Vec:
+def as_numbers(table: Table, name: str, options: ReadOptions) -> Vec:
     """Return a column as numbers (m,), with NaN for missing values; raise ConfigError at a non-numeric cell."""
     column = table.columns[name]
     if not isinstance(column, Text):
-        return _convert_typed(table, name, options)
-    kinds = column.kinds(options.gaps)
+        return _convert_typed_column(table, name, options)
+    kinds = column.classify_values(options.gaps)
     if (kinds >= Kind.TEXT).any():
-        raise _no_number(table, name, options, int((kinds >= Kind.TEXT)[column.codes].argmax()))
-    mark = _mark(table, name, options, kinds)
-    texts = [plain(value, kind, mark) for value, kind in zip(column.values, kinds.tolist(), strict=True)]
+        raise _make_non_numeric_error(table, name, options, int((kinds >= Kind.TEXT)[column.codes].argmax()))
+    mark = _choose_decimal_mark(table, name, options, kinds)
+    texts = [to_float_text(value, kind, mark) for value, kind in zip(column.values, kinds.tolist(), strict=True)]
     if table.unit == "array":
         numbers = np.array(texts, np.float64)
     else:  # This is the parser of read_csv, whose last bit may differ from NumPy's. The 0.5 forces floats.
-        pandas = optional_module("file", "pandas", "pandas")
+        pandas = import_optional_module("file", "pandas", "pandas")
         numbers = np.array(pandas.to_numeric(np.array([*texts, "0.5"], object), errors="coerce")[:-1], np.float64)
         numbers[np.isnan(numbers) & np.isin(kinds, NUMBERS)] = np.inf  # These numbers overflow.
-    return without_gaps(numbers, options)[column.codes]
+    return blank_gap_codes(numbers, options)[column.codes]
 
 
-def _convert_typed(table: Table, name: str, options: Reading) -> Vec:
+def _convert_typed_column(table: Table, name: str, options: ReadOptions) -> Vec:
     """Return a column that is not text as floats; raise ConfigError for dates and other non-numeric types."""
     column = table.columns[name]
     if column.ndim != 1:
-        raise ConfigError(f"{table.at(name)} has {column.ndim} axes; it needs one, a value for each row.")
+        raise ConfigError(f"{table.locate(name)} has {column.ndim} axes; it needs one, a value for each row.")
     if column.dtype.kind == "M" and len(column):
         advice = "Convert it to a number, or leave it out" + advise("data.drop", (*options.drop, name), ": {}") + "."
-        location = table.at(name, 0)
+        location = table.locate(name, 0)
         raise TableError(f"{location} is {str(column[0])[:10]}, a date. " + advice, f"{location} is a date. " + advice)
     if column.dtype.kind not in "biufM":
-        raise ConfigError(f"{table.at(name)} holds {column.dtype}, not numbers or text. Convert it.")
-    return without_gaps(column.astype(np.float64, copy=False), options)
+        raise ConfigError(f"{table.locate(name)} holds {column.dtype}, not numbers or text. Convert it.")
+    return blank_gap_codes(column.astype(np.float64, copy=False), options)
 
 
-def without_gaps(numbers: Vec, options: Reading) -> Vec:
+def blank_gap_codes(numbers: Vec, options: ReadOptions) -> Vec:
     """Return the numbers with NaN in place of the values that the user has declared as missing."""
-    gaps = [float(plain(gap, kind, ".")) for gap in options.gaps if (kind := kind_of(gap)) in NUMBERS]
+    gaps = [float(to_float_text(gap, kind, ".")) for gap in options.gaps if (kind := classify_cell(gap)) in NUMBERS]
     return np.where(np.isin(numbers, gaps), np.nan, numbers) if gaps else numbers
 
 
@@ -149,13 +149,13 @@ def blank_cells(column: Any, rows: Mask) -> Any:
     return np.where(rows, np.nan, column)
 
 
-def _mark(table: Table, name: str, options: Reading, kinds: Any) -> str:
+def _choose_decimal_mark(table: Table, name: str, options: ReadOptions, kinds: Any) -> str:
     """Return the decimal mark for a column's ambiguous numbers; raise ConfigError if the table does not settle it."""
     column = table.columns[name]
     column_marks = table.marks.get(name, "")
     if not options.decimal and Kind.COMMA in kinds:
         _check_one_mark(table, name, kinds[column.codes])
-    ambiguous_cells = column.of_kind(Kind.EITHER, options.gaps)
+    ambiguous_cells = column.list_values_of_kind(Kind.EITHER, options.gaps)
     if not ambiguous_cells:
         return ""
     mark = column_marks if len(column_marks) == 1 else table.usual
@@ -163,7 +163,7 @@ def _mark(table: Table, name: str, options: Reading, kinds: Any) -> str:
         mark = "."
     if mark and (options.decimal or table.expected in ("", mark)):
         return mark
-    raise _ambiguous_number(table, name, int((kinds == Kind.EITHER)[column.codes].argmax()), bool(mark))
+    raise _make_ambiguous_number_error(table, name, int((kinds == Kind.EITHER)[column.codes].argmax()), bool(mark))
 
 
 def _check_one_mark(table: Table, name: str, row_kinds: Any) -> None:
@@ -177,23 +177,25 @@ def _check_one_mark(table: Table, name: str, row_kinds: Any) -> None:
         advice = "and other numbers have another decimal mark. Correct it."
         if marks_advice := _advise_marks():
             advice += " If both marks are meant, give " + marks_advice + " for numbers such as 1,234."
-        location = table.at(name, row)
+        location = table.locate(name, row)
         raise TableError(
-            f"{location} is {shown(table.columns[name].cell(row))}, " + advice, f"{location} is a number, " + advice
+            f"{location} is {quote_cell(table.columns[name].get_cell(row))}, " + advice,
+            f"{location} is a number, " + advice,
         )
 
 
-def _ambiguous_number(table: Table, name: str, row: int, is_mark_unexpected: bool) -> TableError:
-    cell = table.columns[name].cell(row)
+def _make_ambiguous_number_error(table: Table, name: str, row: int, is_mark_unexpected: bool) -> TableError:
+    cell = table.columns[name].get_cell(row)
     reason = ""
     if is_mark_unexpected:
         reason = f" The data of the run had a decimal {MARKS[table.expected]}, and this file has not."
     marks_advice = _advise_marks()
     advice = " Give " + marks_advice + "." if marks_advice else " Convert the column to numbers."
     return TableError(
-        f"{table.at(name, row)} is {shown(cell)}, which is {plain(cell, Kind.EITHER, '.')} with a decimal point and "
-        f"{plain(cell, Kind.EITHER, ',')} with a decimal comma.{reason}" + advice,
-        f"{table.at(name, row)} leaves its decimal mark open." + advice,
+        f"{table.locate(name, row)} is {quote_cell(cell)}, which is {to_float_text(cell, Kind.EITHER, '.')} with a "
+        f"decimal point and "
+        f"{to_float_text(cell, Kind.EITHER, ',')} with a decimal comma.{reason}" + advice,
+        f"{table.locate(name, row)} leaves its decimal mark open." + advice,
     )
 
 
@@ -201,8 +203,8 @@ def _advise_marks() -> str:
     return advise("data.decimal", "point") + advise("data.decimal", "comma", " or {}")
 
 
-def _no_number(table: Table, name: str, options: Reading, row: int) -> ConfigError:
-    cell = table.columns[name].cell(row)
+def _make_non_numeric_error(table: Table, name: str, options: ReadOptions, row: int) -> ConfigError:
+    cell = table.columns[name].get_cell(row)
     gap_advice = ""
     if (
         len(cell) <= 60
@@ -210,20 +212,20 @@ def _no_number(table: Table, name: str, options: Reading, row: int) -> ConfigErr
         and (gap_hint := _advise_gap(cell, options, " If it means no value, give {}"))
     ):
         gap_advice = gap_hint + "."
-    location = table.at(name, row)
+    location = table.locate(name, row)
     return TableError(
-        f"{location} is {shown(cell)}" + _advise_on_text(table, name, options, cell, gap_advice),
+        f"{location} is {quote_cell(cell)}" + _advise_on_text(table, name, options, cell, gap_advice),
         f"{location} is a text" + _advise_on_text(table, name, options, cell, ""),
     )
 
 
-def _advise_gap(cell: str, options: Reading, phrase: str) -> str:
+def _advise_gap(cell: str, options: ReadOptions, phrase: str) -> str:
     """Return advice on declaring a cell as a missing value, inserted into the template ``phrase``."""
     advice = advise("data.gaps", (*options.gaps, cell), phrase)
     return advice if options.fill or options.features else advice + advise("data.missing", "mean", ",{}")
 
 
-def _advise_on_text(table: Table, name: str, options: Reading, cell: str, gap_advice: str) -> str:
+def _advise_on_text(table: Table, name: str, options: ReadOptions, cell: str, gap_advice: str) -> str:
     """Return the end of the error message about a text in a numeric column."""
     text_columns = (*options.text, name)
     drop_advice = "leave it out" + advise("data.drop", (*options.drop, name), ": {}") + "."
@@ -236,7 +238,7 @@ def _advise_on_text(table: Table, name: str, options: Reading, cell: str, gap_ad
         return ", which is no number. Correct it." + gap_advice + classes_advice
     if is_date(cell):  # As categories, dates would let each task learn its test days from the other tasks.
         return ", a date. Convert it to a number, or " + drop_advice
-    if seen(table, name, options._replace(rules=Rules(), text=())).numbers or kind_of(cell) == Kind.ERROR:
+    if count_cells(table, name, options._replace(rules=Rules(), text=())).numbers or classify_cell(cell) == Kind.ERROR:
         categories_advice = advise("data.text", text_columns, " If all are categories, give {}.")
         return ", among numbers. Correct it." + gap_advice + categories_advice + " Or " + drop_advice
     if is_quantity(cell) or options.onehot:
@@ -248,31 +250,37 @@ def _advise_on_text(table: Table, name: str, options: Reading, cell: str, gap_ad
     return ": it holds text. " + encoding_advice + ", or " + drop_advice + task_advice
 
 
-def as_names(table: Table, name: str, options: Reading) -> Text:
+def as_names(table: Table, name: str, options: ReadOptions) -> Text:
     """Return a column of categories or classes as text, with empty strings for missing values."""
-    column = table.text(name)
+    column = table.get_text_column(name)
     gaps = {*options.gaps}
     if not options.is_exact(name):
-        gaps.update(column.of_kind(Kind.GAP), ("?", ".") if name in options.targets else ())
-        if errors := column.of_kind(Kind.ERROR, gaps):
+        gaps.update(column.list_values_of_kind(Kind.GAP), ("?", ".") if name in options.targets else ())
+        if errors := column.list_values_of_kind(Kind.ERROR, gaps):
             raise TableError(
-                f"{table.at(name, int(column.where(errors[0].__eq__).argmax()))} is {shown(errors[0])}, an error of a "
+                f"{table.locate(name, int(column.match_rows(errors[0].__eq__).argmax()))} is {quote_cell(errors[0])}, "
+                f"an error of a "
                 "spreadsheet. Correct it" + _advise_gap(errors[0], options, ", or give {}") + "."
             )
-    return column.mapped(lambda value: "" if value in gaps else value) if gaps & {*column.values} else column
+    return column.map_values(lambda value: "" if value in gaps else value) if gaps & {*column.values} else column
 
 
-def likeness(category: str) -> str | float:
+def normalise_category(category: str) -> str | float:
     """Return a key that is equal for all spellings of a category, such as 01, 1 and 1.0.
 
     Spreadsheets turn 01 into 1, and data frames turn 1 into 1.0.
     """
-    kind = kind_of(category)
-    return float(plain(category, kind, ".")) if kind in NUMBERS and len(category) < 16 else folded(category)
+    kind = classify_cell(category)
+    return float(to_float_text(category, kind, ".")) if kind in NUMBERS and len(category) < 16 else fold_name(category)
 
 
-def check_distinct(
-    table: Table, name: str, column: Text, names: Iterable[str], options: Reading, key: Callable[[str], Any] = likeness
+def check_consistent_spelling(
+    table: Table,
+    name: str,
+    column: Text,
+    names: Iterable[str],
+    options: ReadOptions,
+    key: Callable[[str], Any] = normalise_category,
 ) -> None:
     """Raise ConfigError if a value of a column has several spellings among the ``names`` of all tables."""
     if options.is_exact(name):
@@ -287,9 +295,9 @@ def check_distinct(
         rarest_code = min(conflicting_codes, key=np.bincount(column.codes).__getitem__)
         cell = column.values[rarest_code]
         other_spelling = next(spelling for spelling in variants_by_spelling[cell] if spelling != cell)
-        location = table.at(name, int((column.codes == rarest_code).argmax()))
+        location = table.locate(name, int((column.codes == rarest_code).argmax()))
         advice = "Spell them alike" + advise("data.text", (*options.text, name), ", or give {} if they differ") + "."
         raise TableError(
-            f"{location} is {shown(cell)}, and other rows have {shown(other_spelling)}. " + advice,
+            f"{location} is {quote_cell(cell)}, and other rows have {quote_cell(other_spelling)}. " + advice,
             f"{location} differs from other rows only in its spelling. " + advice,
         )

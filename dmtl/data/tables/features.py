@@ -10,51 +10,57 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import NUMBERS, kind_of
+from dmtl._inputs.cells import NUMBERS, classify_cell
 from dmtl._inputs.files import FEATURES
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data._disclosure import TableError
-from dmtl.data.sparse import compressed, entries, is_sparse, with_entries
+from dmtl.data.sparse import get_stored_entries, is_sparse, replace_entries, to_csr
 from dmtl.data.tables._formula.expressions import Column
 from dmtl.data.tables._formula.terms import Cells
-from dmtl.data.tables.columns import as_names, as_numbers, check_distinct, likeness, without_gaps
+from dmtl.data.tables.columns import (
+    as_names,
+    as_numbers,
+    blank_gap_codes,
+    check_consistent_spelling,
+    normalise_category,
+)
 from dmtl.data.tables.schema import Schema
-from dmtl.data.tables.table import Reading, Table, Text, shown
+from dmtl.data.tables.table import ReadOptions, Table, Text, quote_cell
 
-__all__ = ["feature_array", "feature_names", "features", "read_cells"]
+__all__ = ["compute_features", "find_feature_array", "list_feature_names", "read_cells"]
 
-OTHER = -1
+UNKNOWN_CATEGORY = -1
 """The code of a text that is not a known category."""
-GAP = -2
+MISSING_CATEGORY = -2
 """The code of a missing category."""
-WIDE = 500
+MIN_SPARSE_WIDTH = 500
 """The least number of features at which rows may be stored as a sparse matrix."""
-THIN = 0.1
+MAX_SPARSE_DENSITY = 0.1
 """The largest fraction of nonzero features at which rows are stored as a sparse matrix."""
 
 
-def feature_array(table: Table, options: Reading) -> str:
+def find_feature_array(table: Table, options: ReadOptions) -> str:
     """Return the name of the array of features: x, X, or the only matrix."""
-    reserved_names = {*options.known, "group", "test"}
+    reserved_names = {*options.named_columns, "group", "test"}
     matrices = [name for name, array in table.columns.items() if array.ndim == 2 and name not in reserved_names]
     name = next((name for name in ("x", "X") if name in table.columns), matrices[0] if len(matrices) == 1 else "")
     if not name or (name not in ("x", "X") and not table.part):  # In a plain array file, that would be a guess.
-        raise ConfigError(f"{table.place} has no array 'x' or 'X' of features. It has: {table.held}.")
+        raise ConfigError(f"{table.location} has no array 'x' or 'X' of features. It has: {table.column_listing}.")
     values = table.columns[name]
     if values.ndim != 2:
         advice = " 'dmtl run' reads images, by --data images:FILE." if values.ndim > 2 else ""
-        raise ConfigError(f"{table.at(name)} has {values.ndim} axes; it needs two, rows and features.{advice}")
+        raise ConfigError(f"{table.locate(name)} has {values.ndim} axes; it needs two, rows and features.{advice}")
     if values.dtype.kind not in "biuf":
-        raise ConfigError(f"{table.at(name)} holds {values.dtype}, not numbers. Give numbers.")
+        raise ConfigError(f"{table.locate(name)} holds {values.dtype}, not numbers. Give numbers.")
     FEATURES.check(table.file, values.shape[1])
     return name
 
 
-def feature_names(table: Table, schema: Schema, options: Reading) -> tuple[str, ...]:
+def list_feature_names(table: Table, schema: Schema, options: ReadOptions) -> tuple[str, ...]:
     """Return the names of the features, or an empty tuple for sparse arrays, which may have millions of features."""
     if table.unit == "array":
-        name = feature_array(table, options)
+        name = find_feature_array(table, options)
         return () if schema.sparse else tuple(f"{name}[:, {column}]" for column in range(schema.width))
     if schema.formula:
         return schema.formula.features
@@ -66,10 +72,10 @@ def feature_names(table: Table, schema: Schema, options: Reading) -> tuple[str, 
     return tuple(name for part in parts for name in part)
 
 
-def features(table: Table, schema: Schema, options: Reading, notes: list[str]) -> Mat:
+def compute_features(table: Table, schema: Schema, options: ReadOptions, notes: list[str]) -> Mat:
     """Return the features (m, p), with NaN for missing values. Add ``notes`` on values unknown to the schema."""
     if table.unit == "array":
-        return _array(table, schema, options, notes)
+        return _read_feature_array(table, schema, options, notes)
     if schema.formula:
         return schema.formula.compute_features(read_cells(table, schema, options, notes))
     if not schema.columns:
@@ -77,61 +83,65 @@ def features(table: Table, schema: Schema, options: Reading, notes: list[str]) -
     blocks = [
         _encode_categories(table, name, schema.get_codes(name), options, notes)
         if name in schema.categories
-        else _Block(_finite(table, name, options))
+        else _Block(_read_finite_numbers(table, name, options))
         for name in schema.columns
     ]
     width = sum(block.categories or 1 for block in blocks)
-    if width < WIDE or len(blocks) > THIN * width:
-        return np.concatenate([block.array() for block in blocks], axis=1)
+    if width < MIN_SPARSE_WIDTH or len(blocks) > MAX_SPARSE_DENSITY * width:
+        return np.concatenate([block.to_array() for block in blocks], axis=1)
     from scipy import sparse
 
-    rows: Mat = sparse.hstack([block.compressed() for block in blocks], format="csr")
+    rows: Mat = sparse.hstack([block.to_sparse() for block in blocks], format="csr")
     return rows
 
 
-def read_cells(table: Table, schema: Schema, options: Reading, notes: list[str]) -> Cells:
+def read_cells(table: Table, schema: Schema, options: ReadOptions, notes: list[str]) -> Cells:
     """Return the accessor through which a formula reads a table's columns. Add ``notes`` on unknown categories."""
 
     @cache
     def read_indicators(name: str) -> Mat:
-        return _encode_categories(table, name, schema.get_codes(name), options, notes).array()
+        return _encode_categories(table, name, schema.get_codes(name), options, notes).to_array()
 
     @cache
     def read_numbers(column: Column) -> Vec:
         if column.level is None:
-            return _finite(table, column.name, options)
+            return _read_finite_numbers(table, column.name, options)
         book = schema.get_codebook(column.name)
         code = book.find_code(column.level)
         names = schema.categories.get(column.name, tuple(book.labels.values()))
         if column.name in schema.categories:
             is_known = code in schema.get_codes(column.name)
         else:
-            is_known = not names or kind_of(code) in NUMBERS
+            is_known = not names or classify_cell(code) in NUMBERS
         if not is_known:
-            levels = ", ".join(map(shown, names[:10]))
-            raise ConfigError(f"the formula compares {column.name!r} with {shown(column.level)}. It has: {levels}.")
+            levels = ", ".join(map(quote_cell, names[:10]))
+            raise ConfigError(
+                f"the formula compares {column.name!r} with {quote_cell(column.level)}. It has: {levels}."
+            )
         texts = as_names(table, column.name, options)
-        return np.where(texts.where(bool), texts.where(code.__eq__), np.nan)
+        return np.where(texts.match_rows(bool), texts.match_rows(code.__eq__), np.nan)
 
-    return Cells(len(next(iter(table.columns.values()))), read_numbers, read_indicators, table.row)
+    return Cells(len(next(iter(table.columns.values()))), read_numbers, read_indicators, table.locate_row)
 
 
-def _array(table: Table, schema: Schema, options: Reading, notes: list[str]) -> Mat:
+def _read_feature_array(table: Table, schema: Schema, options: ReadOptions, notes: list[str]) -> Mat:
     """Return the checked feature matrix of a table of arrays, with the width and the sparsity of the schema."""
-    name = feature_array(table, options)
+    name = find_feature_array(table, options)
     x = table.columns[name]
     if is_sparse(x) or options.gaps or not options.keeps_type or x.itemsize >= np.dtype(np.float64).itemsize:
         x = x.astype(np.float64, copy=False)
     if is_sparse(x):
         if x.shape[1] > schema.width:
-            notes.append(f"{table.at(name)} has features from number {schema.width} on, unknown to the run: left out")
-        x = with_entries(x, without_gaps(x.data, options))
+            notes.append(
+                f"{table.locate(name)} has features from number {schema.width} on, unknown to the run: left out"
+            )
+        x = replace_entries(x, blank_gap_codes(x.data, options))
         x.resize(x.shape[0], schema.width)  # The last features may be 0 in all rows of a file.
     elif x.shape[1] != schema.width:
-        raise ConfigError(f"{table.at(name)} has {x.shape[1]} features. Give {schema.width}, those of the run.")
+        raise ConfigError(f"{table.locate(name)} has {x.shape[1]} features. Give {schema.width}, those of the run.")
     else:
-        x = np.ascontiguousarray(without_gaps(x, options))
-    numbers = entries(x) if x.dtype.kind == "f" else np.zeros(0)  # Whole numbers are finite.
+        x = np.ascontiguousarray(blank_gap_codes(x, options))
+    numbers = get_stored_entries(x) if x.dtype.kind == "f" else np.zeros(0)  # Whole numbers are finite.
     is_invalid = np.isinf(numbers) if options.fill else ~np.isfinite(numbers)
     if is_invalid.any():
         index = int(is_invalid.argmax())
@@ -140,29 +150,35 @@ def _array(table: Table, schema: Schema, options: Reading, notes: list[str]) -> 
             column = int(x.indices[index])
         else:
             row, column = divmod(index, schema.width)
-        raise _not_finite(
-            table, f"{name}[:, {column}]", row, str(entries(x).flat[index]), np.isnan(entries(x).flat[index])
+        raise _make_non_finite_error(
+            table,
+            f"{name}[:, {column}]",
+            row,
+            str(get_stored_entries(x).flat[index]),
+            np.isnan(get_stored_entries(x).flat[index]),
         )
-    rows: Mat = compressed(x.astype(np.float64, copy=False)) if schema.sparse else x
+    rows: Mat = to_csr(x.astype(np.float64, copy=False)) if schema.sparse else x
     return rows
 
 
-def _finite(table: Table, name: str, options: Reading) -> NDArray[Any]:
+def _read_finite_numbers(table: Table, name: str, options: ReadOptions) -> NDArray[Any]:
     """Return a column as finite numbers, with NaN for missing values if the options allow them."""
     numbers = as_numbers(table, name, options)
     column = table.columns[name]
     is_invalid = np.isinf(numbers) if options.fill else ~np.isfinite(numbers)
     if is_invalid.any():
         row = int(is_invalid.argmax())
-        raise _not_finite(table, name, row, Text.of(column[row : row + 1]).cell(0), np.isnan(numbers[row]))
+        raise _make_non_finite_error(
+            table, name, row, Text.from_column(column[row : row + 1]).get_cell(0), np.isnan(numbers[row])
+        )
     return numbers
 
 
-def _not_finite(table: Table, name: str, row: int, cell: str, is_missing: bool) -> ConfigError:
+def _make_non_finite_error(table: Table, name: str, row: int, cell: str, is_missing: bool) -> ConfigError:
     advice = ". Correct it or remove the row."
     if is_missing:
         advice = ", no value. Fill it in" + advise("data.missing", "mean", ", or give {}") + "."
-    location = table.at(name, row)
+    location = table.locate(name, row)
     return TableError(
         f"{location} is {cell[:60] or 'empty'}" + advice,
         f"{location} is {'a gap' if is_missing else 'infinite'}" + advice,
@@ -173,25 +189,27 @@ class _Block(NamedTuple):
     """The features that one column becomes. ``categories`` is the number of categories, or 0 for a numeric column."""
 
     values: NDArray[Any]
-    """The numbers (m,), or for a categorical column the index of each row's category, ``OTHER`` or ``GAP``."""
+    """The numbers (m,), or for a categorical column the index of each row's category, ``UNKNOWN_CATEGORY`` or
+    ``MISSING_CATEGORY``.
+    """
     categories: int = 0
 
-    def array(self) -> Mat:
+    def to_array(self) -> Mat:
         """Return the features (m, k)."""
         if not self.categories:
             return self.values[:, None]
         indicators: Mat = (self.values[:, None] == np.arange(self.categories)).astype(np.float64)
-        indicators[self.values == GAP] = np.nan
+        indicators[self.values == MISSING_CATEGORY] = np.nan
         return indicators
 
-    def compressed(self) -> Any:
+    def to_sparse(self) -> Any:
         """Return the features (m, k) as a CSR matrix."""
         from scipy import sparse
 
         if not self.categories:
             return sparse.csr_array(self.values[:, None])
         category_rows = np.flatnonzero(self.values >= 0)
-        missing_rows = np.flatnonzero(self.values == GAP)
+        missing_rows = np.flatnonzero(self.values == MISSING_CATEGORY)
         width = self.categories
         rows = np.concatenate([category_rows, np.repeat(missing_rows, width)])
         columns = np.concatenate([self.values[category_rows], np.tile(np.arange(width), len(missing_rows))])
@@ -200,30 +218,35 @@ class _Block(NamedTuple):
 
 
 def _encode_categories(
-    table: Table, name: str, categories: Sequence[str], options: Reading, notes: list[str]
+    table: Table, name: str, categories: Sequence[str], options: ReadOptions, notes: list[str]
 ) -> _Block:
     """Return the category index of each row of a column, and add ``notes`` on unknown categories in new rows."""
     table = options.rules.prepare_categories(table, name)
     column = as_names(table, name, options)
-    index = {"": GAP} | {category: number for number, category in enumerate(categories)}
+    index = {"": MISSING_CATEGORY} | {category: number for number, category in enumerate(categories)}
     unknown_values = [value for value in column.values if value not in index]
     if not (options.features or options.stored):
-        check_distinct(table, name, column, [*categories, *unknown_values], options)
+        check_consistent_spelling(table, name, column, [*categories, *unknown_values], options)
     elif unknown_values:
-        matched_categories = _read_unseen(table, name, unknown_values, categories, options, notes)
+        matched_categories = _match_unseen_texts(table, name, unknown_values, categories, options, notes)
         index |= {value: index[category] for value, category in matched_categories.items()}
-    codes = np.array([index.get(value, OTHER) for value in column.values], np.int64)[column.codes]
-    if not options.fill and (codes == GAP).any():
-        row = int((codes == GAP).argmax())
-        raise _not_finite(table, name, row, table.text(name).cell(row), True)
+    codes = np.array([index.get(value, UNKNOWN_CATEGORY) for value in column.values], np.int64)[column.codes]
+    if not options.fill and (codes == MISSING_CATEGORY).any():
+        row = int((codes == MISSING_CATEGORY).argmax())
+        raise _make_non_finite_error(table, name, row, table.get_text_column(name).get_cell(row), True)
     return _Block(codes, len(categories))
 
 
-def _read_unseen(
-    table: Table, name: str, unseen_texts: Sequence[str], categories: Sequence[str], options: Reading, notes: list[str]
+def _match_unseen_texts(
+    table: Table,
+    name: str,
+    unseen_texts: Sequence[str],
+    categories: Sequence[str],
+    options: ReadOptions,
+    notes: list[str],
 ) -> dict[str, str]:
     """Return the category of each unseen text that is only spelt differently, and add ``notes`` on all unseen texts."""
-    column = table.text(name)
+    column = table.get_text_column(name)
     # A data frame holds the codes 01 and 02 as numbers, which is no misspelling and needs no note.
     is_typed = not isinstance(table.columns[name], Text)
     matched_categories = _match_spellings(unseen_texts, categories) if is_typed or not options.is_exact(name) else {}
@@ -238,8 +261,8 @@ def _match_spellings(texts: Sequence[str], categories: Sequence[str]) -> dict[st
     """Return the category of each text that differs from exactly one category only in its spelling."""
     spellings: dict[Any, list[str]] = {}
     for category in categories:
-        spellings.setdefault(likeness(category), []).append(category)
-    matches = {text: spellings.get(likeness(text), []) for text in texts}
+        spellings.setdefault(normalise_category(category), []).append(category)
+    matches = {text: spellings.get(normalise_category(text), []) for text in texts}
     return {text: candidates[0] for text, candidates in matches.items() if len(candidates) == 1}
 
 
@@ -248,12 +271,12 @@ def _describe_unseen(table: Table, name: str, column: Text, category_by_text: Ma
 
     ``category_by_text`` maps each text to a category or to an empty string.
     """
-    rows = np.flatnonzero(column.where(category_by_text.__contains__))
+    rows = np.flatnonzero(column.match_rows(category_by_text.__contains__))
     if not len(rows):
         return []
-    cell = column.cell(rows[0])
-    effect = f"read as {shown(category_by_text[cell])}" if category_by_text[cell] else "all its features are 0"
+    cell = column.get_cell(rows[0])
+    effect = f"read as {quote_cell(category_by_text[cell])}" if category_by_text[cell] else "all its features are 0"
     return [
-        f"{table.at(name, rows[0])} is {shown(cell)}, a category that the run has not seen: {effect}. "
+        f"{table.locate(name, rows[0])} is {quote_cell(cell)}, a category that the run has not seen: {effect}. "
         f"Rows of this kind: {len(rows)}."
     ]

@@ -12,28 +12,35 @@ from types import MappingProxyType
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.text import list_some
+from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables._folders import Member, list_folder
 from dmtl.data.tables._hdf5 import read_hdf5
 from dmtl.data.tables._labels.cells import recode_for_model
-from dmtl.data.tables._logged import explain_several_tables, find_log, read_logged
+from dmtl.data.tables._logged import detect_log_format, explain_several_tables, read_logged_table
 from dmtl.data.tables._parquet import list_parquet_columns, read_parquet
 from dmtl.data.tables._typed_files import read_feather, read_spss, read_stata
-from dmtl.data.tables.arrays import is_libsvm, leaf_files, read_leaf, read_libsvm, read_matlab, read_npz
+from dmtl.data.tables.arrays import is_libsvm, list_leaf_files, read_leaf, read_libsvm, read_matlab, read_npz
 from dmtl.data.tables.delimited import list_text_columns, read_delimited
-from dmtl.data.tables.streams import EncodingError, check_file, choose_encoding, is_parquet, stem, suffix
-from dmtl.data.tables.table import Reading, Table, Text, concatenate_tables, shown, unreadable
+from dmtl.data.tables.streams import (
+    EncodingError,
+    check_file,
+    choose_encoding,
+    get_format_suffix,
+    is_parquet,
+    strip_suffixes,
+)
+from dmtl.data.tables.table import ReadOptions, Table, Text, concatenate_tables, make_unreadable_error, quote_cell
 from dmtl.data.tables.workbook import read_workbook
 
-__all__ = ["READERS", "count_divisible_bytes", "files_of", "names_data", "read", "read_task"]
+__all__ = ["READERS", "count_divisible_bytes", "find_task_files", "is_data_path", "read_file_tables", "read_task"]
 
 
-def _read_by_content(path: Path, options: Reading) -> list[Table]:
+def _read_by_content(path: Path, options: ReadOptions) -> list[Table]:
     return (read_libsvm if is_libsvm(path) else read_delimited)(path, options)
 
 
-READERS: Mapping[str, Callable[[Path, Reading], list[Table]]] = MappingProxyType(
+READERS: Mapping[str, Callable[[Path, ReadOptions], list[Table]]] = MappingProxyType(
     {
         ".npz": read_npz,
         ".csv": read_delimited,
@@ -50,10 +57,10 @@ READERS: Mapping[str, Callable[[Path, Reading], list[Table]]] = MappingProxyType
         **dict.fromkeys((".data", ".dat", ".tab", ".txt"), _read_by_content),
     }
 )
-_ALLOWED = f"{', '.join(READERS)}; text also with .gz, .bz2 or .xz"
+_ALLOWED_SUFFIXES = f"{', '.join(READERS)}; text also with .gz, .bz2 or .xz"
 
 
-def names_data(text: str) -> bool:
+def is_data_path(text: str) -> bool:
     """Return whether a text is the path of a data file or folder, and not the name of a component or of code.
 
     Settings may follow the path after a comma.
@@ -65,10 +72,10 @@ def names_data(text: str) -> bool:
             return path.suffix != ".py"
     except OSError:  # The text is too long for a path.
         return False
-    return suffix(path) in READERS and path.name == path.name.strip() and ":" not in path_text
+    return get_format_suffix(path) in READERS and path.name == path.name.strip() and ":" not in path_text
 
 
-def read(path: Path, how: Reading) -> list[Table]:
+def read_file_tables(path: Path, how: ReadOptions) -> list[Table]:
     """Return the tables of a file with the rows of the tasks that ``how.keep`` accepts.
 
     A rejected task may have no table at all.
@@ -77,17 +84,17 @@ def read(path: Path, how: Reading) -> list[Table]:
     for number, table in enumerate(_run_reader(path, how)):
         columns = {name: _convert_strings(path, column, how) for name, column in table.columns.items()}
         table = table._replace(columns=columns, number=table.number or number)
-        table = table.renamed(how.known, how.rules)
+        table = table.rename_columns(how.named_columns, how.rules)
         if how.by_codes:
             table = _convert_categories(recode_for_model(table, how), how)
         if how.task in table.columns or not (how.keep and table.name) or how.keep(table.name):
-            tables.append(table.kept(how))
+            tables.append(table.select_tasks(how))
     if not (tables or how.keep or how.share):
         raise ConfigError(f"{str(path)!r} has no rows.")
     return tables
 
 
-def _run_reader(path: Path, options: Reading) -> list[Table]:
+def _run_reader(path: Path, options: ReadOptions) -> list[Table]:
     """Return the tables as the file's reader gives them.
 
     A file that is not in UTF-8 is retried in the model's encoding.
@@ -97,47 +104,49 @@ def _run_reader(path: Path, options: Reading) -> list[Table]:
     try:
         return _choose_reader(path, options)(path, options)
     except EncodingError:
-        if options.other_encoding in ("", options.encoding):
+        if options.fallback_encoding in ("", options.encoding):
             raise
-        return _run_reader(path, options._replace(encoding=options.other_encoding))
+        return _run_reader(path, options._replace(encoding=options.fallback_encoding))
     except MemoryError as error:
-        raise unreadable(repr(str(path)), error, "") from error
+        raise make_unreadable_error(repr(str(path)), error, "") from error
 
 
-def _convert_categories(table: Table, options: Reading) -> Table:
+def _convert_categories(table: Table, options: ReadOptions) -> Table:
     """Return the table with the columns that the setting ``text`` names as text, even if the format stores numbers."""
     if options.features or table.unit == "array":
         return table
-    texts = {name: table.text(name) for name in options.text if name in table.columns}
+    texts = {name: table.get_text_column(name) for name in options.text if name in table.columns}
     return table._replace(columns={**table.columns, **texts})
 
 
-def _choose_reader(path: Path, options: Reading) -> Callable[[Path, Reading], list[Table]]:
+def _choose_reader(path: Path, options: ReadOptions) -> Callable[[Path, ReadOptions], list[Table]]:
     """Return the reader of a file or a folder; raise ConfigError if there is none, or if a file is beyond a limit."""
-    if find_log(path):
-        return read_logged
+    if detect_log_format(path):
+        return read_logged_table
     if path.is_dir():
-        is_leaf = leaf_files(path) and not list_folder(path, options)[0]
+        is_leaf = list_leaf_files(path) and not list_folder(path, options)[0]
         return read_leaf if is_leaf else _read_parts
-    file_suffix = ".parquet" if is_parquet(path) else suffix(path)
+    file_suffix = ".parquet" if is_parquet(path) else get_format_suffix(path)
     if file_suffix not in READERS and file_suffix[1:].strip("0123456789") not in (
         "",
         "t",
         "part",
     ):  # A name such as a9a.t is libsvm.
-        raise ConfigError(f"{str(path)!r} has an unknown suffix. Allowed: {_ALLOWED}. Save it as one of these.")
+        raise ConfigError(
+            f"{str(path)!r} has an unknown suffix. Allowed: {_ALLOWED_SUFFIXES}. Save it as one of these."
+        )
     check_file(path)
     return options.rules.choose_reader(READERS.get(file_suffix, _read_by_content))
 
 
-def _read_parts(folder: Path, options: Reading) -> list[Table]:
+def _read_parts(folder: Path, options: ReadOptions) -> list[Table]:
     """Read the part files of one table, with their partitions as columns, skipping partitions of unwanted tasks."""
     tables: list[Table] = []
     parts = [part for part in list_folder(folder, options)[0] if part.path.stat().st_size]  # Spark writes empty parts.
     sizes = np.array([part.path.stat().st_size for part in parts])
     shares = np.clip((np.outer(options.share or (0, 1), sizes.sum()) - sizes.cumsum() + sizes) / sizes, 0, 1).T.tolist()
     for number, (part, (start, end)) in enumerate(zip(parts, shares, strict=True), 1):
-        partition = dict(zip(options.spell_names(part.partition), part.partition.values(), strict=True))
+        partition = dict(zip(options.normalise_names(part.partition), part.partition.values(), strict=True))
         if start == end or (options.keep and options.task in partition and not options.keep(partition[options.task])):
             continue
         reader = _choose_reader(part.path, options)
@@ -145,44 +154,50 @@ def _read_parts(folder: Path, options: Reading) -> list[Table]:
             continue
         for table in reader(part.path, options._replace(share=(start, end) if reader is read_parquet else None)):
             row_count = max((column.shape[0] for column in table.columns.values() if column.ndim), default=0)
-            columns = {name: Text.repeated(value, row_count) for name, value in partition.items()} | {**table.columns}
+            columns = {name: Text.from_constant(value, row_count) for name, value in partition.items()} | {
+                **table.columns
+            }
             if options.keep and partition and options.task not in columns:
                 raise ConfigError(
-                    f"{str(folder)!r} has no column {options.task!r}, and is partitioned by {shown(min(partition))}. "
-                    + advise("data.task", "NAME", "Name the column of tasks with {}.")
+                    f"{str(folder)!r} has no column {options.task!r}, and is partitioned by "
+                    f"{quote_cell(min(partition))}. " + advise("data.task", "NAME", "Name the column of tasks with {}.")
                 )
-            name = "" if part.is_part or options.task in columns else table.name or options.rules.clean(stem(part.path))
+            name = (
+                ""
+                if part.is_part or options.task in columns
+                else table.name or options.rules.clean_text(strip_suffixes(part.path))
+            )
             lines = np.arange(row_count) if table.lines is None else table.lines
             table = table._replace(columns=columns, name=name, number=number, lines=lines, parsed_rows=0)
-            tables.append(table.kept(options))
+            tables.append(table.select_tasks(options))
     return tables
 
 
-def count_divisible_bytes(path: Path, options: Reading) -> int:
-    """Return the size of a table that processes can read in shares (``Reading.share``), or 0 for any other source."""
-    if options.former or options.task in options.drop or files_of(path, options)[0]:
+def count_divisible_bytes(path: Path, options: ReadOptions) -> int:
+    """Return the size of a table that processes can read in shares (``ReadOptions.share``), or 0 for other sources."""
+    if options.has_former_rules or options.task in options.drop or find_task_files(path, options)[0]:
         return 0
     if path.is_dir():
-        parts = [] if find_log(path) else list_folder(path, options)[0]
-        is_by_task = any(options.task in options.spell_names(part.partition) for part in parts)
+        parts = [] if detect_log_format(path) else list_folder(path, options)[0]
+        is_by_task = any(options.task in options.normalise_names(part.partition) for part in parts)
         return 0 if is_by_task else sum(part.path.stat().st_size for part in parts)
     reader = READERS.get(path.suffix.lower())  # The suffix of a compressed file has no reader.
     is_divisible = reader in (read_delimited, read_parquet) or (reader is _read_by_content and not is_libsvm(path))
     return path.stat().st_size if is_divisible else 0
 
 
-def _convert_strings(path: Path, column: object, options: Reading) -> object:
+def _convert_strings(path: Path, column: object, options: ReadOptions) -> object:
     """Return an array of strings as text, and anything else as it is."""
     if not (isinstance(column, np.ndarray) and column.ndim == 1 and column.dtype.kind in "SU"):
         return column
-    if column.dtype.kind == "S" and options.by_codes and options.other_encoding:
-        column = np.char.decode(column, choose_encoding(path, column.tolist(), options.other_encoding))
-    return Text.of(column).mapped(options.rules.clean)
+    if column.dtype.kind == "S" and options.by_codes and options.fallback_encoding:
+        column = np.char.decode(column, choose_encoding(path, column.tolist(), options.fallback_encoding))
+    return Text.from_column(column).map_values(options.rules.clean_text)
 
 
-def read_task(name: str, number: int, path: Path, options: Reading) -> Table:
+def read_task(name: str, number: int, path: Path, options: ReadOptions) -> Table:
     """Return the table of a file that holds a single task; raise ConfigError if the file has several tasks."""
-    table, *other_tables = read(path, options._replace(keep=None, site=name))
+    table, *other_tables = read_file_tables(path, options._replace(keep=None, site=name))
     if other_tables and path.is_dir() and not table.name:  # These are the parts of a partitioned folder.
         table = concatenate_tables([table, *other_tables])._replace(file=str(path), lines=None)
     elif other_tables:
@@ -192,9 +207,13 @@ def read_task(name: str, number: int, path: Path, options: Reading) -> Table:
             + alternative
             + "."
         )
-    if options.task in table.columns and options.task not in options.drop and len(table.text(options.task).values) > 1:
+    if (
+        options.task in table.columns
+        and options.task not in options.drop
+        and len(table.get_text_column(options.task).values) > 1
+    ):
         raise ConfigError(
-            f"{table.at(options.task)}: in a folder each file is one task. Give the file alone"
+            f"{table.locate(options.task)}: in a folder each file is one task. Give the file alone"
             + ("" if options.named_task else advise("data.named_task", "true", ", let the column name the tasks: {}"))
             + advise("data.drop", (*options.drop, options.task), ", or {}")
             + "."
@@ -204,7 +223,7 @@ def read_task(name: str, number: int, path: Path, options: Reading) -> Table:
     return table._replace(columns=columns, name=name, number=number, dropped=dropped_columns)
 
 
-def files_of(path: Path, options: Reading) -> tuple[dict[str, Path], list[str]]:
+def find_task_files(path: Path, options: ReadOptions) -> tuple[dict[str, Path], list[str]]:
     """Return the file of each task in a folder or a path pattern, and notes on ignored files.
 
     The mapping is empty if the path is a single source that holds all tasks.
@@ -212,46 +231,53 @@ def files_of(path: Path, options: Reading) -> tuple[dict[str, Path], list[str]]:
     notes = []
     if "{task}" in str(path):
         task_files = _match_pattern(str(path))
-    elif path.is_dir() and not find_log(path):
+    elif path.is_dir() and not detect_log_format(path):
         members, ignored_files = list_folder(path, options)
-        if not members and leaf_files(path):
+        if not members and list_leaf_files(path):
             return {}, []
         if not members and (
-            tables := [repr(str(ignored_file)) for ignored_file in ignored_files if find_log(ignored_file)]
+            tables := [repr(str(ignored_file)) for ignored_file in ignored_files if detect_log_format(ignored_file)]
         ):
             raise explain_several_tables(path, tables)
         if ignored_files:
-            listing = list_some([repr(str(file.relative_to(path))) for file in ignored_files], 5)
+            listing = join_first_items([repr(str(file.relative_to(path))) for file in ignored_files], 5)
             notes.append(f"other files of {str(path)!r} are not read: {listing}")
-        if members and _are_one_table(members, options):
+        if members and _is_one_table(members, options):
             return {}, notes
         if options.named_task:
             notes.append(f"the tasks are the files of {str(path)!r}, and not the values of a column {options.task!r}")
-        task_files = [(str(file.relative_to(path).with_name(stem(file))), file) for file, _ in members]
+        task_files = [(str(file.relative_to(path).with_name(strip_suffixes(file))), file) for file, _ in members]
     elif path.exists():
         return {}, []
     else:
-        raise ConfigError(f"{str(path)!r} cannot be read: there is no file of that name. Give one of {_ALLOWED}.")
+        raise ConfigError(
+            f"{str(path)!r} cannot be read: there is no file of that name. Give one of {_ALLOWED_SUFFIXES}."
+        )
     if not task_files:
-        raise ConfigError(f"{str(path)!r} has no files of {_ALLOWED}.")
-    files = {options.rules.clean(name): file for name, file in task_files}
+        raise ConfigError(f"{str(path)!r} has no files of {_ALLOWED_SUFFIXES}.")
+    files = {options.rules.clean_text(name): file for name, file in task_files}
     if len(files) < len(task_files):
         raise ConfigError(f"folder {str(path)!r} has two files that differ only in the suffix. Remove one.")
     return files, notes
 
 
-def _are_one_table(members: Sequence[Member], options: Reading) -> bool:
+def _is_one_table(members: Sequence[Member], options: ReadOptions) -> bool:
     """Return whether the files of a folder are the parts of a table, or have a column that names their tasks."""
     if any(member.partition for member in members):
         return True
-    if options.task in options.drop or options.former:
+    if options.task in options.drop or options.has_former_rules:
         return False
     has_only_parts = all(member.is_part for member in members)
     if not options.revised:  # Up to format 6, only Parquet had parts, and not if each held another single task.
         if not (has_only_parts and all(is_parquet(path) for path, _ in members)):
             return False
         tables = [table for path, _ in members for table in read_parquet(path, options._replace(only=(options.task,)))]
-        tasks = [name for table in tables if options.task in table.columns for name in table.text(options.task).values]
+        tasks = [
+            name
+            for table in tables
+            if options.task in table.columns
+            for name in table.get_text_column(options.task).values
+        ]
         return bool(tasks) and not len(members) == len(tasks) == len({*tasks})
     if has_only_parts or not options.named_task or not all(os.access(path, os.R_OK) for path, _ in members):
         return has_only_parts

@@ -11,20 +11,27 @@ from typing import Any
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.data.optional import optional_module
+from dmtl.data.optional import import_optional_module
 from dmtl.data.tables.delimited import read_delimited
 from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.streams import open_text
-from dmtl.data.tables.table import Reading, Rules, Table, Text, unreadable
+from dmtl.data.tables.table import ReadOptions, Rules, Table, Text, make_unreadable_error
 
-__all__ = ["NO_NUMBER", "SUFFIXES", "FormerRules", "guessed_text", "read_guessed", "with_guessed_types"]
+__all__ = [
+    "MISSING_NUMBER_TEXTS",
+    "SUFFIXES",
+    "FormerRules",
+    "convert_to_literal_text",
+    "guess_column_types",
+    "read_with_guessed_types",
+]
 
 SUFFIXES = (".npz", ".csv", ".tsv", ".parquet", ".svm", ".libsvm")
-NO_VALUE = (
+MISSING_VALUE_TEXTS = (
     *("", " ", "#N/A", "#N/A N/A", "#NA", "-1.#IND", "-1.#QNAN", "-NaN", "-nan", "1.#IND", "1.#QNAN", "<NA>", "N/A"),
     *("NA", "NULL", "NaN", "None", "n/a", "nan", "null"),
 )
-NO_NUMBER = ("", "?", ".", "-")
+MISSING_NUMBER_TEXTS = ("", "?", ".", "-")
 _COMMA = re.compile(r"[+-]?\d*,\d+([eE][+-]?\d+)?|\d+")
 _THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+(\.\d+)?|[^,]*")
 
@@ -39,31 +46,31 @@ class FormerRules(Rules):
     reads_frame_metadata = False
     reads_unchosen_tasks = False
     texts_per_number = 0
-    texts_without_class = NO_NUMBER
+    texts_without_class = MISSING_NUMBER_TEXTS
     ignored_stems = ()
     suffix_tiers = (SUFFIXES,)
 
-    def clean(self, text: str) -> str:
+    def clean_text(self, text: str) -> str:
         return str(text)
 
     def match_names(self, names: Collection[str], wanted_names: Iterable[str]) -> dict[str, str]:
         return {}
 
     def choose_reader(
-        self, default_reader: Callable[[Path, Reading], list[Table]]
-    ) -> Callable[[Path, Reading], list[Table]]:
-        return read_guessed if default_reader is read_delimited else default_reader
+        self, default_reader: Callable[[Path, ReadOptions], list[Table]]
+    ) -> Callable[[Path, ReadOptions], list[Table]]:
+        return read_with_guessed_types if default_reader is read_delimited else default_reader
 
-    def convert_types(self, tables: list[Table], options: Reading) -> list[Table]:
-        return with_guessed_types(tables, options)
+    def convert_types(self, tables: list[Table], options: ReadOptions) -> list[Table]:
+        return guess_column_types(tables, options)
 
     def prepare_categories(self, table: Table, name: str) -> Table:
-        return table._replace(columns={name: guessed_text(table.columns[name])})
+        return table._replace(columns={name: convert_to_literal_text(table.columns[name])})
 
 
-def read_guessed(path: Path, options: Reading) -> list[Table]:
+def read_with_guessed_types(path: Path, options: ReadOptions) -> list[Table]:
     """Read a text file whose first line is the header and determines the separator, and let pandas guess the types."""
-    pandas = optional_module("file", "pandas", "pandas")
+    pandas = import_optional_module("file", "pandas", "pandas")
     text_columns = {options.task, options.group} - {""}
 
     def read_frame(decimal: str) -> Any:
@@ -74,7 +81,7 @@ def read_guessed(path: Path, options: Reading) -> list[Table]:
                 decimal=decimal,
                 converters=dict.fromkeys(text_columns, str.strip),
                 keep_default_na=False,
-                na_values={name.strip(): NO_VALUE for name in names if name.strip() not in text_columns},
+                na_values={name.strip(): MISSING_VALUE_TEXTS for name in names if name.strip() not in text_columns},
                 skipinitialspace=True,
                 low_memory=False,
             )
@@ -97,11 +104,13 @@ def read_guessed(path: Path, options: Reading) -> list[Table]:
         if not len(rows) or not isinstance(rows.index, pandas.RangeIndex):
             raise ValueError("it has no rows, or they are longer than its header")
     except (ValueError, csv.Error) as error:
-        raise unreadable(repr(str(path)), error, "Write it again with a header and rows of equal length.") from error
+        raise make_unreadable_error(
+            repr(str(path)), error, "Write it again with a header and rows of equal length."
+        ) from error
     return [frame_table(str(path), rows, options)]
 
 
-def with_guessed_types(tables: Sequence[Table], options: Reading) -> list[Table]:
+def guess_column_types(tables: Sequence[Table], options: ReadOptions) -> list[Table]:
     """Return the tables with each text column converted to numbers if all tables allow it, and else to text in all."""
     columns = [dict(table.columns) for table in tables]
     names = {name for table_columns in columns for name, column in table_columns.items() if isinstance(column, Text)}
@@ -110,31 +119,33 @@ def with_guessed_types(tables: Sequence[Table], options: Reading) -> list[Table]
     return [table._replace(columns=table_columns) for table, table_columns in zip(tables, columns, strict=True)]
 
 
-def guessed_text(column: Any) -> Text:
+def convert_to_literal_text(column: Any) -> Text:
     """Return a categorical column as literal text, so that 1.0 and 1 stay different."""
     if isinstance(column, Text):
         return column
-    return Text.of(column.astype(str)).mapped(lambda text: "" if text == "nan" else text)
+    return Text.from_column(column.astype(str)).map_values(lambda text: "" if text == "nan" else text)
 
 
 def _guess_type(name: str, tables: Sequence[dict[str, Any]]) -> None:
     """Replace a column by numbers in all tables, or else by text in all."""
     texts = [
-        table_columns[name] if isinstance(table_columns[name], Text) else Text.of(table_columns[name].astype(str))
+        table_columns[name]
+        if isinstance(table_columns[name], Text)
+        else Text.from_column(table_columns[name].astype(str))
         for table_columns in tables
     ]
     try:
-        new_columns: list[Any] = [*map(_numbers, texts)]
+        new_columns: list[Any] = [*map(_parse_numbers, texts)]
     except ValueError:
         new_columns = texts
     for columns, column in zip(tables, new_columns, strict=True):
         columns[name] = column
 
 
-def _numbers(text: Text) -> Any:
+def _parse_numbers(text: Text) -> Any:
     """Return a text column as floats, with commas as thousands separators; raise ValueError if that is impossible."""
     if not all(map(_THOUSANDS.fullmatch, text.values)):
         raise ConfigError("a comma divides no thousands")
-    return np.array([np.nan if value in NO_NUMBER else float(value.replace(",", "")) for value in text.values])[
-        text.codes
-    ]
+    return np.array(
+        [np.nan if value in MISSING_NUMBER_TEXTS else float(value.replace(",", "")) for value in text.values]
+    )[text.codes]

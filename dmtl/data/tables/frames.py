@@ -9,21 +9,21 @@ import numpy as np
 from dmtl._inputs.advice import advise
 from dmtl._inputs.files import CELL
 from dmtl.core.errors import ConfigError
-from dmtl.data.optional import optional_module
-from dmtl.data.tables.table import Reading, Table, Text, are_beyond_floats, shown
+from dmtl.data.optional import import_optional_module
+from dmtl.data.tables.table import ReadOptions, Table, Text, is_beyond_float_precision, quote_cell
 
-__all__ = ["frame_table", "list_categorical", "to_pandas"]
+__all__ = ["frame_table", "list_categorical_columns", "to_pandas"]
 
 
-def frame_table(source: str, frame: Any, options: Reading) -> Table:
+def frame_table(source: str, frame: Any, options: ReadOptions) -> Table:
     """Return a ``Table`` with the used columns of a data frame.
 
     The frame's index becomes a column only if a setting or the stored run names it.
     """
     frame = to_pandas(frame)
-    index_names = [name for name in frame.index.names if name in options.known and name not in frame.columns]
+    index_names = [name for name in frame.index.names if name in options.named_columns and name not in frame.columns]
     frame = frame.reset_index(index_names) if index_names and options.rules.reads_frame_metadata else frame
-    names = options.spell_names(frame.columns)
+    names = options.normalise_names(frame.columns)
     unused_names = options.list_unused(names)
     columns: dict[str, Any] = {}
     orders: dict[str, tuple[str, ...]] = {}
@@ -34,7 +34,7 @@ def frame_table(source: str, frame: Any, options: Reading) -> Table:
         if name == "Unnamed: 0":
             notes.append("the first column has no name and numbers the rows: it is left out")
         elif name in columns:
-            raise ConfigError(f"{source!r} has two columns with the name {shown(name)}. Rename one.")
+            raise ConfigError(f"{source!r} has two columns with the name {quote_cell(name)}. Rename one.")
         elif name not in unused_names:
             if hasattr(getattr(series.dtype, "pyarrow_dtype", None), "ordered"):  # This is an Arrow dictionary.
                 series = series.array.__arrow_array__().to_pandas()
@@ -43,7 +43,7 @@ def frame_table(source: str, frame: Any, options: Reading) -> Table:
                 isinstance(cell, str) for cell in series.dropna().head(1)
             )
             if series.dtype.name == "category":
-                orders[name] = tuple(options.rules.clean(str(level)) for level in series.cat.categories)
+                orders[name] = tuple(options.rules.clean_text(str(level)) for level in series.cat.categories)
                 ordered_columns += [name] if series.cat.ordered else []
     categorical_columns = (
         orders.keys() - {options.task, *options.targets, *options.row_values}
@@ -54,18 +54,18 @@ def frame_table(source: str, frame: Any, options: Reading) -> Table:
     return table._replace(categorical=tuple(sorted(categorical_columns)), orders=orders, ordered=tuple(ordered_columns))
 
 
-def _convert_column(source: str, name: str, series: Any, options: Reading) -> Any:
+def _convert_column(source: str, name: str, series: Any, options: ReadOptions) -> Any:
     """Return a column as numbers or dates if NumPy can hold it without loss, and otherwise as text."""
     kind = series.dtype.kind
     if kind in "biu" and series.hasnans:
         is_logical = kind == "b" and options.formula and name not in options.targets
-        if not (is_logical or are_beyond_floats(series.dropna().to_numpy())):
+        if not (is_logical or is_beyond_float_precision(series.dropna().to_numpy())):
             return series.to_numpy(np.float64, na_value=np.nan)
     elif kind in "biuf":
         values = series.to_numpy()
         return series.to_numpy(np.float64, na_value=np.nan) if values.dtype.kind == "O" else values
     elif kind == "M":
-        dates = optional_module("file", "pandas", "pandas").DatetimeIndex(series)
+        dates = import_optional_module("file", "pandas", "pandas").DatetimeIndex(series)
         return dates.tz_localize(None).to_numpy("datetime64[s]")
     elif series.dtype.name not in ("str", "string", "category"):
         cells = series.astype(object)
@@ -78,24 +78,24 @@ def _convert_column(source: str, name: str, series: Any, options: Reading) -> An
                 + "."
             )
         if options.by_codes and any(isinstance(cell, bytes) for cell in cells.dropna().head(1)):
-            cells = cells.map(lambda cell: _decode(cell, options), na_action="ignore")
+            cells = cells.map(lambda cell: _decode_cell(cell, options), na_action="ignore")
         series = cells.map(str, na_action="ignore")
     codes, values = series.factorize()
     texts = [*map(str, values.tolist())]
     CELL.check(source, max(map(len, texts), default=0))
-    return Text(["", *map(options.rules.clean, texts)], codes + 1)
+    return Text(["", *map(options.rules.clean_text, texts)], codes + 1)
 
 
-def _decode(cell: Any, options: Reading) -> Any:
+def _decode_cell(cell: Any, options: ReadOptions) -> Any:
     """Return a cell as text if it holds bytes, as the strings of some writers of Parquet do."""
-    return cell.decode(options.other_encoding or "utf-8", "backslashreplace") if isinstance(cell, bytes) else cell
+    return cell.decode(options.fallback_encoding or "utf-8", "backslashreplace") if isinstance(cell, bytes) else cell
 
 
 def to_pandas(frame: Any) -> Any:
     """Return a polars frame or an Arrow table as a pandas frame, preserving its integers and categories."""
     if hasattr(frame, "iloc"):
         return frame
-    pandas = optional_module("file", "pandas", "pandas")
+    pandas = import_optional_module("file", "pandas", "pandas")
     if hasattr(frame, "column_names"):
         return _convert_arrow(pandas, frame)
     # The method of polars would need pyarrow, and turn integers with a missing value into floats.
@@ -123,7 +123,7 @@ def _convert_arrow(pandas: Any, rows: Any) -> Any:
     frame = rows.to_pandas(
         types_mapper=dtype_by_arrow_type.get if any(dtype_by_arrow_type.values()) else None, split_blocks=True
     )
-    for name in {*list_categorical(rows.schema)}.intersection(frame.columns):
+    for name in {*list_categorical_columns(rows.schema)}.intersection(frame.columns):
         series = frame[name]
         polars_metadata = {key.rstrip(b"2"): value for key, value in (rows.schema.field(name).metadata or {}).items()}
         if levels := polars_metadata.get(b"_PL_ENUM_VALUES"):
@@ -145,7 +145,7 @@ def _split_levels(text: bytes) -> list[str]:
     return levels
 
 
-def list_categorical(schema: Any) -> list[str]:
+def list_categorical_columns(schema: Any) -> list[str]:
     """Return the names of the columns of an Arrow schema that were written as categorical."""
     pandas_columns = (schema.pandas_metadata or {}).get("columns", ())
     names = [column["name"] for column in pandas_columns if column.get("pandas_type") == "categorical"]

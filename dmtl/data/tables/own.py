@@ -18,23 +18,23 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.text import name_order, visible
+from dmtl._inputs.text import escape_controls, make_name_key
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate, TableError, mark_private
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Pool
-from dmtl.data.tables._advice import undivided
+from dmtl.data.tables._advice import explain_missing_task_column
 from dmtl.data.tables._labels.cells import make_task_order
 from dmtl.data.tables._same_rows import check_same_files, hash_sample
 from dmtl.data.tables._shares import Share, read_share
 from dmtl.data.tables._sources import RankSources
-from dmtl.data.tables.formats import files_of, read, read_task
-from dmtl.data.tables.pooling import pooled
-from dmtl.data.tables.streams import stem
-from dmtl.data.tables.table import NONE, Reading, Table
+from dmtl.data.tables.formats import find_task_files, read_file_tables, read_task
+from dmtl.data.tables.pooling import build_pool
+from dmtl.data.tables.streams import strip_suffixes
+from dmtl.data.tables.table import NONE, ReadOptions, Table
 from dmtl.data.tables.targets import Asked
 
-__all__ = ["own_pool"]
+__all__ = ["load_own_pool"]
 
 
 class _Tasks(msgspec.Struct, frozen=True, array_like=True):
@@ -76,12 +76,12 @@ class _Findings:
     listings: dict[Path, _Listing]
 
 
-def own_pool(
+def load_own_pool(
     path: str,
     get_path: Callable[[int], Path],
     own_ranks: OwnRanks,
     arrange_tasks: Callable[[tuple[str, ...]], list[str]],
-    options: Reading,
+    options: ReadOptions,
     target_options: Asked,
     min_count: int = 0,
 ) -> Pool:
@@ -96,7 +96,7 @@ def own_pool(
         share = read_share(own_ranks.collective, None if "{" in path else get_path(0), options)
         own_ranks.listings[key] = _Findings(share, share is not None, "{rank}" in path, {})
     findings: _Findings = own_ranks.listings[key]
-    listings, answers = _list_together(own_ranks, get_path, findings, options, Gate(min_count or MIN_COUNT))
+    listings, answers = _gather_listings(own_ranks, get_path, findings, options, Gate(min_count or MIN_COUNT))
     first_listing = listings[own_ranks.ranks[0]]
     names = _compare_tasks(answers, repr(path))
     if names is None:
@@ -105,7 +105,7 @@ def own_pool(
         elif not any(answer.depends_on_rank for answer in answers):
             findings.is_common = True
         gate = Gate(max(min_count, 1) if first_listing.files else 1)
-        own_ranks.has_whole_table = not gate.active
+        own_ranks.has_whole_table = not gate.is_active
         labels = arrange_tasks(first_listing.tasks)
         # A run in one process takes its categories and classes from all tasks, even from unselected ones.
         unselected_tasks = sorted({*first_listing.tasks} - {*labels}) if options.rules.reads_unchosen_tasks else []
@@ -115,23 +115,23 @@ def own_pool(
             name: rank for name, rank in rank_by_task.items() if process_by_task[name] == own_ranks.collective.rank
         }
 
-        def read_tables(read_options: Reading) -> list[Table]:
+        def read_tables(read_options: ReadOptions) -> list[Table]:
             delivered_tables = findings.share.deliver(process_by_task) if findings.share else []
             tables = [table._replace(rank=own_ranks.ranks[0]) for table in delivered_tables]
-            return tables or _read_shared(ranks, get_path, listings, read_options)
+            return tables or _read_shared_source(ranks, get_path, listings, read_options)
     else:
         gate = Gate(min_count or (MIN_COUNT if own_ranks.size > 1 else 1))
         files = {rank: next(iter(listing.files.values()), get_path(rank)) for rank, listing in listings.items()}
-        labels = _name_sites(names, files, own_ranks)
-        _check_separate(path, names, files, own_ranks, options)
+        labels = _choose_site_names(names, files, own_ranks)
+        _check_separate_files(path, names, files, own_ranks, options)
 
-        def read_tables(read_options: Reading) -> list[Table]:
+        def read_tables(read_options: ReadOptions) -> list[Table]:
             return [
                 read_task(labels[rank], rank, files[rank], read_options)._replace(rank=rank) for rank in own_ranks.ranks
             ]
 
     sources = RankSources(read_tables, labels, own_ranks, gate)
-    pool = pool_of_ranks(
+    pool = build_rank_pool(
         sources, own_ranks, labels, options, target_options, first_listing.tasks if names is None else ()
     )
     if pool.schema and len(pool.schema.targets) > 1:
@@ -146,11 +146,11 @@ def own_pool(
     return replace(pool, notes=(*notes, *pool.notes))
 
 
-def pool_of_ranks(
+def build_rank_pool(
     sources: RankSources,
     own_ranks: OwnRanks,
     labels: Sequence[str],
-    options: Reading,
+    options: ReadOptions,
     target_options: Asked,
     all_tasks: Sequence[str],
 ) -> Pool:
@@ -160,8 +160,8 @@ def pool_of_ranks(
     """
     rank = own_ranks.ranks[0]
     site = f"rank {rank} ({labels[rank]!r})" if len(own_ranks.ranks) == 1 else f"the process of rank {rank}"
-    with sources.gate.guard(site):
-        pool = pooled(sources, options, target_options, tasks=all_tasks)
+    with sources.gate.keep_errors_private(site):
+        pool = build_pool(sources, options, target_options, tasks=all_tasks)
     if empty_tasks := sorted({labels[rank] for rank in own_ranks.ranks}.difference(pool.labels)):
         raise ConfigError(
             f"{target_options.place}: no row of the task {empty_tasks[0]!r} has one. Leave it out with "
@@ -174,7 +174,9 @@ def pool_of_ranks(
     return pool if (task >= 0).all() else pool.take_rows(np.flatnonzero(task >= 0))
 
 
-def ask_task_names(own_ranks: OwnRanks, get_tasks: Callable[[int], tuple[str, ...]], source: str) -> list[str] | None:
+def gather_task_names(
+    own_ranks: OwnRanks, get_tasks: Callable[[int], tuple[str, ...]], source: str
+) -> list[str] | None:
     """Return the name of each rank's only task, or None if all ranks find the same set of several tasks.
 
     A rank without a task has an empty name. Raise ConfigError if a rank finds several tasks and another rank finds
@@ -208,23 +210,23 @@ def _compare_tasks(answers: Sequence[_Tasks], source: str) -> list[str] | None:
 def number_equal_names(names: Sequence[str]) -> list[str]:
     """Return the names of the ranks' tasks, with the rank appended to each name that occurs more than once."""
     counts = Counter(names)
-    return [visible(name if counts[name] == 1 else f"{name} ({rank})") for rank, name in enumerate(names)]
+    return [escape_controls(name if counts[name] == 1 else f"{name} ({rank})") for rank, name in enumerate(names)]
 
 
-def _list_path(path: Path, findings: _Findings, options: Reading) -> _Listing:
+def _list_path(path: Path, findings: _Findings, options: ReadOptions) -> _Listing:
     """Return the files and tasks under a path, cached in ``findings``."""
     if path not in findings.listings:
-        files, notes = files_of(path, options)
+        files, notes = find_task_files(path, options)
         names = findings.share.tasks if findings.share else files
-        tasks = tuple(sorted(names, key=name_order) or _tasks_in(path, options))
+        tasks = tuple(sorted(names, key=make_name_key) or _list_tasks(path, options))
         answer = _describe_tasks(tasks, None if files else path)
         answer = msgspec.structs.replace(answer, depends_on_rank=findings.depends_on_rank)
         findings.listings[path] = _Listing(files, tasks, notes, answer)
     return findings.listings[path]
 
 
-def _list_together(
-    own_ranks: OwnRanks, get_path: Callable[[int], Path], findings: _Findings, options: Reading, gate: Gate
+def _gather_listings(
+    own_ranks: OwnRanks, get_path: Callable[[int], Path], findings: _Findings, options: ReadOptions, gate: Gate
 ) -> tuple[dict[int, _Listing], list[_Tasks]]:
     """Return the listing of each local rank and the reports of all ranks; raise ConfigError if a path is unreadable.
 
@@ -244,10 +246,12 @@ def _list_together(
         own_ranks.assume("tasks", listings[own_ranks.ranks[0]].answer)
     answers = own_ranks.ask("tasks", lambda rank: _Tasks(-1) if rank in errors else listings[rank].answer, _Tasks)
     failed_ranks = [rank for rank, answer in enumerate(answers) if answer.count < 0]
-    is_common_error = len(failed_ranks) == own_ranks.size and _are_equal(own_ranks, "kinds of faults", errors.get)
+    is_common_error = len(failed_ranks) == own_ranks.size and _is_equal_on_all_ranks(
+        own_ranks, "kinds of faults", errors.get
+    )
     if errors:
         rank = min(errors)
-        if gate.active and not is_common_error:
+        if gate.is_active and not is_common_error:
             mark_private(errors[rank], f"rank {rank}")
         raise errors[rank]
     if failed_ranks:
@@ -258,15 +262,15 @@ def _list_together(
     return listings, answers
 
 
-def _are_equal(own_ranks: OwnRanks, topic: str, get_value: Callable[[int], object]) -> bool:
+def _is_equal_on_all_ranks(own_ranks: OwnRanks, topic: str, get_value: Callable[[int], object]) -> bool:
     """Return whether a value has the same text on all ranks, which exchange only its hash."""
     return (
         len({*own_ranks.ask(topic, lambda rank: hashlib.sha256(str(get_value(rank)).encode()).hexdigest(), str)}) == 1
     )
 
 
-def _read_shared(
-    ranks: dict[str, int], get_path: Callable[[int], Path], listings: dict[int, _Listing], options: Reading
+def _read_shared_source(
+    ranks: dict[str, int], get_path: Callable[[int], Path], listings: dict[int, _Listing], options: ReadOptions
 ) -> list[Table]:
     """Return the tables of some tasks from a source that holds all tasks. ``ranks`` maps each task to its rank."""
     tasks_by_path: dict[Path, dict[str, int]] = {}
@@ -282,12 +286,12 @@ def _read_shared(
                 read_task(name, numbers[name], files[name], options)._replace(rank=tasks[name]) for name in tasks
             ]
         else:
-            task_tables = read(path, options._replace(keep={"", *tasks}.__contains__))
+            task_tables = read_file_tables(path, options._replace(keep={"", *tasks}.__contains__))
             tables += [table._replace(rank=first_rank) for table in task_tables]
     return tables
 
 
-def _tasks_in(path: Path, options: Reading) -> list[str]:
+def _list_tasks(path: Path, options: ReadOptions) -> list[str]:
     """Return the sorted names of the tasks in a file without keeping any row, or an empty list if it names none."""
     names: set[str] = set()
 
@@ -295,28 +299,28 @@ def _tasks_in(path: Path, options: Reading) -> list[str]:
         names.add(name)
         return False
 
-    tables = read(path, options._replace(keep=record_name, only=(options.task,)))
+    tables = read_file_tables(path, options._replace(keep=record_name, only=(options.task,)))
     return sorted(names - {""}, key=make_task_order(tables, options.task))
 
 
-def _name_sites(names: list[str], files: dict[int, Path], own_ranks: OwnRanks) -> list[str]:
+def _choose_site_names(names: list[str], files: dict[int, Path], own_ranks: OwnRanks) -> list[str]:
     """Return a distinct name for each rank that has only its own rows, taken from its task, its file or its host."""
     if not all(names):
-        names = own_ranks.ask("name of file", lambda rank: stem(files[rank]), str)
+        names = own_ranks.ask("name of file", lambda rank: strip_suffixes(files[rank]), str)
         hosts = own_ranks.ask("host", lambda rank: socket.gethostname(), str)
         names = hosts if len(set(names)) < len(names) == len(set(hosts)) else names
     return number_equal_names(names)
 
 
-def _check_separate(
-    path: str, names: Sequence[str], files: dict[int, Path], own_ranks: OwnRanks, options: Reading
+def _check_separate_files(
+    path: str, names: Sequence[str], files: dict[int, Path], own_ranks: OwnRanks, options: ReadOptions
 ) -> None:
     """Raise ConfigError unless each rank can have a file of its own."""
-    if not any(names) and "{" not in path and own_ranks.size > 1 and _have_equal_files(files, own_ranks):
-        table = read(files[own_ranks.ranks[0]], options)[0]
+    if not any(names) and "{" not in path and own_ranks.size > 1 and _is_same_file_everywhere(files, own_ranks):
+        table = read_file_tables(files[own_ranks.ranks[0]], options)[0]
         if options.task not in ("task", NONE):
             table.get(options.task, "task")
-        raise ConfigError(undivided(table, options))
+        raise ConfigError(explain_missing_task_column(table, options))
     if not (own_ranks.one_each or "{rank}" in path):
         raise ConfigError(
             f"each process finds a single task in {path!r}, so it must be the rank of its number. Start "
@@ -324,7 +328,7 @@ def _check_separate(
         )
 
 
-def _have_equal_files(files: dict[int, Path], own_ranks: OwnRanks) -> bool:
+def _is_same_file_everywhere(files: dict[int, Path], own_ranks: OwnRanks) -> bool:
     """Return whether the files of all ranks have the same size and content."""
 
     @cache
@@ -336,4 +340,4 @@ def _have_equal_files(files: dict[int, Path], own_ranks: OwnRanks) -> bool:
 
     # A small file could be guessed from its hash, so hashes are exchanged only if all sizes are equal.
     sizes = own_ranks.ask("size of file", lambda rank: files[rank].stat().st_size, int)
-    return len({*sizes}) == 1 and _are_equal(own_ranks, "content", lambda rank: hash_path(files[rank]))
+    return len({*sizes}) == 1 and _is_equal_on_all_ranks(own_ranks, "content", lambda rank: hash_path(files[rank]))

@@ -11,42 +11,50 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import NUMBERS, Kind, kind_of
-from dmtl._inputs.text import folded, name_order
+from dmtl._inputs.cells import NUMBERS, Kind, classify_cell
+from dmtl._inputs.text import fold_name, make_name_key
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data._disclosure import Gate, TableError
 from dmtl.data.pool import Pool
-from dmtl.data.sparse import stacked
-from dmtl.data.tables._advice import advise_target, undivided
+from dmtl.data.sparse import stack_matrices
+from dmtl.data.tables._advice import advise_target, explain_missing_task_column
 from dmtl.data.tables._counted_rows import drop_uncounted_rows
 from dmtl.data.tables._formula.agreement import apply_formula, apply_offset, select_columns
 from dmtl.data.tables._labels.agreement import describe_labels, name_categories, name_classes
 from dmtl.data.tables._labels.cells import make_task_order
 from dmtl.data.tables._levels import order_classes, order_levels
 from dmtl.data.tables._row_values import read_exposure, read_weights
-from dmtl.data.tables._single_sites import FEWEST_SITES, count_sites_later, keep_two_classes
+from dmtl.data.tables._single_sites import MIN_SITES_TO_OUTVOTE, count_sites_later, keep_two_classes
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables._totals import has_totals, read_shares, split_outcomes
-from dmtl.data.tables.columns import as_numbers, check_distinct
-from dmtl.data.tables.features import feature_array, feature_names, features
-from dmtl.data.tables.layout import TOTALS
+from dmtl.data.tables._totals import has_totals, read_success_rates, split_outcomes
+from dmtl.data.tables.columns import as_numbers, check_consistent_spelling
+from dmtl.data.tables.features import compute_features, find_feature_array, list_feature_names
+from dmtl.data.tables.layout import TOTAL_LABELS
 from dmtl.data.tables.schema import Schema
-from dmtl.data.tables.survey import Agreed, agreed
-from dmtl.data.tables.table import NONE, Reading, Table, Text, are_beyond_floats, shown, task_key
-from dmtl.data.tables.targets import Asked, Targets, describe_classes, targets
+from dmtl.data.tables.survey import Agreed, agree_on_schema
+from dmtl.data.tables.table import (
+    NONE,
+    ReadOptions,
+    Table,
+    Text,
+    is_beyond_float_precision,
+    normalise_task_name,
+    quote_cell,
+)
+from dmtl.data.tables.targets import Asked, Targets, describe_classes, read_target_values
 
-__all__ = ["names_in", "pooled", "undivided"]
+__all__ = ["build_pool", "explain_missing_task_column", "read_name_column"]
 
 
-def pooled(
-    sources: Sources, options: Reading, target_options: Asked, min_rows: int = 1, tasks: Sequence[str] = ()
+def build_pool(
+    sources: Sources, options: ReadOptions, target_options: Asked, min_rows: int = 1, tasks: Sequence[str] = ()
 ) -> Pool:
     """Return the pool of this process, with its tasks in natural order. All ranks must call this function.
 
     Tasks with fewer than ``min_rows`` rows are left out. If this process has only some of the tasks, ``tasks`` holds
     the names in the task column of all ranks.
     """
-    target_options = _follow_formula(target_options, options)
+    target_options = _apply_formula_target_kind(target_options, options)
     agreement, options = _read_tables(sources, options, target_options)
     schema, tables, _, notes, *_ = agreement
     quoting_notes: list[str] = []
@@ -58,28 +66,28 @@ def pooled(
         schema, classes = name_classes(schema, options.targets, y.classes)
         if classes != y.classes:
             y = y._replace(classes=classes, notes=[*y.notes[:-1], describe_classes(options, classes, len(classes))])
-    task_column = Text.joined([_tasks(table, options) for table in tables])
+    task_column = Text.from_parts([_read_task_column(table, options) for table in tables])
     notes += _check_task_names(tables, tasks or task_column.values, options)
 
     values, row_tasks = _stack_targets(y, task_column, options.targets)
-    is_kept = _choose_rows(values, row_tasks, min_rows, tables[0].place, notes)
+    is_kept = _choose_rows(values, row_tasks, min_rows, tables[0].location, notes)
     rows = np.tile(np.arange(len(task_column)), len(options.targets))[is_kept]
     tables_with_task_column = [table for table in tables if options.task in table.columns]
     sort_key = (
-        _order(tables, options.task, task_column, True)
+        _choose_sort_key(tables, options.task, task_column, True)
         if target_options.by_type
         else make_task_order(tables_with_task_column, options.task)
     )
     labels, task_numbers = _number_names(row_tasks[is_kept], sort_key)
-    public_notes, private_notes = _divide_notes(sources.gate, tables, quoting_notes)
+    public_notes, private_notes = _split_notes_by_privacy(sources.gate, tables, quoting_notes)
     pool = Pool(
         x if len(options.targets) == 1 and is_kept.all() else x[rows],
         values[is_kept],
         task_numbers,
-        _groups(tables, schema.group, task_column, target_options.by_type)[rows],
+        _number_groups(tables, schema.group, task_column, target_options.by_type)[rows],
         len(y.classes),
         labels=labels,
-        features=feature_names(tables[0], schema, options),
+        features=list_feature_names(tables[0], schema, options),
         kinds=y.classes,
         notes=(*notes, *public_notes, *y.notes),
         schema=schema if options.rules.has_schema else None,
@@ -88,7 +96,7 @@ def pooled(
         private_notes=tuple(private_notes),
         column_notes=(*agreement.column_notes, *y.notes[-1:]),
         deciding_tasks=_count_deciding_tasks(agreement, y, x.shape[1]),
-        **{name: column[rows] for name, column in _read_marked_columns(tables, schema, options, y).items()},
+        **{name: column[rows] for name, column in _read_special_columns(tables, schema, options, y).items()},
     )
     if y.are_shares:
         trials = (
@@ -97,12 +105,14 @@ def pooled(
             else 1.0
         )
         pool = split_outcomes(pool, trials)
-    return replace(pool, labels=(), undivided=undivided(tables[0], options)) if labels == ("",) else pool
+    return (
+        replace(pool, labels=(), undivided=explain_missing_task_column(tables[0], options)) if labels == ("",) else pool
+    )
 
 
-def _follow_formula(target_options: Asked, options: Reading) -> Asked:
+def _apply_formula_target_kind(target_options: Asked, options: ReadOptions) -> Asked:
     """Return the target options with the kind that the formula implies, if the settings leave the kind open."""
-    if not options.formula or target_options.numbers or target_options.named:
+    if not options.formula or target_options.requires_quantities or target_options.requires_classes:
         return target_options
     if options.formula.response.is_factor:
         return target_options._replace(kind="classes")
@@ -124,69 +134,75 @@ def _count_deciding_tasks(agreement: Agreed, y: Targets, feature_count: int) -> 
 def _stack_targets(y: Targets, tasks: Text, names: Sequence[str]) -> tuple[Vec, Text]:
     """Return the target and the task of each row of the pool, which repeats the tables' rows once for each target."""
     values = np.concatenate([columns[index] for index in range(len(names)) for columns in y.y])
-    return values, tasks if len(names) == 1 else Text.joined([tasks.with_suffix(name) for name in names])
+    return values, tasks if len(names) == 1 else Text.from_parts([tasks.add_suffix(name) for name in names])
 
 
-def _divide_notes(gate: Gate, tables: Sequence[Table], quoting_notes: list[str]) -> tuple[list[str], list[str]]:
+def _split_notes_by_privacy(
+    gate: Gate, tables: Sequence[Table], quoting_notes: list[str]
+) -> tuple[list[str], list[str]]:
     """Split the notes that quote cells into the public notes and the notes that must stay at their site."""
-    if not gate.active:
+    if not gate.is_active:
         return quoting_notes, []
-    reader_notes = [f"{table.place}: {note}" for table in tables for note in table.notes if note != gate.redact(note)]
+    reader_notes = [
+        f"{table.location}: {note}" for table in tables for note in table.notes if note != gate.redact(note)
+    ]
     return [], [*reader_notes, *quoting_notes]
 
 
-def _read_tables(sources: Sources, options: Reading, target_options: Asked) -> tuple[Agreed, Reading]:
+def _read_tables(sources: Sources, options: ReadOptions, target_options: Asked) -> tuple[Agreed, ReadOptions]:
     """Return the tables with their agreed schema, and options with one target for each column of a target matrix."""
     original_targets = options.targets
     row_notes: list[str] = []
 
-    def read_checked_tables(read_options: Reading) -> list[Table]:
+    def read_checked_tables(read_options: ReadOptions) -> list[Table]:
         original_options = read_options._replace(targets=original_targets)
         tables = [
             _check_table(select_columns(table, original_options), original_options)
             for table in sources.read(original_options)
         ]
-        columns = tuple(part for name in original_targets for part in _target_names(tables[0], name))
+        columns = tuple(part for name in original_targets for part in _list_target_columns(tables[0], name))
         tables, row_notes[:] = drop_uncounted_rows(sources, tables, read_options._replace(targets=columns))
         return read_options.rules.convert_types(tables, read_options)
 
     tables = read_checked_tables(options)
     options = options._replace(
-        targets=tuple(part for name in original_targets for part in _target_names(tables[0], name))
+        targets=tuple(part for name in original_targets for part in _list_target_columns(tables[0], name))
     )
     if options.stored and (tables[0].unit == "array") != bool(options.stored.width):
         options = options._replace(stored=None)  # The features of an array have no names to match.
-    agreement = agreed(sources, tables, options, read_checked_tables)
+    agreement = agree_on_schema(sources, tables, options, read_checked_tables)
     agreement = agreement._replace(notes=[*row_notes, *agreement.notes])
     if not options.stored:
         count_sites = count_sites_later(sources, agreement.tables, options) if options.outvote else lambda: 0
-        if options.outvote and not (target_options.numbers or target_options.named):
+        if options.outvote and not (target_options.requires_quantities or target_options.requires_classes):
             agreement = keep_two_classes(sources, agreement, options, count_sites)
-        agreement = order_levels(sources, agreement, options, count_sites() >= FEWEST_SITES, lost_rows=bool(row_notes))
+        agreement = order_levels(
+            sources, agreement, options, count_sites() >= MIN_SITES_TO_OUTVOTE, has_dropped_rows=bool(row_notes)
+        )
         agreement = agreement._replace(schema=name_categories(agreement.schema))
     return apply_formula(sources, agreement, options) if options.formula else (agreement, options)
 
 
 def _read_rows(
-    sources: Sources, agreement: Agreed, options: Reading, target_options: Asked, notes: list[str]
+    sources: Sources, agreement: Agreed, options: ReadOptions, target_options: Asked, notes: list[str]
 ) -> tuple[Mat, Targets]:
     """Return the vertically stacked features of all tables, and their targets."""
-    blocks = [features(table, agreement.schema, options, notes) for table in agreement.tables]
-    read_targets = read_shares if has_totals(sources, agreement, options, target_options) else targets
+    blocks = [compute_features(table, agreement.schema, options, notes) for table in agreement.tables]
+    read_targets = read_success_rates if has_totals(sources, agreement, options, target_options) else read_target_values
     y = read_targets(sources, agreement, options, target_options)
     y = order_classes(sources, agreement, options, apply_offset(agreement, options, y) if options.formula else y)
     if options.rules.doubts_cells and agreement.schema.columns and not (y.classes or agreement.schema.categories):
         for table, block, columns in zip(agreement.tables, blocks, y.y, strict=True):
             if options.task not in table.columns:
                 _check_sums(table, block, columns[0])
-    return blocks[0] if len(blocks) == 1 else stacked(blocks), y
+    return blocks[0] if len(blocks) == 1 else stack_matrices(blocks), y
 
 
-def _read_marked_columns(tables: Sequence[Table], schema: Schema, options: Reading, y: Targets) -> dict[str, Any]:
+def _read_special_columns(tables: Sequence[Table], schema: Schema, options: ReadOptions, y: Targets) -> dict[str, Any]:
     """Return the fields ``test``, ``weights`` and ``exposure`` of a pool, as far as the tables have them."""
     columns: dict[str, Any] = {}
     if schema.test:
-        columns["test"] = np.concatenate([_test(table, schema.test) for table in tables])
+        columns["test"] = np.concatenate([_read_test_mask(table, schema.test) for table in tables])
     for field, name, read in (
         ("weights", options.row_weights, read_weights),
         ("exposure", options.exposure, read_exposure),
@@ -198,17 +214,19 @@ def _read_marked_columns(tables: Sequence[Table], schema: Schema, options: Readi
     return columns
 
 
-def _check_task_names(tables: Sequence[Table], names: Sequence[str], options: Reading) -> list[str]:
+def _check_task_names(tables: Sequence[Table], names: Sequence[str], options: ReadOptions) -> list[str]:
     """Return notes on suspicious task names; raise ConfigError if two names differ only in their spelling."""
-    if len({*map(task_key, names)}) < len(names):
+    if len({*map(normalise_task_name, names)}) < len(names):
         for table in tables:
             if options.task in table.columns:
-                check_distinct(table, options.task, table.text(options.task), names, options, task_key)
+                check_consistent_spelling(
+                    table, options.task, table.get_text_column(options.task), names, options, normalise_task_name
+                )
     notes = []
-    if totals := [name for name in names if folded(name.rpartition(" ")[2]) in TOTALS]:
-        notes.append(f"{shown(totals[0])} is read as a task; remove its rows if they sum up others")
-    if gaps := [name for name in names if kind_of(name) == Kind.GAP]:
-        notes.append(f"{shown(gaps[0])} is read as a task; remove its rows if they have none")
+    if totals := [name for name in names if fold_name(name.rpartition(" ")[2]) in TOTAL_LABELS]:
+        notes.append(f"{quote_cell(totals[0])} is read as a task; remove its rows if they sum up others")
+    if gaps := [name for name in names if classify_cell(name) == Kind.GAP]:
+        notes.append(f"{quote_cell(gaps[0])} is read as a task; remove its rows if they have none")
     return notes
 
 
@@ -234,9 +252,9 @@ def _choose_rows(y: Vec, tasks: Text, min_rows: int, source: str, notes: list[st
     return is_kept
 
 
-def _check_table(table: Table, options: Reading) -> Table:
+def _check_table(table: Table, options: ReadOptions) -> Table:
     """Return the table with each target as a column; raise ConfigError if a column is missing or of wrong length."""
-    array_name = feature_array(table, options) if table.unit == "array" else ""
+    array_name = find_feature_array(table, options) if table.unit == "array" else ""
     _check_named_columns(table, options)
     used_columns = {
         options.task,
@@ -249,13 +267,13 @@ def _check_table(table: Table, options: Reading) -> Table:
     for name, column in table.columns.items():
         if (name in used_columns or not array_name) and column.shape[:1] != (row_count,):
             rows = column.shape[0] if column.ndim else "no"
-            raise TableError(f"{table.at(name)} has {rows} rows and the features have {row_count}.")
+            raise TableError(f"{table.locate(name)} has {rows} rows and the features have {row_count}.")
     if not row_count and table.lines is None:
-        raise TableError(f"{table.place} has no rows.")
+        raise TableError(f"{table.location} has no rows.")
     return _unstack_targets(table, options.targets) if array_name else table
 
 
-def _check_named_columns(table: Table, options: Reading) -> None:
+def _check_named_columns(table: Table, options: ReadOptions) -> None:
     for name in options.targets:
         if name not in table.columns:
             table.get(name, "target", advise_target(table))
@@ -275,59 +293,68 @@ def _unstack_targets(table: Table, names: Sequence[str]) -> Table:
             del columns[name]
             for index, column in enumerate(matrix.T):
                 key = f"{name}[:, {index}]" if matrix.shape[1] > 1 else name
-                columns[key] = Text.of(column) if column.dtype.kind in "SU" else column
+                columns[key] = Text.from_column(column) if column.dtype.kind in "SU" else column
     return table._replace(columns=columns)
 
 
 def _check_sums(table: Table, x: Mat, y: Vec) -> None:
     """Raise ConfigError if the last row holds the total of every column, although no label marks it as a total."""
     if len(y) > 4 and y[-1] and np.isclose(y[-1], np.nansum(y[:-1])) and np.allclose(x[-1], np.nansum(x[:-1], axis=0)):
-        raise TableError(f"{table.row(len(y) - 1)} is the sum of the rows above. Remove it; if it is data, move it up.")
+        raise TableError(
+            f"{table.locate_row(len(y) - 1)} is the sum of the rows above. Remove it; if it is data, move it up."
+        )
 
 
-def _target_names(table: Table, name: str) -> list[str]:
+def _list_target_columns(table: Table, name: str) -> list[str]:
     """Return the name of a target, or the names of the columns into which a target matrix was split."""
     return [name] if name in table.columns else [part for part in table.columns if part.startswith(f"{name}[:, ")]
 
 
-def names_in(table: Table, name: str) -> Text:
+def read_name_column(table: Table, name: str) -> Text:
     """Return a column of names; raise ConfigError where a row has none."""
-    column = table.text(name)
+    column = table.get_text_column(name)
     if "" in column.values:
-        raise TableError(f"{table.at(name, int(column.where(bool).argmin()))} is empty. Fill it in or remove the row.")
+        raise TableError(
+            f"{table.locate(name, int(column.match_rows(bool).argmin()))} is empty. Fill it in or remove the row."
+        )
     return column
 
 
-def _tasks(table: Table, options: Reading) -> Text:
+def _read_task_column(table: Table, options: ReadOptions) -> Text:
     """Return the task of each row; raise ConfigError for empty names, spreadsheet errors or rounded identifiers."""
     if options.task in table.columns:
-        column = names_in(table, options.task)
+        column = read_name_column(table, options.task)
         raw_column = table.columns[options.task]
         is_float = not isinstance(raw_column, Text) and raw_column.dtype.kind == "f"
-        if is_float and options.revised and not options.is_exact(options.task) and are_beyond_floats(raw_column):
+        if (
+            is_float
+            and options.revised
+            and not options.is_exact(options.task)
+            and is_beyond_float_precision(raw_column)
+        ):
             raise TableError(
-                f"{table.at(options.task)} holds floats that have lost their last digits, so tasks may have merged. "
-                "Read the identifiers as text or as whole numbers"
+                f"{table.locate(options.task)} holds floats that have lost their last digits, so tasks may have "
+                f"merged. Read the identifiers as text or as whole numbers"
                 + advise("data.text", (*options.text, options.task), ", or accept them with {}")
                 + "."
             )
-        if not options.is_exact(options.task) and (error_cells := column.of_kind(Kind.ERROR)):
-            row = int(column.where(error_cells[0].__eq__).argmax())
+        if not options.is_exact(options.task) and (error_cells := column.list_values_of_kind(Kind.ERROR)):
+            row = int(column.match_rows(error_cells[0].__eq__).argmax())
             raise TableError(
-                f"{table.at(options.task, row)} is {shown(error_cells[0])}, which names no task. Correct it."
+                f"{table.locate(options.task, row)} is {quote_cell(error_cells[0])}, which names no task. Correct it."
             )
         return column
-    return Text.repeated(table.name, len(table.columns[options.targets[0]]))
+    return Text.from_constant(table.name, len(table.columns[options.targets[0]]))
 
 
-def _order(tables: Sequence[Table], name: str, column: Text, by_type: bool) -> Callable[[str], Any]:
+def _choose_sort_key(tables: Sequence[Table], name: str, column: Text, by_type: bool) -> Callable[[str], Any]:
     """Return the key that sorts the names in a column."""
     if not by_type:
-        return name_order
+        return make_name_key
     raw_column = tables[0].columns.get(name)
     if raw_column is None or (tables[0].unit == "array" and isinstance(raw_column, Text)):
         return str
-    is_numeric = np.isin(column.kinds(), (Kind.WHOLE, Kind.PADDED, Kind.NUMBER)).all()
+    is_numeric = np.isin(column.classify_values(), (Kind.WHOLE, Kind.PADDED, Kind.NUMBER)).all()
     return float if is_numeric or not isinstance(raw_column, Text) else str
 
 
@@ -338,20 +365,20 @@ def _number_names(column: Text, key: Callable[[str], Any]) -> tuple[tuple[str, .
     return tuple(names), np.array([index_by_name[value] for value in column.values], np.int64)[column.codes]
 
 
-def _groups(tables: Sequence[Table], name: str, tasks: Text, by_type: bool) -> NDArray[np.int64]:
+def _number_groups(tables: Sequence[Table], name: str, tasks: Text, by_type: bool) -> NDArray[np.int64]:
     """Return the group number of each row. Tables that are separate tasks have no group in common."""
     if not name:
         return np.arange(len(tasks))
-    column = Text.joined([names_in(table, name) for table in tables])
-    group_numbers = _number_names(column, _order(tables, name, column, by_type))[1]
+    column = Text.from_parts([read_name_column(table, name) for table in tables])
+    group_numbers = _number_names(column, _choose_sort_key(tables, name, column, by_type))[1]
     if not tables[0].name:
         return group_numbers
-    return _number_names(tasks, str if by_type else name_order)[1] * (int(group_numbers.max()) + 1) + group_numbers
+    return _number_names(tasks, str if by_type else make_name_key)[1] * (int(group_numbers.max()) + 1) + group_numbers
 
 
-def _test(table: Table, name: str) -> Mask:
+def _read_test_mask(table: Table, name: str) -> Mask:
     """Return the mask of the test rows; raise ConfigError if a cell is not 0, 1, true or false."""
-    column = table.text(name)
+    column = table.get_text_column(name)
     flag_by_text = {
         "0": False,
         "0.0": False,
@@ -362,12 +389,12 @@ def _test(table: Table, name: str) -> Mask:
         "1,0": True,
         "true": True,
     }
-    if (is_invalid := column.where(lambda cell: cell.lower() not in flag_by_text)).any():
+    if (is_invalid := column.match_rows(lambda cell: cell.lower() not in flag_by_text)).any():
         row = int(is_invalid.argmax())
-        cell = column.cell(row)
+        cell = column.get_cell(row)
         advice = "Allowed: 0, 1, true, false." + advise("data.test", "none", " If it is a feature, give {}.")
         raise TableError(
-            f"{table.at(name, row)} is {cell if kind_of(cell) in NUMBERS else shown(cell)}. " + advice,
-            f"{table.at(name, row)} has another value. " + advice,
+            f"{table.locate(name, row)} is {cell if classify_cell(cell) in NUMBERS else quote_cell(cell)}. " + advice,
+            f"{table.locate(name, row)} has another value. " + advice,
         )
-    return column.where(lambda cell: flag_by_text[cell.lower()])
+    return column.match_rows(lambda cell: flag_by_text[cell.lower()])

@@ -17,9 +17,9 @@ from typing import IO, Any
 from zipfile import ZipFile
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.files import BYTES, check_unpacked, encoding_of, open_regular
+from dmtl._inputs.files import BYTES, check_unpacked, detect_encoding, open_regular
 from dmtl.core.errors import ConfigError
-from dmtl.data.tables.table import unreadable
+from dmtl.data.tables.table import make_unreadable_error
 
 __all__ = [
     "OPENERS",
@@ -28,36 +28,36 @@ __all__ = [
     "check_file",
     "choose_encoding",
     "explain_encoding",
+    "get_format_suffix",
     "is_parquet",
     "open_bytes",
     "open_text",
-    "stem",
-    "suffix",
+    "strip_suffixes",
 ]
 
 OPENERS: Mapping[str, Callable[[Any], Any]] = MappingProxyType({".gz": gzip.open, ".bz2": bz2.open, ".xz": lzma.open})
-BLOCK = 2**22
+BLOCK_BYTES = 2**22
 
 
 class EncodingError(ConfigError):
     """The error for a text file that is not in the expected encoding."""
 
 
-def suffix(path: Path) -> str:
+def get_format_suffix(path: Path) -> str:
     """Return a file's suffix in lower case, ignoring a compression suffix such as ``.gz``."""
     last_suffix = path.suffix.lower()
     return Path(path.stem).suffix.lower() if last_suffix in OPENERS else last_suffix
 
 
-def stem(path: Path) -> str:
+def strip_suffixes(path: Path) -> str:
     """Return a file's name without its format suffix and its compression suffix."""
     return Path(path.stem).stem if path.suffix.lower() in OPENERS else path.stem
 
 
 def is_parquet(path: Path) -> bool:
     """Return whether a file is in Parquet; its first bytes decide where its suffix names no format."""
-    if suffix(path) not in ("", ".snappy", ".c000") or not (path.is_file() and os.access(path, os.R_OK)):
-        return suffix(path) in (".parquet", ".parq", ".pq")
+    if get_format_suffix(path) not in ("", ".snappy", ".c000") or not (path.is_file() and os.access(path, os.R_OK)):
+        return get_format_suffix(path) in (".parquet", ".parq", ".pq")
     with open_regular(path, sys.maxsize) as file:
         return file.read(4) == b"PAR1"
 
@@ -70,11 +70,11 @@ def check_file(path: Path) -> None:
             if opener := OPENERS.get(path.suffix.lower()):
                 stream = opener(file)
                 size = 0
-                while block := stream.read(BLOCK):
+                while block := stream.read(BLOCK_BYTES):
                     size += len(block)
                     check_unpacked(path, file.tell(), size)  # Checking each block stops a huge file early.
     except (OSError, EOFError, lzma.LZMAError, zlib.error) as error:
-        raise unreadable(repr(str(path)), error, "Give a complete file.") from None
+        raise make_unreadable_error(repr(str(path)), error, "Give a complete file.") from None
 
 
 def check_archive(path: Path) -> None:
@@ -100,7 +100,7 @@ def open_text(path: Path, encoding: str) -> Iterator[IO[str]]:
     with open_bytes(path) as file:
         start = file.read(64)
         file.seek(0)
-        actual_encoding = encoding_of(start, encoding)
+        actual_encoding = detect_encoding(start, encoding)
         if start.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
             raise ConfigError(f"{str(path)!r} is a workbook or an archive, and no text. Save it as .csv or .xlsx.")
         if actual_encoding == "utf-8" and len(start) > 7 and not any(start[1:8:2]):
@@ -112,7 +112,7 @@ def open_text(path: Path, encoding: str) -> Iterator[IO[str]]:
         try:
             text = io.TextIOWrapper(file, actual_encoding)
         except LookupError:
-            raise _explain_unknown(encoding) from None
+            raise _explain_unknown_encoding(encoding) from None
         try:
             yield text
         except UnicodeError:
@@ -128,7 +128,7 @@ def choose_encoding(path: Path, texts: Sequence[bytes], fallback: str) -> str:
         except UnicodeError:
             continue
         except LookupError:
-            raise _explain_unknown(encoding) from None
+            raise _explain_unknown_encoding(encoding) from None
         return encoding
     raise explain_encoding(path, fallback.upper())
 
@@ -142,5 +142,5 @@ def explain_encoding(path: Path, encoding: str) -> EncodingError:
     )
 
 
-def _explain_unknown(encoding: str) -> ConfigError:
+def _explain_unknown_encoding(encoding: str) -> ConfigError:
     return ConfigError(f"encoding is {encoding!r}, which Python does not know. Write utf-8 or latin-1.")

@@ -23,26 +23,26 @@ from typing import NamedTuple
 import msgspec
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.data._disclosure import SharedError
 from dmtl.data.sparse import is_sparse
 from dmtl.data.tables._categories import (
     agree_on_categories,
-    are_quantities,
-    count_pooled_rows,
-    group_is_feature,
-    may_be_text,
+    count_rare_category_rows,
+    has_quantities,
+    is_group_a_feature,
+    is_likely_text,
 )
-from dmtl.data.tables._labels.agreement import Declarations, declare, find_labelled_columns, merge_codebooks
-from dmtl.data.tables._marks import assign_marks, marks_by_separator, proven_marks, with_marks
-from dmtl.data.tables._notes import describe_schema, list_names
+from dmtl.data.tables._labels.agreement import Declarations, find_labelled_columns, make_declarations, merge_codebooks
+from dmtl.data.tables._marks import add_decimal_marks, assign_marks, collect_proven_marks, merge_marks_by_separator
+from dmtl.data.tables._notes import describe_schema, quote_names
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import Seen, likeness, seen
-from dmtl.data.tables.features import feature_array
+from dmtl.data.tables.columns import Seen, count_cells, normalise_category
+from dmtl.data.tables.features import find_feature_array
 from dmtl.data.tables.schema import Schema
-from dmtl.data.tables.table import NONE, Reading, Table, Text, shown
+from dmtl.data.tables.table import NONE, ReadOptions, Table, Text, quote_cell
 
-__all__ = ["Agreed", "Sources", "agreed", "are_quantities", "may_be_text", "with_marks"]
+__all__ = ["Agreed", "Sources", "add_decimal_marks", "agree_on_schema", "has_quantities", "is_likely_text"]
 
 
 class _Survey(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -83,20 +83,20 @@ class Agreed(NamedTuple):
     """The columns of codes that hold categories because every value has a label."""
 
 
-def agreed(
-    sources: Sources, tables: list[Table], options: Reading, read_again: Callable[[Reading], list[Table]]
+def agree_on_schema(
+    sources: Sources, tables: list[Table], options: ReadOptions, read_again: Callable[[ReadOptions], list[Table]]
 ) -> Agreed:
     """Return the schema of the run with the local tables; raise ConfigError if tables have different columns.
 
     ``read_again`` rereads the tables if a column that this process holds as numbers is text elsewhere. All ranks must
     call this function.
     """
-    role_options = options._replace(group=NONE) if group_is_feature(sources, tables, options) else options
-    surveys = _ask_surveys(sources, tables, role_options)
+    role_options = options._replace(group=NONE) if is_group_a_feature(sources, tables, options) else options
+    surveys = _gather_surveys(sources, tables, role_options)
     counts = _sum_counts(surveys)
     schema, empty_columns = _choose_columns(surveys, counts, role_options)
-    _check_alike(surveys, empty_columns, options)
-    _check_named(surveys, tables, options)
+    _check_same_columns(surveys, empty_columns, options)
+    _check_named_columns_exist(surveys, tables, options)
     notes = _gather_notes(surveys)
     labelled_columns: list[str] = []
     if options.stored:
@@ -114,14 +114,14 @@ def agreed(
         categorical_candidates = [
             name
             for name in schema.columns
-            if (options.onehot or name in options.text) and may_be_text(counts[name], options)
+            if (options.onehot or name in options.text) and is_likely_text(counts[name], options)
         ]
         text_columns = [*categorical_candidates, *(name for name in options.targets if counts[name].texts)]
         tables = _align_tables(tables, surveys[0].columns, text_columns, options, read_again)
         categories = agree_on_categories(sources, tables, categorical_candidates, counts, options)
         for name in categories.keys() & labelled_columns:
-            categories[name] = tuple(sorted(categories[name], key=_order_code))
-        for name, row_count in count_pooled_rows(sources, tables, categories, counts, options).items():
+            categories[name] = tuple(sorted(categories[name], key=_make_code_sort_key))
+        for name, row_count in count_rare_category_rows(sources, tables, categories, counts, options).items():
             notes.append(
                 f"rows whose {name!r} is too rare to leave its site, so that all its features are 0: {row_count}"
             )
@@ -131,9 +131,9 @@ def agreed(
     return Agreed(schema, tables, counts, [*notes, *column_notes], column_notes, labelled=labelled_columns)
 
 
-def _ask_surveys(sources: Sources, tables: Sequence[Table], options: Reading) -> list[_Survey]:
+def _gather_surveys(sources: Sources, tables: Sequence[Table], options: ReadOptions) -> list[_Survey]:
     """Return the survey of every table, with the column names spelt as in the first table."""
-    surveys = sources.ask("columns", tables, lambda table: _survey(table, sources, options), _Survey)
+    surveys = sources.ask("columns", tables, lambda table: _survey_table(table, sources, options), _Survey)
     aligned_surveys = []
     for survey in surveys:
         spelling = options.match_names(survey.columns, surveys[0].columns)
@@ -145,26 +145,26 @@ def _ask_surveys(sources: Sources, tables: Sequence[Table], options: Reading) ->
     return aligned_surveys
 
 
-def _survey(table: Table, sources: Sources, options: Reading) -> _Survey:
+def _survey_table(table: Table, sources: Sources, options: ReadOptions) -> _Survey:
     """Return the report of one table on its columns, which holds no cell that the disclosure rules protect."""
     role_columns = {options.group or "group", options.test or "test"} - {NONE}
     names = [name for name in table.columns if name != options.task and name not in options.drop]
     width = -1
     has_sparse_rows = False
     if table.unit == "array":
-        array = table.columns[feature_array(table, options)]
+        array = table.columns[find_feature_array(table, options)]
         names = [name for name in names if name in role_columns or name in (*options.targets, *options.row_values)]
         width = array.shape[1]
         has_sparse_rows = is_sparse(array)
     declarations = None
     if table.holds_codes and not options.stored:
         value_columns = [name for name in names if name not in role_columns]
-        declarations = declare(table, value_columns, sources.who(table), sources.gate, options)
+        declarations = make_declarations(table, value_columns, sources.describe_table(table), sources.gate, options)
     return _Survey(
-        place=sources.who(table),
+        place=sources.describe_table(table),
         number=table.number,
         separator=table.separator,
-        columns={name: Seen(texts=1) if name in role_columns else seen(table, name, options) for name in names},
+        columns={name: Seen(texts=1) if name in role_columns else count_cells(table, name, options) for name in names},
         dropped=(*table.dropped, *(name for name in table.columns if name in options.drop)),
         width=width,
         sparse=has_sparse_rows,
@@ -198,18 +198,18 @@ def _count_as_categories(
     }
 
 
-def _order_code(code: str) -> float:
+def _make_code_sort_key(code: str) -> float:
     """Return a key that sorts codes numerically, with any non-numeric code from a faulty rank last."""
-    number = likeness(code)
+    number = normalise_category(code)
     return number if isinstance(number, float) else inf
 
 
 def _choose_columns(
-    surveys: Sequence[_Survey], counts: Mapping[str, Seen], options: Reading
+    surveys: Sequence[_Survey], counts: Mapping[str, Seen], options: ReadOptions
 ) -> tuple[Schema, list[str]]:
     """Return the schema without categories and decimal marks, and the columns that are left out for having no value."""
-    group = _column_of_role("group", options.group, counts)
-    test = _column_of_role("test", options.test, counts)
+    group = _find_role_column("group", options.group, counts)
+    test = _find_role_column("test", options.test, counts)
     excluded_columns = {*options.targets, *options.row_values, group, test}
     empty_columns = [name for name, count in counts.items() if count.is_empty and name not in excluded_columns]
     if options.stored or not options.rules.drops_empty_columns:
@@ -240,7 +240,7 @@ def _choose_columns(
     return schema, empty_columns
 
 
-def _column_of_role(role: str, stated_name: str, columns: Collection[str]) -> str:
+def _find_role_column(role: str, stated_name: str, columns: Collection[str]) -> str:
     """Return the column that a setting names, or else the column called like the setting, or an empty string."""
     if stated_name:
         return "" if stated_name == NONE else stated_name
@@ -251,12 +251,12 @@ def _describe_new_columns(survey: _Survey, schema: Schema, stored_schema: Schema
     """Return a note on the columns that the earlier run lacked; raise ConfigError if one of its features is missing."""
     if missing_columns := [name for name in stored_schema.columns if name not in schema.columns]:
         raise SharedError(
-            f"{visible(survey.place)} lacks features of the earlier run: {list_names(missing_columns)}. Add these "
-            "columns, and do not drop them."
+            f"{escape_controls(survey.place)} lacks features of the earlier run: {quote_names(missing_columns)}. Add "
+            f"these columns, and do not drop them."
         )
     new_columns = [name for name in schema.columns if name not in stored_schema.columns]
     return (
-        [f"columns that are no features of the earlier run are left out: {list_names(new_columns)}"]
+        [f"columns that are no features of the earlier run are left out: {quote_names(new_columns)}"]
         if new_columns
         else []
     )
@@ -266,28 +266,35 @@ def _align_tables(
     tables: list[Table],
     names: Collection[str],
     text_columns: Sequence[str],
-    options: Reading,
-    read_again: Callable[[Reading], list[Table]],
+    options: ReadOptions,
+    read_again: Callable[[ReadOptions], list[Table]],
 ) -> list[Table]:
     """Return the tables with their columns spelt as in ``names``, and with the ``text_columns`` columns as text."""
     if not options.rules.aligns_tables:
         return tables
-    tables = [table.renamed(names) for table in tables]
+    tables = [table.rename_columns(names) for table in tables]
     if all(isinstance(table.columns[name], Text) for table in tables for name in text_columns):
         return tables
-    tables = [table.renamed(names) for table in read_again(options._replace(names=(*options.names, *text_columns)))]
+    tables = [
+        table.rename_columns(names) for table in read_again(options._replace(names=(*options.names, *text_columns)))
+    ]
     return [
-        table._replace(columns={**table.columns, **_typed_as_text(table, text_columns, options)}) for table in tables
+        table._replace(columns={**table.columns, **_convert_features_to_text(table, text_columns, options)})
+        for table in tables
     ]
 
 
-def _typed_as_text(table: Table, names: Sequence[str], options: Reading) -> dict[str, Text]:
+def _convert_features_to_text(table: Table, names: Sequence[str], options: ReadOptions) -> dict[str, Text]:
     """Return the named feature columns as text, since a typed format keeps its numbers even when it is reread."""
-    return {name: table.text(name) for name in names if name not in options.targets}
+    return {name: table.get_text_column(name) for name in names if name not in options.targets}
 
 
 def _agree_on_marks(
-    schema: Schema, tables: Sequence[Table], surveys: Sequence[_Survey], counts: Mapping[str, Seen], options: Reading
+    schema: Schema,
+    tables: Sequence[Table],
+    surveys: Sequence[_Survey],
+    counts: Mapping[str, Seen],
+    options: ReadOptions,
 ) -> tuple[Schema, list[Table]]:
     """Return the schema and the tables with their decimal marks."""
     numeric_columns = {*schema.columns, *options.row_values} - {*schema.categories}
@@ -297,10 +304,10 @@ def _agree_on_marks(
         surveys_by_file.setdefault(survey.number, []).append(survey)
     is_only_file = len(surveys_by_file) == 1
     marks_by_file = {
-        number: proven_marks(_sum_counts(parts), numeric_columns) for number, parts in surveys_by_file.items()
+        number: collect_proven_marks(_sum_counts(parts), numeric_columns) for number, parts in surveys_by_file.items()
     }
     forced_mark = options.decimal if is_only_file else ""
-    marks = marks_by_separator(
+    marks = merge_marks_by_separator(
         (parts[0].separator, forced_mark or marks_by_file[number][""] or options.decimal)
         for number, parts in surveys_by_file.items()
     )
@@ -310,21 +317,21 @@ def _agree_on_marks(
     ]
 
 
-def _check_alike(surveys: Sequence[_Survey], empty_columns: Collection[str], options: Reading) -> None:
+def _check_same_columns(surveys: Sequence[_Survey], empty_columns: Collection[str], options: ReadOptions) -> None:
     """Raise ConfigError if a table has other columns than the first table."""
     first_survey = surveys[0]
     for survey in surveys:
         if not survey.columns.keys() >= {*options.targets}:
-            raise SharedError(f"{visible(survey.place)} has other targets than this rank. Make them alike.")
+            raise SharedError(f"{escape_controls(survey.place)} has other targets than this rank. Make them alike.")
     for survey in surveys:
-        location = visible(survey.place)
+        location = escape_controls(survey.place)
         if unmatched_columns := sorted((survey.columns.keys() ^ first_survey.columns.keys()).difference(empty_columns)):
             sheet_advice = (
                 advise("data.sheet", "NAME", " If one sheet has all data, give {}.") if survey.is_sheet else ""
             )
             raise SharedError(
-                f"{location} has other columns than {visible(first_survey.place)}: only one of them has "
-                f"{', '.join(map(shown, unmatched_columns[:5]))}. Make them alike, or leave them out"
+                f"{location} has other columns than {escape_controls(first_survey.place)}: only one of them has "
+                f"{', '.join(map(quote_cell, unmatched_columns[:5]))}. Make them alike, or leave them out"
                 + advise("data.drop", (*options.drop, *unmatched_columns[:20]), ": {}")
                 + "."
                 + sheet_advice
@@ -335,11 +342,12 @@ def _check_alike(surveys: Sequence[_Survey], empty_columns: Collection[str], opt
                 for table_survey in (survey, first_survey)
             ]
             raise SharedError(
-                f"{location} has {widths[0]} features, and {visible(first_survey.place)} {widths[1]}. Make them alike."
+                f"{location} has {widths[0]} features, and {escape_controls(first_survey.place)} {widths[1]}. Make "
+                f"them alike."
             )
 
 
-def _check_named(surveys: Sequence[_Survey], tables: Sequence[Table], options: Reading) -> None:
+def _check_named_columns_exist(surveys: Sequence[_Survey], tables: Sequence[Table], options: ReadOptions) -> None:
     """Raise ConfigError for a column that a setting names and no table has."""
     if surveys[0].width >= 0:
         return
@@ -357,12 +365,12 @@ def _gather_notes(surveys: Sequence[_Survey]) -> list[str]:
         for note in survey.notes:
             locations_by_note.setdefault(note, {}).setdefault(survey.number, survey.place)
     if len({survey.number for survey in surveys}) == 1:
-        return [*map(visible, locations_by_note)]
+        return [*map(escape_controls, locations_by_note)]
     notes = []
     for note, locations in locations_by_note.items():
         first_location, *other_locations = locations.values()
         notes.append(
-            visible(
+            escape_controls(
                 f"{first_location} and {len(other_locations)} more: {note}"
                 if other_locations
                 else f"{first_location}: {note}"

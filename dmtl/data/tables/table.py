@@ -15,8 +15,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import Kind, kind_of
-from dmtl._inputs.text import folded, shown, tidy, visible
+from dmtl._inputs.cells import Kind, classify_cell
+from dmtl._inputs.text import escape_controls, fold_name, normalise_name, quote_cell
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask
 from dmtl.data._disclosure import TableError
@@ -27,19 +27,19 @@ from dmtl.data.tables.schema import Schema
 __all__ = [
     "IDENTIFIER",
     "NONE",
-    "Reading",
+    "ReadOptions",
     "Rules",
     "Table",
     "Text",
-    "are_beyond_floats",
+    "concatenate_columns",
     "concatenate_tables",
-    "joined",
-    "matched",
-    "name_key",
-    "shown",
-    "spell_cell",
-    "task_key",
-    "unreadable",
+    "format_cell",
+    "is_beyond_float_precision",
+    "make_unreadable_error",
+    "match_name_spellings",
+    "normalise_column_name",
+    "normalise_task_name",
+    "quote_cell",
 ]
 
 IDENTIFIER = re.compile(r"(?i:(.*[ _.-])?id)|.*[a-z]I[dD]")
@@ -72,20 +72,20 @@ class Text:
         self.shape = self.codes.shape
 
     @classmethod
-    def of(cls, column: Any) -> Text:
+    def from_column(cls, column: Any) -> Text:
         """Return a column (m,) of any type as text. Integers get no decimals, and NaN becomes an empty string."""
         if isinstance(column, Text):
             return column
         values, codes = np.unique(column, return_inverse=True)
-        return cls(map(spell_cell, values.tolist()), codes)
+        return cls(map(format_cell, values.tolist()), codes)
 
     @classmethod
-    def repeated(cls, value: str, row_count: int) -> Text:
+    def from_constant(cls, value: str, row_count: int) -> Text:
         """Return a column that has the same text in all of its rows."""
         return cls([value], np.zeros(row_count, np.int64))
 
     @classmethod
-    def joined(cls, parts: Sequence[Text]) -> Text:
+    def from_parts(cls, parts: Sequence[Text]) -> Text:
         """Return the concatenation of several text columns."""
         if len(parts) == 1:
             return parts[0]
@@ -99,60 +99,62 @@ class Text:
     def __getitem__(self, rows: NDArray[Any] | slice) -> Text:
         return Text(self.values, self.codes[rows])
 
-    def cell(self, row: int) -> str:
+    def get_cell(self, row: int) -> str:
         """Return the text of a row."""
         return self.values[int(self.codes[row])]
 
-    def mapped(self, transform: Callable[[str], str]) -> Text:
+    def map_values(self, transform: Callable[[str], str]) -> Text:
         """Return the column with a function applied to each distinct text."""
         return Text(map(transform, self.values), self.codes)
 
-    def with_suffix(self, target: str) -> Text:
+    def add_suffix(self, target: str) -> Text:
         """Return the task names with a target's name appended, as in north/y1, or just y1 for rows without a task."""
-        return self.mapped(lambda name: "/".join(filter(None, (name, target))))
+        return self.map_values(lambda name: "/".join(filter(None, (name, target))))
 
-    def where(self, predicate: Callable[[str], bool]) -> Mask:
+    def match_rows(self, predicate: Callable[[str], bool]) -> Mask:
         """Return the mask (m,) of the rows whose text satisfies a predicate."""
         mask: Mask = np.array([predicate(value) for value in self.values], np.bool_)[self.codes]
         return mask
 
-    def kinds(self, gaps: Collection[str] = ()) -> NDArray[np.int8]:
+    def classify_values(self, gaps: Collection[str] = ()) -> NDArray[np.int8]:
         """Return the ``Kind`` of each distinct text in ``values``. The texts in ``gaps`` count as empty."""
         if not gaps:
             return self._kinds
         return np.where([value in gaps for value in self.values], Kind.EMPTY, self._kinds).astype(np.int8)
 
-    def of_kind(self, kind: Kind, gaps: Collection[str] = ()) -> list[str]:
+    def list_values_of_kind(self, kind: Kind, gaps: Collection[str] = ()) -> list[str]:
         """Return the distinct texts that are of the given kind."""
-        return [self.values[code] for code in np.flatnonzero(self.kinds(gaps) == kind).tolist()]
+        return [self.values[code] for code in np.flatnonzero(self.classify_values(gaps) == kind).tolist()]
 
     @cached_property
     def _kinds(self) -> NDArray[np.int8]:
-        return np.array([kind_of(value) for value in self.values], np.int8)
+        return np.array([classify_cell(value) for value in self.values], np.int8)
 
 
-def joined(parts: Sequence[Any]) -> Any:
+def concatenate_columns(parts: Sequence[Any]) -> Any:
     """Return the concatenated parts of a column, as text if any part is text or if floats would lose digits."""
     if not any(isinstance(part, Text) for part in parts):
         column = np.concatenate(parts)
-        if column.dtype.kind != "f" or not any(part.dtype.kind in "iu" and are_beyond_floats(part) for part in parts):
+        if column.dtype.kind != "f" or not any(
+            part.dtype.kind in "iu" and is_beyond_float_precision(part) for part in parts
+        ):
             return column
-    return Text.joined([*map(Text.of, parts)])
+    return Text.from_parts([*map(Text.from_column, parts)])
 
 
-def are_beyond_floats(numbers: NDArray[Any]) -> bool:
+def is_beyond_float_precision(numbers: NDArray[Any]) -> bool:
     """Return whether any number is so large that floats cannot distinguish it from the next integer."""
     return bool((np.abs(numbers) >= (2**24 if numbers.dtype == np.float32 else 2**53)).any())
 
 
-def spell_cell(value: Any) -> str:
+def format_cell(value: Any) -> str:
     """Return a cell of any type as text."""
     if isinstance(value, float):
         return "" if value != value else str(int(value)) if value.is_integer() and abs(value) < 2**53 else str(value)
     return value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else str(value)
 
 
-_Reader = Callable[[Path, "Reading"], list["Table"]]
+_Reader = Callable[[Path, "ReadOptions"], list["Table"]]
 
 
 @dataclass(frozen=True)
@@ -184,19 +186,19 @@ class Rules:
     )
     """The suffixes by priority. Only a folder's first non-empty tier is read, as notes often lie next to the data."""
 
-    def clean(self, text: str) -> str:
+    def clean_text(self, text: str) -> str:
         """Return a name or a cell in the normalised form in which it is compared with others."""
-        return tidy(text)
+        return normalise_name(text)
 
     def match_names(self, names: Collection[str], wanted_names: Iterable[str]) -> dict[str, str]:
         """Return a mapping from each name that is a variant spelling of a wanted name to that wanted name."""
-        return matched(names, wanted_names)
+        return match_name_spellings(names, wanted_names)
 
     def choose_reader(self, default_reader: _Reader) -> _Reader:
         """Return the reader for a file, given the default reader for its suffix."""
         return default_reader
 
-    def convert_types(self, tables: list[Table], options: Reading) -> list[Table]:
+    def convert_types(self, tables: list[Table], options: ReadOptions) -> list[Table]:
         """Return the tables of a process with the types from which their schema is made."""
         return tables
 
@@ -205,7 +207,7 @@ class Rules:
         return table
 
 
-class Reading(NamedTuple):
+class ReadOptions(NamedTuple):
     """The options for reading files. ``data.File`` describes the fields that are user settings."""
 
     task: str = "task"
@@ -270,7 +272,7 @@ class Reading(NamedTuple):
     """The task of all rows if no column names it."""
 
     @property
-    def other_encoding(self) -> str:
+    def fallback_encoding(self) -> str:
         """The encoding for texts that are not in UTF-8: the stated one, or else the model's, or an empty string."""
         encodings = (self.encoding, self.model.encoding if self.model else "utf-8")
         return next((encoding for encoding in encodings if encoding != "utf-8"), "")
@@ -282,7 +284,7 @@ class Reading(NamedTuple):
         return bool(is_open and self.formula and self.formula.implies_counts)
 
     @property
-    def former(self) -> bool:
+    def has_former_rules(self) -> bool:
         """Whether the rules of formats 1 and 2 apply, whose runs have no schema."""
         return not self.rules.has_schema
 
@@ -301,10 +303,10 @@ class Reading(NamedTuple):
         """Return a mapping from each name that is a variant spelling of a wanted name to that wanted name."""
         return self.rules.match_names(names, wanted_names)
 
-    def spell_names(self, stored_names: Iterable[object]) -> list[str]:
+    def normalise_names(self, stored_names: Iterable[object]) -> list[str]:
         """Return the stored column names of a table, cleaned and spelt as in the settings."""
-        names = [self.rules.clean(str(name).strip()) for name in stored_names]
-        spellings = self.match_names(names, self.known)
+        names = [self.rules.clean_text(str(name).strip()) for name in stored_names]
+        spellings = self.match_names(names, self.named_columns)
         return [spellings.get(name, name) for name in names]
 
     def list_unused(self, names: Sequence[str]) -> tuple[str, ...]:
@@ -313,23 +315,25 @@ class Reading(NamedTuple):
         If a needed column is missing, only the dropped columns are returned, so that the error can list all others.
         """
         needed_columns = {*(self.formula.columns if self.formula and not self.formula.has_dot else self.features)}
-        if not needed_columns or self.former or not needed_columns <= {*names}:
+        if not needed_columns or self.has_former_rules or not needed_columns <= {*names}:
             return tuple(name for name in names if name in self.drop)
-        used_columns = {*self.known, *filter(IDENTIFIER.fullmatch, names if self.features else ())} - {*self.drop}
+        used_columns = {*self.named_columns, *filter(IDENTIFIER.fullmatch, names if self.features else ())} - {
+            *self.drop
+        }
         return tuple(name for name in names if name and name not in used_columns)
 
     @property
-    def wanted(self) -> tuple[str, ...]:
+    def required_columns(self) -> tuple[str, ...]:
         """The names by which the header, or the sheet with the data, is recognised."""
         return self.features or self.targets
 
     @property
-    def as_text(self) -> set[str]:
+    def text_columns(self) -> set[str]:
         """The columns that are read as text."""
         return {self.task, self.group, *self.text, *self.names} - {""}
 
     @property
-    def known(self) -> list[str]:
+    def named_columns(self) -> list[str]:
         """The names of all columns that the options, the stored schema or the formula mention."""
         option_columns = (
             self.task,
@@ -403,27 +407,27 @@ class Table(NamedTuple):
         return self.codebooks.get(name) or Codebook()
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The file and the part of it that holds the table, formatted for a message."""
         return f"{self.file!r}, {self.part}" if self.part else repr(self.file)
 
-    def at(self, name: str, row: int | None = None) -> str:
+    def locate(self, name: str, row: int | None = None) -> str:
         """Return the location of a column or a cell for a message. Rows count from 1 below the header."""
         if row is None:
-            return f"{self.place}, {self.unit} {name!r}"
-        return f"{self.place}, {self.unit} {name!r}, row {self._line(row)}"
+            return f"{self.location}, {self.unit} {name!r}"
+        return f"{self.location}, {self.unit} {name!r}, row {self._get_row_number(row)}"
 
-    def row(self, row: int) -> str:
+    def locate_row(self, row: int) -> str:
         """Return the location of a whole row for a message."""
-        return f"{self.place}, row {self._line(row)}"
+        return f"{self.location}, row {self._get_row_number(row)}"
 
-    def _line(self, row: int) -> int:
+    def _get_row_number(self, row: int) -> int:
         return (row if self.lines is None else int(self.lines[row])) + 1
 
     @property
-    def held(self) -> str:
+    def column_listing(self) -> str:
         """The names of the first columns, formatted for a message."""
-        names = ", ".join(visible(name[:60]) for name in list(self.columns)[:20])
+        names = ", ".join(escape_controls(name[:60]) for name in list(self.columns)[:20])
         return f"{names}, .." if len(self.columns) > 20 else names or "none"
 
     def get(self, name: str, role: str, hint: str = "") -> Any:
@@ -443,21 +447,21 @@ class Table(NamedTuple):
         elif role in ("drop", "text"):
             advice = advise(f"data.{role}", None, "Correct the setting {}.")
         # A table without a header has cells in place of names, so the summary lists none.
-        fault = f"{self.place} has no {self.unit} {name!r}."
-        error = TableError(fault + guess + f" It has: {self.held}. " + advice, f"{fault} " + advice)
+        fault = f"{self.location} has no {self.unit} {name!r}."
+        error = TableError(fault + guess + f" It has: {self.column_listing}. " + advice, f"{fault} " + advice)
         error._unknown_name = (name, tuple(self.columns))
         raise error
 
-    def text(self, name: str) -> Text:
+    def get_text_column(self, name: str) -> Text:
         """Return a column as text; raise ConfigError if it holds no names or numbers."""
         column = self.columns[name]
         if column.ndim != 1:
-            raise ConfigError(f"{self.at(name)} has {column.ndim} axes; it needs one, a value for each row.")
+            raise ConfigError(f"{self.locate(name)} has {column.ndim} axes; it needs one, a value for each row.")
         if not isinstance(column, Text) and column.dtype.kind not in "biufSU":
-            raise ConfigError(f"{self.at(name)} holds {column.dtype}. Give names or numbers.")
-        return Text.of(column)
+            raise ConfigError(f"{self.locate(name)} holds {column.dtype}. Give names or numbers.")
+        return Text.from_column(column)
 
-    def only(self, row_mask: Mask) -> Table:
+    def select_rows(self, row_mask: Mask) -> Table:
         """Return the table with only the rows of a mask."""
         if row_mask.all():
             return self
@@ -468,21 +472,21 @@ class Table(NamedTuple):
         }
         return self._replace(columns=columns, lines=rows if self.lines is None else self.lines[rows])
 
-    def sites(self, how: Reading) -> Text:
+    def get_row_tasks(self, how: ReadOptions) -> Text:
         """Return the task of each row."""
         if how.task in self.columns:
-            return self.text(how.task)
-        return Text.repeated(self.name, len(self.columns[how.targets[0]]))
+            return self.get_text_column(how.task)
+        return Text.from_constant(self.name, len(self.columns[how.targets[0]]))
 
-    def kept(self, options: Reading) -> Table:
+    def select_tasks(self, options: ReadOptions) -> Table:
         """Return the rows of the tasks that ``options.keep`` accepts, or all rows if the table has no task column."""
         return (
-            self.only(self.text(options.task).where(options.keep))
+            self.select_rows(self.get_text_column(options.task).match_rows(options.keep))
             if options.keep and options.task in self.columns
             else self
         )
 
-    def renamed(self, wanted_names: Iterable[str], rules: Rules = Rules()) -> Table:
+    def rename_columns(self, wanted_names: Iterable[str], rules: Rules = Rules()) -> Table:
         """Return the table with each column renamed to the wanted name of which it is a variant spelling."""
         new_names = rules.match_names(self.columns, wanted_names)
         if not new_names:
@@ -497,27 +501,27 @@ def concatenate_tables(tables: list[Table]) -> Table:
     first = tables[0]
     for table in tables:
         if table.columns.keys() != first.columns.keys():
-            raise ConfigError(f"{table.place} has other columns than {first.place}. Make them alike.")
-    columns = {name: joined([table.columns[name] for table in tables]) for name in first.columns}
+            raise ConfigError(f"{table.location} has other columns than {first.location}. Make them alike.")
+    columns = {name: concatenate_columns([table.columns[name] for table in tables]) for name in first.columns}
     lines = [table.lines for table in tables if table.lines is not None]
-    return first._replace(columns=columns, lines=joined(lines) if len(lines) == len(tables) else None)
+    return first._replace(columns=columns, lines=concatenate_columns(lines) if len(lines) == len(tables) else None)
 
 
 @lru_cache(1024)
-def name_key(name: str) -> str:
+def normalise_column_name(name: str) -> str:
     """Return a key that is equal for all spellings of a column name, such as ``Patient Id`` and ``patient_id``."""
-    return folded(tidy(name).replace("_", " "))
+    return fold_name(normalise_name(name).replace("_", " "))
 
 
-def task_key(name: str) -> str:
+def normalise_task_name(name: str) -> str:
     """Return a key that is equal for all spellings of a task name.
 
     Data frames and spreadsheets turn 1 into 1.0, so these two match, but 001 differs from 1.
     """
-    return folded(re.sub(r"^(-?\d+)[.,]0+$", r"\1", name))
+    return fold_name(re.sub(r"^(-?\d+)[.,]0+$", r"\1", name))
 
 
-def matched(names: Collection[str], wanted_names: Iterable[str]) -> dict[str, str]:
+def match_name_spellings(names: Collection[str], wanted_names: Iterable[str]) -> dict[str, str]:
     """Return a mapping from variant spellings among ``names`` to the wanted names.
 
     A wanted name is matched only if it is missing and has exactly one variant.
@@ -528,19 +532,19 @@ def matched(names: Collection[str], wanted_names: Iterable[str]) -> dict[str, st
     candidates_by_key = dict[str, list[str]]()
     for name in names if missing_names else ():
         if name and name not in distinct_wanted_names:
-            candidates_by_key.setdefault(name_key(name), []).append(name)
+            candidates_by_key.setdefault(normalise_column_name(name), []).append(name)
     return {
         candidates_by_key[key][0]: name
         for name in missing_names
-        if len(candidates_by_key.get(key := name_key(name), ())) == 1
+        if len(candidates_by_key.get(key := normalise_column_name(name), ())) == 1
     }
 
 
-def unreadable(source: str, error: BaseException, advice: str) -> ConfigError:
+def make_unreadable_error(source: str, error: BaseException, advice: str) -> ConfigError:
     """Return the error for a file that a library has failed to read. A broken file can cause nearly any exception."""
     if isinstance(error, ConfigError):
         return error
-    reason = visible(" ".join(str(error).split())[:300]).rstrip(".") or type(error).__name__
+    reason = escape_controls(" ".join(str(error).split())[:300]).rstrip(".") or type(error).__name__
     if isinstance(error, MemoryError) or _NO_MEMORY.search(str(error)):
         return ConfigError(
             f"{source} does not fit into memory: {reason}. Give the job more memory, divide the tasks among machines, "

@@ -13,20 +13,20 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import Kind, kind_of
+from dmtl._inputs.cells import Kind, classify_cell
 from dmtl._inputs.files import check_unpacked
-from dmtl._inputs.text import tidy
-from dmtl.core.errors import ConfigError, unknown
-from dmtl.data.optional import optional_module
-from dmtl.data.tables.delimited import parsed
+from dmtl._inputs.text import normalise_name
+from dmtl.core.errors import ConfigError, make_unknown_name_error
+from dmtl.data.optional import import_optional_module
+from dmtl.data.tables.delimited import parse_text_table
 from dmtl.data.tables.streams import check_archive
-from dmtl.data.tables.table import Reading, Table, name_key, unreadable
+from dmtl.data.tables.table import ReadOptions, Table, make_unreadable_error, normalise_column_name
 
 __all__ = ["read_workbook"]
 
-ROWS = 2**20
+MAX_SHEET_ROWS = 2**20
 """The largest number of rows in an Excel sheet."""
-TOP = 40
+HEADER_SEARCH_ROWS = 40
 """The number of leading rows that are searched for the header."""
 _MERGED = re.compile(rb'mergeCell ref="([A-Z]{1,3})(\d{1,7}):([A-Z]{1,3})(\d{1,7})"')
 
@@ -47,12 +47,12 @@ class _Sheet(NamedTuple):
     """The number of numeric cells in the first rows."""
 
 
-def read_workbook(path: Path, options: Reading) -> list[Table]:
+def read_workbook(path: Path, options: ReadOptions) -> list[Table]:
     """Return a table for each sheet that has the wanted columns. With several, each sheet's name is its task."""
     sheets, hidden_sheets = _read_sheets(path, options.sheet, options.model.sheet if options.model else "")
     if not sheets:
         raise ConfigError(f"{str(path)!r} has no rows.")
-    wanted_names = {*map(name_key, options.wanted)}
+    wanted_names = {*map(normalise_column_name, options.required_columns)}
     header = _find_header(sheets.values(), wanted_names)
 
     def is_header(row: set[str]) -> bool:
@@ -63,14 +63,14 @@ def read_workbook(path: Path, options: Reading) -> list[Table]:
     data_sheets = [name for name, sheet in sheets.items() if not header or any(map(is_header, sheet.top))]
     skipped_sheets = [*hidden_sheets, *(name for name in sheets if name not in data_sheets)]
     notes = [f"sheet {name!r} is hidden or has other columns, and is left out" for name in skipped_sheets]
-    if len(data_sheets) > 1 and name_key(options.task) in header:
+    if len(data_sheets) > 1 and normalise_column_name(options.task) in header:
         advice = advise("data.sheet", "NAME", "; {} chooses one")
         notes.append(f"the rows of {len(data_sheets)} sheets are read as one table{advice}")
     tables = list[Table]()
     for name in data_sheets:
-        task = tidy(name) if len(data_sheets) > 1 else ""
+        task = normalise_name(name) if len(data_sheets) > 1 else ""
         empty_table = Table(str(path), "column", {}, task, f"sheet {name!r}", is_sheet=True)
-        table = parsed(empty_table, partial(StringIO, sheets[name].text), options, ",")
+        table = parse_text_table(empty_table, partial(StringIO, sheets[name].text), options, ",")
         tables.append(table._replace(notes=(*table.notes, *notes), separator=""))
     return tables
 
@@ -91,7 +91,7 @@ def _read_sheets(path: Path, sheet_name: str, default_sheet: str) -> tuple[dict[
 
     If no sheet is requested, ``default_sheet`` is used if the workbook has it.
     """
-    openpyxl = optional_module("file", "openpyxl", "openpyxl", "formats")
+    openpyxl = import_optional_module("file", "openpyxl", "openpyxl", "formats")
     try:
         check_archive(path)
         with warnings.catch_warnings(), path.open("rb") as file:
@@ -100,7 +100,7 @@ def _read_sheets(path: Path, sheet_name: str, default_sheet: str) -> tuple[dict[
             sheets = {sheet.title: sheet for sheet in book.worksheets}
             sheet_name = sheet_name or (default_sheet if default_sheet in sheets else "")
             if sheet_name and sheet_name not in sheets:
-                raise unknown(f"sheet of {str(path)!r}:", sheet_name, sheets)
+                raise make_unknown_name_error(f"sheet of {str(path)!r}:", sheet_name, sheets)
             hidden_sheets = (
                 [] if sheet_name else [name for name, sheet in sheets.items() if sheet.sheet_state != "visible"]
             )
@@ -108,7 +108,7 @@ def _read_sheets(path: Path, sheet_name: str, default_sheet: str) -> tuple[dict[
             contents = {name: _read_sheet(path, sheets[name]) for name in names}
             return {name: sheet for name, sheet in contents.items() if sheet.top}, hidden_sheets
     except Exception as error:
-        raise unreadable(repr(str(path)), error, "Save it again as .xlsx.") from error
+        raise make_unreadable_error(repr(str(path)), error, "Save it again as .xlsx.") from error
 
 
 def _read_sheet(path: Path, sheet: Any) -> _Sheet:
@@ -124,8 +124,8 @@ def _read_sheet(path: Path, sheet: Any) -> _Sheet:
         if row:
             check_unpacked(path, size, 8 * cell_count + file.tell())
         texts = [_format_cell(value) for value in row] if row.count(None) < len(row) else []
-        if texts and len(top_rows) < TOP:
-            top_rows.append({name_key(text) for text in texts if text})
+        if texts and len(top_rows) < HEADER_SEARCH_ROWS:
+            top_rows.append({normalise_column_name(text) for text in texts if text})
             number_count += sum(isinstance(value, int | float) for value in row)
         if top_rows:
             writer.writerow(texts)
@@ -144,8 +144,8 @@ def _iterate_rows(sheet: Any) -> Iterator[list[Any]]:
     used_columns: set[int] = set()
     sheet.reset_dimensions()  # Some programs declare wrong dimensions.
     for number, values in enumerate(sheet.iter_rows(values_only=True), 1):
-        if number > ROWS:
-            raise ValueError(f"a sheet has more than {ROWS:,} rows")
+        if number > MAX_SHEET_ROWS:
+            raise ValueError(f"a sheet has more than {MAX_SHEET_ROWS:,} rows")
         row = list(values)
         open_merges = {merge: value for merge, value in open_merges.items() if number <= merge.last_row}
         open_merges |= {
@@ -185,4 +185,4 @@ def _format_cell(value: Any) -> str:
         value = value.date()
     text = "" if value is None else str(value)
     # The number 1.234 must not look like the text 1.234, which may be above a thousand.
-    return f"{text}0" if isinstance(value, float) and kind_of(text) == Kind.EITHER else text
+    return f"{text}0" if isinstance(value, float) and classify_cell(text) == Kind.EITHER else text

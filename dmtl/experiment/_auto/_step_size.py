@@ -18,31 +18,31 @@ from statistics import median_low
 
 import numpy as np
 
-from dmtl.algorithms._median_pull.method import ADAM_STEP
+from dmtl.algorithms._median_pull.method import ADAM_STEP_SIZE
 from dmtl.algorithms._median_pull.record import bound_losses
-from dmtl.algorithms._median_pull.validated_pull import prepare_trial
-from dmtl.algorithms.local_steps.steps import Moments, adam
-from dmtl.core.random import Purpose, stream
+from dmtl.algorithms._median_pull.validated_pull import split_for_trial
+from dmtl.algorithms.local_steps.steps import Moments, run_adam
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Vec
-from dmtl.experiment._checked_run import Plan, datasets_of, tasks_of
+from dmtl.experiment._checked_run import Plan, get_datasets, get_tasks
 from dmtl.tasks.rows import NetworkTask
 
 __all__ = ["choose_step_size", "count_ballots"]
 
-STEP_SIZES = (ADAM_STEP, 0.003, 0.007, 0.015)
+STEP_SIZES = (ADAM_STEP_SIZE, 0.003, 0.007, 0.015)
 _TRIAL_STEPS = 100
-_TRIAL_SPEED = 2
+_TRIAL_STEP_FACTOR = 2
 """A trial multiplies the candidate step size by this factor, because a trial is much shorter than the run."""
 _HELD_OUT_SHARE = 0.2
-_MOST_VOTERS = 25
+_MAX_VOTERS = 25
 
 
 def choose_step_size(plan: Plan, trusts_majority: bool) -> float:
     """Return the step size that the ranks choose by vote. In a job of several processes this is a collective call."""
     rank_count = plan.topology.size
-    voters = stream(plan.config.seed, Purpose.INIT, rank_count).permutation(rank_count)[:_MOST_VOTERS].tolist()
-    tasks = tasks_of(plan)
-    tasks.get(datasets_of(plan).ranks[0])  # This gathers the common scale, so processes without voters must join.
+    voters = make_rng(plan.config.seed, Purpose.INIT, rank_count).permutation(rank_count)[:_MAX_VOTERS].tolist()
+    tasks = get_tasks(plan)
+    tasks.get(get_datasets(plan).ranks[0])  # This gathers the common scale, so processes without voters must join.
 
     def fill_ballot(rank: int) -> list[Vec]:
         ballot = np.zeros(len(STEP_SIZES))
@@ -59,31 +59,31 @@ def count_ballots(ballots: Iterable[Vec], trusts_majority: bool) -> float:
 
     No majority can raise the smallest vote. A ballot is a one-hot vector over ``STEP_SIZES``, or zeros to abstain.
     """
-    votes = [STEP_SIZES[int(ballot.argmax())] for ballot in ballots if ballot.any()] or [ADAM_STEP]
+    votes = [STEP_SIZES[int(ballot.argmax())] for ballot in ballots if ballot.any()] or [ADAM_STEP_SIZE]
     return median_low(votes) if trusts_majority else min(votes)
 
 
 def _score_candidates(plan: Plan, rank: int) -> list[float]:
     """Return a rank's held-out loss after the trial of each step size, or an empty list if it cannot hold out a row."""
-    task = tasks_of(plan).get(rank)
+    task = get_tasks(plan).get(rank)
     if not isinstance(task, NetworkTask):
         return []
     config = plan.config
-    initial_model = datasets_of(plan).first_model(rank, task.dim) if config.start_from else None
+    initial_model = get_datasets(plan).first_model(rank, task.dim) if config.start_from else None
     initial_model = np.asarray(
-        task.start(stream(config.seed, Purpose.START)) if initial_model is None else initial_model, config.dtype
+        task.start(make_rng(config.seed, Purpose.START)) if initial_model is None else initial_model, config.dtype
     )
     # A task caches each split of its rows, so the trial splits a copy of the task.
-    training_task, held_out_task, loss_scale = prepare_trial(replace(task), _HELD_OUT_SHARE, initial_model)
+    training_task, held_out_task, loss_scale = split_for_trial(replace(task), _HELD_OUT_SHARE, initial_model)
     if not held_out_task.training_rows:
         return []
     moments = Moments(np.zeros_like(initial_model), np.zeros_like(initial_model), 0)
     scores = []
     for step_size in STEP_SIZES:
-        batch_rng = stream(config.seed, Purpose.BATCH, rank) if tasks_of(plan).is_stochastic(task) else None
+        batch_rng = make_rng(config.seed, Purpose.BATCH, rank) if get_tasks(plan).is_stochastic(task) else None
         with np.errstate(all="ignore"):  # A trial that diverges gets the worst score.
-            model, _ = adam(
-                training_task.grad, initial_model, batch_rng, _TRIAL_SPEED * step_size, _TRIAL_STEPS, 0.0, moments
+            model, _ = run_adam(
+                training_task.grad, initial_model, batch_rng, _TRIAL_STEP_FACTOR * step_size, _TRIAL_STEPS, 0.0, moments
             )
             scores.append(float(bound_losses(held_out_task.row_losses(model[None]), loss_scale).mean()))
     return scores

@@ -9,17 +9,17 @@ from dmtl._inputs.advice import advise
 from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
 from dmtl.algorithms._median_pull.method import MedianPull
 from dmtl.algorithms._mixed_model.method import Auto, MixedModel
-from dmtl.core._decision import METHOD, Decision, Notice
+from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.schedules import check_schedule
 from dmtl.experiment._auto._step_size import choose_step_size
 from dmtl.experiment._auto.mixed_setup import try_mixed_model
 from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, has_sparse_models, plan_empirical_bayes
-from dmtl.experiment._checked_run import Plan, datasets_of, settings_of, tasks_of, vary, with_settings
+from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_datasets, get_decision_log, get_tasks
 from dmtl.experiment._planner.draft import Draft
-from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.registry import find
+from dmtl.experiment.config import Config, get_true_format
+from dmtl.experiment.registry import find_component
 from dmtl.experiment.specs import Given
 from dmtl.experiment.stages.data import GivenTasks
 from dmtl.formats.table import FIRST_FORMAT_WITH_LASTING_PULL, FIRST_FORMAT_WITH_SUMMARIES, FIRST_FORMAT_WITH_TRUST
@@ -40,7 +40,7 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
 
     Neural networks, and user-defined tasks that have no likelihood, get 'median-pull'.
     """
-    if draft.config.task and find("task", draft.config.task["name"]) in (CNN, MLP, Torch):
+    if draft.config.task and find_component("task", draft.config.task["name"]) in (CNN, MLP, Torch):
         return _plan_median_pull(auto, draft, has_rows=True)
     obstacle = _find_obstacle_in_settings(auto, draft.config)
     if not obstacle:
@@ -48,17 +48,17 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
             name: getattr(auto, name) for name in (*_MIXED_SETTINGS, "validation_folds", "trust_majority")
         }
         plan, obstacle = try_mixed_model(MixedModel(**mixed_settings, complete_rows=True), draft)
-        if not (obstacle or _asks_for_effects(auto, plan)) and has_sparse_models(plan):
+        if not (obstacle or _has_requested_effects(auto, plan)) and has_sparse_models(plan):
             obstacle = "most tasks have fewer rows than features, and rely on a few of these" + advise(
                 "algorithm", "mixed-model", " ({} gives effects and intervals)"
             )
     if obstacle:
         fallback = _make_fallback(auto, obstacle)
         plan = draft.assemble(fallback)
-        task = tasks_of(plan).get(datasets_of(plan).ranks[0])
+        task = get_tasks(plan).get(get_datasets(plan).ranks[0])
         if not isinstance(task, Likelihood | LinearTask):
             return _plan_median_pull(auto, draft, has_rows=isinstance(task, NetworkTask))
-        if true_format(draft.config) >= FIRST_FORMAT_WITH_SUMMARIES:
+        if get_true_format(draft.config) >= FIRST_FORMAT_WITH_SUMMARIES:
             if plan.compressor and not auto.trust_majority and "compressor" in draft.rules.yielding_options:
                 reason = "trust_majority=false needs sealed records, which must arrive exactly."
                 return plan_auto(auto, draft._replace(settings=draft.settings.decide("compressor", None, reason)))
@@ -78,10 +78,10 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
 
 def _record_choice(plan: Plan, reason: str) -> Plan:
     """Return the plan with a decision that records its method as the choice of ``auto``."""
-    return with_settings(plan, settings_of(plan).decide("algorithm", plan.config.algorithm, reason, Notice.NOTE))
+    return apply_decisions(plan, get_decision_log(plan).decide("algorithm", plan.config.algorithm, reason, Notice.NOTE))
 
 
-def _asks_for_effects(auto: Auto, plan: Plan) -> bool:
+def _has_requested_effects(auto: Auto, plan: Plan) -> bool:
     """Return whether the user has given a formula, a map of the features or a setting of the mixed model."""
     has_settings = any(getattr(auto, name) != getattr(MixedModel(), name) for name in _MIXED_SETTINGS)
     return bool(has_settings or plan.config.features or (plan.pool.schema and plan.pool.schema.formula))
@@ -97,13 +97,13 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
     check_schedule(auto.step_size, "'auto' step_size")
     note = "'auto' chose 'median-pull', its method for neural networks."
     method = MedianPull(strength=1.0, checks=True, hold_out=0.2) if has_rows else MedianPull(checks=True)
-    method = replace(method, lasting=true_format(draft.config) >= FIRST_FORMAT_WITH_LASTING_PULL)
+    method = replace(method, lasting=get_true_format(draft.config) >= FIRST_FORMAT_WITH_LASTING_PULL)
     if auto.trust_majority and has_rows:
         method = replace(method, hold_out=0.0, trust_majority=True)
         note += " It trusts a majority of neighbours" + advise(
             "algorithm", "auto:trust_majority=false", " ({} does not)."
         )
-    elif not auto.trust_majority and true_format(draft.config) >= FIRST_FORMAT_WITH_TRUST:
+    elif not auto.trust_majority and get_true_format(draft.config) >= FIRST_FORMAT_WITH_TRUST:
         method = replace(method, trust_majority=False)
     if auto.step_size is None and draft.config.stream and not method.hold_out:
         raise CompatibilityError(
@@ -111,20 +111,20 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
             "Give it one, auto:step_size=0.01."
         )
     plan = draft.assemble(replace(method, step_size=auto.step_size))
-    if has_rows and _needs_own_scales(plan, draft.config):
+    if has_rows and _is_scale_per_task_needed(plan, draft.config):
         reason = "each task has its own scale, because targets differ far more between tasks than within them."
         scale_decisions = [Decision(name, "own", reason, Notice.NOTE) for name in ("standardise", "targets")]
-        log = settings_of(plan).record(scale_decisions, revises=True)
-        plan = replace(with_settings(plan, log))  # The copy does not reuse the cache of scaled rows.
+        log = get_decision_log(plan).record(scale_decisions, revises=True)
+        plan = replace(apply_decisions(plan, log))  # The copy does not reuse the cache of scaled rows.
     is_step_size_unset = auto.step_size is None and "step_size" not in draft.config.tune
     if is_step_size_unset and has_rows and method.lasting:
         step_size = choose_step_size(plan, auto.trust_majority)
         plan_with_step = draft.assemble(replace(method, step_size=step_size))
         reason = f"the ranks chose step_size={step_size} by short trials on their own rows."
-        log = settings_of(plan).decide(METHOD + "step_size", step_size, reason, Notice.LOG)
-        log = log.spell_out(algorithm=plan_with_step.config.algorithm)
-        plan = with_settings(plan, log, method=plan_with_step.method, algorithm=plan_with_step.algorithm)
-    return vary(_record_choice(plan, note), inferences=(*plan.inferences, *_advise_neighbours(plan)))
+        log = get_decision_log(plan).decide(METHOD_PREFIX + "step_size", step_size, reason, Notice.LOG)
+        log = log.set_without_record(algorithm=plan_with_step.config.algorithm)
+        plan = apply_decisions(plan, log, method=plan_with_step.method, algorithm=plan_with_step.algorithm)
+    return copy_plan(_record_choice(plan, note), inferences=(*plan.inferences, *_advise_neighbours(plan)))
 
 
 def _advise_neighbours(plan: Plan) -> list[str]:
@@ -141,10 +141,10 @@ def _advise_neighbours(plan: Plan) -> list[str]:
     ]
 
 
-def _needs_own_scales(plan: Plan, request: Config) -> bool:
+def _is_scale_per_task_needed(plan: Plan, request: Config) -> bool:
     """Return whether the user has not set the scaling, and a neural network would learn little on the common scale."""
     is_scale_unset = request.standardise == request.targets == "auto" and not (request.features or request.start_from)
-    return is_scale_unset and not isinstance(plan.task, GivenTasks) and datasets_of(plan).hides_targets()
+    return is_scale_unset and not isinstance(plan.task, GivenTasks) and get_datasets(plan).has_flattened_targets()
 
 
 def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:
@@ -167,7 +167,7 @@ def _find_obstacle_in_settings(auto: Auto, config: Config) -> str:
     obstacles = {
         "summaries=false keeps summaries at their sites": not auto.summaries,
         "directions and folds are settings of 'empirical-bayes'": has_bayes_settings,
-        "the settings are those of an earlier release": true_format(config) < FIRST_FORMAT_WITH_SUMMARIES,
+        "the settings are those of an earlier release": get_true_format(config) < FIRST_FORMAT_WITH_SUMMARIES,
         "a screen of messages was given": config.screen not in ([{"name": "average"}], [{"name": "auto"}]),
         "sealed summaries cannot be compressed": config.compressor,
         "--stop watches models round by round": config.stop,

@@ -17,8 +17,8 @@ import numpy as np
 from dmtl._inputs.advice import advise
 from dmtl._mixed.coding import Coding
 from dmtl._mixed.summary import Design
-from dmtl.algorithms._alone import AUTO_PARAMETERS
-from dmtl.algorithms._mixed_model.byzantine import ByzantineGossip, FitRehearsal, falsify
+from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS
+from dmtl.algorithms._mixed_model.byzantine import ByzantineGossip, FitRehearsal, falsify_summary
 from dmtl.algorithms._mixed_model.gossip import Gossip
 from dmtl.algorithms._mixed_model.method import MixedModel
 from dmtl.algorithms._mixed_model.records import Codec
@@ -28,16 +28,16 @@ from dmtl.algorithms._relay.selection import Selection, count_affordable, count_
 from dmtl.attacks.silent import Silent
 from dmtl.core._decision import Decision
 from dmtl.core._summary import Conduct, Forgery, Summary
-from dmtl.core.errors import CompatibilityError, ConfigError, unknown
+from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
 from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
-from dmtl.data.sparse import entries
-from dmtl.experiment._checked_run import Plan, datasets_of, settings_of, tasks_of, with_settings
+from dmtl.data.sparse import get_stored_entries
+from dmtl.experiment._checked_run import Plan, apply_decisions, get_datasets, get_decision_log, get_tasks
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.rounds import decide_relay_rounds
-from dmtl.experiment._row_subsets import add_subsets, fit_pooled_models
+from dmtl.experiment._row_subsets import fit_pooled_models, make_subsets
 from dmtl.experiment._stored_inference import describe_coding
-from dmtl.experiment.config import Config, true_format
+from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.stages.data import GivenTasks
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES
 
@@ -47,12 +47,12 @@ T = TypeVar("T")
 
 SITE_SECRET = "DMTL_SITE_SECRET"
 """The environment variable that holds a secret of the site, from which its signing key is partly derived."""
-MOST_PARAMETERS = 1500
-PACED_ROUNDS = 60
+MAX_PARAMETERS = 1500
+MIN_PACED_ROUNDS = 60
 """The minimum number of rounds with ``--pace``, an option that users give so that lost ranks have time to rejoin."""
-FEW_RANKS = 32
+MAX_SEPARATE_RANKS = 32
 """Up to this number of ranks, each rank relays records itself. This is cheap, and a dead rank can rejoin in a pass."""
-FEW_NUMBERS = 2**17
+MAX_SEPARATE_ENTRIES = 2**17
 """Above this total size of the summaries' curvature matrices, processes relay records for their ranks."""
 
 
@@ -94,18 +94,18 @@ def _drop_disputed_scales(plan: Plan, draft: Draft) -> Plan:
     if plan.config.features or plan.config.start_from or isinstance(plan.task, GivenTasks):
         return plan
     disputed_scales = [
-        name for name in datasets_of(plan).list_disputed_scales() if getattr(draft.config, name) == "auto"
+        name for name in get_datasets(plan).list_disputed_scales() if getattr(draft.config, name) == "auto"
     ]
     if not disputed_scales:
         return plan
     reason = "the sites dispute the common scale, so the mixed model keeps the units of the data."
-    log = settings_of(plan).record([Decision(name, "none", reason) for name in disputed_scales], revises=True)
-    return replace(with_settings(plan, log))  # The copy does not reuse the cache of scaled rows.
+    log = get_decision_log(plan).record([Decision(name, "none", reason) for name in disputed_scales], revises=True)
+    return replace(apply_decisions(plan, log))  # The copy does not reuse the cache of scaled rows.
 
 
-def _may_share(plan: Plan, rank: int, design: Design) -> bool:
+def _can_share_summary(plan: Plan, rank: int, design: Design) -> bool:
     """Return whether a rank of this process has enough rows for a summary."""
-    return datasets_of(plan).may_disclose(rank, design.features)
+    return get_datasets(plan).can_disclose(rank, design.features)
 
 
 def _check_settings(config: Config) -> None:
@@ -125,18 +125,18 @@ def _check_settings(config: Config) -> None:
 
 def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> str:
     """Return a clause that says why the tasks call for another method, or an empty string. The call is collective."""
-    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
-    max_parameters = AUTO_PARAMETERS if is_chosen_by_auto else MOST_PARAMETERS
+    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
+    max_parameters = MAX_MIXED_PARAMETERS if is_chosen_by_auto else MAX_PARAMETERS
     if task.dim > 2 * max_parameters:  # Without the first class, at least half of the parameters are still free.
         return f"a summary of {task.dim:,} parameters is too large (at most {max_parameters:,})"
-    if not isinstance(task, Likelihood) or task._observations() is None:
+    if not isinstance(task, Likelihood) or task._get_observations() is None:
         return "the loss is none of least-squares, logistic, softmax, poisson and negative-binomial"
-    design = _describe_design(plan, method)
+    design = _build_design(plan, method)
     parameters = design.parameters
     if parameters > max_parameters:
         return f"a summary of {parameters:,} parameters is too large (at most {max_parameters:,})"
     rank_count = plan.topology.size
-    withholding_count = sum(not can_share for can_share, _ in _ask_for_offers(plan, design))
+    withholding_count = sum(not can_share for can_share, _ in _gather_sharing_flags(plan, design))
     if withholding_count > rank_count / 2 if is_chosen_by_auto else withholding_count == rank_count:
         return (
             f"{withholding_count} of {rank_count} sites have too few rows to share a summary of {parameters} "
@@ -147,17 +147,17 @@ def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> s
     return ""
 
 
-def _ask_for_offers(plan: Plan, design: Design) -> Sequence[tuple[bool, bool]]:
+def _gather_sharing_flags(plan: Plan, design: Design) -> Sequence[tuple[bool, bool]]:
     """Return for each rank whether it shares a summary, and whether the summarised rows have missing values.
 
     The call is collective.
     """
 
     def get_flags(rank: int) -> tuple[bool, bool]:
-        can_share = _may_share(plan, rank, design)
-        datasets = datasets_of(plan)
+        can_share = _can_share_summary(plan, rank, design)
+        datasets = get_datasets(plan)
         return can_share, can_share and not datasets.is_complete and bool(
-            np.isnan(entries(datasets.unscaled(rank).x)).any()
+            np.isnan(get_stored_entries(datasets.get_unscaled_data(rank).x)).any()
         )
 
     return gather_facts(plan, "shares a summary", get_flags, tuple[bool, bool])
@@ -166,9 +166,9 @@ def _ask_for_offers(plan: Plan, design: Design) -> Sequence[tuple[bool, bool]]:
 def _add_gossip(plan: Plan, method: MixedModel, requested_rounds: int, has_runner: bool) -> tuple[Plan, int]:
     """Return the plan with the honest ranks' relay algorithm, and the number of rounds that it needs on the graph."""
     config = plan.config
-    design = _describe_design(plan, method)
-    is_joint = _choose_joint_rounds(plan, method, design, has_runner)
-    is_former_format = true_format(config) < FIRST_FORMAT_WITH_SAMPLES
+    design = _build_design(plan, method)
+    is_joint = _is_relayed_by_processes(plan, method, design, has_runner)
+    is_former_format = get_true_format(config) < FIRST_FORMAT_WITH_SAMPLES
     links = plan.topology.mixing.links
     if is_former_format:
         selection = Selection(links, min(method.nearest, links.size) or count_former_nearest(links.size, design))
@@ -181,7 +181,7 @@ def _add_gossip(plan: Plan, method: MixedModel, requested_rounds: int, has_runne
     design = design._replace(
         certify=method.certify or links.size // 5,
         sampled_share=selection.count / links.size if selection.is_sample else 1.0,
-        has_filled_gaps=any(has_gaps for _, has_gaps in _ask_for_offers(plan, design)),
+        has_filled_gaps=any(has_gaps for _, has_gaps in _gather_sharing_flags(plan, design)),
         deciding_tasks=_list_deciding_tasks(plan, design),
     )
     # With a feature map, the results are curves and not effects, so no fit on complete rows is needed.
@@ -194,16 +194,16 @@ def _add_gossip(plan: Plan, method: MixedModel, requested_rounds: int, has_runne
         schedule = plan_schedule(
             selection, count_passes(design), codec.record_bytes, plan.conditions, is_time_varying, is_former_format
         )
-    schedule = schedule.stretch(requested_rounds or (PACED_ROUNDS if config.pace else 0))
+    schedule = schedule.stretch(requested_rounds or (MIN_PACED_ROUNDS if config.pace else 0))
     spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks", "complete_rows": has_complete_subset}
     plan = decide_relay_rounds(plan, requested_rounds, schedule.rounds)
-    log = settings_of(plan).spell_out(algorithm=spec)
+    log = get_decision_log(plan).set_without_record(algorithm=spec)
     algorithm = Gossip(Session(codec, schedule, selection))
-    setup = partial(_prepare, has_complete_subset=has_complete_subset, folds=method.validation_folds)
-    return with_settings(plan, log, algorithm=algorithm, setup=setup), schedule.rounds
+    setup = partial(_summarise_and_seal, has_complete_subset=has_complete_subset, folds=method.validation_folds)
+    return apply_decisions(plan, log, algorithm=algorithm, setup=setup), schedule.rounds
 
 
-def _choose_joint_rounds(plan: Plan, method: MixedModel, design: Design, has_runner: bool) -> bool:
+def _is_relayed_by_processes(plan: Plan, method: MixedModel, design: Design, has_runner: bool) -> bool:
     """Return whether each process relays the records for all its ranks together, in so-called joint rounds.
 
     Raises CompatibilityError if the user asks for this with ``flooding=processes`` and it is not possible.
@@ -218,7 +218,7 @@ def _choose_joint_rounds(plan: Plan, method: MixedModel, design: Design, has_run
     shares_processes = rank_count > (plan.seat.size if plan.seat else 1)
     if plan.seat and plan.seat.delivers:  # Under MPI, one process per task must not mean fewer summaries.
         shares_processes |= count_affordable(rank_count, design, True) < count_affordable(rank_count, design, False)
-    is_large = rank_count > FEW_RANKS or rank_count * design.parameters**2 > FEW_NUMBERS
+    is_large = rank_count > MAX_SEPARATE_RANKS or rank_count * design.parameters**2 > MAX_SEPARATE_ENTRIES
     return has_runner and shares_processes and is_large and not obstacle
 
 
@@ -226,7 +226,7 @@ def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
     """Return a clause that says why records must be relayed link by link, or an empty string."""
     conditions = plan.conditions
     conducts = [faults.attack._conduct_with_summaries() for faults in plan.byzantine.values() if faults.attack]
-    if method.flooding == "processes" and _is_silence(plan):
+    if method.flooding == "processes" and _is_every_attacker_silent(plan):
         conducts = []
     obstacles = {
         "with nearest each rank keeps other tasks": 0 < method.nearest < plan.topology.size,
@@ -239,55 +239,55 @@ def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
     return next((clause for clause, is_present in obstacles.items() if is_present), "")
 
 
-def _is_silence(plan: Plan) -> bool:
+def _is_every_attacker_silent(plan: Plan) -> bool:
     return all(isinstance(faults.attack, Silent) for faults in plan.byzantine.values())
 
 
-def _prepare(plan: Plan, has_complete_subset: bool, folds: int) -> Mapping[int, Gossip]:
+def _summarise_and_seal(plan: Plan, has_complete_subset: bool, folds: int) -> Mapping[int, Gossip]:
     """Summarise the rows of the ranks of this process, and announce the seals of all ranks.
 
     Returns the algorithms of the Byzantine ranks that forge summaries.
     """
     session = cast(Gossip, plan.algorithm).session
-    tasks = {rank: tasks_of(plan).get(rank) for rank in datasets_of(plan).ranks}
+    tasks = {rank: get_tasks(plan).get(rank) for rank in get_datasets(plan).ranks}
     site_secret = os.environb.get(SITE_SECRET.encode(), b"")
-    session.prepare(tasks, site_secret, true_format(plan.config) < FIRST_FORMAT_WITH_SAMPLES)
-    sharing_ranks = {rank for rank in tasks if _may_share(plan, rank, session.design)}
-    session.subsets = add_subsets(plan, session.subsets[0], has_complete_subset, folds, sharing_ranks)
+    session.prepare_tasks(tasks, site_secret, get_true_format(plan.config) < FIRST_FORMAT_WITH_SAMPLES)
+    sharing_ranks = {rank for rank in tasks if _can_share_summary(plan, rank, session.design)}
+    session.subsets = make_subsets(plan, session.subsets[0], has_complete_subset, folds, sharing_ranks)
     session.shares_folds = bool(plan.own and (plan.own.has_whole_table or not plan.apart))
 
     attacks = {rank: faults.attack for rank, faults in plan.byzantine.items() if faults.attack}
     conducts = {rank: conduct for rank, attack in attacks.items() if (conduct := attack._conduct_with_summaries())}
     session.byzantine = frozenset(plan.byzantine)
     session.droppers = frozenset(rank for rank, conduct in conducts.items() if conduct.relay == "drop")
-    if plan.steps_jointly and _is_silence(plan):
+    if plan.steps_jointly and _is_every_attacker_silent(plan):
         session.droppers = session.byzantine
         session.silent = session.byzantine
     senders = sharing_ranks & session.selection.senders
-    forged_summaries = {rank: session.summarise_first(rank) for rank in senders.intersection(conducts)}
+    forged_summaries = {rank: session.compute_first_summaries(rank) for rank in senders.intersection(conducts)}
     forgeries: dict[int, list[Forgery | None]] = {rank: [] for rank in forged_summaries}
     for index in range(len(session.subsets)) if conducts else ():
-        subset_forgeries = _forge_first(plan, session, index, conducts, senders)
+        subset_forgeries = _forge_first_summaries(plan, session, index, conducts, senders)
         for rank, summaries in forged_summaries.items():
             forgery, summaries[index] = subset_forgeries.get(rank, (None, summaries[index]))
             forgeries[rank].append(forgery)
 
     def announce(rank: int) -> bytes:
-        return session.announce(rank, forged_summaries.get(rank)) if rank in senders else b""
+        return session.seal_first_summaries(rank, forged_summaries.get(rank)) if rank in senders else b""
 
     topic = "seal of the summary"
     if plan.own:  # This makes a rank seal its summaries before it sees the sums for the pooled model.
         plan.own.send_ahead(topic, announce)
     if folds:
         fit_pooled_models(plan, session.subsets[-folds:], sharing_ranks)
-    session.accept(gather_facts(plan, topic, announce, bytes))
+    session.accept_announcements(gather_facts(plan, topic, announce, bytes))
     return {
         rank: ByzantineGossip(session, conducts[rank], tuple(rank_forgeries))
         for rank, rank_forgeries in forgeries.items()
     }
 
 
-def _forge_first(
+def _forge_first_summaries(
     plan: Plan, session: Session, subset_index: int, conducts: Mapping[int, Conduct], senders: set[int]
 ) -> dict[int, tuple[Forgery, Summary]]:
     """Return the forgery and the false first summary of each attacker of this process that is among the ``senders``.
@@ -297,9 +297,9 @@ def _forge_first(
     subset = session.subsets[subset_index]
 
     def encode_summary(rank: int) -> bytes:
-        if rank not in senders or not subset.find_shared(rank):
+        if rank not in senders or not subset.get_disclosed_task(rank):
             return b""
-        summary = subset.summarise_first(rank)
+        summary = subset.compute_first_summary(rank)
         return np.concatenate(
             (summary.curvature.ravel(), summary.linear, summary[2:4], summary.dispersion_sums)
         ).tobytes()
@@ -331,7 +331,12 @@ def _forge_first(
     forgeries_by_conduct = {conduct: conduct.forge(rehearsal, plan.config.seed) for conduct in distinct_conducts}
     forgeries = {rank: forgeries_by_conduct[conducts[rank]][rank] for rank in local_colluders}
     return {
-        rank: (forgery, falsify(subset.summarise_first(rank), forgery, rehearsal.mean, rehearsal.noise, session.design))
+        rank: (
+            forgery,
+            falsify_summary(
+                subset.compute_first_summary(rank), forgery, rehearsal.mean, rehearsal.noise, session.design
+            ),
+        )
         for rank, forgery in forgeries.items()
     }
 
@@ -345,17 +350,17 @@ def gather_facts(plan: Plan, topic: str, compute_fact: Callable[[int], T], fact_
     )
 
 
-def _describe_design(plan: Plan, method: MixedModel) -> Design:
+def _build_design(plan: Plan, method: MixedModel) -> Design:
     """Return the design of the mixed model: its family, its dimensions and its random effects."""
-    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
-    observations = task._observations() if isinstance(task, Likelihood) else None
+    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
+    observations = task._get_observations() if isinstance(task, Likelihood) else None
     assert observations is not None
     feature_count = observations.x.shape[1]
     score_count = task.dim // feature_count - (observations.family == "categorical")
     has_intercept = bool(task.intercepts)
     random_features = _find_random_features(plan, method.random.strip(), feature_count - has_intercept)
     has_levels = method.random.strip() != "0"
-    dictionary = datasets_of(plan).agree_on_dictionary()
+    dictionary = get_datasets(plan).agree_on_dictionary()
     groups = dictionary.groups if dictionary else ()
     design = Design(
         observations.family,
@@ -369,7 +374,7 @@ def _describe_design(plan: Plan, method: MixedModel) -> Design:
     )
     if observations.dispersion or observations.groups is not None:
         design = design._replace(dispersion="estimated")
-    elif observations.family == "poisson" and true_format(plan.config) >= FIRST_FORMAT_WITH_SAMPLES:
+    elif observations.family == "poisson" and get_true_format(plan.config) >= FIRST_FORMAT_WITH_SAMPLES:
         # Earlier formats are excluded, so that their stopped runs can resume with their stored records.
         design = design._replace(dispersion="tested")
     return design._replace(
@@ -383,9 +388,9 @@ def _find_coding(plan: Plan, slope_count: int) -> Coding | None:
     has_own_scales = config.shift or "own" in (config.standardise, config.targets)
     if config.features or has_own_scales or isinstance(plan.task, GivenTasks):
         return None
-    rank = datasets_of(plan).ranks[0]
-    scale, _ = datasets_of(plan).scaling(rank)
-    target_mean, target_scale = datasets_of(plan).units(rank)
+    rank = get_datasets(plan).ranks[0]
+    scale, _ = get_datasets(plan).get_feature_scaling(rank)
+    target_mean, target_scale = get_datasets(plan).get_target_units(rank)
     coding = describe_coding(plan.pool.schema, scale.mean, scale.deviation, target_mean / target_scale)
     return coding if len(scale.mean) == slope_count else None
 
@@ -420,6 +425,6 @@ def _find_random_features(plan: Plan, text: str, feature_count: int) -> tuple[in
     for name in [text] if text in names else map(str.strip, text.replace(",", "+").split("+")):
         matches = {feature for feature in range(feature_count) if name in aliases[feature]}
         if not matches and name != "1":
-            raise unknown("column in random:", name, dict.fromkeys(columns))
+            raise make_unknown_name_error("column in random:", name, dict.fromkeys(columns))
         features |= matches
     return tuple(sorted(features))

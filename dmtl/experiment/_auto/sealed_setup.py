@@ -13,20 +13,20 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl.algorithms._empirical_bayes.method import MOST_FEATURES, EmpiricalBayes, count_features
-from dmtl.algorithms._empirical_bayes.records import FormerSeals, write_payload
+from dmtl.algorithms._empirical_bayes.method import MAX_FEATURES, EmpiricalBayes, count_features
+from dmtl.algorithms._empirical_bayes.records import FormerSeals, encode_payload
 from dmtl.algorithms._relay.seal import SECRET_DECIMALS, Author, Seals
 from dmtl.attacks._records import forge_first_records
 from dmtl.attacks.forge import Forge
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Algorithm, Vec
-from dmtl.data.sparse import entries
+from dmtl.data.sparse import get_stored_entries
 from dmtl.experiment._auto.mixed_setup import SITE_SECRET, gather_facts
-from dmtl.experiment._checked_run import Plan, datasets_of, tasks_of, vary
+from dmtl.experiment._checked_run import Plan, copy_plan, get_datasets, get_tasks
 from dmtl.experiment._planner.draft import Draft
-from dmtl.experiment.config import Config, true_format
+from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.termination import GAP, parse_stop
 from dmtl.formats.table import FIRST_FORMAT_WITH_TRUST
 
@@ -38,34 +38,34 @@ __all__ = [
     "add_sealed_rounds",
     "find_obstacle_to_seals",
     "has_sparse_models",
-    "list_obstacles",
+    "list_seal_obstacles",
     "make_author",
     "plan_empirical_bayes",
 ]
 
-MOST_PARAMETERS = 500_000
+MAX_PARAMETERS = 500_000
 """The largest model size. A rank stores up to 82 records, each with two numbers per parameter."""
-_MANY_FEATURES = 50
-_VOTERS = 40
+_MIN_SPARSE_FEATURES = 50
+_MAX_VOTERS = 40
 
 
 def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
     """Return the plan of a run; raise CompatibilityError if it asks for sealed records and cannot have them."""
     plan = draft.assemble(method)
     if not method.sealed:
-        if method.trust_majority or true_format(plan.config) < FIRST_FORMAT_WITH_TRUST:
+        if method.trust_majority or get_true_format(plan.config) < FIRST_FORMAT_WITH_TRUST:
             return plan
-        return vary(plan, warnings=(*plan.warnings, "trust_majority=false has no effect without sealed=true."))
+        return copy_plan(plan, warnings=(*plan.warnings, "trust_majority=false has no effect without sealed=true."))
     if obstacle := find_obstacle_to_seals(plan):
         raise CompatibilityError(f"'empirical-bayes' has sealed=true, but {obstacle}. Leave out one of the two.")
-    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
+    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
     feature_count = count_features(task)
     max_rows = 0
-    if feature_count > MOST_FEATURES:
-        max_rows = max(gather_facts(plan, "training rows", lambda rank: tasks_of(plan).get(rank).training_rows, int))
-    if task.dim > MOST_PARAMETERS or max_rows > MOST_FEATURES:
+    if feature_count > MAX_FEATURES:
+        max_rows = max(gather_facts(plan, "training rows", lambda rank: get_tasks(plan).get(rank).training_rows, int))
+    if task.dim > MAX_PARAMETERS or max_rows > MAX_FEATURES:
         raise CompatibilityError(
-            f"'empirical-bayes' takes up to {MOST_PARAMETERS:,} parameters, and up to {MOST_FEATURES:,} rows of a task "
+            f"'empirical-bayes' takes up to {MAX_PARAMETERS:,} parameters, and up to {MAX_FEATURES:,} rows of a task "
             f"with more features than that. Here a task has {task.dim:,} parameters and {max_rows:,} rows. Give fewer, "
             f"or " + advise("algorithm", "network-lasso", "use {}.")
         )
@@ -76,17 +76,21 @@ def add_sealed_rounds(plan: Plan, method: EmpiricalBayes) -> Plan:
     """Return the plan with a new algorithm that relays sealed records. The call is collective."""
     from dmtl.algorithms._empirical_bayes.sealed import Sealed
 
-    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
-    seals = (FormerSeals if true_format(plan.config) < FIRST_FORMAT_WITH_TRUST else Seals)("empirical-bayes")
-    return vary(plan, algorithm=Sealed.for_task(method, seals, task, bool(plan.config.shared_rows)), setup=_seal)
+    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
+    seals = (FormerSeals if get_true_format(plan.config) < FIRST_FORMAT_WITH_TRUST else Seals)("empirical-bayes")
+    return copy_plan(
+        plan,
+        algorithm=Sealed.from_method(method, seals, task, bool(plan.config.shared_rows)),
+        setup=_seal_first_records,
+    )
 
 
 def find_obstacle_to_seals(plan: Plan) -> str:
     """Return a clause that says why the run cannot have sealed records, or an empty string."""
-    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
-    if not isinstance(task, Likelihood) or task._observations(keeps_sparse=True) is None:
+    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
+    if not isinstance(task, Likelihood) or task._get_observations(keeps_sparse=True) is None:
         return "the loss is none of least-squares, logistic, softmax, poisson and negative-binomial"
-    return next((clause for clause, is_present in list_obstacles(plan.config).items() if is_present), "")
+    return next((clause for clause, is_present in list_seal_obstacles(plan.config).items() if is_present), "")
 
 
 def has_sparse_models(plan: Plan) -> bool:
@@ -94,15 +98,17 @@ def has_sparse_models(plan: Plan) -> bool:
 
     The alternative is a ridge model. The call is collective. In a large network only a sample of the ranks votes.
     """
-    if count_features(tasks_of(plan).get(datasets_of(plan).ranks[0])) < _MANY_FEATURES or find_obstacle_to_seals(plan):
+    if count_features(
+        get_tasks(plan).get(get_datasets(plan).ranks[0])
+    ) < _MIN_SPARSE_FEATURES or find_obstacle_to_seals(plan):
         return False
-    voters = range(0, plan.topology.size, -(-plan.topology.size // _VOTERS))
+    voters = range(0, plan.topology.size, -(-plan.topology.size // _MAX_VOTERS))
 
     def vote(rank: int) -> bool:
-        task = cast(Likelihood, tasks_of(plan).get(rank))
+        task = cast(Likelihood, get_tasks(plan).get(rank))
         if rank not in voters or task.training_rows >= count_features(task):
             return False
-        return _make_judge(task).prefers_few_features(stream(plan.config.seed, Purpose.INIT, rank))
+        return _make_judge(task).prefers_few_features(make_rng(plan.config.seed, Purpose.INIT, rank))
 
     return 2 * sum(gather_facts(plan, "prefers a sparse model", vote, bool)) >= len(voters)
 
@@ -111,11 +117,11 @@ def _make_judge(task: Likelihood) -> Judge:
     """Return the object that scores models on a task's rows. The costly local model is fitted only for count data."""
     from dmtl.algorithms._empirical_bayes.judging import Judge
 
-    rows = task._observations(keeps_sparse=True)
+    rows = task._get_observations(keeps_sparse=True)
     return Judge(task, task.alone()[0] if rows and rows.family == "poisson" else np.zeros(task.dim))
 
 
-def list_obstacles(config: Config) -> dict[str, Any]:
+def list_seal_obstacles(config: Config) -> dict[str, Any]:
     """Map each reason why settings can rule out sealed records to a value that is true if the reason applies."""
     return {
         "sealed records cannot be compressed": config.compressor,
@@ -128,20 +134,20 @@ def list_obstacles(config: Config) -> dict[str, Any]:
 
 def make_author(rank: int, task: Likelihood) -> Author:
     """Return the signing identity of a rank, which is derived from its rows and from the secret of its site."""
-    rows = task._observations(keeps_sparse=True)
+    rows = task._get_observations(keeps_sparse=True)
     assert rows is not None
-    secret = (np.append(entries(rows.x), rows.y).round(SECRET_DECIMALS) + 0.0).tobytes()
+    secret = (np.append(get_stored_entries(rows.x), rows.y).round(SECRET_DECIMALS) + 0.0).tobytes()
     return Author(rank, secret, os.environb.get(SITE_SECRET.encode(), b""))
 
 
-def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
+def _seal_first_records(plan: Plan) -> Mapping[int, Algorithm[Any]]:
     """Write the first records of the ranks of this process, and gather the seals of all ranks."""
     algorithm = cast("Sealed", plan.algorithm)
-    tasks = {rank: cast(Likelihood, tasks_of(plan).get(rank)) for rank in datasets_of(plan).ranks}
+    tasks = {rank: cast(Likelihood, get_tasks(plan).get(rank)) for rank in get_datasets(plan).ranks}
     contents: dict[int, tuple[Vec, Vec]] = {}
     for rank, task in tasks.items():
         judge = _make_judge(task)
-        if judge.rows.is_informative and datasets_of(plan).may_disclose(rank):
+        if judge.rows.is_informative and get_datasets(plan).can_disclose(rank):
             algorithm.authors[rank] = make_author(rank, task)
             contents[rank] = judge.compute_first_record()
     attacks = {rank: faults.attack for rank, faults in plan.byzantine.items() if isinstance(faults.attack, Forge)}
@@ -160,12 +166,12 @@ def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
         )
         contents |= {rank: forged_records[rank] for rank in contents.keys() & forged_records.keys()}
     for rank, content in contents.items():
-        algorithm.first_records[rank] = algorithm.issue(rank, 0, tasks[rank], *content)
+        algorithm.first_records[rank] = algorithm.issue_record(rank, 0, tasks[rank], *content)
 
     def announce(rank: int) -> bytes:
         if rank not in contents:
             return b""
-        return algorithm.seals.announce(algorithm.authors[rank], write_payload(tasks[rank], *contents[rank]))
+        return algorithm.seals.announce(algorithm.authors[rank], encode_payload(tasks[rank], *contents[rank]))
 
     algorithm.seals.accept(gather_facts(plan, "seal of the record", announce, bytes))
     return {}

@@ -18,77 +18,79 @@ import numpy as np
 
 from dmtl.core._needs import Payload
 from dmtl.core.types import Method, Needs
-from dmtl.experiment._defence.auto_screen import ASSUMED_SHARE, suits_network, takes_screen
+from dmtl.experiment._defence.auto_screen import ASSUMED_ATTACKER_SHARE, can_take_screen, is_screen_feasible
 from dmtl.experiment._defence.budget import bind_screened
-from dmtl.experiment._defence.payload import find_payload, sends_unknown_vectors
-from dmtl.experiment._planner.situation import Situation
+from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
+from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config
 from dmtl.experiment.specs import Spec
 from dmtl.experiment.stages.network import Network
 from dmtl.tasks.rows import NetworkTask
 
-__all__ = ["NETWORK_LOSSES", "choose_neural_screen"]
+__all__ = ["NEURAL_LOSSES", "choose_neural_screen"]
 
-NETWORK_LOSSES = ("cnn", "mlp", "torch")
-_OWN_LOOP = "dmtl.peer.pieces:OwnModel"
+NEURAL_LOSSES = ("cnn", "mlp", "torch")
+_USER_LOOP_TASK = "dmtl.peer.pieces:OwnModel"
 _UNSUITED_METHODS = ("ifca", "mgda")
 """The methods whose measured errors are several times as large with a gate and clipping as with the median."""
 _SAMPLED_ROUNDS = 21
 
 
-def choose_neural_screen(config: Config, method: Method, facts: Situation) -> list[Spec]:
+def choose_neural_screen(config: Config, method: Method, facts: RunFacts) -> list[Spec]:
     """Return the parts of the screen that replace ``auto``, or an empty list if the general rules apply."""
     if not (facts.rules.clips_neural_networks and _is_neural(config, facts)):
         return []
     network = facts.network._replace(byzantine={})
-    if config.algorithm["name"] in _UNSUITED_METHODS or not _averages_models(method, facts, network):
+    if config.algorithm["name"] in _UNSUITED_METHODS or not _is_model_averaging(method, facts, network):
         return []
     pre_screen_names = {spec["name"] for spec in config.screen[:-1]}
-    parts = [spec for spec in _choose_for_graph(network) if spec["name"] not in pre_screen_names]
-    return parts if parts and suits_network(parts[-1], config, method, network) else []
+    parts = [spec for spec in _choose_screen_for_graph(network) if spec["name"] not in pre_screen_names]
+    return parts if parts and is_screen_feasible(parts[-1], config, method, network) else []
 
 
-def _is_neural(config: Config, facts: Situation) -> bool:
+def _is_neural(config: Config, facts: RunFacts) -> bool:
     if facts.tasks:
         return all(isinstance(task, NetworkTask) or len(task.layers) > 1 for task in facts.tasks)
-    return (config.task or {}).get("name") in (*NETWORK_LOSSES, _OWN_LOOP)
+    return (config.task or {}).get("name") in (*NEURAL_LOSSES, _USER_LOOP_TASK)
 
 
-def _averages_models(method: Method, facts: Situation, network: Network) -> bool:
+def _is_model_averaging(method: Method, facts: RunFacts, network: Network) -> bool:
     """Return whether a method is defended by a screened average of its neighbours' models."""
     info = facts.rules.describe_graph(network)
-    if not takes_screen(method, info):
+    if not can_take_screen(method, info):
         return False
     bound_method = bind_screened(method, info)
     if (
         Needs.EDGEWISE in bound_method.needs
         or bound_method.exposure()
-        or sends_unknown_vectors(bound_method, network.topology)
+        or has_unknown_payload(bound_method, network.topology)
     ):
         return False
     return find_payload(bound_method, network.topology) is not Payload.OTHER
 
 
-def _choose_for_graph(network: Network) -> list[Spec]:
+def _choose_screen_for_graph(network: Network) -> list[Spec]:
     """Return the parts of the screen that suit the degrees of the graph, or an empty list if none do."""
-    degrees = _count_usual_neighbours(network)
+    degrees = _compute_typical_degrees(network)
     if min(degrees) < 2:  # Each screen below would leave a rank with a single neighbour to learn alone.
         return []
     if min(degrees) == 2:  # Next to an attacker, a clipping rank would stop mixing but still pull its honest neighbour.
         return [{"name": "geometric-median"}]
     has_all_messages = not (network.changing or network.conditions.incomplete)
-    if has_all_messages and (weighted_degree := _find_least_weighted_degree(network)) >= 5:
+    if has_all_messages and (weighted_degree := _compute_min_weighted_degree(network)) >= 5:
         name = "cs-plus"
         budget = max(weighted_degree // 3, 2)
     else:
         name = "self-centred-clipping"
         budget = min(degrees) // 2
-    if budget / max(degrees) < ASSUMED_SHARE:  # All ranks have the same budget, which would be too small for a hub.
+    if (
+        budget / max(degrees) < ASSUMED_ATTACKER_SHARE
+    ):  # All ranks have the same budget, which would be too small for a hub.
         return [{"name": "geometric-median"}]
     return [{"name": "gate"}, {"name": name, "b": budget}]
 
 
-def _count_usual_neighbours(network: Network) -> list[int]:
+def _compute_typical_degrees(network: Network) -> list[int]:
     """Return each rank's degree, which on a time-varying graph is the median over the first rounds."""
     ranks = range(network.topology.size)
     if not (changing_graph := network.changing):
@@ -99,7 +101,7 @@ def _count_usual_neighbours(network: Network) -> list[int]:
     return [int(degree) for degree in np.median(degrees_by_round, axis=0)]
 
 
-def _find_least_weighted_degree(network: Network) -> int:
+def _compute_min_weighted_degree(network: Network) -> int:
     """Return the smallest weighted degree of any rank, as 'cs-plus' defines it.
 
     A rank's weighted degree is the total weight of its neighbours, divided by the largest of these weights.

@@ -23,33 +23,38 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Method, Needs, Screen, Vec
 from dmtl.experiment._defence.bounds import has_learnt_strength
-from dmtl.experiment._defence.budget import bind_screened, find_screened_needs, with_budget
-from dmtl.experiment._defence.payload import find_payload, sends_unknown_vectors
-from dmtl.experiment._defence.screen_checks import check_changing, check_screen, describe_shortfalls, object_to_data
+from dmtl.experiment._defence.budget import bind_screened, fill_budgets, find_screened_needs
+from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
+from dmtl.experiment._defence.screen_checks import (
+    check_screen,
+    describe_shortfalls,
+    list_data_objections,
+    warn_of_low_degrees,
+)
 from dmtl.experiment._rank_tasks import RankTasks
 from dmtl.experiment.config import Config
 from dmtl.experiment.specs import Spec, make_screen
 from dmtl.experiment.stages.network import Network
 
 __all__ = [
-    "ASSUMED_SHARE",
+    "ASSUMED_ATTACKER_SHARE",
     "JUDGING_SCREEN",
     "DefenceRules",
     "Judging",
-    "asks_screen",
     "assess_judging",
-    "is_auto",
-    "suits_network",
-    "takes_screen",
+    "can_take_screen",
+    "is_screen_auto",
+    "is_screen_feasible",
+    "is_screen_used",
 ]
 
 JUDGING_SCREEN = "gate-cap-anchor"
-_BUDGETED = ("cs-plus", "gts", "trimmed-mean")
-_EQUAL_PARTITIONS = ("iid", "quantity-skew")
-_LOSSES_OF_NUMBERS = ("least-squares", "poisson", "negative-binomial")
+_BUDGETED_SCREENS = ("cs-plus", "gts", "trimmed-mean")
+_IID_PARTITIONS = ("iid", "quantity-skew")
+_REGRESSION_LOSSES = ("least-squares", "poisson", "negative-binomial")
 _LOOSE_TIE = 0.01
 """The setting ``tie`` of 'anchored-median' under 'laplacian'. The default would block directions of low variance."""
-ASSUMED_SHARE = 0.2
+ASSUMED_ATTACKER_SHARE = 0.2
 """The share of a rank's neighbours that a budget is set to withstand."""
 
 
@@ -62,7 +67,7 @@ class Judging(Enum):
     IMPOSSIBLE = auto()
 
 
-def is_auto(config: Config) -> bool:
+def is_screen_auto(config: Config) -> bool:
     """Return whether the screen is ``auto``, and so is still to be chosen."""
     return config.screen[-1] == {"name": "auto"}
 
@@ -89,17 +94,19 @@ class DefenceRules:
     clips_neural_networks = True
     """Whether ``auto`` has a separate rule for neural networks."""
 
-    def have_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
+    def has_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
         """Return whether the ranks are best served by different models. ``config`` has its partition filled in."""
-        return config.test_set != "common" and _differ_in_rows(config, has_natural_tasks)
+        return config.test_set != "common" and _has_heterogeneous_rows(config, has_natural_tasks)
 
-    def prefers_personalising(self, config: Config, tasks_differ: bool) -> bool:
+    def is_personalising_preferred(self, config: Config, tasks_differ: bool) -> bool:
         """Return whether ``auto`` personalises, if the run allows it.
 
         Identically distributed regression tasks are personalised too, because gradient steps from zero stall on
         correlated features, whereas local fits do not.
         """
-        return tasks_differ or (not _differ_in_rows(config) and (config.task or {}).get("name") in _LOSSES_OF_NUMBERS)
+        return tasks_differ or (
+            not _has_heterogeneous_rows(config) and (config.task or {}).get("name") in _REGRESSION_LOSSES
+        )
 
     def list_candidates(
         self, config: Config, method: Method, network: Network, tasks_differ: bool, judging: Judging
@@ -108,44 +115,46 @@ class DefenceRules:
         if self.is_blind:
             network = network._replace(byzantine={})
         info = self.describe_graph(network)
-        if not takes_screen(method, info):
+        if not can_take_screen(method, info):
             return [{"name": "average"}]
-        screen = self.choose_outright(config)
+        screen = self.choose_fixed_screen(config)
         if self.checks_payload:  # An anchor would add the first gradient to every later one.
             bound_method = bind_screened(method, info)
             if config.personalise and find_payload(bound_method, network.topology) is not Payload.MODELS:
                 return [{"name": "median"}]
-            if not screen and sends_unknown_vectors(bound_method, network.topology):
+            if not screen and has_unknown_payload(bound_method, network.topology):
                 return [{"name": "median"}]
         if screen:
             return [screen]
         candidates: list[Spec] = [
-            {"name": name, "b": self.choose_budget(network)} if name in _BUDGETED else {"name": name}
+            {"name": name, "b": self.choose_budget(network)} if name in _BUDGETED_SCREENS else {"name": name}
             for name in dict.fromkeys(
-                map(self.substitute, _rank_screens(config, method, network, tasks_differ, judging))
+                map(self.substitute_screen, _list_preferred_screens(config, method, network, tasks_differ, judging))
             )
             if judging is not Judging.IMPOSSIBLE or name != JUDGING_SCREEN
         ]
         # The median runs on any graph, and withstands as many attackers as any screen with a budget.
-        return [spec for spec in candidates if suits_network(spec, config, method, network)] or [{"name": "median"}]
+        return [spec for spec in candidates if is_screen_feasible(spec, config, method, network)] or [
+            {"name": "median"}
+        ]
 
-    def choose_outright(self, config: Config) -> Spec | None:
+    def choose_fixed_screen(self, config: Config) -> Spec | None:
         """Return the screen that the settings determine by themselves, or None if candidates must be tried."""
         if config.personalise and has_learnt_strength(config):  # Its steps shrink, so a tie would soon dominate them.
             return {"name": "anchored-median", "tie": 0.0}
         if config.personalise:
             is_loose = self.solves_locally and config.algorithm["name"] == "laplacian"
             return {"name": "anchored-median", "tie": _LOOSE_TIE} if is_loose else {"name": "anchored-median"}
-        if config.test_set == "common" and _differ_in_rows(config):
+        if config.test_set == "common" and _has_heterogeneous_rows(config):
             return {"name": "geometric-median"}  # A median of each parameter loses the classes that few ranks have.
         return None
 
     def choose_budget(self, network: Network) -> int:
         """Return the number of Byzantine neighbours that a screen is set to withstand."""
         degrees = (len(network.topology.sources(rank)) for rank in range(network.topology.size))
-        return max(ceil(ASSUMED_SHARE * min(degrees)), 1)
+        return max(ceil(ASSUMED_ATTACKER_SHARE * min(degrees)), 1)
 
-    def substitute(self, name: str) -> str:
+    def substitute_screen(self, name: str) -> str:
         """Return the name of the screen that is tried in place of ``name``. The median needs no count of attackers."""
         return "median" if name == "trimmed-mean" else name
 
@@ -156,25 +165,27 @@ class DefenceRules:
         return GraphInfo(network.topology, is_incomplete, network.config.dtype, is_attacked)
 
 
-def _differ_in_rows(config: Config, has_natural_tasks: bool = True) -> bool:
+def _has_heterogeneous_rows(config: Config, has_natural_tasks: bool = True) -> bool:
     """Return whether the partition or a covariate shift gives the ranks differently distributed rows."""
     partition = (config.partition or {}).get("name")
-    is_skewed = has_natural_tasks if partition == "natural" else partition not in _EQUAL_PARTITIONS
+    is_skewed = has_natural_tasks if partition == "natural" else partition not in _IID_PARTITIONS
     return is_skewed or config.shift is not None
 
 
-def asks_screen(method: Method, info: GraphInfo) -> bool:
+def is_screen_used(method: Method, info: GraphInfo) -> bool:
     """Return whether a method would call a screen, if the run had one."""
     return Needs.UNSCREENED not in find_screened_needs(method, info)
 
 
-def takes_screen(method: Method, info: GraphInfo) -> bool:
+def can_take_screen(method: Method, info: GraphInfo) -> bool:
     """Return whether ``auto`` gives a screen to a method: the method must use one and have no defence of its own."""
     has_own_defence = method.self_contained or method._preferred_screen == "average"
-    return not has_own_defence and asks_screen(method, info)
+    return not has_own_defence and is_screen_used(method, info)
 
 
-def _rank_screens(config: Config, method: Method, network: Network, tasks_differ: bool, judging: Judging) -> list[str]:
+def _list_preferred_screens(
+    config: Config, method: Method, network: Network, tasks_differ: bool, judging: Judging
+) -> list[str]:
     """Return the names of the screens that suit a method, the best first."""
     is_edgewise = Needs.EDGEWISE in method.needs
     if config.personalise:  # Personalisation scores the neighbours on all rows, so no screen may hold out rows.
@@ -194,13 +205,13 @@ def _rank_screens(config: Config, method: Method, network: Network, tasks_differ
     return names
 
 
-def suits_network(spec: Spec, config: Config, method: Method, network: Network) -> bool:
+def is_screen_feasible(spec: Spec, config: Config, method: Method, network: Network) -> bool:
     """Return whether every rank has enough neighbours for the screen ``spec``, placed after the user's pre-screens."""
     try:
-        screen = make_screen([*with_budget([*config.screen[:-1], {"name": "average"}])[:-1], spec])
+        screen = make_screen([*fill_budgets([*config.screen[:-1], {"name": "average"}])[:-1], spec])
     except CompatibilityError:  # A pre-screen is incompatible with this screen.
         return False
-    if network.changing and check_changing(screen, network.changing, network.byzantine, config):
+    if network.changing and warn_of_low_degrees(screen, network.changing, network.byzantine, config):
         return False
     return not any(describe_shortfalls(method, screen, network.topology, network.byzantine, config))
 
@@ -214,7 +225,7 @@ def assess_judging(algorithm: Algorithm[Any], screen: Screen, tasks: RankTasks, 
             check_screen(algorithm, screen, task, rank, tasks.config)
         except CompatibilityError:
             return [np.ones(2)]
-        has_objection = any(object_to_data(algorithm, screen, task, rank, tasks.config))
+        has_objection = any(list_data_objections(algorithm, screen, task, rank, tasks.config))
         has_too_few_rows = isinstance(task, Likelihood) and task.training_rows < task.dim // max(task.intercepts, 1)
         return [np.array([has_objection, has_too_few_rows], np.float64)]
 

@@ -8,15 +8,15 @@ from dmtl.core.types import Screen
 from dmtl.experiment.config import Config
 from dmtl.network.topology import Topology
 
-__all__ = ["ends_personalised", "exposed", "has_learnt_strength", "starts_alone"]
+__all__ = ["count_byzantine_neighbours", "has_learnt_strength", "has_local_start", "is_sure_to_personalise"]
 
 
-def ends_personalised(config: Config) -> bool:
+def is_sure_to_personalise(config: Config) -> bool:
     """Return whether a run is sure to reach the final step of ``--personalise``, which makes other bounds needless."""
     return bool(config.personalise) and not config.seconds
 
 
-def starts_alone(config: Config, screen: Screen) -> bool:
+def has_local_start(config: Config, screen: Screen) -> bool:
     """Return whether every rank starts at the model that it learns from its own rows alone.
 
     This model has seen all of the rank's rows, so it would invalidate the cross-validation of ``--tune``.
@@ -30,7 +30,7 @@ def has_learnt_strength(config: Config) -> bool:
     return config.algorithm["name"] == "laplacian" and config.algorithm.get("strength") == "auto"
 
 
-def exposed(topology: Topology, byzantine: Collection[int]) -> dict[int, int]:
+def count_byzantine_neighbours(topology: Topology, byzantine: Collection[int]) -> dict[int, int]:
     """Return the number of Byzantine neighbours of each honest rank that has at least one."""
     honest_ranks = (rank for rank in range(topology.size) if byzantine and rank not in byzantine)
     counts = {rank: sum(source in byzantine for source in topology.sources(rank)) for rank in honest_ranks}

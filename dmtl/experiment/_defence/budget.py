@@ -19,37 +19,38 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._decision import Notice
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs
-from dmtl.experiment._defence.bounds import exposed
-from dmtl.experiment._planner.decisions import Settings
-from dmtl.experiment.specs import BUDGETS, Given, Spec, describe_screen, make_screen
-from dmtl.experiment.specs import settings as list_settings
+from dmtl.experiment._defence.bounds import count_byzantine_neighbours
+from dmtl.experiment._planner.decisions import DecisionLog
+from dmtl.experiment.specs import BUDGET_KEYS, Given, Spec, describe_screen, get_setting_types, make_screen
 from dmtl.experiment.stages.network import Network
 
 __all__ = [
     "bind_screened",
     "choose_budget",
     "decide_budgets",
+    "fill_budgets",
     "find_screened_needs",
-    "list_open_budgets",
-    "with_budget",
+    "list_unset_budgets",
 ]
 
 
-def list_open_budgets(chain: list[Spec]) -> list[str]:
+def list_unset_budgets(chain: list[Spec]) -> list[str]:
     """Return for each part of a screen the name of its unset budget, or "" if the budget is set or does not exist."""
     budget_names = []
     for position, spec in enumerate(chain, 1):
         kind = "screen" if position == len(chain) else "pre-screen"
-        setting_types = {} if isinstance(spec, Given) or spec["name"] == "auto" else list_settings(kind, spec["name"])
+        setting_types = (
+            {} if isinstance(spec, Given) or spec["name"] == "auto" else get_setting_types(kind, spec["name"])
+        )
         stated_keys = {*spec, *([*setting_types][:1] if "" in spec else ())}
-        integer_budgets = [name for name in BUDGETS if setting_types.get(name) in (int, int | None)]
-        budget_names.append(integer_budgets[0] if integer_budgets and stated_keys.isdisjoint(BUDGETS) else "")
+        integer_budgets = [name for name in BUDGET_KEYS if setting_types.get(name) in (int, int | None)]
+        budget_names.append(integer_budgets[0] if integer_budgets and stated_keys.isdisjoint(BUDGET_KEYS) else "")
     return budget_names
 
 
-def with_budget(chain: list[Spec], budget: int = 1) -> list[Spec]:
+def fill_budgets(chain: list[Spec], budget: int = 1) -> list[Spec]:
     """Return the parts of a screen with ``budget`` filled in wherever the budget is unset."""
-    budget_names = list_open_budgets(chain)
+    budget_names = list_unset_budgets(chain)
     return [
         spec | {budget_name: budget} if budget_name else spec
         for spec, budget_name in zip(chain, budget_names, strict=True)
@@ -60,18 +61,18 @@ def choose_budget(chain: list[Spec], network: Network) -> int:
     """Return the most Byzantine neighbours of an honest rank, lowered to a budget that the graph allows, or 1."""
     topology = network.topology
     degrees = [len(topology.sources(rank)) for rank in range(topology.size) if rank not in network.byzantine]
-    for budget in range(max(exposed(topology, network.byzantine).values(), default=1), 1, -1):
+    for budget in range(max(count_byzantine_neighbours(topology, network.byzantine).values(), default=1), 1, -1):
         with suppress(ConfigError):  # Another setting of the screen may rule this budget out.
-            screen = make_screen(with_budget(chain, budget))
+            screen = make_screen(fill_budgets(chain, budget))
             if screen.least_neighbours() <= min(degrees) and max(degrees) <= screen.most_neighbours():
                 return budget
     return 1
 
 
-def decide_budgets(log: Settings, method: Method, network: Network, info: GraphInfo) -> Settings:
+def decide_budgets(log: DecisionLog, method: Method, network: Network, info: GraphInfo) -> DecisionLog:
     """Fill in the unset budgets of the screen, and record the reason."""
     chain = log.config.screen
-    budget_names = list_open_budgets(chain)
+    budget_names = list_unset_budgets(chain)
     if not any(budget_names):
         return log
 
@@ -81,7 +82,7 @@ def decide_budgets(log: Settings, method: Method, network: Network, info: GraphI
             f"{spec['name']}:{budget_name}={spec.get(budget_name)}" for spec, budget_name in parts if budget_name
         )
 
-    attacker_counts = exposed(network.topology, network.byzantine)
+    attacker_counts = count_byzantine_neighbours(network.topology, network.byzantine)
     max_attackers = max(attacker_counts.values(), default=0)
     threat = f"an honest rank has up to {max_attackers} Byzantine neighbour{'s' * (max_attackers != 1)}"
     is_auto = chain[-1] == {"name": "auto"}
@@ -104,9 +105,9 @@ def decide_budgets(log: Settings, method: Method, network: Network, info: GraphI
     reason = threat if max_attackers else "that is the smallest budget, and no rank has a Byzantine neighbour"
     if budget < max_attackers:
         reason = f"this graph allows no more, although {threat}"
-    filled_chain = with_budget(chain, budget)
+    filled_chain = fill_budgets(chain, budget)
     sentence = f"the screen is {format_budgets(filled_chain)}, because {reason}."
-    return log.decide("screen.budget", budget, sentence, Notice.LOG).spell_out(screen=filled_chain)
+    return log.decide("screen.budget", budget, sentence, Notice.LOG).set_without_record(screen=filled_chain)
 
 
 def find_screened_needs(method: Method, info: GraphInfo) -> Needs:

@@ -6,12 +6,14 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from dmtl._inputs.text import list_names, tidy
+from dmtl._inputs.text import normalise_name, quote_names
 from dmtl.core.errors import ConfigError
 
-__all__ = ["ByzantineCount", "find_ranks", "is_name", "parse_count"]
+__all__ = ["ByzantineCount", "find_ranks", "is_task_name", "parse_count"]
 
-_FORM = re.compile(r"\s*(?:(?P<number>\d{1,18})|(?P<percent>\d*\.?\d+)\s*%|(?P<share>0?\.\d+))\s*(?:@(?P<place>.*))?")
+_COUNT_PATTERN = re.compile(
+    r"\s*(?:(?P<number>\d{1,18})|(?P<percent>\d*\.?\d+)\s*%|(?P<share>0?\.\d+))\s*(?:@(?P<place>.*))?"
+)
 _PLACEMENTS = ("random", "hubs", "cut")
 
 
@@ -27,7 +29,7 @@ class ByzantineCount(NamedTuple):
         return max(int(round(self.share * rank_count, 9) + 0.5), 1) if self.share else self.number
 
 
-def is_name(member: int | str) -> bool:
+def is_task_name(member: int | str) -> bool:
     """Return whether a member of a Byzantine group is the name of a task, and not a number."""
     return isinstance(member, str) and not re.fullmatch(r"\s*[-+]?\d{1,18}\s*", member)
 
@@ -38,8 +40,8 @@ def find_ranks(members: Sequence[int | str], labels: Sequence[str]) -> list[int]
     A number means a rank. It can mean the task of that name only if no task's name is a valid rank, so it is never
     ambiguous.
     """
-    rank_by_name = {tidy(label): rank for rank, label in enumerate(labels)}
-    rank_by_number = {int(label): rank for label, rank in rank_by_name.items() if not is_name(label)}
+    rank_by_name = {normalise_name(label): rank for rank, label in enumerate(labels)}
+    rank_by_number = {int(label): rank for label, rank in rank_by_name.items() if not is_task_name(label)}
     if any(0 <= number < len(labels) for number in rank_by_number):
         rank_by_number = {}
     for name in (member for member in members if isinstance(member, str)):
@@ -48,12 +50,12 @@ def find_ranks(members: Sequence[int | str], labels: Sequence[str]) -> list[int]
                 f"--byzantine is {name!r}, and the ranks of this run have no names. Give a number of ranks, 2, a "
                 "share, 20%, or a list, 3,7 (one rank: 3,)."
             )
-        if tidy(name) not in rank_by_name:
+        if normalise_name(name) not in rank_by_name:
             raise ConfigError(
-                f"--byzantine names {name!r}, which is no task here. Give ranks, or some of {list_names(labels)}."
+                f"--byzantine names {name!r}, which is no task here. Give ranks, or some of {quote_names(labels)}."
             )
     return [
-        rank_by_name[tidy(member)] if isinstance(member, str) else rank_by_number.get(member, member)
+        rank_by_name[normalise_name(member)] if isinstance(member, str) else rank_by_number.get(member, member)
         for member in members
     ]
 
@@ -62,7 +64,7 @@ def parse_count(count: int | str) -> ByzantineCount:
     """Parse the ``count`` of a group of Byzantine ranks. Raises ConfigError if it is malformed."""
     if isinstance(count, int):
         return ByzantineCount(count, 0.0, "random")
-    match = _FORM.fullmatch(count)
+    match = _COUNT_PATTERN.fullmatch(count)
     if not match or float(match["percent"] or 0) > 100:
         raise ConfigError(
             f"--byzantine is {count!r}. Give a number of ranks, 2, a share of at most 100%, 20%, or a list, 3,7 "

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dmtl._inputs.kinds import Kind, mark
+from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method
-from dmtl.experiment._checked_run import Plan, settings_of, tasks_of, vary, with_settings
-from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES, choose_neural_screen
+from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_decision_log, get_tasks
+from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES, choose_neural_screen
 from dmtl.experiment._defence.auto_screen import (
     JUDGING_SCREEN,
     Judging,
     assess_judging,
-    is_auto,
+    is_screen_auto,
 )
 from dmtl.experiment._defence.guarantee import Guarantee, assess_guarantee
-from dmtl.experiment._defence.screen_checks import BEYOND
-from dmtl.experiment._planner.decisions import Settings, has_auto_screen
-from dmtl.experiment._planner.situation import Situation
+from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
+from dmtl.experiment._planner.decisions import DecisionLog, has_auto_screen
+from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.specs import Spec
 
 __all__ = [
@@ -30,38 +30,44 @@ _ANCHOR_STEPS = 10
 """The gradient steps per round that the anchor of 'gate-cap-anchor' takes to keep up with a proximal solver."""
 
 
-def decide_screen(log: Settings, method: Method, facts: Situation, complete_plan: Callable[[Settings], Plan]) -> Plan:
+def decide_screen(
+    log: DecisionLog, method: Method, facts: RunFacts, complete_plan: Callable[[DecisionLog], Plan]
+) -> Plan:
     """Return the plan with the screen that the user has named, or else with the best candidate of ``auto``.
 
     The guarantee of a screen depends on the later decisions, which ``complete_plan`` makes for each candidate.
     The call is collective.
     """
-    if not is_auto(log.request):
+    if not is_screen_auto(log.request):
         plan = complete_plan(log)
         guarantee = assess_guarantee(plan) if plan.byzantine or has_auto_screen(log.request) else Guarantee()
-        return _add_guarantee(plan, guarantee, _advise_on_network(plan) or "--screen auto looks for one that holds.")
+        return _add_guarantee(
+            plan, guarantee, _advise_on_neural_network(plan) or "--screen auto looks for one that holds."
+        )
     if parts := choose_neural_screen(log.config, method, facts):
-        plan = complete_plan(log.spell_out(screen=[*log.config.screen[:-1], *parts]))
+        plan = complete_plan(log.set_without_record(screen=[*log.config.screen[:-1], *parts]))
         guarantee = assess_guarantee(plan)
-        advice = _advise_on_network(plan) or "For a neural network, --screen auto chooses by measured errors."
+        advice = _advise_on_neural_network(plan) or "For a neural network, --screen auto chooses by measured errors."
     else:
         judging = Judging.SOUND if facts.can_hold_out else Judging.IMPOSSIBLE
         screen, plan, guarantee = _try_candidates(log, method, facts, judging, complete_plan)
         parts = [screen]
-        advice = _advise_on_network(plan) or "No other screen has a bound here."
+        advice = _advise_on_neural_network(plan) or "No other screen has a bound here."
     if parts[-1]["name"] == "average":
-        log = settings_of(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
+        log = get_decision_log(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
     else:
-        log = settings_of(plan).decide("screen", plan.config.screen, _explain(parts, guarantee), Notice.NOTE)
-    return _add_guarantee(with_settings(plan, log), guarantee, advice)
+        log = get_decision_log(plan).decide(
+            "screen", plan.config.screen, _explain_choice(parts, guarantee), Notice.NOTE
+        )
+    return _add_guarantee(apply_decisions(plan, log), guarantee, advice)
 
 
 def _try_candidates(
-    log: Settings,
+    log: DecisionLog,
     method: Method,
-    facts: Situation,
+    facts: RunFacts,
     judging: Judging,
-    complete_plan: Callable[[Settings], Plan],
+    complete_plan: Callable[[DecisionLog], Plan],
 ) -> tuple[Spec, Plan, Guarantee]:
     """Return the spec, plan and guarantee of the first candidate screen that bounds an attack over the whole run.
 
@@ -73,13 +79,13 @@ def _try_candidates(
     errors = []
     for candidate in rules.list_candidates(config, method, facts.network, facts.tasks_differ, judging):
         try:
-            plan = complete_plan(log.spell_out(screen=[*config.screen[:-1], candidate]))
+            plan = complete_plan(log.set_without_record(screen=[*config.screen[:-1], candidate]))
         except CompatibilityError as error:
             errors.append(error)
             continue
         # Whether a screen can judge models is known only once the tasks have been built.
         if rules.follows_method and judging is Judging.SOUND and plan.screen.judges:
-            assessed_judging = assess_judging(plan.algorithm, plan.screen, tasks_of(plan), plan.byzantine)
+            assessed_judging = assess_judging(plan.algorithm, plan.screen, get_tasks(plan), plan.byzantine)
             if assessed_judging is Judging.IMPOSSIBLE or (
                 assessed_judging is Judging.COSTLY and method._screen_for_few_rows
             ):
@@ -87,11 +93,11 @@ def _try_candidates(
         screen = candidate
         if candidate["name"] == JUDGING_SCREEN and plan.config.algorithm.get("solver") == "proximal":
             screen = {**candidate, "steps": _ANCHOR_STEPS}
-            plan = complete_plan(log.spell_out(screen=[*config.screen[:-1], screen]))
+            plan = complete_plan(log.set_without_record(screen=[*config.screen[:-1], screen]))
         guarantee = assess_guarantee(plan)
         outcome = (screen, plan, guarantee)
         if facts.hides_attackers and plan.byzantine:  # The choice is that of the same run without its attackers.
-            guarantee = assess_guarantee(vary(plan, byzantine={}))
+            guarantee = assess_guarantee(copy_plan(plan, byzantine={}))
         if guarantee.bound:
             return outcome
         unbounded_outcomes.append(outcome)
@@ -106,27 +112,27 @@ def _add_guarantee(plan: Plan, guarantee: Guarantee, advice: str) -> Plan:
     if plan.byzantine and guarantee.warning:
         warnings += (guarantee.warning,)
     elif plan.byzantine and guarantee.weakness and guarantee.holds_per_round:
-        warnings += (mark(Kind.UNBOUNDED, f"{BEYOND}{guarantee.weakness}. {advice}"),)
-    return vary(plan, warnings=warnings, guarantee=guarantee.bound, weakness=guarantee.weakness)
+        warnings += (tag_sentence(Kind.UNBOUNDED, f"{BEYOND_GUARANTEE}{guarantee.weakness}. {advice}"),)
+    return copy_plan(plan, warnings=warnings, guarantee=guarantee.bound, weakness=guarantee.weakness)
 
 
-def _advise_on_network(plan: Plan) -> str:
+def _advise_on_neural_network(plan: Plan) -> str:
     """Return advice to use ``--algorithm auto`` for a neural network, or an empty string.
 
     There is no advice with a common test set, because that method does not learn a common model.
     """
-    if (plan.config.task or {}).get("name") not in NETWORK_LOSSES or plan.config.test_set == "common":
+    if (plan.config.task or {}).get("name") not in NEURAL_LOSSES or plan.config.test_set == "common":
         return ""
     return "A steady pull can ruin a screened neural network, and --algorithm auto withstands it."
 
 
-def _spell(screen: Spec) -> str:
+def _format_screen(screen: Spec) -> str:
     options = ",".join(f"{key}={value}" for key, value in screen.items() if key != "name")
     return f"{screen['name']}:{options}" if options else str(screen["name"])
 
 
-def _explain(parts: list[Spec], guarantee: Guarantee) -> str:
-    name = "+".join(map(_spell, parts))
+def _explain_choice(parts: list[Spec], guarantee: Guarantee) -> str:
+    name = "+".join(map(_format_screen, parts))
     if guarantee.bound:
         return f"--screen auto chose {name}: {guarantee.bound}."
     return f"--screen auto chose {name}, without a guarantee: {guarantee.weakness}."

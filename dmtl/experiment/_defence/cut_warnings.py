@@ -4,28 +4,30 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from dmtl._inputs.text import list_some
+from dmtl._inputs.text import join_first_items
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.specs import make
-from dmtl.network._cuts import find_parts, find_small_cut
-from dmtl.network.weights import links_of
+from dmtl.experiment.specs import make_from_spec
+from dmtl.network._cuts import find_connected_parts, find_small_cut
+from dmtl.network.weights import to_links
 
-__all__ = ["find_cut_off", "warn_of_cuts"]
+__all__ = ["find_cut_off_ranks", "warn_of_cuts"]
 
-_MOST_NAMES = 12
-_MOST_TRIED = 1000
+_MAX_LISTED_RANKS = 12
+_MAX_TESTED_RANKS = 1000
 """Up to this number of ranks, a graph is generated and tested before it is recommended."""
 _SAFE_DEGREE = 4
 """From this degree on, two ranks practically never disconnect a random regular graph, so no cut is searched for."""
 
 
-def find_cut_off(plan: Plan) -> list[int]:
+def find_cut_off_ranks(plan: Plan) -> list[int]:
     """Return the honest ranks that reach the largest group of honest ranks only through Byzantine ones."""
     if not plan.byzantine or plan.method._sharing is Sharing.NOTHING:
         return []
-    return sorted(rank for part in find_parts(plan.topology.mixing.links, plan.byzantine)[1:] for rank in part)
+    return sorted(
+        rank for part in find_connected_parts(plan.topology.mixing.links, plan.byzantine)[1:] for rank in part
+    )
 
 
 def warn_of_cuts(plan: Plan) -> list[str]:
@@ -33,10 +35,10 @@ def warn_of_cuts(plan: Plan) -> list[str]:
 
     The list is empty for a run that has neither a Byzantine rank nor a screen.
     """
-    if cut_off_ranks := find_cut_off(plan):
+    if cut_off_ranks := find_cut_off_ranks(plan):
         return [
-            f"the Byzantine ranks cut the graph: honest {_name(cut_off_ranks)} can reach the largest group only "
-            f"through them. {_recommend_graph(plan, plan.byzantine)}"
+            f"the Byzantine ranks cut the graph: honest {_format_ranks(cut_off_ranks)} can reach the largest group "
+            f"only through them. {_recommend_graph(plan, plan.byzantine)}"
         ]
     links = plan.topology.mixing.links
     topology_name = plan.config.topology["name"]
@@ -45,15 +47,15 @@ def warn_of_cuts(plan: Plan) -> list[str]:
     shares_nothing = plan.method._sharing is Sharing.NOTHING
     if not expects_attack or is_expander or shares_nothing or not (cut := find_small_cut(links)):
         return []
-    cut_off_ranks = sorted(rank for component in find_parts(links, cut)[1:] for rank in component)
+    cut_off_ranks = sorted(rank for component in find_connected_parts(links, cut)[1:] for rank in component)
     return [
-        f"if {_name(cut)} were Byzantine, {_name(cut_off_ranks)} would be cut off from the largest group. "
-        f"{_recommend_graph(plan, {*cut, *plan.byzantine})}"
+        f"if {_format_ranks(cut)} were Byzantine, {_format_ranks(cut_off_ranks)} would be cut off from the largest "
+        f"group. {_recommend_graph(plan, {*cut, *plan.byzantine})}"
     ]
 
 
-def _name(ranks: Sequence[int]) -> str:
-    return f"{'rank' if len(ranks) == 1 else 'ranks'} {list_some(ranks, _MOST_NAMES)}"
+def _format_ranks(ranks: Sequence[int]) -> str:
+    return f"{'rank' if len(ranks) == 1 else 'ranks'} {join_first_items(ranks, _MAX_LISTED_RANKS)}"
 
 
 def _recommend_graph(plan: Plan, removed_ranks: Collection[int]) -> str:
@@ -65,17 +67,17 @@ def _recommend_graph(plan: Plan, removed_ranks: Collection[int]) -> str:
     mean_degree = round(float(plan.topology.mixing.links.degree.mean()))
     for degree in range(max(mean_degree, 3), size - 1):  # Two ranks can disconnect any graph of a lower degree.
         expected_isolated = size * (len(removed_ranks) / size) ** degree  # These have no honest neighbour.
-        if size * degree % 2 or expected_isolated > (0.01 if size > _MOST_TRIED else 2.0):
+        if size * degree % 2 or expected_isolated > (0.01 if size > _MAX_TESTED_RANKS else 2.0):
             continue
         spec = {"name": "random-regular", "d": degree}
         try:
-            if size <= _MOST_TRIED:
-                links = links_of(make("topology", spec).graph(size, plan.config.seed))
-                if len(find_parts(links, removed_ranks)) > 1 or find_small_cut(links):
+            if size <= _MAX_TESTED_RANKS:
+                links = to_links(make_from_spec("topology", spec).graph(size, plan.config.seed))
+                if len(find_connected_parts(links, removed_ranks)) > 1 or find_small_cut(links):
                     continue
         except ConfigError:
             continue
-        verb_phrase = "stays" if size <= _MOST_TRIED else "very likely stays"
+        verb_phrase = "stays" if size <= _MAX_TESTED_RANKS else "very likely stays"
         degree_phrase = "the same degree" if degree == mean_degree else f"degree {degree} instead of {mean_degree}"
         return (
             f"The topology random-regular:d={degree}, with {degree_phrase}, {verb_phrase} connected without "

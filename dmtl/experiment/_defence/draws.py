@@ -28,7 +28,7 @@ def find_capacity_in_draws(
         return min_capacity
     vacancies = Vacancies(screen)
     for draw_size in changing.piece._list_draw_sizes(neighbours, changing.size):
-        draw_capacity = capacity(vacancies.count_places(draw_size, neighbours))
+        draw_capacity = capacity(vacancies.count_slots(draw_size, neighbours))
         if draw_capacity < draw_size:  # Otherwise all drawn neighbours may be Byzantine.
             min_capacity = min(min_capacity, draw_capacity)
         if not min_capacity:

@@ -16,7 +16,8 @@ these cases, and each is a ``Claim`` with its width, its assumptions and its evi
 In the last case an attack can steer every rank to a corner of the range. The ranks' gradient steps move that corner in
 different directions, which widens the range again. The gradients of linear classifiers are bounded, so a round adds a
 bounded amount. For regression the growth can be exponential, in directions that the rows hardly determine. The limit
-``CONDITION`` excludes such tasks. This limit is measured by ``benchmarks/robustness/guarantees.py``, and is not proved.
+``MAX_CONDITION_NUMBER`` excludes such tasks. This limit is measured by ``benchmarks/robustness/guarantees.py``, and is
+not proved.
 
 Missing messages change none of this; see ``core._vacancies``. On a time-varying graph the screen must withstand the
 attackers in every possible draw of the links; see ``draws``.
@@ -30,29 +31,34 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._inputs.kinds import Kind, mark
-from dmtl.algorithms.common.solvers import takes_proximal_steps
-from dmtl.core._claim import UNHEARD, Claim, Evidence, ForceLimit
+from dmtl._inputs.kinds import Kind, tag_sentence
+from dmtl.algorithms.common.solvers import can_take_proximal_steps
+from dmtl.core._claim import NO_INFLUENCE, Claim, Evidence, ForceLimit
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Needs, Vec
-from dmtl.experiment._checked_run import Plan, tasks_of
-from dmtl.experiment._defence.bounds import ends_personalised, exposed, has_learnt_strength, starts_alone
+from dmtl.experiment._checked_run import Plan, get_tasks
+from dmtl.experiment._defence.bounds import (
+    count_byzantine_neighbours,
+    has_learnt_strength,
+    has_local_start,
+    is_sure_to_personalise,
+)
 from dmtl.experiment._defence.draws import find_capacity_in_draws
-from dmtl.experiment._defence.payload import sends_unknown_vectors
-from dmtl.experiment._defence.safeguard import bind_method, screens_itself
-from dmtl.experiment._defence.screen_checks import BEYOND
+from dmtl.experiment._defence.payload import has_unknown_payload
+from dmtl.experiment._defence.safeguard import bind_method, has_built_in_screen
+from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
 from dmtl.experiment._defence.widths import Ball, measure_balls
-from dmtl.network._cuts import find_parts
+from dmtl.network._cuts import find_connected_parts
 from dmtl.screens.piped import Piped
 from dmtl.tasks.logistic import LogisticTask
 from dmtl.tasks.softmax import SoftmaxTask
 
 __all__ = ["Guarantee", "assess_guarantee"]
 
-CONDITION = 200.0
+MAX_CONDITION_NUMBER = 200.0
 """The largest condition number of a loss whose rows count as determining the model."""
 
-PERSONALISED = Claim(
+PERSONALISED_CLAIM = Claim(
     "personalising limits the estimated change of predictions to 1.42 times the estimated error of learning alone",
     "any number of ranks may attack; on new rows the change can be larger",
     Evidence.ENFORCED,
@@ -61,7 +67,7 @@ PERSONALISED = Claim(
 
 The factor 1.42 is the square root of 2. The error of the scores includes noise.
 """
-PERSONALISED_BY_GROUPS = PERSONALISED._replace(
+PERSONALISED_BY_GROUPS_CLAIM = PERSONALISED_CLAIM._replace(
     width="personalising limits the estimated change of predictions to the estimated error of learning alone"
 )
 """The claim of ``nearest_step``, which personalises by groups of similar neighbours."""
@@ -88,15 +94,15 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     name = plan.config.algorithm["name"]
     if exposure := method.exposure() or method.broken_sum():
         return Guarantee(weakness=f"{name!r} {exposure.partition('. ')[0].rstrip('.')}")
-    if ends_personalised(plan.config) and (screens_itself(plan) or not plan.screen.linear):
-        is_by_groups = starts_alone(plan.config, plan.screen) and not has_learnt_strength(plan.config)
-        return Guarantee((PERSONALISED_BY_GROUPS if is_by_groups else PERSONALISED).describe())
+    if is_sure_to_personalise(plan.config) and (has_built_in_screen(plan) or not plan.screen.linear):
+        is_by_groups = has_local_start(plan.config, plan.screen) and not has_learnt_strength(plan.config)
+        return Guarantee((PERSONALISED_BY_GROUPS_CLAIM if is_by_groups else PERSONALISED_CLAIM).describe())
 
     topology = plan.topology
-    attacker_counts = exposed(topology, plan.byzantine)
+    attacker_counts = count_byzantine_neighbours(topology, plan.byzantine)
     if not plan.byzantine:
         attacker_counts = {rank: 1 for rank in range(topology.size) if topology.sources(rank)}
-    if screens_itself(plan):
+    if has_built_in_screen(plan):
         return _assess_method(plan, attacker_counts)
     if plan.screen.linear:
         if Needs.EDGEWISE in plan.algorithm.needs:
@@ -108,8 +114,8 @@ def assess_guarantee(plan: Plan) -> Guarantee:
                 weakness=f"the screen withstands {capacity} Byzantine neighbours of rank {rank}, which has {count}"
             )
     if not attacker_counts:
-        return Guarantee(UNHEARD.describe())
-    if sends_unknown_vectors(method, topology):
+        return Guarantee(NO_INFLUENCE.describe())
+    if has_unknown_payload(method, topology):
         weakness = f"the messages of {name!r} are not all models, so what passes the screen can add up"
         return Guarantee(weakness=weakness, holds_per_round=True)
     screen_guarantee = (
@@ -125,23 +131,27 @@ def _assess_method(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
         residual_defence = f"{name!r} rejects only what a rank's own rows refute"
         if claim.needs_majority and 4 * len(plan.byzantine) > plan.topology.size:
             return Guarantee(weakness=f"with over a quarter of the ranks Byzantine, {residual_defence}")
-        if claim.needs_majority and plan.byzantine and len(find_parts(plan.topology.mixing.links, plan.byzantine)) > 1:
+        if (
+            claim.needs_majority
+            and plan.byzantine
+            and len(find_connected_parts(plan.topology.mixing.links, plan.byzantine)) > 1
+        ):
             return Guarantee(weakness=f"in a part of the cut graph, {residual_defence}")
         return Guarantee(claim.describe())
     if not attacker_counts:
-        return Guarantee(UNHEARD.describe())
+        return Guarantee(NO_INFLUENCE.describe())
     if not (limit := plan.method._force_limit):
-        return _withhold(f"{name!r} has a defence of its own, but states no bound over a whole run")
+        return _deny_guarantee(f"{name!r} has a defence of its own, but states no bound over a whole run")
     if plan.config.tune:
-        return _withhold(f"--tune may change the settings on which the bound of {name!r} rests")
+        return _deny_guarantee(f"--tune may change the settings on which the bound of {name!r} rests")
     if not limit.force(np.ones(1)):
-        return Guarantee(UNHEARD.describe())
+        return Guarantee(NO_INFLUENCE.describe())
     return _assess_force(plan, limit, attacker_counts)
 
 
-def _withhold(weakness: str) -> Guarantee:
+def _deny_guarantee(weakness: str) -> Guarantee:
     """Return a guarantee that has no bound, and warns of the ``weakness``."""
-    return Guarantee(weakness=weakness, warning=mark(Kind.UNBOUNDED, f"{BEYOND}{weakness}."))
+    return Guarantee(weakness=weakness, warning=tag_sentence(Kind.UNBOUNDED, f"{BEYOND_GUARANTEE}{weakness}."))
 
 
 def _assess_force(plan: Plan, limit: ForceLimit, attacker_counts: Mapping[int, int]) -> Guarantee:
@@ -155,31 +165,32 @@ def _assess_force(plan: Plan, limit: ForceLimit, attacker_counts: Mapping[int, i
         curvature = limit.curvature(task)
         return force / curvature if curvature > 0 else inf
 
-    balls = measure_balls(tasks_of(plan), attacker_counts, find_radius, limit.curvature)
+    balls = measure_balls(get_tasks(plan), attacker_counts, find_radius, limit.curvature)
     widest_ball = balls[0]
-    if widest_ball.share < 1:
+    if widest_ball.relative_radius < 1:
         width = (
-            f"an attacked model ends within {ceil(100 * widest_ball.share)} % of its length of the locally trained one"
+            f"an attacked model ends within {ceil(100 * widest_ball.relative_radius)} % of its length of the locally "
+            f"trained one"
         )
         return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; assumes that the run converges", Evidence.PROVED).describe())
     remedy = "Use"
-    if widest_ball.share < inf:
+    if widest_ball.relative_radius < inf:
         value = getattr(plan.method, limit.setting)
         remedy = (
             f"The method's setting {limit.setting}, now {value:.3g}, limits the pull of each neighbour. "
-            f"A bound needs it below {value / widest_ball.share:.2g}, which also weakens honest neighbours. "
+            f"A bound needs it below {value / widest_ball.relative_radius:.2g}, which also weakens honest neighbours. "
             "Lower it, raise the loss's l2, or use"
         )
     name = plan.config.algorithm["name"]
     warning = (
-        f"the bound of {name!r} is void on these data for {sum(ball.share >= 1 for ball in balls)} of {len(balls)} "
-        f"neighbours of Byzantine ranks: {_describe_vacuous(widest_ball)}. {remedy} --algorithm auto."
+        f"the bound of {name!r} is void on these data for {sum(ball.relative_radius >= 1 for ball in balls)} of "
+        f"{len(balls)} neighbours of Byzantine ranks: {_describe_vacuous_ball(widest_ball)}. {remedy} --algorithm auto."
     )
-    return Guarantee(weakness=_describe_vacuous(widest_ball), warning=mark(Kind.VOID_BOUND, warning))
+    return Guarantee(weakness=_describe_vacuous_ball(widest_ball), warning=tag_sentence(Kind.VOID_BOUND, warning))
 
 
-def _describe_vacuous(ball: Ball) -> str:
-    if ball.share == inf:
+def _describe_vacuous_ball(ball: Ball) -> str:
+    if ball.relative_radius == inf:
         return f"nothing is known to resist a force on the model of rank {ball.rank}"
     return (
         f"attackers could move the model of rank {ball.rank} by more than its own size "
@@ -202,11 +213,11 @@ def _assess_anchor(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
         )
         return Guarantee(Claim(width, _ANY_ATTACKERS, Evidence.PROVED).describe())
     balls = measure_balls(
-        tasks_of(plan), attacker_counts, lambda rank, task: radius, lambda task: task.strong_convexity
+        get_tasks(plan), attacker_counts, lambda rank, task: radius, lambda task: task.strong_convexity
     )
     # Without a strongly convex loss the norm of the local model is not known before the run.
-    if vacuous_ball := next((ball for ball in balls if 1 <= ball.share < inf), None):
-        return Guarantee(weakness=_describe_vacuous(vacuous_ball))
+    if vacuous_ball := next((ball for ball in balls if 1 <= ball.relative_radius < inf), None):
+        return Guarantee(weakness=_describe_vacuous_ball(vacuous_ball))
     width = f"the screen stays within the distance {radius:g} of the locally trained model"
     return Guarantee(Claim(width, _ANY_ATTACKERS, Evidence.PROVED).describe())
 
@@ -244,20 +255,20 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
     if all(has_bounded_gradient for has_bounded_gradient, _ in resistance):
         claim = Claim(f"{width}, which only the honest ranks' own bounded steps widen", assumption, Evidence.PROVED)
     else:
-        assumptions = f"{assumption}, and that its loss has a condition number of at most {CONDITION:g}"
+        assumptions = f"{assumption}, and that its loss has a condition number of at most {MAX_CONDITION_NUMBER:g}"
         claim = Claim(f"{width}, which does not keep growing", assumptions, Evidence.MEASURED)
     return Guarantee(claim.describe())
 
 
 def _gather_resistance(plan: Plan) -> list[tuple[bool, bool]]:
     """Return for each rank whether its loss has a bounded gradient, and whether its rows determine its model."""
-    tasks = tasks_of(plan)
+    tasks = get_tasks(plan)
 
     def assess_rank(rank: int) -> list[Vec]:
         task = tasks.get(rank)
         has_bounded_gradient = isinstance(task, LogisticTask | SoftmaxTask)
-        is_determined = isinstance(task, Smooth) and task.smoothness <= CONDITION * task.strong_convexity
-        is_determined &= not takes_proximal_steps(plan.method, task)  # The limit was measured for gradient steps.
+        is_determined = isinstance(task, Smooth) and task.smoothness <= MAX_CONDITION_NUMBER * task.strong_convexity
+        is_determined &= not can_take_proximal_steps(plan.method, task)  # The limit was measured for gradient steps.
         return [np.array([has_bounded_gradient, is_determined], np.float64)]
 
     return [(bool(flags[0] == 1), bool(flags[1] == 1)) for (flags,) in tasks.allgather("resistance", assess_rank)]

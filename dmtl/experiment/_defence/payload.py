@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.core._needs import Payload
-from dmtl.core.mailbox import inbox_of
+from dmtl.core.mailbox import make_inbox
 from dmtl.core.node import Node
 from dmtl.core.types import Algorithm, Method
 from dmtl.data.pool import Dataset
@@ -21,7 +21,7 @@ from dmtl.network.topology import Topology
 from dmtl.screens.average import Average
 from dmtl.tasks.least_squares import LeastSquares
 
-__all__ = ["find_payload", "observe_payload", "sends_unknown_vectors"]
+__all__ = ["find_payload", "has_unknown_payload", "observe_payload"]
 
 _OPTIMUM = np.array([3.0, -5.0, 7.0, 2.0, -4.0, 6.0])
 _ROUNDS = 4
@@ -33,15 +33,15 @@ def find_payload(method: Method, topology: Topology) -> Payload:
     """Return the kind of vectors that a method sends. The method must be bound to its graph."""
     if not isinstance(method, Algorithm):
         return Payload.OTHER
-    return observe_payload(method, topology) if _is_undeclared(method) else method._payload
+    return observe_payload(method, topology) if _is_payload_undeclared(method) else method._payload
 
 
-def sends_unknown_vectors(method: Method, topology: Topology) -> bool:
+def has_unknown_payload(method: Method, topology: Topology) -> bool:
     """Return whether a user's method sends anything but models, so that nothing is known of how it uses a screen."""
-    return _is_undeclared(method) and find_payload(method, topology) is not Payload.MODELS
+    return _is_payload_undeclared(method) and find_payload(method, topology) is not Payload.MODELS
 
 
-def _is_undeclared(method: Method) -> bool:
+def _is_payload_undeclared(method: Method) -> bool:
     """Return whether a method has a user-defined ``send``, and does not declare the kind of its messages."""
     return (
         isinstance(method, Algorithm)
@@ -67,7 +67,7 @@ def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
             distances = np.linalg.norm(messages[..., : len(model)] - model, axis=-1)
             matches.append((distances < _TOLERANCE * np.linalg.norm(model)).all(axis=0))
             echoed_messages = np.tile(messages[0], (1 + neighbour_count, 1, 1))
-            state = node.step(state, inbox_of(echoed_messages, np.zeros(neighbour_count, np.int64)))
+            state = node.step(state, make_inbox(echoed_messages, np.zeros(neighbour_count, np.int64)))
     except Exception:  # The method may need its own kind of task. If it is faulty, the real run reports the error.
         return Payload.OTHER
     is_model = np.all(matches[1:], axis=0)  # The message of round 0 may be a placeholder.

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from dmtl._inputs.kinds import Kind, mark
+from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.attacks.silent import Silent
 from dmtl.core._needs import Sharing
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Method
 from dmtl.experiment.stages.network import Byzantine
 
-__all__ = ["find_powerless", "warn_of_powerless"]
+__all__ = ["find_powerless_attackers", "warn_of_powerless_attacks"]
 
 _FORGE = "dmtl.attacks.forge:Forge"
 _REMEDIES = {Sharing.SEALED_SUMMARIES: "'forge' or a dmtl.SummaryAttack", Sharing.SIGNED_MODELS: "'forge'"}
 
 
-def find_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> dict[int, str]:
+def find_powerless_attackers(method: Method, byzantine: Mapping[int, Byzantine]) -> dict[int, str]:
     """Return the ranks whose attack has no way to act on the method, each with the reason as a clause."""
     sharing = method._sharing
     has_summaries = sharing is Sharing.SEALED_SUMMARIES
@@ -35,7 +35,7 @@ def find_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> dict[i
     return reasons
 
 
-def warn_of_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> list[str]:
+def warn_of_powerless_attacks(method: Method, byzantine: Mapping[int, Byzantine]) -> list[str]:
     """Return a warning for each reason why an attack tests nothing.
 
     A method without messages is a baseline, and gets none.
@@ -44,6 +44,6 @@ def warn_of_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> lis
         return []
     remedy = _REMEDIES.get(method._sharing, "an attack on messages")
     active_attackers = {rank: faults for rank, faults in byzantine.items() if not isinstance(faults.attack, Silent)}
-    reasons = dict.fromkeys(find_powerless(method, active_attackers).values())
+    reasons = dict.fromkeys(find_powerless_attackers(method, active_attackers).values())
     sentences = (f"the attack has no way to act: {reason}. To test the defence, use {remedy}." for reason in reasons)
-    return [mark(Kind.POWERLESS, sentence) for sentence in sentences]
+    return [tag_sentence(Kind.POWERLESS, sentence) for sentence in sentences]

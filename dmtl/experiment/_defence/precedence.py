@@ -5,19 +5,19 @@ from __future__ import annotations
 from dmtl.core._decision import list_changes
 from dmtl.core._needs import Sharing
 from dmtl.core.types import Method
-from dmtl.experiment._defence.auto_screen import DefenceRules, is_auto
-from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment._defence.auto_screen import DefenceRules, is_screen_auto
+from dmtl.experiment._planner.decisions import DecisionLog
 
 __all__ = ["decide_screened_form", "drop_conflicting_options"]
 
 
-def decide_screened_form(log: Settings, method: Method, rules: DefenceRules) -> tuple[Settings, Method]:
+def decide_screened_form(log: DecisionLog, method: Method, rules: DefenceRules) -> tuple[DecisionLog, Method]:
     """Switch the method to its screened form under ``--screen auto``, and drop ``--tune`` if it conflicts.
 
     The screened form is the variant with a built-in defence. Trials of ``--tune`` would run without signed records.
     """
     name = log.config.algorithm["name"]
-    if is_auto(log.request) and rules.follows_method and (screened_method := method._screened_form()):
+    if is_screen_auto(log.request) and rules.follows_method and (screened_method := method._screened_form()):
         log = log.record(list_changes(method, screened_method, f"--screen auto turns on the defence of {name!r}."))
         method = screened_method
     if log.config.tune and method._sharing is Sharing.SIGNED_MODELS and "tune" in rules.yielding_options:
@@ -29,7 +29,7 @@ def decide_screened_form(log: Settings, method: Method, rules: DefenceRules) -> 
     return log, method
 
 
-def drop_conflicting_options(log: Settings, rules: DefenceRules) -> Settings:
+def drop_conflicting_options(log: DecisionLog, rules: DefenceRules) -> DecisionLog:
     """Drop or replace the options with which the screened variant of a penalty cannot relay its records."""
     config = log.config
     variant = f"the screened variant of {config.algorithm['name']!r}"

@@ -6,7 +6,7 @@ from dmtl.core._needs import Sharing
 from dmtl.core.types import Method, Needs
 from dmtl.experiment._checked_run import Plan
 
-__all__ = ["BUILT_IN", "bind_method", "name_defence", "screens_itself"]
+__all__ = ["BUILT_IN", "bind_method", "has_built_in_screen", "name_defence"]
 
 BUILT_IN = "built-in"
 """The name of the screen that is part of a method."""
@@ -19,14 +19,14 @@ def name_defence(plan: Plan) -> str:
     """
     method = bind_method(plan)
     uses_screen = Needs.UNSCREENED not in plan.algorithm.needs
-    has_own_defence = screens_itself(plan) and method._sharing is not Sharing.NOTHING
+    has_own_defence = has_built_in_screen(plan) and method._sharing is not Sharing.NOTHING
     names = [BUILT_IN] if has_own_defence else []
     if uses_screen and not (has_own_defence and plan.screen.linear):
         names += [spec["name"] for spec in plan.config.screen]
     return "+".join(names) or "none"
 
 
-def screens_itself(plan: Plan) -> bool:
+def has_built_in_screen(plan: Plan) -> bool:
     """Return whether a method processes the messages itself and declares no weakness.
 
     A user-defined method that works edge by edge does not count, because it may only have omitted the declaration.

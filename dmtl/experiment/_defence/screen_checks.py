@@ -16,35 +16,37 @@ from dmtl.core.task import (
     Task,
 )
 from dmtl.core.types import Algorithm, Method, Needs, Screen
-from dmtl.experiment._defence.bounds import ends_personalised
+from dmtl.experiment._defence.bounds import is_sure_to_personalise
 from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import DEFENDED_RELATIVES
-from dmtl.experiment.specs import describe_screen, make
-from dmtl.experiment.wrappers import private_layers
+from dmtl.experiment.specs import describe_screen, make_from_spec
+from dmtl.experiment.wrappers import list_private_layers
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
 from dmtl.screens.piped import Piped
 
 __all__ = [
-    "BEYOND",
-    "check_changing",
+    "BEYOND_GUARANTEE",
     "check_screen",
     "describe_shortfalls",
+    "has_model_sized_messages",
+    "list_data_objections",
+    "list_graph_objections",
     "name_task",
-    "object_to_data",
-    "object_to_graph",
-    "sends_models",
     "warn_of_exposure",
+    "warn_of_low_degrees",
     "warn_of_small_draws",
 ]
 
 
-BEYOND = "beyond the guarantee: "
+BEYOND_GUARANTEE = "beyond the guarantee: "
 """The beginning of each warning that an attack may have any effect."""
 
 
-def object_to_graph(screen: Screen, topology: Topology, byzantine: Collection[int], config: Config) -> Iterator[str]:
+def list_graph_objections(
+    screen: Screen, topology: Topology, byzantine: Collection[int], config: Config
+) -> Iterator[str]:
     """Yield a message if some honest rank has so many neighbours that the screen is too slow."""
     max_neighbours = screen.most_neighbours()
     honest_ranks = (rank for rank in range(topology.size) if rank not in byzantine)
@@ -76,7 +78,7 @@ def describe_shortfalls(
     for rank, sources in sources_by_rank.items():
         attacker_count = sum(source in byzantine for source in sources)
         capacity = screen.capacity(len(sources))
-        if attacker_count > capacity and not _declares_capacity(screen):
+        if attacker_count > capacity and not _has_declared_capacity(screen):
             yield (
                 f"{screen_label} does not say how many Byzantine neighbours it withstands, and rank {rank} has "
                 f"{attacker_count}. Give its class a method capacity(self, neighbours) that returns this number."
@@ -101,13 +103,15 @@ def _name_screen(screen: Screen) -> tuple[str, str]:
     ), budget_name
 
 
-def _declares_capacity(screen: Screen) -> bool:
+def _has_declared_capacity(screen: Screen) -> bool:
     """Return whether a screen states its capacity. A user-defined class may only have inherited the default of 0."""
     screen_class = type(screen.screen if isinstance(screen, Piped) else screen)
     return screen_class.__module__.startswith("dmtl.") or screen_class.capacity is not Screen.capacity
 
 
-def check_changing(screen: Screen, changing: ChangingGraph, byzantine: Collection[int], config: Config) -> list[str]:
+def warn_of_low_degrees(
+    screen: Screen, changing: ChangingGraph, byzantine: Collection[int], config: Config
+) -> list[str]:
     """Return a warning if a time-varying graph gives an honest rank too few neighbours in all of the first rounds."""
     min_neighbours = screen.least_neighbours()
     rounds = min(config.rounds, 200)
@@ -141,7 +145,7 @@ def warn_of_small_draws(screen: Screen, topology: Topology, changing: ChangingGr
 
 def check_screen(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config) -> None:
     """Raise CompatibilityError if a screen that trains or scores models does not suit the method or the task."""
-    if screen.judges and not sends_models(algorithm, task, config):
+    if screen.judges and not has_model_sized_messages(algorithm, task, config):
         raise CompatibilityError(
             f"{config.screen[-1]['name']!r} judges models, and {config.algorithm['name']!r} sends other vectors. "
             f"Use 'diffusion', 'laplacian' or 'network-lasso', or another screen."
@@ -155,7 +159,9 @@ def check_screen(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: in
         )
 
 
-def object_to_data(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config) -> Iterator[str]:
+def list_data_objections(
+    algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config
+) -> Iterator[str]:
     """Yield the reasons why a screen cannot judge models on the local data of a rank."""
     if Needs.UNSCREENED in algorithm.needs or not screen.needs_held_out:
         return
@@ -172,11 +178,11 @@ def object_to_data(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: 
         )
 
 
-def sends_models(algorithm: Algorithm[Any], task: Task, config: Config) -> bool:
+def has_model_sized_messages(algorithm: Algorithm[Any], task: Task, config: Config) -> bool:
     """Return whether the vectors of a message are as long as the shared part of a model."""
     vector_count, vector_length = algorithm.message_shape(task)
     if vector_count and config.private:
-        return vector_length == wrappers.Shared(task, private_layers(config), np.zeros(0)).dim
+        return vector_length == wrappers.Shared(task, list_private_layers(config), np.zeros(0)).dim
     return not vector_count or vector_length == task.dim
 
 
@@ -195,7 +201,7 @@ def warn_of_exposure(
     name = config.algorithm["name"]
     if (byzantine or is_auto) and (exposure := method.exposure()):
         prefix = "" if byzantine else "despite --screen auto, "
-        if ends_personalised(config):
+        if is_sure_to_personalise(config):
             prefix = "until the last step personalises its models, "
         yield f"{prefix}{name!r} {exposure}{_advise_defence(config, is_auto)}"
     if Needs.UNSCREENED in method.needs and not screen.linear:
@@ -210,7 +216,7 @@ def _advise_defence(config: Config, is_auto: bool) -> str:
 
     The sentence begins with a space. The result is empty if there is no advice.
     """
-    method = make("algorithm", config.algorithm)
+    method = make_from_spec("algorithm", config.algorithm)
     if screened_method := method._screened_form():
         return "" if is_auto or screened_method == method else " --screen auto turns its defence on."
     can_limit_force = method._force_limit and config.algorithm.get("relations") != "learned"

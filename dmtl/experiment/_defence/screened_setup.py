@@ -13,35 +13,35 @@ from typing import Any, cast
 
 import numpy as np
 
-from dmtl.algorithms._alone import learn_alone
+from dmtl.algorithms._alone import fit_baseline_models
 from dmtl.algorithms._relay.schedule import plan_schedule
 from dmtl.algorithms._relay.seal import Seals
 from dmtl.algorithms._relay.selection import Selection, make_tie_breaker
 from dmtl.algorithms.regularised._screened.learning import make_first_record
 from dmtl.algorithms.regularised._screened.method import Form, Screenable
 from dmtl.algorithms.regularised._screened.rounds import Codec, Forging, Screened, Session, write_payload
-from dmtl.attacks._records import forge_column
+from dmtl.attacks._records import forge_penalty_record
 from dmtl.attacks.forge import Forge
-from dmtl.core._decision import METHOD, Notice
+from dmtl.core._decision import METHOD_PREFIX, Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.experiment._auto.mixed_setup import gather_facts
-from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, list_obstacles, make_author
-from dmtl.experiment._checked_run import Plan, datasets_of, settings_of, tasks_of, vary, with_settings
-from dmtl.experiment._defence.auto_screen import is_auto
+from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, list_seal_obstacles, make_author
+from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_datasets, get_decision_log, get_tasks
+from dmtl.experiment._defence.auto_screen import is_screen_auto
 from dmtl.experiment._defence.precedence import drop_conflicting_options
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.rounds import decide_relay_rounds
-from dmtl.experiment.config import true_format
+from dmtl.experiment.config import get_true_format
 from dmtl.formats.table import FIRST_FORMAT_WITH_SELECTION
 
 __all__ = ["add_screened_rounds", "plan_screened"]
 
-NEAREST = 128
+MAX_STORED_TASKS = 128
 """The largest number of tasks whose records a rank stores."""
-MOST_PARAMETERS = 2000
+MAX_PARAMETERS = 2000
 """The largest model size, because weighting the priors decomposes a features-by-features matrix."""
-_SCREENED = METHOD + "screened"
+_SCREENED_SETTING = METHOD_PREFIX + "screened"
 _VARIANT_NOTE = (
     "the screened variant gives a posterior mean, not the paper's minimiser; its strength has little effect."
 )
@@ -51,20 +51,22 @@ def plan_screened(method: Screenable, draft: Draft) -> Plan:
     """Return the plan of a run; raise CompatibilityError if it has screened=true and cannot have that form."""
     log = drop_conflicting_options(draft.settings, draft.rules)
     config = log.config
-    obstacles = list_obstacles(config) | {
+    obstacles = list_seal_obstacles(config) | {
         "its passes need synchronous rounds": config.asynchronous,
         "--stop would end it between two passes": config.stop,
     }
     if obstacle := next((clause for clause, is_present in obstacles.items() if is_present), ""):
         return _plan_unscreened(method, draft, obstacle)
     plan = draft._replace(settings=log).assemble(method)
-    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
+    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
     if obstacle := find_obstacle_to_seals(plan):
         return _plan_unscreened(method, draft, obstacle)
-    if not task.intercepts < task.dim <= MOST_PARAMETERS:
-        return _plan_unscreened(method, draft, f"it takes 2 to {MOST_PARAMETERS:,} parameters, and not {task.dim:,}")
+    if not task.intercepts < task.dim <= MAX_PARAMETERS:
+        return _plan_unscreened(method, draft, f"it takes 2 to {MAX_PARAMETERS:,} parameters, and not {task.dim:,}")
     plan = add_screened_rounds(plan, method, config.rounds)
-    return with_settings(plan, settings_of(plan).decide("algorithm", plan.config.algorithm, _VARIANT_NOTE, Notice.NOTE))
+    return apply_decisions(
+        plan, get_decision_log(plan).decide("algorithm", plan.config.algorithm, _VARIANT_NOTE, Notice.NOTE)
+    )
 
 
 def add_screened_rounds(plan: Plan, method: Screenable, requested_rounds: int) -> Plan:
@@ -73,10 +75,12 @@ def add_screened_rounds(plan: Plan, method: Screenable, requested_rounds: int) -
     If ``requested_rounds`` is 0, the run gets the rounds that the records need on its graph.
     """
     config = plan.config
-    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
+    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
     links = plan.topology.mixing.links
-    selection = Selection(links, min(NEAREST, links.size), tie_breaker=make_tie_breaker(config.seed, links.size))
-    form = Form(method, selects=true_format(config) >= FIRST_FORMAT_WITH_SELECTION)
+    selection = Selection(
+        links, min(MAX_STORED_TASKS, links.size), tie_breaker=make_tie_breaker(config.seed, links.size)
+    )
+    form = Form(method, can_select_features=get_true_format(config) >= FIRST_FORMAT_WITH_SELECTION)
     codec = Codec(Seals("screened penalty"), 4 * (form.copies + 1) * (task.dim - task.intercepts) + 4, config.dtype)
     schedule = plan_schedule(selection, 1, codec.record_bytes, plan.conditions, plan.changing is not None, False)
     schedule = schedule._replace(passes=form.passes)  # A rank stores one pass at a time, so no pass gets longer.
@@ -85,7 +89,7 @@ def add_screened_rounds(plan: Plan, method: Screenable, requested_rounds: int) -
     if config.shared_rows:
         warnings += ("the tasks have the same rows, so the screened form may take their common noise for a signal.",)
     algorithm = Screened(Session(form, plan.info, codec, schedule, selection))
-    return vary(plan, algorithm=algorithm, warnings=warnings, setup=_seal)
+    return copy_plan(plan, algorithm=algorithm, warnings=warnings, setup=_seal_first_records)
 
 
 def _plan_unscreened(method: Screenable, draft: Draft, obstacle: str) -> Plan:
@@ -94,24 +98,26 @@ def _plan_unscreened(method: Screenable, draft: Draft, obstacle: str) -> Plan:
     Raises CompatibilityError if the user, and not ``--screen auto``, has asked for the screened form.
     """
     problem = f"{draft.config.algorithm['name']!r} cannot take its screened form, because {obstacle}"
-    if not is_auto(draft.config):
+    if not is_screen_auto(draft.config):
         raise CompatibilityError(f"{problem}. Leave out screened=true, or use 'auto'.")
     plan = draft.assemble(replace(cast(Any, method), screened=False))
     outcome = "only the last step limits an attack" if plan.config.personalise else "--screen auto has no effect"
     reason = f"{problem}. So {outcome}; 'auto' has a defence."
-    return with_settings(plan, settings_of(plan).decide(_SCREENED, False, reason, Notice.WARNING, revises=True))
+    return apply_decisions(
+        plan, get_decision_log(plan).decide(_SCREENED_SETTING, False, reason, Notice.WARNING, revises=True)
+    )
 
 
-def _seal(plan: Plan) -> Mapping[int, Screened]:
+def _seal_first_records(plan: Plan) -> Mapping[int, Screened]:
     """Write the first records of this process, gather the seals of all ranks, and return the forgers' algorithms."""
     session = cast(Screened, plan.algorithm).session
     records = session.first_records
-    for rank in datasets_of(plan).ranks:
-        task = cast(Likelihood, tasks_of(plan).get(rank))
-        session.alone[rank] = learn_alone([task])[0]
+    for rank in get_datasets(plan).ranks:
+        task = cast(Likelihood, get_tasks(plan).get(rank))
+        session.alone[rank] = fit_baseline_models([task])[0]
         records[rank] = make_first_record(session.form, task, session.alone[rank])
         # Zero models, which come from uninformative rows, would lower the median norm to which all are clipped.
-        if records[rank][0].any() and datasets_of(plan).may_disclose(rank):
+        if records[rank][0].any() and get_datasets(plan).can_disclose(rank):
             session.authors[rank] = make_author(rank, task)
     attacks = {rank: attacker.attack for rank, attacker in plan.byzantine.items() if isinstance(attacker.attack, Forge)}
     if attacks:
@@ -127,7 +133,9 @@ def _seal(plan: Plan) -> Mapping[int, Screened]:
                 ]
             )
             aim = attacks[rank].aim.replace("echo", "flatten")  # Before the seals there is nothing to echo.
-            records[rank] = forge_column(aim, true_records, true_records, plan.topology.view(rank, plan.config.seed))
+            records[rank] = forge_penalty_record(
+                aim, true_records, true_records, plan.topology.view(rank, plan.config.seed)
+            )
 
     def announce(rank: int) -> bytes:
         author = session.authors.get(rank)
@@ -136,7 +144,10 @@ def _seal(plan: Plan) -> Mapping[int, Screened]:
     session.codec.seals.accept(gather_facts(plan, "seal of the record", announce, bytes))
     return {
         rank: Forging(
-            session, forge=partial(forge_column, attack.aim), relay=attack.relay, votes_for_alone=attack.aim == "erase"
+            session,
+            forge=partial(forge_penalty_record, attack.aim),
+            relay=attack.relay,
+            votes_for_alone=attack.aim == "erase",
         )
         for rank, attack in attacks.items()
     }

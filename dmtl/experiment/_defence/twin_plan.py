@@ -11,18 +11,18 @@ from dmtl.attacks.silent import Silent
 from dmtl.core._needs import Sharing
 from dmtl.core.lazy import is_instance_of
 from dmtl.data.collective import Collective, OwnRanks
-from dmtl.experiment._checked_run import Plan, vary
-from dmtl.experiment._defence.powerless import find_powerless
+from dmtl.experiment._checked_run import Plan, copy_plan
+from dmtl.experiment._defence.powerless import find_powerless_attackers
 from dmtl.experiment.stages.network import Byzantine
 
-__all__ = ["needs_twin", "plan_twin"]
+__all__ = ["is_twin_needed", "plan_twin"]
 
 
-def needs_twin(plan: Plan) -> bool:
+def is_twin_needed(plan: Plan) -> bool:
     """Return whether a run has an attack that a silent twin can measure, and the user has not switched the twin off."""
     if not (plan.config.twin and 0 < len(plan.byzantine) < plan.topology.size) or plan.config.asynchronous:
         return False
-    powerless_ranks = find_powerless(plan.method, plan.byzantine)
+    powerless_ranks = find_powerless_attackers(plan.method, plan.byzantine)
     return any(
         (poison or rank not in powerless_ranks) and not isinstance(attack, Silent)
         for rank, (attack, poison) in plan.byzantine.items()
@@ -38,7 +38,7 @@ def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
     config = msgspec.structs.replace(plan.config, byzantine=groups)
     byzantine = dict.fromkeys(plan.byzantine, Byzantine(Silent(), None))
     own_ranks = OwnRanks(collective, plan.process) if collective else None
-    twin = vary(plan, config=config, byzantine=byzantine, seat=collective, own=own_ranks)
+    twin = copy_plan(plan, config=config, byzantine=byzantine, seat=collective, own=own_ranks)
     # Poisoning changes the rows, and a user-defined task may keep a state.
     has_same_rows = all(attack and not poison for attack, poison in plan.byzantine.values())
     if not (has_same_rows and type(plan.task).__module__.startswith("dmtl.")) or plan.task.uses_device:

@@ -19,7 +19,7 @@ from dmtl.experiment._rank_tasks import RankTasks
 
 __all__ = ["Ball", "measure_balls"]
 
-_WEAK = 0.01
+_PROXIMAL_FRACTION = 0.01
 """A negligible weight for the proximal term, as a fraction of the smallest curvature."""
 
 
@@ -32,7 +32,7 @@ class Ball(NamedTuple):
     """The norm of the local model without its intercepts, which depend on the targets' mean; 0 if it is not known."""
 
     @property
-    def share(self) -> float:
+    def relative_radius(self) -> float:
         """The radius divided by the norm. The bound is vacuous if this ratio is at least 1."""
         return self.radius / self.norm if self.radius < inf and self.norm > 0 else inf
 
@@ -54,14 +54,16 @@ def measure_balls(
 
     measurements = tasks.allgather("bound", measure_ball)
     balls = [Ball(rank, *map(float, np.abs(measurements[rank][0]))) for rank in ranks]
-    return sorted(balls, key=lambda ball: -ball.share)
+    return sorted(balls, key=lambda ball: -ball.relative_radius)
 
 
 def _measure_norm(task: Task, curvature: float) -> float:
     """Return the norm of the model that minimises the task's loss, without its intercepts."""
-    from dmtl.attacks.minimisers import minimiser
+    from dmtl.attacks.minimisers import find_minimiser
 
     local_model = (
-        task.prox(np.zeros(task.dim), _WEAK * curvature) if isinstance(task, Proximable) else minimiser(task, float)
+        task.prox(np.zeros(task.dim), _PROXIMAL_FRACTION * curvature)
+        if isinstance(task, Proximable)
+        else find_minimiser(task, float)
     )
     return float(np.linalg.norm(local_model[: task.dim - task.intercepts]))

@@ -1,6 +1,6 @@
 """The log of the planner's decisions: the user's request, and the settings that have been decided since.
 
-The request never changes. Each choice of the planner goes through ``Settings.decide``, which records the choice and
+The request never changes. Each choice of the planner goes through ``DecisionLog.decide``, which records the choice and
 turns it into a warning if it overrules the user. Notes, ``dmtl check`` and the footnotes of studies are made of these
 records.
 
@@ -16,22 +16,22 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 import msgspec
 
-from dmtl.core._decision import METHOD, Decision, Notice
+from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core.types import Method
 from dmtl.experiment.config import Config, is_stated
-from dmtl.experiment.specs import Given, make
+from dmtl.experiment.specs import Given, make_from_spec
 
-__all__ = ["Decision", "Notice", "Settings", "has_auto_screen", "list_sentences", "name_method_and_screen"]
+__all__ = ["Decision", "DecisionLog", "Notice", "has_auto_screen", "list_reasons", "name_method_and_screen"]
 
 M = TypeVar("M", bound=Method)
 
-_ONLY_COMPLETED = ("algorithm", "screen")
+_NEVER_OVERRULED = ("algorithm", "screen")
 """A decision on one of these components resolves ``auto`` or fills a gap, and so overrules nothing."""
-_OPEN_VALUES = {"rounds": 0, "eval_every": 0, "stop": "", "tune": ""}
+_UNSET_VALUES = {"rounds": 0, "eval_every": 0, "stop": "", "tune": ""}
 """The value that marks a setting as unset, for each setting where this value is not ``auto``."""
 
 
-class Settings(NamedTuple):
+class DecisionLog(NamedTuple):
     """The user's request and the decisions so far. The log is immutable, so the planner can try several screens."""
 
     request: Config
@@ -40,18 +40,18 @@ class Settings(NamedTuple):
     decisions: tuple[Decision, ...] = ()
     """One record for each setting that has been decided."""
 
-    def find_stated(self, setting: str) -> Any:
+    def find_stated_value(self, setting: str) -> Any:
         """Return the value that the user has stated for a setting, or None if it is unset."""
         value = None
-        if setting.startswith(METHOD):
-            value = self._find_stated_for_method(setting.removeprefix(METHOD))
+        if setting.startswith(METHOD_PREFIX):
+            value = self._find_stated_for_method(setting.removeprefix(METHOD_PREFIX))
         elif setting in Config.__struct_fields__ and is_stated(self.request, setting):
             value = getattr(self.request, setting)
-        return None if value == _OPEN_VALUES.get(setting, "auto") else value
+        return None if value == _UNSET_VALUES.get(setting, "auto") else value
 
     def decide(
         self, setting: str, value: Any, reason: str, notice: Notice = Notice.CHECK, *, revises: bool = False
-    ) -> Settings:
+    ) -> DecisionLog:
         """Return a log in which a setting has this value, with the reason on record.
 
         A setting of a component is only recorded, and the caller must apply it to the component.
@@ -62,28 +62,28 @@ class Settings(NamedTuple):
         other_decisions = [record for record in self.decisions if record.setting != setting]
         if len(other_decisions) < len(self.decisions) and not revises:
             raise RuntimeError(f"the planner has already decided {setting!r}. Pass revises=True to decide it again.")
-        stated_value = None if setting in _ONLY_COMPLETED else self.find_stated(setting)
+        stated_value = None if setting in _NEVER_OVERRULED else self.find_stated_value(setting)
         if stated_value is not None and stated_value != value:
             decision = Decision(setting, value, reason, Notice.WARNING, stated_value)
         else:
             decision = Decision(setting, value, reason, notice)
         log = self._replace(decisions=(*other_decisions, decision))
-        return log.spell_out(**{setting: value}) if setting in Config.__struct_fields__ else log
+        return log.set_without_record(**{setting: value}) if setting in Config.__struct_fields__ else log
 
-    def record(self, decisions: Iterable[Decision], *, revises: bool = False) -> Settings:
+    def record(self, decisions: Iterable[Decision], *, revises: bool = False) -> DecisionLog:
         """Return a log with several decisions made in turn."""
         log = self
         for decision in decisions:
             log = log.decide(decision.setting, decision.value, decision.reason, decision.notice, revises=revises)
         return log
 
-    def change_method(self, method: M, decisions: list[Decision], *, revises: bool = False) -> tuple[Settings, M]:
+    def change_method(self, method: M, decisions: list[Decision], *, revises: bool = False) -> tuple[DecisionLog, M]:
         """Record decisions on the settings of a method, and return the new log and the changed method."""
-        values = {decision.setting.removeprefix(METHOD): decision.value for decision in decisions}
+        values = {decision.setting.removeprefix(METHOD_PREFIX): decision.value for decision in decisions}
         changes = {name: value for name, value in values.items() if value != getattr(method, name)}
         return self.record(decisions, revises=revises), replace(cast(Any, method), **changes) if changes else method
 
-    def spell_out(self, **values: Any) -> Settings:
+    def set_without_record(self, **values: Any) -> DecisionLog:
         """Return a log whose configuration has these values, without recording a decision.
 
         This writes settings in their stored form, such as a component with all its declared defaults.
@@ -95,7 +95,7 @@ class Settings(NamedTuple):
         spec = self.request.algorithm
         if name not in spec and "" not in spec:
             return None
-        method = make("algorithm", spec)
+        method = make_from_spec("algorithm", spec)
         value = getattr(method, name, None)
         if name in spec and not isinstance(spec, Given):
             return value
@@ -114,6 +114,6 @@ def name_method_and_screen(config: Config) -> tuple[str, str]:
     return config.algorithm["name"], config.screen[-1]["name"]
 
 
-def list_sentences(decisions: Iterable[Decision], *notices: Notice) -> tuple[str, ...]:
+def list_reasons(decisions: Iterable[Decision], *notices: Notice) -> tuple[str, ...]:
     """Return the reasons of the decisions that have one of these notices, without duplicates."""
     return tuple(dict.fromkeys(decision.describe() for decision in decisions if decision.notice in notices))

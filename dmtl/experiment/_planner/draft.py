@@ -8,7 +8,7 @@ from typing import NamedTuple
 from dmtl.core.types import Method
 from dmtl.experiment._checked_run import Plan
 from dmtl.experiment._defence.auto_screen import DefenceRules
-from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment.config import Config
 
 __all__ = ["Draft"]
@@ -17,11 +17,11 @@ __all__ = ["Draft"]
 class Draft(NamedTuple):
     """A partly planned run: its rows have been read and its network is built, but its method is still to be planned."""
 
-    settings: Settings
+    settings: DecisionLog
     rules: DefenceRules
     has_runner: bool
     """Whether dmtl drives all nodes of a process together. A caller of ``plan`` may drive each node separately."""
-    plan_method: Callable[[Settings, Method], Plan]
+    plan_method: Callable[[DecisionLog, Method], Plan]
 
     @property
     def config(self) -> Config:

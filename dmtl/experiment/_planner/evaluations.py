@@ -16,26 +16,26 @@ from dmtl.core._decision import Notice
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Vec
 from dmtl.data.split import is_training
-from dmtl.experiment._checked_run import Plan, datasets_of, settings_of, with_settings
+from dmtl.experiment._checked_run import Plan, apply_decisions, get_datasets, get_decision_log
 from dmtl.experiment.config import Config
 from dmtl.experiment.stages.data import GivenTasks
 
 __all__ = ["can_sample", "decide_evaluations"]
 
-CROWD = 1000
+LARGE_NETWORK_RANKS = 1000
 """From this many ranks on, a run evaluates a fifth as often, because one evaluation costs several rounds."""
-_SHARE = 1 / 5
+_MAX_WORK_SHARE = 1 / 5
 """The largest share of a run's work that goes into evaluations, unless the minimum number of evaluations needs more."""
 _GRADIENT_COST = 2
 """The minimum cost of a gradient, in forward passes."""
 _CNN_GRADIENT_COST = 3
 """The cost of a gradient of the CNN, in forward passes. Most of its layers also pass the gradient on to their inputs.
 """
-_INTERVALS = 10
+_TARGET_INTERVALS = 10
 """Neural networks are scored on samples if a learning curve on all rows would have fewer intervals than this."""
-_LEAST_INTERVALS = 4
+_MIN_INTERVALS = 4
 """Even a short run needs an evaluation before its last third, to show whether it has converged."""
-_LEAST_SAMPLE = 200
+_MIN_SAMPLE_ROWS = 200
 """An error rate on this number of rows has a standard error of at most 0.035 for one rank."""
 _CHEAP_ROWS = 1000
 """A user's PyTorch module is evaluated as often as any other model if an evaluation takes at most this many rows."""
@@ -45,23 +45,23 @@ def decide_evaluations(plan: Plan) -> Plan:
     """Fill in the rounds between two evaluations, once the length of the run is known. The call may be collective."""
     if plan.config.eval_every:
         return plan
-    interval, sample_rows = _space_evaluations(plan, plan.config)
-    if plan.topology.size >= CROWD and not isinstance(plan.task, GivenTasks):
+    interval, sample_rows = _choose_interval_and_sample(plan, plan.config)
+    if plan.topology.size >= LARGE_NETWORK_RANKS and not isinstance(plan.task, GivenTasks):
         interval *= 5
     reason = "a run has about 50 evaluations, and fewer if they are costly."
     if not interval:
         reason = "evaluations become ever rarer, because the length of the run is not known."
-    log = settings_of(plan).decide("eval_every", interval, reason)
+    log = get_decision_log(plan).decide("eval_every", interval, reason)
     if sample_rows and not plan.config.curve_rows:
         reason = (
             f"the learning curve is scored on samples of {sample_rows:,} rows a rank, and the final models on all test "
             "rows. With --eval-every, each point uses all of them."
         )
         log = log.decide("curve_rows", sample_rows, reason, Notice.NOTE)
-    return with_settings(plan, log)
+    return apply_decisions(plan, log)
 
 
-def _space_evaluations(plan: Plan, config: Config) -> tuple[int, int]:
+def _choose_interval_and_sample(plan: Plan, config: Config) -> tuple[int, int]:
     """Return the rounds between two evaluations, and the sample size or 0 for all rows. The call may be collective."""
     is_cnn = is_instance_of(plan.task, "dmtl.tasks._cnn:CNN")
     is_torch = is_instance_of(plan.task, "dmtl.tasks.torch:Torch")
@@ -88,22 +88,27 @@ def _space_evaluations(plan: Plan, config: Config) -> tuple[int, int]:
         return config.every, 0
     steps = config.algorithm.get("steps") or config.algorithm.get("epochs", 0) * ceil(training_rows / batch_rows) or 1
     budget = (
-        config.rounds * steps * batch_rows * (_CNN_GRADIENT_COST if is_cnn else _GRADIENT_COST) * _SHARE / (1 - _SHARE)
+        config.rounds
+        * steps
+        * batch_rows
+        * (_CNN_GRADIENT_COST if is_cnn else _GRADIENT_COST)
+        * _MAX_WORK_SHARE
+        / (1 - _MAX_WORK_SHARE)
     )
     intervals = int(budget / full_cost) - 1
-    target_intervals = min(_INTERVALS, config.rounds)
+    target_intervals = min(_TARGET_INTERVALS, config.rounds)
     sample_rows = 0
     is_neural = is_cnn or is_torch or is_instance_of(plan.task, "dmtl.tasks.mlp:MLP")
     if intervals < target_intervals and is_neural and can_sample(config):
         # The end is scored on all rows, and so is the training loss with which the end is compared.
         affordable_rows = (budget - 2 * full_cost + scoring_rows) / target_intervals
         size = max(
-            bisect_right(range(1, all_rows), affordable_rows, key=count_evaluated_rows) // 100 * 100, _LEAST_SAMPLE
+            bisect_right(range(1, all_rows), affordable_rows, key=count_evaluated_rows) // 100 * 100, _MIN_SAMPLE_ROWS
         )
         if count_evaluated_rows(size) < full_cost:
             sample_rows = size
             intervals = min(target_intervals, int(budget / count_evaluated_rows(size)))
-    return max(config.every, ceil(config.rounds / max(intervals, _LEAST_INTERVALS))), sample_rows
+    return max(config.every, ceil(config.rounds / max(intervals, _MIN_INTERVALS))), sample_rows
 
 
 def can_sample(config: Config) -> bool:
@@ -113,7 +118,7 @@ def can_sample(config: Config) -> bool:
 
 def _count_rows(plan: Plan) -> tuple[int, int]:
     """Return the median numbers of training rows and of other evaluated rows, which no minority of ranks controls."""
-    datasets = datasets_of(plan)
+    datasets = get_datasets(plan)
 
     def count_rank_rows(rank: int) -> list[Vec]:
         training_rows = np.count_nonzero(is_training(datasets.parts(rank)))

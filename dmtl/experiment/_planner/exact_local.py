@@ -9,24 +9,24 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from dmtl.algorithms.coupled.local import Local
-from dmtl.core._decision import METHOD, Decision
+from dmtl.core._decision import METHOD_PREFIX, Decision
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Method
-from dmtl.experiment._checked_run import Plan, datasets_of, tasks_of
-from dmtl.experiment._planner.decisions import Settings
-from dmtl.experiment._planner.personalising import LOSSES
-from dmtl.experiment._planner.situation import Situation
-from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.solvers import needs_gradients
-from dmtl.experiment.user_code import is_place
+from dmtl.experiment._checked_run import Plan, get_datasets, get_tasks
+from dmtl.experiment._planner.decisions import DecisionLog
+from dmtl.experiment._planner.personalising import PERSONALISABLE_LOSSES
+from dmtl.experiment._planner.situation import RunFacts
+from dmtl.experiment.config import Config, get_true_format
+from dmtl.experiment.solvers import is_gradient_only
+from dmtl.experiment.user_code import is_import_path
 from dmtl.formats.table import FIRST_FORMAT_WITH_EXACT_LOCAL
 
 __all__ = ["decide_exact_local"]
 
 
 def decide_exact_local(
-    plan: Plan, log: Settings, facts: Situation, plan_method: Callable[[Settings, Method], Plan]
+    plan: Plan, log: DecisionLog, facts: RunFacts, plan_method: Callable[[DecisionLog, Method], Plan]
 ) -> Plan:
     """Return a new plan with ``local:exact=true`` if the user has set no option of the training of ``local``.
 
@@ -42,18 +42,18 @@ def decide_exact_local(
                 "Leave it out."
             )
         return plan
-    has_default_settings = method == Local() and true_format(config) >= FIRST_FORMAT_WITH_EXACT_LOCAL
+    has_default_settings = method == Local() and get_true_format(config) >= FIRST_FORMAT_WITH_EXACT_LOCAL
     # Ranks that join late, and a limit in seconds, refer to a run of many rounds.
     has_length = config.rounds or config.stop or config.tune or config.join or config.seconds
-    if not has_default_settings or has_length or needs_gradients(config, facts.tasks):
+    if not has_default_settings or has_length or is_gradient_only(config, facts.tasks):
         return plan
-    if not (_needs_solving(config, facts) and _has_proximal_maps(plan, facts)):
+    if not (_has_unsolved_minimiser(config, facts) and _has_proximal_maps(plan, facts)):
         return plan
     reason = "'local' goes to the minimiser of each loss at once, because neither settings nor rounds were given."
-    return plan_method(*log.change_method(method, [Decision(METHOD + "exact", True, reason)]))
+    return plan_method(*log.change_method(method, [Decision(METHOD_PREFIX + "exact", True, reason)]))
 
 
-def _needs_solving(config: Config, facts: Situation) -> bool:
+def _has_unsolved_minimiser(config: Config, facts: RunFacts) -> bool:
     """Return whether the losses have a minimiser that is yet to be found. An unpenalised classifier may have none."""
     if facts.tasks:
         return all(task.strong_convexity > 0 or getattr(task, "direct_prox", False) for task in facts.tasks)
@@ -62,12 +62,12 @@ def _needs_solving(config: Config, facts: Situation) -> bool:
     return ridge != "auto" and (ridge != 0 or loss.get("name") == "least-squares")
 
 
-def _has_proximal_maps(plan: Plan, facts: Situation) -> bool:
+def _has_proximal_maps(plan: Plan, facts: RunFacts) -> bool:
     """Return whether all losses are smooth and have a proximal map. A user-defined task is built to find this out."""
     tasks = facts.tasks
     if not tasks:
         name = (plan.config.task or {}).get("name", "")
-        if not is_place(name):
-            return name in LOSSES
-        tasks = [tasks_of(plan).get(datasets_of(plan).ranks[0])]
+        if not is_import_path(name):
+            return name in PERSONALISABLE_LOSSES
+        tasks = [get_tasks(plan).get(get_datasets(plan).ranks[0])]
     return all(isinstance(task, Proximable) and isinstance(task, Smooth) for task in tasks)

@@ -5,22 +5,22 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeGuard
 
-from dmtl.core._decision import METHOD, Decision, Notice
+from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Method
-from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment.config import Config
-from dmtl.experiment.specs import describe
+from dmtl.experiment.specs import describe_as_spec
 from dmtl.experiment.stages.data import Rows
 
 if TYPE_CHECKING:
     from dmtl.tasks._cnn import CNN
 
-__all__ = ["decide_step_size", "is_cnn", "with_image_shape"]
+__all__ = ["add_image_shape", "decide_step_size", "is_cnn"]
 
-_HEAVY_BALL = ("fedavg-gossip", "fedprox-gossip", "local")
+_HEAVY_BALL_METHODS = ("fedavg-gossip", "fedprox-gossip", "local")
 """The methods whose momentum is a sum of the gradients of a round. The momentum of 'diffusion' is an average."""
-_ONLINE = ("dmtc", "dmtc-joint", "drom")
+_ONLINE_METHODS = ("dmtc", "dmtc-joint", "drom")
 """The methods whose own default step falls as 1 / sqrt(t), and is soon too short to train a neural network."""
 
 
@@ -29,15 +29,15 @@ def is_cnn(task: object) -> TypeGuard[CNN]:
     return is_instance_of(task, "dmtl.tasks._cnn:CNN")
 
 
-def with_image_shape(data: Rows, config: Config) -> Rows:
+def add_image_shape(data: Rows, config: Config) -> Rows:
     """Return the data with the image shape written into the loss ``cnn``, so that stored models can be rebuilt."""
     if not is_cnn(data.task) or data.task.shape or config.features:
         return data
     task = replace(data.task, shape="x".join(map(str, data.pool.image_shape)))
-    return data._replace(task=task, settings={**data.settings, "task": describe("task", task)})
+    return data._replace(task=task, settings={**data.settings, "task": describe_as_spec("task", task)})
 
 
-def decide_step_size(log: Settings, method: Method, data: Rows, batches: int) -> tuple[Settings, Method]:
+def decide_step_size(log: DecisionLog, method: Method, data: Rows, batches: int) -> tuple[DecisionLog, Method]:
     """Fill in the step size for the loss ``cnn``. Other losses derive it from their curvature.
 
     ``batches`` is the number of mini-batches in an epoch.
@@ -47,18 +47,18 @@ def decide_step_size(log: Settings, method: Method, data: Rows, batches: int) ->
     from dmtl.tasks._cnn import STEP_SIZE
 
     name = log.config.algorithm["name"]
-    if name in _ONLINE and log.find_stated(METHOD + "step_size") is None:
+    if name in _ONLINE_METHODS and log.find_stated_value(METHOD_PREFIX + "step_size") is None:
         reason = f"{name!r} takes the constant step size {STEP_SIZE}, because its falling one trains 'cnn' too slowly."
-        return log.change_method(method, [Decision(METHOD + "step_size", STEP_SIZE, reason, Notice.LOG)])
+        return log.change_method(method, [Decision(METHOD_PREFIX + "step_size", STEP_SIZE, reason, Notice.LOG)])
     has_setting = "step_size" in getattr(method, "__dataclass_fields__", ())
     if not (has_setting and method.step_size is None) or method.steps_anywhere:
         return log, method
-    factor = _sum_momentum(method, batches) if name in _HEAVY_BALL else 1.0
+    factor = _sum_momentum(method, batches) if name in _HEAVY_BALL_METHODS else 1.0
     reason = "the loss 'cnn' has a default step size, because its curvature is not known."
     if factor > 1:
         reason += f" It is shortened, because the momentum applies a gradient up to {factor:.1f} times."
     step_size = float(f"{STEP_SIZE / factor:.2g}")
-    return log.change_method(method, [Decision(METHOD + "step_size", step_size, reason)])
+    return log.change_method(method, [Decision(METHOD_PREFIX + "step_size", step_size, reason)])
 
 
 def _sum_momentum(method: Any, batches: int) -> float:

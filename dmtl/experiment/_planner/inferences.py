@@ -11,35 +11,35 @@ from dmtl.core._decision import Notice
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method
-from dmtl.experiment._planner.decisions import Settings
-from dmtl.experiment.config import Config, true_format
+from dmtl.experiment._planner.decisions import DecisionLog
+from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.settings import SPEC_KEYS
 from dmtl.experiment.specs import Explained
 from dmtl.formats.table import FIRST_FORMAT_WITH_HONEST_RANK
 
 __all__ = ["check_honest_rank", "decide_attack", "list_explanations", "log_inferences"]
 
-_SIGNING = ("auto", "mixed-model", "empirical-bayes")
+_SIGNING_METHODS = ("auto", "mixed-model", "empirical-bayes")
 """These methods may sign what they send, so that a message with flipped signs would merely be invalid."""
 
 
-def decide_attack(log: Settings, method: Method) -> Settings:
+def decide_attack(log: DecisionLog, method: Method) -> DecisionLog:
     """Give Byzantine ranks that have neither attack nor poison an attack that can act on the method."""
     config = log.config
     if all(group.attack or group.poison for group in config.byzantine):
         return log
-    may_sign = config.algorithm["name"] in _SIGNING or method._sharing is Sharing.SIGNED_MODELS
+    may_sign = config.algorithm["name"] in _SIGNING_METHODS or method._sharing is Sharing.SIGNED_MODELS
     name = "forge" if may_sign else "sign-flip"
     reason = f"the attack is {name!r}, the default for {config.algorithm['name']!r}; {advise('attack')} sets another."
     attack = {"name": name}
     groups = [group if group.attack or group.poison else replace(group, attack=attack) for group in config.byzantine]
-    return log.decide("byzantine.attack", name, reason, Notice.LOG).spell_out(byzantine=groups)
+    return log.decide("byzantine.attack", name, reason, Notice.LOG).set_without_record(byzantine=groups)
 
 
 def check_honest_rank(config: Config) -> None:
     """Raise CompatibilityError if all ranks are Byzantine, in a configuration in which they have been placed."""
     count = sum(len(group.ranks) for group in config.byzantine)
-    if count == config.ranks and true_format(config) >= FIRST_FORMAT_WITH_HONEST_RANK:
+    if count == config.ranks and get_true_format(config) >= FIRST_FORMAT_WITH_HONEST_RANK:
         raise CompatibilityError(
             f"no rank is honest: {count} of {count} are Byzantine, so there is no result to measure. "
             + advise("byzantine", min(count - 1, max(1, count // 4)), "Give more ranks, or {}.")

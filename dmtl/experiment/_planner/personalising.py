@@ -9,24 +9,24 @@ from dmtl.core._needs import Payload
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method, Needs
-from dmtl.experiment._defence.auto_screen import is_auto
+from dmtl.experiment._defence.auto_screen import is_screen_auto
 from dmtl.experiment._defence.budget import bind_screened
 from dmtl.experiment._defence.payload import find_payload
-from dmtl.experiment._planner.decisions import Settings
-from dmtl.experiment._planner.situation import Situation
+from dmtl.experiment._planner.decisions import DecisionLog
+from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config
-from dmtl.experiment.termination import certifies
+from dmtl.experiment.termination import is_gap_criterion
 
-__all__ = ["LOSSES", "MOST_FEATURES", "can_personalise", "decide_personalising", "list_method_obstacles"]
+__all__ = ["MAX_FEATURES", "PERSONALISABLE_LOSSES", "can_personalise", "decide_personalising", "list_method_obstacles"]
 
 _NOTE = "--screen auto personalises each task's model at the end; --no-personalise turns that off."
-LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
-MOST_FEATURES = 4000
-_MOST_FEATURES_UNASKED = 1000
+PERSONALISABLE_LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
+MAX_FEATURES = 4000
+_MAX_AUTO_FEATURES = 1000
 """The limit without an explicit ``--personalise``. Beyond it, a matrix decomposition can outlast the rounds."""
 
 
-def decide_personalising(log: Settings, method: Method, facts: Situation) -> Settings:
+def decide_personalising(log: DecisionLog, method: Method, facts: RunFacts) -> DecisionLog:
     """Decide whether to personalise. Raises CompatibilityError if the user asks for it where it cannot be done."""
     config = log.config
     rules = facts.rules
@@ -35,31 +35,31 @@ def decide_personalising(log: Settings, method: Method, facts: Situation) -> Set
     if config.personalise:
         if obstacle := _find_obstacle(config, method, facts):
             raise CompatibilityError(f"--personalise {obstacle}. Leave it out.")
-        caveat = _describe_small_move(config, method, facts)
+        caveat = _describe_limited_gain(config, method, facts)
         return log.decide("personalise", True, caveat, Notice.NOTE) if caveat else log
     # False is stored as None, so that such a run keeps the hash that it had before this setting existed.
-    if config.personalise is False or not is_auto(config):
-        return log.spell_out(personalise=None)
+    if config.personalise is False or not is_screen_auto(config):
+        return log.set_without_record(personalise=None)
     is_only_defence = rules.protects_all_methods and bool(bind_screened(method, facts.info).exposure())
-    if not (is_only_defence or rules.prefers_personalising(config, facts.tasks_differ)):
+    if not (is_only_defence or rules.is_personalising_preferred(config, facts.tasks_differ)):
         return log.decide("personalise", None, "the ranks share one task, so their models are not personalised.")
     tentative_log = log
-    if is_only_defence and certifies(config.stop):
+    if is_only_defence and is_gap_criterion(config.stop):
         reason = "the last step, which is this method's only defence, replaces the models that it would certify."
         tentative_log = tentative_log.decide("stop", "", reason)
     if obstacle := _find_obstacle(tentative_log.config, method, facts):
         return log.decide("personalise", None, f"personalising {obstacle}.")
-    if caveat := _describe_small_move(config, method, facts):
+    if caveat := _describe_limited_gain(config, method, facts):
         return tentative_log.decide("personalise", True, caveat, Notice.NOTE)
     return tentative_log.decide("personalise", True, _NOTE, Notice.LOG)
 
 
-def _describe_small_move(config: Config, method: Method, facts: Situation) -> str:
+def _describe_limited_gain(config: Config, method: Method, facts: RunFacts) -> str:
     """Return a note if personalisation will lack the neighbours' models and so may gain less, or an empty string.
 
     There is no note if personalisation is the method's only defence.
     """
-    bound_method = facts.bind(method)
+    bound_method = facts.bind_method(method)
     if bound_method.exposure() or find_payload(bound_method, facts.info.topology) is not Payload.OTHER:
         return ""
     return (
@@ -68,29 +68,29 @@ def _describe_small_move(config: Config, method: Method, facts: Situation) -> st
     )
 
 
-def _find_obstacle(config: Config, method: Method, facts: Situation) -> str:
+def _find_obstacle(config: Config, method: Method, facts: RunFacts) -> str:
     """Return a clause that says why a run cannot personalise, or an empty string."""
     tasks = facts.tasks
     feature_count = facts.features
-    is_linear = (config.task or {}).get("name") in LOSSES
+    is_linear = (config.task or {}).get("name") in PERSONALISABLE_LOSSES
     if tasks:
-        rows = (task._observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks)
+        rows = (task._get_observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks)
         first_rows = next(rows)
         is_linear = bool(first_rows) and all(rows)
         feature_count = first_rows.x.shape[1] if first_rows else 0
-    max_features = MOST_FEATURES if config.personalise else _MOST_FEATURES_UNASKED
+    max_features = MAX_FEATURES if config.personalise else _MAX_AUTO_FEATURES
     obstacles = {
-        f"needs one of the losses {', '.join(LOSSES)}, and these tasks have another": not is_linear,
+        f"needs one of the losses {', '.join(PERSONALISABLE_LOSSES)}, and these tasks have another": not is_linear,
         **list_method_obstacles(method, config.algorithm["name"]),
         "needs all rows at once, and --stream shows only the newest": config.stream,
         "needs whole models, and --private withholds layers": config.private,
-        f"would replace the models that --stop {config.stop} certifies": certifies(config.stop),
+        f"would replace the models that --stop {config.stop} certifies": is_gap_criterion(config.stop),
         f"takes at most {max_features:,} features, and there are {feature_count:,}": feature_count > max_features,
     }
     return next((text for text, is_present in obstacles.items() if is_present), "")
 
 
-def can_personalise(config: Config, method: Method, facts: Situation) -> bool:
+def can_personalise(config: Config, method: Method, facts: RunFacts) -> bool:
     """Return whether a run could have ``--personalise``, at least without its stopping criterion."""
     return not _find_obstacle(msgspec.structs.replace(config, personalise=True, stop=""), method, facts)
 

@@ -14,24 +14,28 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from dmtl.experiment._defence.byzantine_count import is_name
-from dmtl.experiment.config import Config, read_file
-from dmtl.experiment.specs import Spec, describe, make
-from dmtl.experiment.user_code import is_place
+from dmtl.experiment._defence.byzantine_count import is_task_name
+from dmtl.experiment.config import Config, read_settings_file
+from dmtl.experiment.specs import Spec, describe_as_spec, make_from_spec
+from dmtl.experiment.user_code import is_import_path
 
-__all__ = ["choose_rank_order", "has_former_order", "may_name_nodes"]
+__all__ = ["can_name_nodes", "choose_rank_order", "has_former_order"]
 
 
 def choose_rank_order(config: Config) -> tuple[str, str]:
     """Return the value that replaces ``rank_order="auto"``, and the reason if it is not ``"tasks"``."""
     if config.rank_order != "auto":
         return config.rank_order, ""
-    if not may_name_nodes(config.topology) or "{rank}" in str(config.data):
+    if not can_name_nodes(config.topology) or "{rank}" in str(config.data):
         return "tasks", ""
     earlier_config_path = Path(config.start_from, "config.toml")
-    if config.start_from and earlier_config_path.is_file() and has_former_order(read_file(str(earlier_config_path))):
+    if (
+        config.start_from
+        and earlier_config_path.is_file()
+        and has_former_order(read_settings_file(str(earlier_config_path)))
+    ):
         return "former", "ranks follow the nodes of the graph, as they did in the run that this one starts from."
-    if setting := _find_numbering(config):
+    if setting := _find_setting_with_rank_numbers(config):
         return "nodes", (
             f"the numbers in the setting {setting!r} count the nodes of the graph, whose order is not that of the "
             "tasks. To count the tasks, set rank_order=tasks."
@@ -39,34 +43,38 @@ def choose_rank_order(config: Config) -> tuple[str, str]:
     return "tasks", ""
 
 
-def may_name_nodes(topology: Spec) -> bool:
+def can_name_nodes(topology: Spec) -> bool:
     """Return whether a topology is user-defined or a file, so that its nodes can have the names of tasks."""
-    return topology.get("name") in ("file", "graph") or is_place(topology.get("name", ""))
+    return topology.get("name") in ("file", "graph") or is_import_path(topology.get("name", ""))
 
 
 def has_former_order(stored_config: Mapping[str, Any]) -> bool:
     """Return whether the test rows of a stored run may depend on the order of its graph's nodes."""
-    return stored_config.get("rank_order", "former") == "former" and may_name_nodes(stored_config.get("topology") or {})
+    return stored_config.get("rank_order", "former") == "former" and can_name_nodes(stored_config.get("topology") or {})
 
 
-def _find_numbering(config: Config) -> str:
+def _find_setting_with_rank_numbers(config: Config) -> str:
     """Return a setting that refers to ranks by number, or an empty string if none does."""
     faults = [(kind, getattr(group, kind)) for group in config.byzantine for kind in ("attack", "poison")]
     components = [*faults, ("algorithm", config.algorithm), ("shift", config.shift)]
     usage_flags = [
-        ("byzantine", not all(is_name(rank) for group in config.byzantine for rank in group.ranks)),
+        ("byzantine", not all(is_task_name(rank) for group in config.byzantine for rank in group.ranks)),
         *((key, bool(getattr(config, key))) for key in ("slow", "join", "splits")),
-        ("time_varying", may_name_nodes(config.time_varying or {})),
-        ("weights", is_place(config.weights)),
-        *((kind, _numbers_ranks(kind, describe(kind, make(kind, spec)))) for kind, spec in components if spec),
+        ("time_varying", can_name_nodes(config.time_varying or {})),
+        ("weights", is_import_path(config.weights)),
+        *(
+            (kind, _has_rank_numbers(kind, describe_as_spec(kind, make_from_spec(kind, spec))))
+            for kind, spec in components
+            if spec
+        ),
     ]
     return next((setting for setting, is_used in usage_flags if is_used), "")
 
 
-def _numbers_ranks(key: str, value: Any) -> bool:
+def _has_rank_numbers(key: str, value: Any) -> bool:
     """Return whether a built-in component, or one of its settings, refers to ranks by number."""
     if isinstance(value, dict):
-        return any(_numbers_ranks(*item) for item in value.items())
+        return any(_has_rank_numbers(*item) for item in value.items())
     if key in ("angles", "groups", "order"):  # Other methods have a number of groups, or an order of steps.
         return isinstance(value, str) and any(map(str.isdecimal, value))
     return key in ("victim", "whose") or (key == "learners" and bool(value))

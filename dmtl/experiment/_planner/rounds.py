@@ -12,36 +12,50 @@ from dmtl.algorithms.common.solvers import is_accelerated, is_asynchronous
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._needs import Sharing
 from dmtl.core.types import Method, Needs, Screen
-from dmtl.experiment._checked_run import Plan, choose_rounds, count_tuning_rounds, settings_of, vary, with_settings
-from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment._checked_run import (
+    Plan,
+    apply_decisions,
+    choose_rounds,
+    copy_plan,
+    count_tuning_rounds,
+    get_decision_log,
+)
+from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment._planner.images import is_cnn
-from dmtl.experiment._planner.situation import Situation
+from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config
 from dmtl.experiment.stages.method import describe_unfinished
-from dmtl.experiment.termination import DEFAULT, FAST, FIXED, HINGE, MOST, unreliable
-from dmtl.legacy._unrecorded_plans import may_come_from_auto
-from dmtl.network.conditions import TICK, Conditions
+from dmtl.experiment.termination import (
+    DEFAULT_STOP,
+    FAST_SOLVER_STOP,
+    HINGE_STOP,
+    MAX_RUN_ROUNDS,
+    MIN_FIXED_ROUNDS,
+    describe_unreliability,
+)
+from dmtl.legacy._unrecorded_plans import is_possibly_from_auto
+from dmtl.network.conditions import DEFAULT_ROUND_SECONDS, Conditions
 from dmtl.network.topology import Topology
 
 __all__ = ["agree_on_rounds", "decide_relay_rounds", "decide_rounds"]
 
-STEPS = 200
+EXTRA_ROUNDS_PER_RANK = 200
 """The extra rounds per rank for a method with exact averages, each of which may take a round per rank."""
-SWEEPS = 60
+ASYNC_SWEEPS = 60
 """How often the slowest and farthest rank's information reaches all ranks in an asynchronous run, by default.
 
 This suffices for about four correct digits.
 """
-TUNED = 5
+TUNING_ROUNDS_FACTOR = 5
 """The factor by which tuning raises the limit on the rounds, for each fold."""
 
 
-def decide_rounds(log: Settings, method: Method, screen: Screen, facts: Situation) -> Settings:
+def decide_rounds(log: DecisionLog, method: Method, screen: Screen, facts: RunFacts) -> DecisionLog:
     """Fill in the number of rounds, and a stopping criterion if the ranks can evaluate one together."""
     config = log.config
     network = facts.network
     has_lost_stop = bool(log.request.stop) and not config.stop  # A defence has made the planner drop it.
-    expects_attack = bool(network.byzantine) or has_lost_stop or _distrusts_votes(log.request, screen, facts)
+    expects_attack = bool(network.byzantine) or has_lost_stop or _is_stop_vote_distrusted(log.request, screen, facts)
     if config.rounds:
         can_vote = not expects_attack or method._sharing is Sharing.NOTHING
         tests_convergence = config.tune and can_vote and not config.planning.has_fixed_length
@@ -52,77 +66,77 @@ def decide_rounds(log: Settings, method: Method, screen: Screen, facts: Situatio
     if not config.stop and (fixed_length := _find_fixed_length(config, method, facts, expects_attack)):
         return log.decide("rounds", *fixed_length)
     averages_per_step = method._convergence.averages_per_step if config.tune else 1
-    max_rounds = MOST + STEPS * averages_per_step * network.topology.size * (Needs.STATIC in method.needs)
+    max_rounds = MAX_RUN_ROUNDS + EXTRA_ROUNDS_PER_RANK * averages_per_step * network.topology.size * (
+        Needs.STATIC in method.needs
+    )
     if config.tune:
-        max_rounds *= TUNED * (config.tune_folds or 1)
+        max_rounds *= TUNING_ROUNDS_FACTOR * (config.tune_folds or 1)
     return _decide_stop(log, method).decide("rounds", max_rounds, "the run ends then even if it has not converged.")
 
 
 def decide_relay_rounds(plan: Plan, requested_rounds: int, needed_rounds: int) -> Plan:
     """Give a method that relays records the rounds that it needs on the graph, or warn if the user gives fewer."""
-    log = settings_of(plan)
+    log = get_decision_log(plan)
     if not requested_rounds:
         log = log.decide("rounds", needed_rounds, "all records have then crossed the graph.", revises=True)
     warning = describe_unfinished(plan.method, log.config, needed_rounds)
-    return with_settings(plan, log, warnings=(*plan.warnings, warning) if warning else plan.warnings)
+    return apply_decisions(plan, log, warnings=(*plan.warnings, warning) if warning else plan.warnings)
 
 
-def agree_on_rounds(plan: Plan, facts: Situation) -> Plan:
+def agree_on_rounds(plan: Plan, facts: RunFacts) -> Plan:
     """Let the ranks agree on the length of a run that has no requested length and no stopping criterion.
 
     The plan also records the round at which the last third of the training begins. The call is collective.
     """
-    log = settings_of(plan)
+    log = get_decision_log(plan)
     config = plan.config
     if log.request.rounds == config.planning.chosen_rounds > 0 and not config.stop:
-        return vary(plan, last_third=config.planning.last_third)
-    if log.request.rounds or config.stream or config.stop or _get_own_rounds(plan.method):
+        return copy_plan(plan, last_third=config.planning.last_third)
+    if log.request.rounds or config.stream or config.stop or _get_method_rounds(plan.method):
         return plan
-    is_fixed = _distrusts_votes(log.request, plan.screen, facts)
+    is_fixed = _is_stop_vote_distrusted(log.request, plan.screen, facts)
     tuning_rounds, training_rounds = (count_tuning_rounds(plan), config.rounds) if is_fixed else choose_rounds(plan)
     if tuning_rounds + training_rounds != config.rounds:
         reason = "the ranks agree on the length beforehand, from the steps that they need to converge alone."
         if is_fixed:
             reason = f"the trials of --tune take {tuning_rounds} rounds, and the final run takes {training_rounds}."
         log = log.decide("rounds", tuning_rounds + training_rounds, reason, revises=True)
-    return with_settings(plan, log, last_third=tuning_rounds + 2 * training_rounds // 3)
+    return apply_decisions(plan, log, last_third=tuning_rounds + 2 * training_rounds // 3)
 
 
-def _find_fixed_length(
-    config: Config, method: Method, facts: Situation, expects_attack: bool
-) -> tuple[int, str] | None:
+def _find_fixed_length(config: Config, method: Method, facts: RunFacts, expects_attack: bool) -> tuple[int, str] | None:
     """Return the rounds and the reason if the run cannot simply go on until it converges, and otherwise None."""
     topology = facts.network.topology
     conditions = facts.network.conditions
-    if method_rounds := _get_own_rounds(method):
+    if method_rounds := _get_method_rounds(method):
         return method_rounds, "the method has a length of its own."
     if is_cnn(facts.data.task) and not config.tune:
-        return FIXED, "the loss of a neural network keeps falling, so the run has a fixed length."
+        return MIN_FIXED_ROUNDS, "the loss of a neural network keeps falling, so the run has a fixed length."
     if is_asynchronous(method) and not topology.directed:
-        rounds = _rounds_without_waiting(topology, conditions)
-        return rounds, f"each rank then has heard all others about {SWEEPS} times."
-    is_unsafe = expects_attack or config.compressor or topology.directed or unreliable(conditions, config)
+        rounds = _choose_asynchronous_rounds(topology, conditions)
+        return rounds, f"each rank then has heard all others about {ASYNC_SWEEPS} times."
+    is_unsafe = expects_attack or config.compressor or topology.directed or describe_unreliability(conditions, config)
     if config.asynchronous or (is_unsafe and method._sharing.has_messages):
-        return FIXED, "ranks cannot vote on the end if messages may be false, inexact or missing."
+        return MIN_FIXED_ROUNDS, "ranks cannot vote on the end if messages may be false, inexact or missing."
     return None
 
 
-def _decide_stop(log: Settings, method: Method) -> Settings:
+def _decide_stop(log: DecisionLog, method: Method) -> DecisionLog:
     """Fill in the default stopping criterion of the method, unless the run has a criterion already."""
     if log.config.stop:
         return log
-    criterion = FAST if is_accelerated(method) else DEFAULT
+    criterion = FAST_SOLVER_STOP if is_accelerated(method) else DEFAULT_STOP
     if method._convergence.ends_by_scores and (log.config.task or {}).get("name") == "hinge":
-        criterion = HINGE
+        criterion = HINGE_STOP
     return log.decide("stop", criterion, "by this criterion the ranks detect that this solver has converged.")
 
 
-def _get_own_rounds(method: Method) -> int:
+def _get_method_rounds(method: Method) -> int:
     """Return the number of rounds that the method prescribes or has by default, or 0."""
     return method.planned_rounds or method._default_rounds
 
 
-def _distrusts_votes(config: Config, screen: Screen, facts: Situation) -> bool:
+def _is_stop_vote_distrusted(config: Config, screen: Screen, facts: RunFacts) -> bool:
     """Return whether ``auto`` has chosen the screen, so that the run gets a length that no message can change.
 
     A screened run need not converge, and where ranks may lie they cannot vote on its end.
@@ -130,17 +144,19 @@ def _distrusts_votes(config: Config, screen: Screen, facts: Situation) -> bool:
     if not config.tune:
         return facts.hides_attackers and not screen.linear
     has_anchor = screen.anchored or screen._starts_alone
-    is_auto = facts.hides_attackers or may_come_from_auto(config)
+    is_auto = facts.hides_attackers or is_possibly_from_auto(config)
     return has_anchor and is_auto and facts.rules.fixes_tuned_length and config.agreement == "robust"
 
 
-def _rounds_without_waiting(topology: Topology, conditions: Conditions) -> int:
+def _choose_asynchronous_rounds(topology: Topology, conditions: Conditions) -> int:
     """Return the rounds of an asynchronous run, which must allow for the slowest rank and the longest path.
 
     Ranks do not wait for each other, and a rank that has finished its rounds no longer sends messages.
     """
     link = conditions.link
-    rounds_per_hop = 1 / (1 - link.drop) + link.age / 2 + (link.delay + link.jitter / 2) / (conditions.pace or TICK)
+    rounds_per_hop = (
+        1 / (1 - link.drop) + link.age / 2 + (link.delay + link.jitter / 2) / (conditions.pace or DEFAULT_ROUND_SECONDS)
+    )
     rounds_per_sweep = max(conditions.slow.values(), default=1.0) + GraphInfo(topology).diameter * rounds_per_hop
     first_connected_round = max([0, *conditions.joins.values(), *(split.end for split in conditions.splits)])
-    return first_connected_round + min(MOST, max(FIXED, ceil(SWEEPS * rounds_per_sweep)))
+    return first_connected_round + min(MAX_RUN_ROUNDS, max(MIN_FIXED_ROUNDS, ceil(ASYNC_SWEEPS * rounds_per_sweep)))

@@ -8,10 +8,10 @@ from typing import Any
 from dmtl.algorithms.coupled.local import is_plain_local
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method
-from dmtl.experiment._planner.decisions import Settings
-from dmtl.experiment.specs import describe
+from dmtl.experiment._planner.decisions import DecisionLog
+from dmtl.experiment.specs import describe_as_spec
 from dmtl.experiment.stages.data import Rows
-from dmtl.experiment.user_code import is_place
+from dmtl.experiment.user_code import is_import_path
 from dmtl.tasks.rows import Rescalable
 
 __all__ = ["decide_scales", "is_scale_part_of_model"]
@@ -25,7 +25,7 @@ def is_scale_part_of_model(task: Mapping[str, Any] | None, features: object) -> 
     return bool(features) or not (task or {}).get("bias", True)
 
 
-def decide_scales(log: Settings, method: Method, data: Rows) -> Settings:
+def decide_scales(log: DecisionLog, method: Method, data: Rows) -> DecisionLog:
     """Replace ``auto`` in the scaling of features and targets."""
     if log.config.standardise == "auto":
         # A ridge penalty chosen by the marginal likelihood gains from the common scale, so a fair baseline gets that
@@ -35,19 +35,19 @@ def decide_scales(log: Settings, method: Method, data: Rows) -> Settings:
             log = log.decide("standardise", "own", "a rank that learns alone knows only its own scale.")
         else:
             log = log.decide("standardise", "common", "models are comparable only on a common scale.")
-    return _decide_targets(log, data)
+    return _decide_target_scale(log, data)
 
 
-def _decide_targets(log: Settings, data: Rows) -> Settings:
+def _decide_target_scale(log: DecisionLog, data: Rows) -> DecisionLog:
     """Decide the scaling of the targets; raise CompatibilityError if the task cannot have the requested scaling."""
     targets = log.config.targets
     task = data.task
-    name = describe("task", task)["name"]
+    name = describe_as_spec("task", task)["name"]
     if data.pool.classes:
         return log.decide("targets", "none", "classes have no scale.")
     if targets == "auto":
         # Synthetic data keep the units of their papers, and the user's own task may compute errors by itself.
-        if isinstance(task, Rescalable) and task.rescaled and data.pool.truth is None and not is_place(name):
+        if isinstance(task, Rescalable) and task.rescaled and data.pool.truth is None and not is_import_path(name):
             return log.decide("targets", log.config.standardise, "targets are scaled as the features are.")
         return log.decide("targets", "none", "the targets of these data or of this loss keep their units.")
     if targets != "none" and not isinstance(task, Rescalable):

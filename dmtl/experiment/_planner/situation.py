@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.coupled.laplacian import learns_strength
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core.task import Task
 from dmtl.core.types import Mat, Method
 from dmtl.data.collective import Collective
@@ -15,10 +15,10 @@ from dmtl.experiment._defence.auto_screen import DefenceRules
 from dmtl.experiment.stages.data import Rows
 from dmtl.experiment.stages.network import Network
 
-__all__ = ["Situation"]
+__all__ = ["RunFacts"]
 
 
-class Situation(NamedTuple):
+class RunFacts(NamedTuple):
     """The facts on which the decisions about the method and its defence rest."""
 
     rules: DefenceRules
@@ -41,11 +41,11 @@ class Situation(NamedTuple):
     hides_attackers: bool
     """Whether the defence is chosen without regard to the attackers that a benchmark injects."""
 
-    def bind(self, method: Method) -> Method:
+    def bind_method(self, method: Method) -> Method:
         """Return the method bound to the graph.
 
         On a directed graph the method stays unbound unless it learns its strength, and later checks refuse it if
         necessary.
         """
-        stays_unbound = self.network.topology.directed and not learns_strength(method)
+        stays_unbound = self.network.topology.directed and not has_auto_strength(method)
         return method if stays_unbound else method._bind_to_graph(self.info)

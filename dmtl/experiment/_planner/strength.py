@@ -2,56 +2,60 @@
 
 from __future__ import annotations
 
-from dmtl.algorithms.coupled.laplacian import Laplacian, learns_strength
-from dmtl.core._decision import METHOD, Decision, Notice
+from dmtl.algorithms.coupled.laplacian import Laplacian, has_auto_strength
+from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method
-from dmtl.experiment._defence.auto_screen import is_auto
-from dmtl.experiment._planner.decisions import Settings
-from dmtl.experiment._planner.personalising import MOST_FEATURES
-from dmtl.experiment._planner.situation import Situation
-from dmtl.experiment.config import Config, true_format
+from dmtl.experiment._defence.auto_screen import is_screen_auto
+from dmtl.experiment._planner.decisions import DecisionLog
+from dmtl.experiment._planner.personalising import MAX_FEATURES
+from dmtl.experiment._planner.situation import RunFacts
+from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.solvers import has_batches
-from dmtl.experiment.specs import describe
-from dmtl.experiment.termination import FIXED, unreliable
+from dmtl.experiment.specs import describe_as_spec
+from dmtl.experiment.termination import MIN_FIXED_ROUNDS, describe_unreliability
 from dmtl.formats.table import FIRST_FORMAT_WITH_LEARNT_STRENGTH
 
 __all__ = ["ADAPTIVE_LOSSES", "decide_strength"]
 
 ADAPTIVE_LOSSES = ("least-squares", "logistic", "softmax")
 """The losses with which the strength can be learnt. On count data, learning has not beaten a fixed strength."""
-_STRENGTH = METHOD + "strength"
+_STRENGTH_SETTING = METHOD_PREFIX + "strength"
 
 
-def decide_strength(log: Settings, method: Method, facts: Situation) -> tuple[Settings, Method]:
+def decide_strength(log: DecisionLog, method: Method, facts: RunFacts) -> tuple[DecisionLog, Method]:
     """Let ``--screen auto`` choose ``strength=auto``, and replace this value by 1 if the run cannot learn it."""
     if not isinstance(method, Laplacian):
         return log, method
-    if learns_strength(method):
+    if has_auto_strength(method):
         if obstacle := _find_obstacle(log.config, facts):
             reason = f"'laplacian' takes strength=1 in place of auto, which {obstacle}."
-            return log.change_method(method, [Decision(_STRENGTH, 1.0, reason, Notice.WARNING)])
+            return log.change_method(method, [Decision(_STRENGTH_SETTING, 1.0, reason, Notice.WARNING)])
     elif _is_left_to_auto(log, method, facts):
         reason = "--screen auto lets 'laplacian' learn its strength; laplacian:strength=1 keeps it fixed."
-        log, method = log.change_method(method, [Decision(_STRENGTH, "auto", reason, Notice.LOG)])
+        log, method = log.change_method(method, [Decision(_STRENGTH_SETTING, "auto", reason, Notice.LOG)])
     else:
         return log, method
 
-    log = log.spell_out(algorithm=describe("algorithm", method))
+    log = log.set_without_record(algorithm=describe_as_spec("algorithm", method))
     config = log.config
     if config.tune:
         log = log.decide("tune", "", "strength=auto learns both the strength and the ridge.")
-    if not (config.rounds or config.stop) and (config.asynchronous or unreliable(facts.network.conditions, config)):
-        log = log.decide("rounds", FIXED, "ranks need more rounds if some messages do not arrive.")
+    if not (config.rounds or config.stop) and (
+        config.asynchronous or describe_unreliability(facts.network.conditions, config)
+    ):
+        log = log.decide("rounds", MIN_FIXED_ROUNDS, "ranks need more rounds if some messages do not arrive.")
     return log, method
 
 
-def _is_left_to_auto(log: Settings, method: Laplacian, facts: Situation) -> bool:
+def _is_left_to_auto(log: DecisionLog, method: Laplacian, facts: RunFacts) -> bool:
     """Return whether the user has asked for ``--screen auto``, and for nothing that refers to a fixed strength."""
     config = log.config
-    if not (is_auto(config) and config.personalise and true_format(config) >= FIRST_FORMAT_WITH_LEARNT_STRENGTH):
+    if not (
+        is_screen_auto(config) and config.personalise and get_true_format(config) >= FIRST_FORMAT_WITH_LEARNT_STRENGTH
+    ):
         return False
-    if method != Laplacian() or log.find_stated(_STRENGTH) is not None or config.tune:
+    if method != Laplacian() or log.find_stated_value(_STRENGTH_SETTING) is not None or config.tune:
         return False
     topology = facts.network.topology
     if all(len(topology.sources(rank)) <= 2 for rank in range(topology.size)):
@@ -59,19 +63,19 @@ def _is_left_to_auto(log: Settings, method: Laplacian, facts: Situation) -> bool
     return not (has_batches(config, facts.tasks) or _find_obstacle(config, facts))
 
 
-def _find_obstacle(config: Config, facts: Situation) -> str:
+def _find_obstacle(config: Config, facts: RunFacts) -> str:
     """Return a clause that says why a run cannot learn its strength, or an empty string."""
     is_loss_supported = (config.task or {}).get("name") in ADAPTIVE_LOSSES
     feature_count = facts.features
     if facts.tasks:
         tasks = facts.tasks
-        rows = [task._observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks]
+        rows = [task._get_observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks]
         is_loss_supported = all(table is not None and table.family != "poisson" for table in rows)
         feature_count = rows[0].x.shape[1] if rows[0] else 0
     obstacles = {
         f"needs one of the losses {', '.join(ADAPTIVE_LOSSES)}": not is_loss_supported,
         "needs all rows at once, whereas --stream shows only the newest": config.stream,
         "needs whole models, whereas --private withholds layers": config.private,
-        f"takes at most {MOST_FEATURES:,} features": feature_count > MOST_FEATURES,
+        f"takes at most {MAX_FEATURES:,} features": feature_count > MAX_FEATURES,
     }
     return next((text for text, is_present in obstacles.items() if is_present), "")

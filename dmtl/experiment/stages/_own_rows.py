@@ -15,17 +15,17 @@ from dataclasses import replace
 
 import numpy as np
 
-from dmtl._inputs.text import list_some
-from dmtl.attacks.omniscient import Omniscient, parts
+from dmtl._inputs.text import join_first_items
+from dmtl.attacks.omniscient import Omniscient, walk_attacks
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method
 from dmtl.data.collective import ROWS, OwnRanks
 from dmtl.data.pool import Poison, Pool
-from dmtl.data.sparse import arrays, entries
+from dmtl.data.sparse import get_storage_arrays, get_stored_entries
 from dmtl.experiment.config import Config
-from dmtl.experiment.rough import rough_rows
-from dmtl.experiment.specs import make
+from dmtl.experiment.rough import hash_rows_roughly
+from dmtl.experiment.specs import make_from_spec
 from dmtl.experiment.stages.data import NATURAL, Rows
 from dmtl.experiment.stages.network import Byzantine
 from dmtl.formats.table import FIRST_FORMAT_WITH_TASK_DIGESTS
@@ -42,10 +42,10 @@ def keep_own_rows(data: Rows, config: Config, method: Method, byzantine: Mapping
     A process keeps all rows if one of its Byzantine ranks uses the rows of other ranks.
     """
     own_ranks = data.own
-    omniscient_ranks = {rank for rank, faults in byzantine.items() if _uses_other_rows(faults)}
+    omniscient_ranks = {rank for rank, faults in byzantine.items() if _is_using_other_rows(faults)}
     is_divided = config.partition != NATURAL or bool(omniscient_ranks)
-    if not own_ranks or data.local_rows_only or not is_divided or _needs_all_rows(data, config, method):
-        return data._replace(pool=_widen(data.pool, data))
+    if not own_ranks or data.local_rows_only or not is_divided or _is_whole_table_needed(data, config, method):
+        return data._replace(pool=_convert_to_float64(data.pool, data))
     pool = data.pool
     rows = data.rows
     if omniscient_ranks.isdisjoint(own_ranks.ranks):
@@ -54,13 +54,13 @@ def keep_own_rows(data: Rows, config: Config, method: Method, byzantine: Mapping
         rows = [np.arange(0)] * len(rows)
         for rank in own_ranks.ranks:
             rows[rank] = np.searchsorted(local_indices, data.rows[rank])
-    pool = _widen(pool, data)
-    source = make("data", config.data)
+    pool = _convert_to_float64(pool, data)
+    source = make_from_spec("data", config.data)
     if source.own or source.splits:
         _check_same_table(data.pool, own_ranks, config)
     else:
         own_ranks.assume(ROWS, "")
-        pool = replace(pool, whole_hash=rough_rows(data.pool, data.rows))
+        pool = replace(pool, whole_hash=hash_rows_roughly(data.pool, data.rows))
     vars(pool)["task_count"] = data.pool.task_count  # Unnamed tasks cannot be counted from a subset of the rows.
     own_ranks.has_whole_table = True
     return data._replace(pool=pool, rows=rows, local_rows_only=True)
@@ -77,7 +77,7 @@ def _check_same_table(pool: Pool, own_ranks: OwnRanks, config: Config) -> None:
         subject = (
             f"process {differing_processes[0]} has"
             if len(differing_processes) == 1
-            else f"processes {list_some(differing_processes, 8)} have"
+            else f"processes {join_first_items(differing_processes, 8)} have"
         )
         raise ConfigError(
             f"--data {config.data.get('path') or config.data['name']}: {subject} read other rows or columns than "
@@ -89,20 +89,20 @@ def _check_same_table(pool: Pool, own_ranks: OwnRanks, config: Config) -> None:
 def _hash_table(pool: Pool) -> str:
     labels = pool.labels if pool.task_count > 1 else ()  # A single task may be named after its copy of the file.
     digest = hashlib.sha256(repr((pool.x.shape, pool.features, labels, pool.kinds)).encode())
-    for array in (*arrays(pool.x), pool.y, pool.task, pool.group, pool.test, pool.weights, pool.exposure):
+    for array in (*get_storage_arrays(pool.x), pool.y, pool.task, pool.group, pool.test, pool.weights, pool.exposure):
         if array is not None:
             for block in np.array_split(array, 1 + array.nbytes // _BLOCK_BYTES):
                 digest.update(block.tobytes())
     return digest.hexdigest()
 
 
-def _uses_other_rows(faults: Byzantine) -> bool:
+def _is_using_other_rows(faults: Byzantine) -> bool:
     """Return whether the attack or the poisoning of a Byzantine rank reads the rows of other ranks."""
-    is_omniscient = any(isinstance(part, Omniscient) for part in parts(faults.attack))
+    is_omniscient = any(isinstance(part, Omniscient) for part in walk_attacks(faults.attack))
     return is_omniscient or bool(faults.poison and type(faults.poison).source is not Poison.source)
 
 
-def _needs_all_rows(data: Rows, config: Config, method: Method) -> bool:
+def _is_whole_table_needed(data: Rows, config: Config, method: Method) -> bool:
     """Return whether honest ranks need the rows of others. All processes come to the same answer."""
     if method._sharing is Sharing.ROWS or config.shared_rows or config.test_set == "common":
         return True
@@ -110,9 +110,13 @@ def _needs_all_rows(data: Rows, config: Config, method: Method) -> bool:
         return True
     # Processes with only their own rows impute missing values jointly only if the source declares that it may have
     # some.
-    return not data.pool.missing and data.pool.x.dtype.kind == "f" and bool(np.isnan(entries(data.pool.x)).any())
+    return (
+        not data.pool.missing
+        and data.pool.x.dtype.kind == "f"
+        and bool(np.isnan(get_stored_entries(data.pool.x)).any())
+    )
 
 
-def _widen(pool: Pool, data: Rows) -> Pool:
+def _convert_to_float64(pool: Pool, data: Rows) -> Pool:
     """Return the pool with its features in double precision, if they still have the dtype of their file."""
     return replace(pool, x=pool.x.astype(np.float64)) if data.has_stored_type and pool.x.dtype != np.float64 else pool

@@ -17,31 +17,38 @@ from dmtl.data._auto_features import AutoFeatures
 from dmtl.data._shared_rows import has_shared_rows
 from dmtl.data.collective import Collective
 from dmtl.experiment._defence.auto_screen import DefenceRules
-from dmtl.experiment._planner.decisions import Settings, has_auto_screen
-from dmtl.experiment._planner.images import with_image_shape
+from dmtl.experiment._planner.decisions import DecisionLog, has_auto_screen
+from dmtl.experiment._planner.images import add_image_shape
 from dmtl.experiment._planner.inferences import check_honest_rank
 from dmtl.experiment._planner.rank_order import choose_rank_order
-from dmtl.experiment._planner.situation import Situation
-from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.specs import Spec, describe, explicit, make, optional
+from dmtl.experiment._planner.situation import RunFacts
+from dmtl.experiment.config import Config, get_true_format
+from dmtl.experiment.specs import Spec, complete_spec, describe_as_spec, make_from_spec, make_optional
 from dmtl.experiment.stages._own_rows import keep_own_rows
-from dmtl.experiment.stages._seating import check_unnamed
-from dmtl.experiment.stages.data import NATURAL, Rows, given_rows, read_rows
-from dmtl.experiment.stages.network import Network, Sites, broadcast_links, fixed_size, graph_of, network_on
+from dmtl.experiment.stages._seating import check_node_order
+from dmtl.experiment.stages.data import NATURAL, Rows, make_placeholder_rows, read_rows
+from dmtl.experiment.stages.network import (
+    Network,
+    Sites,
+    broadcast_links,
+    build_network_on_graph,
+    find_fixed_size,
+    generate_graph,
+)
 from dmtl.formats.table import FIRST_FORMAT_WITH_SHARED_ROWS
-from dmtl.network.generators.common import GraphGenerator, renumber
+from dmtl.network.generators.common import GraphGenerator, renumber_nodes
 from dmtl.network.weights import Graph
 
-__all__ = ["prepare"]
+__all__ = ["prepare_data_and_network"]
 
 
 class _Graphs:
     """A cache of the run's graph for each number of ranks, because the data may still change that number."""
 
     def __init__(
-        self, log: Settings, collective: Collective | None, choose_topology: Callable[[int], Spec] | None
+        self, log: DecisionLog, collective: Collective | None, choose_topology: Callable[[int], Spec] | None
     ) -> None:
-        self.given_generator: GraphGenerator = make("topology", log.config.topology)
+        self.given_generator: GraphGenerator = make_from_spec("topology", log.config.topology)
         self._settings = log
         self._collective = collective
         self._choose_topology = choose_topology
@@ -52,51 +59,51 @@ class _Graphs:
         if not self._choose_topology:
             return self.given_generator, self._settings.config
         topology = self._choose_topology(size)
-        return make("topology", topology), self._settings.spell_out(topology=topology).config
+        return make_from_spec("topology", topology), self._settings.set_without_record(topology=topology).config
 
     def generate(self, size: int) -> Graph:
         """Return the connected graph. The first call for a size is collective."""
         if size not in self._graphs:
             generator, config = self.choose_generator(size)
             shared_graph = broadcast_links(generator, size, config, self._collective) if self._collective else None
-            self._graphs[size] = graph_of(generator, size, config) if shared_graph is None else shared_graph
+            self._graphs[size] = generate_graph(generator, size, config) if shared_graph is None else shared_graph
         return self._graphs[size]
 
 
-def prepare(
-    log: Settings,
+def prepare_data_and_network(
+    log: DecisionLog,
     method: Method,
     rules: DefenceRules,
     ranks: int,
     collective: Collective | None,
     tasks: Sequence[Task],
     choose_topology: Callable[[int], Spec] | None,
-) -> tuple[Settings, Situation]:
+) -> tuple[DecisionLog, RunFacts]:
     """Read the rows and build the network. Return the log with the components of both, and the facts of the run."""
     config = log.config
     rank_order, reason = choose_rank_order(config)
-    data, network = _read_and_connect(
+    data, network = _read_rows_and_build_network(
         config, method, ranks, collective, tasks, _Graphs(log, collective, choose_topology), rank_order
     )
-    features = optional("features", config.features)
+    features = make_optional("features", config.features)
     has_dictionary = isinstance(features, AutoFeatures)
     if has_dictionary and config.standardise == "none":
         raise CompatibilityError("--features auto needs standardised columns. Leave out --standardise none.")
-    shift = optional("shift", config.shift)
-    specs = {"features": explicit("features", features), "shift": explicit("shift", shift), **data.settings}
-    log = log._replace(config=network.config).spell_out(**specs)
+    shift = make_optional("shift", config.shift)
+    specs = {"features": complete_spec("features", features), "shift": complete_spec("shift", shift), **data.settings}
+    log = log._replace(config=network.config).set_without_record(**specs)
     if config.rank_order == "auto" and data.has_moved_tasks:
         log = log.decide("rank_order", rank_order, reason, Notice.LOG)
     elif config.rank_order == "auto" and data.nodes:
         log = log.decide("rank_order", "tasks", "ranks follow the tasks, and not the nodes of the graph.")
-    log = log.spell_out(shared_rows=None) if tasks else _decide_shared_rows(log, data)
+    log = log.set_without_record(shared_rows=None) if tasks else _decide_shared_rows(log, data)
     log, data = _decide_count_limit(log, method, data)
     has_natural_tasks = log.config.partition == NATURAL and data.pool.task_count > 1
     data = keep_own_rows(data, log.config, method, network.byzantine)
     column_count = data.pool.x.shape[1]
     feature_map = features.drawn(column_count, config.seed) if features and not has_dictionary else None
-    forbids_held_out = rules.honours_held_out and log.find_stated("held_out") == 0
-    return log, Situation(
+    forbids_held_out = rules.honours_held_out and log.find_stated_value("held_out") == 0
+    return log, RunFacts(
         rules=rules,
         requested_method=method,
         network=network,
@@ -107,13 +114,13 @@ def prepare(
         feature_map=feature_map,
         shift=shift,
         features=feature_map(np.zeros((1, column_count))).shape[1] if feature_map else column_count,
-        tasks_differ=rules.have_different_tasks(log.config, has_natural_tasks),
+        tasks_differ=rules.has_different_tasks(log.config, has_natural_tasks),
         can_hold_out=all(task.held_out_rows for task in tasks) if tasks else not forbids_held_out,
         hides_attackers=rules.is_blind and has_auto_screen(config),
     )
 
 
-def _read_and_connect(
+def _read_rows_and_build_network(
     config: Config,
     method: Method,
     ranks: int,
@@ -124,28 +131,30 @@ def _read_and_connect(
 ) -> tuple[Rows, Network]:
     """Read the rows, and build the network for the resulting number of ranks."""
     if tasks:
-        check_unnamed(graphs.given_generator)
-        data = given_rows(config, tasks)
+        check_node_order(graphs.given_generator)
+        data = make_placeholder_rows(config, tasks)
     else:
-        ranks = ranks or fixed_size(graphs.given_generator, config.seed)
+        ranks = ranks or find_fixed_size(graphs.given_generator, config.seed)
         data = read_rows(config, method, ranks, graphs.generate, graphs.given_generator, collective, rank_order)
     size = len(data.rows)
     generator, graph_config = graphs.choose_generator(size)
     # The graph of given tasks may be disconnected; its components then learn separately.
     graph = generator.graph(size, config.seed) if tasks else graphs.generate(size)
     sites = Sites(data.pool.labels, data.pool.positions) if data.settings["partition"] == NATURAL else Sites()
-    network = network_on(renumber(graph, data.nodes) if data.nodes else graph, generator, graph_config, sites)
+    network = build_network_on_graph(
+        renumber_nodes(graph, data.nodes) if data.nodes else graph, generator, graph_config, sites
+    )
     check_honest_rank(network.config)
-    return with_image_shape(data, config), network
+    return add_image_shape(data, config), network
 
 
-def _decide_shared_rows(log: Settings, data: Rows) -> Settings:
+def _decide_shared_rows(log: DecisionLog, data: Rows) -> DecisionLog:
     """Decide whether tasks with the same rows also have the same test rows."""
     request = log.request
     # A source whose tasks can be read one by one has no row in two tasks, and no process could detect one.
-    if data.local_rows_only or not has_shared_rows(data.pool) or make("data", request.data).splits:
-        return log.spell_out(shared_rows=None)
-    is_earlier_format = true_format(request) < FIRST_FORMAT_WITH_SHARED_ROWS
+    if data.local_rows_only or not has_shared_rows(data.pool) or make_from_spec("data", request.data).splits:
+        return log.set_without_record(shared_rows=None)
+    is_earlier_format = get_true_format(request) < FIRST_FORMAT_WITH_SHARED_ROWS
     if request.shared_rows == "together" or not (request.shared_rows or is_earlier_format):
         return log.decide("shared_rows", "together", "tasks have the same rows, so they share their test rows.")
     if not request.test or data.pool.test is not None:
@@ -157,7 +166,7 @@ def _decide_shared_rows(log: Settings, data: Rows) -> Settings:
     return log.decide("shared_rows", request.shared_rows, warning, Notice.WARNING)
 
 
-def _decide_count_limit(log: Settings, method: Method, data: Rows) -> tuple[Settings, Rows]:
+def _decide_count_limit(log: DecisionLog, method: Method, data: Rows) -> tuple[DecisionLog, Rows]:
     """Remove the upper limit on predicted counts from Poisson models that are published with privacy noise."""
     loss: Any = data.task
     if not (Needs.CLIPPING in method.needs and is_instance_of(loss, "dmtl.tasks._poisson:Poisson") and loss.limited):
@@ -167,4 +176,4 @@ def _decide_count_limit(log: Settings, method: Method, data: Rows) -> tuple[Sett
         "predicted counts are not limited, because the limit would reveal a task's largest count despite the noise."
     )
     log = log.decide("task.limited", False, reason, Notice.WARNING)
-    return log.spell_out(task=describe("task", loss)), data._replace(task=loss)
+    return log.set_without_record(task=describe_as_spec("task", loss)), data._replace(task=loss)

@@ -19,19 +19,19 @@ from dataclasses import dataclass
 from itertools import product
 from typing import TYPE_CHECKING, NamedTuple
 
-from dmtl._inputs.text import list_some, name_order, tidy
+from dmtl._inputs.text import join_first_items, make_name_key, normalise_name
 from dmtl.core.errors import ConfigError
-from dmtl.data.partition import check_count
+from dmtl.data.partition import check_task_count
 from dmtl.data.pool import Pool
-from dmtl.network.generators._r_names import spell_as_r
-from dmtl.network.generators.common import GraphGenerator, are_counted, list_node_names
+from dmtl.network.generators._r_names import to_r_name
+from dmtl.network.generators.common import GraphGenerator, is_consecutive_numbering, list_node_names
 from dmtl.network.generators.given import GivenGraph
 from dmtl.network.weights import Graph, Links
 
 if TYPE_CHECKING:
     import networkx as nx
 
-__all__ = ["Seating", "Seats", "check_unnamed", "list_codes"]
+__all__ = ["Seating", "Seats", "check_node_order", "list_codes"]
 
 _GRID_POINT = re.compile(r"\(\d+(, \d+)+\)")
 """The name of a node in a lattice of networkx. Like the numbers from 0 to n - 1, such names are mere indices."""
@@ -75,47 +75,47 @@ class Seating:
     has_own_tasks: bool
     """Whether the user has named the tasks. The tasks of a bundled data set may be assigned to any graph."""
 
-    def seat(self, labels: Sequence[str], ranks: int, codes: Sequence[str] | None) -> Seats:
+    def assign_tasks(self, labels: Sequence[str], ranks: int, codes: Sequence[str] | None) -> Seats:
         """Assign the tasks to nodes; raise ConfigError if the graph or the number of ranks does not fit the tasks.
 
         ``codes`` are the alternative names of the tasks, if they have any. None means that the codes are not yet known,
         so that any graph of the right size is still accepted.
         """
         try:
-            check_count(len(labels), ranks)
+            check_task_count(len(labels), ranks)
             graph = self.make_graph(len(labels))
         except ConfigError:
-            if self._is_strict:  # A disagreement of names is the better explanation.
-                self._match(labels, codes, self.generator.graph(None, self.seed))
+            if self._must_match_names:  # A disagreement of names is the better explanation.
+                self._match_names(labels, codes, self.generator.graph(None, self.seed))
             raise
         if isinstance(graph, Links):
             return Seats([*range(len(labels))])
-        return self._match(labels, codes, graph)
+        return self._match_names(labels, codes, graph)
 
     def predict_nodes(self, ranks: int) -> list[int]:
         """Return the node of each task before the tasks are read, assuming that they are in natural order."""
         graph = self.make_graph(ranks)
-        if isinstance(graph, Links) or not self._is_strict:
+        if isinstance(graph, Links) or not self._must_match_names:
             return []
         names = list_node_names(graph)
-        return sorted(range(ranks), key=lambda node: name_order(names[node]))
+        return sorted(range(ranks), key=lambda node: make_name_key(names[node]))
 
     @property
-    def _is_strict(self) -> bool:
+    def _must_match_names(self) -> bool:
         """Whether the user has supplied both the tasks and the graph, so that their names must agree."""
         return self.has_own_tasks and (bool(self.generator.graph_file) or isinstance(self.generator, GivenGraph))
 
-    def _match(self, labels: Sequence[str], codes: Sequence[str] | None, graph: nx.Graph) -> Seats:
+    def _match_names(self, labels: Sequence[str], codes: Sequence[str] | None, graph: nx.Graph) -> Seats:
         """Return the assignment that matches the names of tasks and nodes; raise ConfigError if they disagree."""
         names = list_node_names(graph)
         aliases = graph.graph.get("aliases", ())
         identity_assignment = Seats([*range(len(labels))])
         is_unique = len({*names}) == len(names)
-        matches_numbers = self._is_strict and getattr(self.generator, "by_names", True)
+        matches_numbers = self._must_match_names and getattr(self.generator, "by_names", True)
         if not matches_numbers and (all(map(str.isdecimal, names)) or not is_unique):
             alias = next((alias for alias in aliases if sorted(alias) == sorted(labels)), None)
             return Seats([*map(labels.index, alias)]) if alias and {*names} != {*labels} else identity_assignment
-        spellings = (labels, codes, [*map(spell_as_r, labels)])
+        spellings = (labels, codes, [*map(to_r_name, labels)])
         task_namings = [_Names(labels, _make_keys(naming)) for naming in spellings if naming]
         node_namings = [_Names(naming, _make_keys(naming)) for naming in (names, *aliases)]
         pairs = product(node_namings, task_namings)
@@ -126,15 +126,17 @@ class Seating:
         if codes is None and len(names) == len(labels):
             return identity_assignment
         has_common_names = not {*node_names.keys}.isdisjoint(task_names.keys)
-        has_index_names = are_counted(names) or (not has_common_names and all(map(_GRID_POINT.fullmatch, names)))
+        has_index_names = is_consecutive_numbering(names) or (
+            not has_common_names and all(map(_GRID_POINT.fullmatch, names))
+        )
         if len(names) == len(labels) and (has_index_names or not (has_common_names or is_unique)):
-            return _explain_positions(node_namings[0], task_names) if self._is_strict else identity_assignment
-        if self._is_strict or has_common_names:
-            raise _explain_disagreement(node_names, task_names, has_index_names and not has_common_names)
+            return _assign_in_order(node_namings[0], task_names) if self._must_match_names else identity_assignment
+        if self._must_match_names or has_common_names:
+            raise _make_mismatch_error(node_names, task_names, has_index_names and not has_common_names)
         return identity_assignment
 
 
-def check_unnamed(generator: GraphGenerator) -> None:
+def check_node_order(generator: GraphGenerator) -> None:
     """Raise ConfigError if it is unclear whether unnamed tasks follow the order or the numbers of the nodes."""
     if isinstance(generator, GivenGraph):
         generator.check_order()
@@ -155,11 +157,11 @@ def list_codes(pool: Pool) -> list[str]:
 
 def _make_keys(names: Sequence[str]) -> list[str]:
     """Return names normalised so that 7, 007 and 7.0 are equal, or the original names if two of them would merge."""
-    keys = [re.sub(r"^0*(\d+?)(?:\.0+)?$", r"\1", tidy(name)) for name in names]
+    keys = [re.sub(r"^0*(\d+?)(?:\.0+)?$", r"\1", normalise_name(name)) for name in names]
     return keys if len({*keys}) == len({*names}) else [*names]
 
 
-def _explain_positions(nodes: _Names, tasks: _Names) -> Seats:
+def _assign_in_order(nodes: _Names, tasks: _Names) -> Seats:
     """Assign the tasks to the nodes in their order, with a note, or a warning if a number may have been mistyped."""
     order = [*range(len(tasks.keys))]
     sentence = "the nodes of the graph do not have the names of the tasks, so the tasks take them in their order"
@@ -167,24 +169,23 @@ def _explain_positions(nodes: _Names, tasks: _Names) -> Seats:
     displaced_tasks = [
         index for index in order if tasks.keys[index] in node_keys and tasks.keys[index] != nodes.keys[index]
     ]
-    if not displaced_tasks or are_counted(tasks.keys):
+    if not displaced_tasks or is_consecutive_numbering(tasks.keys):
         examples = [f"{tasks.spelt[index]!r} on node {nodes.spelt[index]}" for index in order]
-        return Seats(order, notes=(f"{sentence}: {list_some(examples, 3)}.",))
+        return Seats(order, notes=(f"{sentence}: {join_first_items(examples, 3)}.",))
     warning = (
         f"{sentence}, and the task {tasks.spelt[displaced_tasks[0]]!r} sits on node {nodes.spelt[displaced_tasks[0]]}. "
-        f"If the numbers are meant as names, correct them: {_list_differences(nodes, tasks)}."
+        f"If the numbers are meant as names, correct them: {_describe_differences(nodes, tasks)}."
     )
     return Seats(order, warnings=(warning,))
 
 
-def _explain_disagreement(nodes: _Names, tasks: _Names, has_only_indices: bool) -> ConfigError:
+def _make_mismatch_error(nodes: _Names, tasks: _Names, has_only_indices: bool) -> ConfigError:
     """Return the error for nodes and tasks whose names disagree, with advice on how to correct them."""
     task_count = len(tasks.keys)
     if has_only_indices:
         return ConfigError(
-            f"the graph has {len(nodes.keys):,} nodes and there are {task_count:,} tasks: {_quote(tasks.spelt)}. Give "
-            f"one "
-            "node for each task, preferably with the name of that task."
+            f"the graph has {len(nodes.keys):,} nodes and there are {task_count:,} tasks: {_quote_names(tasks.spelt)}. "
+            f"Give one node for each task, preferably with the name of that task."
         )
     name, occurrences = Counter(nodes.spelt).most_common(1)[0]
     if occurrences > 1:
@@ -197,13 +198,13 @@ def _explain_disagreement(nodes: _Names, tasks: _Names, has_only_indices: bool) 
         remedy = "Every node needs rows: add them, or remove the node from the graph."
     else:
         remedy = f"Use the same names, or number the nodes from 0 to {task_count - 1} in the order of the tasks."
-    return ConfigError(f"graph and data name different tasks: {_list_differences(nodes, tasks)}. {remedy}")
+    return ConfigError(f"graph and data name different tasks: {_describe_differences(nodes, tasks)}. {remedy}")
 
 
-def _list_differences(nodes: _Names, tasks: _Names) -> str:
+def _describe_differences(nodes: _Names, tasks: _Names) -> str:
     sides = {"the graph has": nodes.list_absent(tasks), "the data have": tasks.list_absent(nodes)}
-    return ", and ".join(f"only {side} {_quote(names)}" for side, names in sides.items() if names)
+    return ", and ".join(f"only {side} {_quote_names(names)}" for side, names in sides.items() if names)
 
 
-def _quote(names: Sequence[str]) -> str:
-    return list_some([repr(name[:60]) for name in names], 4)
+def _quote_names(names: Sequence[str]) -> str:
+    return join_first_items([repr(name[:60]) for name in names], 4)

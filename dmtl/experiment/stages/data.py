@@ -9,34 +9,34 @@ from typing import NamedTuple, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import list_names
-from dmtl.attacks.omniscient import Omniscient, parts
+from dmtl._inputs.text import quote_names
+from dmtl.attacks.omniscient import Omniscient, walk_attacks
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
 from dmtl.data._r_tables import RTable
 from dmtl.data.collective import ROWS, Collective, OwnRanks
-from dmtl.data.partition import check_count
+from dmtl.data.partition import check_task_count
 from dmtl.data.pool import Data, Partition, Poison, Pool
-from dmtl.data.sparse import dense, is_sparse
-from dmtl.data.split import choose_tasks, chosen, reordered
+from dmtl.data.sparse import is_sparse, to_dense
+from dmtl.data.split import choose_tasks, parse_tasks, reorder_tasks
 from dmtl.data.synthetic import Synthetic
 from dmtl.experiment._earlier_run import EarlierRun
-from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.placement import placed
-from dmtl.experiment.specs import Spec, describe, explicit, make, optional
-from dmtl.experiment.stages._seating import Seating, Seats, check_unnamed, list_codes
+from dmtl.experiment.config import Config, get_true_format
+from dmtl.experiment.placement import agree_on_placement
+from dmtl.experiment.specs import Spec, complete_spec, describe_as_spec, make_from_spec, make_optional
+from dmtl.experiment.stages._seating import Seating, Seats, check_node_order, list_codes
 from dmtl.formats.table import FIRST_FORMAT_WITH_STATED_TARGETS, FIRST_FORMAT_WITH_TASK_DIGESTS
-from dmtl.network.generators.common import GraphGenerator, renumber
-from dmtl.network.weights import Graph, Links, links_of
-from dmtl.tasks._row_values import check_support
+from dmtl.network.generators.common import GraphGenerator, renumber_nodes
+from dmtl.network.weights import Graph, Links, to_links
+from dmtl.tasks._row_values import check_row_value_support
 
 __all__ = [
     "NATURAL",
     "GivenTasks",
     "Rows",
-    "given_rows",
+    "make_placeholder_rows",
     "read_rows",
 ]
 
@@ -45,7 +45,7 @@ NATURAL = {"name": "natural"}
 _FILE = "dmtl.data.file:File"
 _DEFAULT_RANKS = 8
 """The number of ranks if neither the settings nor the tasks of the data decide it."""
-_FEW_NUMBERS = 2**16
+_MAX_SMALL_DATA_SIZE = 2**16
 """Up to this number of synthetic values, generating all is faster than a collective exchange between processes."""
 _ROW_SETTINGS = (
     *("data", "task", "partition", "tasks", "test", "held_out", "standardise", "targets", "shift", "features"),
@@ -87,7 +87,7 @@ class GivenTasks(TaskSettings):
         return self.tasks[data]
 
 
-def given_rows(config: Config, tasks: Sequence[Task]) -> Rows:
+def make_placeholder_rows(config: Config, tasks: Sequence[Task]) -> Rows:
     """Return placeholder rows for the user's tasks. Raises CompatibilityError if a setting needs real rows."""
     defaults = Config()
     row_settings = [key for key in _ROW_SETTINGS if getattr(config, key) != getattr(defaults, key)]
@@ -118,18 +118,18 @@ def read_rows(
     With ``ranks`` 0 there is a rank for each task, or 8 ranks if the rows are divided in another way. ``make_graph``
     makes the graph of the ``generator`` for a number of ranks. ``collective`` connects the processes of a job.
     """
-    data: Data = make("data", config.data)
+    data: Data = make_from_spec("data", config.data)
     earlier_run = EarlierRun(config.start_from) if config.start_from and config.preprocessing == "robust" else None
-    source = _adapt(data, config, earlier_run)
+    source = _adapt_source(data, config, earlier_run)
     assigner = Seating(generator, make_graph, config.seed, data.own or source.own)
     assignment = Seats([])
     nodes: list[int] = []
     positions: list[int] = []
 
     def order_labels(names: tuple[str, ...]) -> list[str]:
-        labels = [names[index] for index in chosen(config.tasks, names, len(names))] if config.tasks else [*names]
+        labels = [names[index] for index in parse_tasks(config.tasks, names, len(names))] if config.tasks else [*names]
         labels = [label for label in labels if not (collective and label in collective.empty_tasks)]
-        order = assigner.seat(labels, ranks, None).order
+        order = assigner.assign_tasks(labels, ranks, None).order
         if rank_order == "tasks":
             return labels
         positions[:] = order
@@ -139,14 +139,14 @@ def read_rows(
         # A wrong prediction only puts more neighbours into different processes.
         is_predictable = rank_order == "tasks" and not (assignment.order or config.tasks)
         order = assigner.predict_nodes(ranks) if is_predictable else nodes
-        return links_of(renumber(make_graph(ranks), order) if order else make_graph(ranks))
+        return to_links(renumber_nodes(make_graph(ranks), order) if order else make_graph(ranks))
 
     def assign_ranks(collective: Collective, rows: Sequence[int]) -> OwnRanks:
-        return OwnRanks(collective, placed(config, rows, predict_links, collective))
+        return OwnRanks(collective, agree_on_placement(config, rows, predict_links, collective))
 
-    is_generated = _generates_separately(data, config, ranks)
+    is_generated = _is_generated_separately(data, config, ranks)
     if collective and is_generated:
-        check_count(cast(Synthetic, data).tasks or ranks, ranks)
+        check_task_count(cast(Synthetic, data).tasks or ranks, ranks)
     is_separable = (data.splits or is_generated) and _can_read_separately(config)
     # The numbers of rows are unknown until they are read, so all ranks count as equally large.
     own_ranks = assign_ranks(collective, [1] * ranks) if collective and is_separable else None
@@ -162,9 +162,11 @@ def read_rows(
             own_ranks.assume(ROWS, "")
         else:
             pool = source.load_ranks(own_ranks, order_labels)
-            assignment = assigner.seat(pool.labels, len(pool.labels), list_codes(pool)) if pool.labels else assignment
+            assignment = (
+                assigner.assign_tasks(pool.labels, len(pool.labels), list_codes(pool)) if pool.labels else assignment
+            )
             nodes = assignment.nodes  # The rows have been read, and cannot move to other ranks.
-        partition = make("partition", NATURAL)
+        partition = make_from_spec("partition", NATURAL)
         rows_by_task = np.argsort(pool.task, kind="stable")
         starts = np.searchsorted(pool.task[rows_by_task], np.arange(ranks + 1)).tolist()
         rows = [np.arange(0)] * ranks
@@ -174,13 +176,15 @@ def read_rows(
         needs_row_count = config.stream or sends_step_count
         max_rows = max(own_ranks.ask("number of rows", lambda rank: len(rows[rank]), int)) if needs_row_count else 0
     else:
-        narrow_source = _keep_stored_type(source, data, config) if collective else None
+        narrow_source = _make_narrow_source(source, data, config) if collective else None
         has_stored_type = narrow_source is not None
         if collective and collective.delivers and isinstance(source, RTable):
             full_pool = source.load_together(collective, ranks or _DEFAULT_RANKS, config.seed)
         else:
             full_pool = (narrow_source or source).load(ranks or _DEFAULT_RANKS, config.seed)
-        pool, partition, rows, assignment = _divide(full_pool, data, config, ranks, assigner, rank_order != "tasks")
+        pool, partition, rows, assignment = _divide_pool(
+            full_pool, data, config, ranks, assigner, rank_order != "tasks"
+        )
         if rank_order == "tasks":
             nodes = assignment.nodes
         else:
@@ -192,14 +196,14 @@ def read_rows(
     if has_moved_tasks and rank_order == "nodes":
         pool = replace(pool, positions=tuple(positions))
     if not assignment.order:
-        check_unnamed(generator)
+        check_node_order(generator)
     pool = earlier_run.match_images(earlier_run.order_features(pool)) if earlier_run else pool
-    task = make("task", config.task or {"name": _default_loss(pool)})
-    check_support(describe("task", task)["name"], task, pool, bool(config.stream))
+    task = make_from_spec("task", config.task or {"name": _choose_default_loss(pool)})
+    check_row_value_support(describe_as_spec("task", task)["name"], task, pool, bool(config.stream))
     if is_sparse(pool.x) and (reason := _find_dense_component(config, task, method)):
-        pool = replace(pool, x=dense(pool.x, reason))
+        pool = replace(pool, x=to_dense(pool.x, reason))
     components = {"data": data, "partition": partition, "task": task}
-    settings = {kind: explicit(kind, component, getattr(config, kind)) for kind, component in components.items()}
+    settings = {kind: complete_spec(kind, component, getattr(config, kind)) for kind, component in components.items()}
     warnings = [*assignment.warnings]
     if config.test:
         local_ranks = own_ranks if local_rows_only else None
@@ -222,42 +226,45 @@ def read_rows(
     )
 
 
-def _adapt(data: Data, config: Config, earlier_run: EarlierRun | None) -> Data:
+def _adapt_source(data: Data, config: Config, earlier_run: EarlierRun | None) -> Data:
     """Return the data source, adapted to the schema of an earlier run or to the loss of this run."""
     if is_instance_of(data, "dmtl.data._images.sources:Images") or is_instance_of(data, "dmtl.data.samples:Samples"):
-        return _adapt_images(data, config)
+        return _adapt_image_source(data, config)
     if not is_instance_of(data, _FILE):
         return data
-    from dmtl.data.file import File, continue_schema, read_for_loss  # It loads the readers of all formats.
+    from dmtl.data.file import File, adapt_file_to_loss, adapt_file_to_schema  # It loads the readers of all formats.
 
     # A subclass that overrides the loading of rows is left unchanged.
     if not (isinstance(data, File) and (type(data).load, type(data).load_ranks) == (File.load, File.load_ranks)):
         return data
     if earlier_run and earlier_run.schema and data.reading.rules.has_schema:
-        return continue_schema(data, earlier_run.schema, earlier_run.classes)
+        return adapt_file_to_schema(data, earlier_run.schema, earlier_run.classes)
     if not config.task:
         return data
-    from dmtl.data._images.targets import name_loss
+    from dmtl.data._images.targets import get_loss_name
 
-    decides_targets = true_format(config) >= FIRST_FORMAT_WITH_STATED_TARGETS
-    return read_for_loss(data, config.task["name"], name_loss(config.task) if decides_targets else "")
+    decides_targets = get_true_format(config) >= FIRST_FORMAT_WITH_STATED_TARGETS
+    return adapt_file_to_loss(data, config.task["name"], get_loss_name(config.task) if decides_targets else "")
 
 
-def _adapt_images(data: Data, config: Config) -> Data:
+def _adapt_image_source(data: Data, config: Config) -> Data:
     """Return a built-in source of images or samples, adapted to the loss. A subclass is returned unchanged."""
-    from dmtl.data._images.sources import Images, read_images_for  # Runs on other data need not load these readers.
-    from dmtl.data._images.targets import name_loss
-    from dmtl.data.samples import Samples, read_samples_for
+    from dmtl.data._images.sources import (  # Runs on other data need not load these readers.
+        Images,
+        adapt_images_to_loss,
+    )
+    from dmtl.data._images.targets import get_loss_name
+    from dmtl.data.samples import Samples, adapt_samples_to_loss
 
     if type(data) is Images:
-        return read_images_for(data, name_loss(config.task))
-    return read_samples_for(data, name_loss(config.task)) if type(data) is Samples else data
+        return adapt_images_to_loss(data, get_loss_name(config.task))
+    return adapt_samples_to_loss(data, get_loss_name(config.task)) if type(data) is Samples else data
 
 
-def _keep_stored_type(source: Data, data: Data, config: Config) -> Data | None:
+def _make_narrow_source(source: Data, data: Data, config: Config) -> Data | None:
     """Return a source that keeps the file's dtype to save memory until the rows are divided, or None."""
     # A user-defined partition may compute with the features, and so needs double precision.
-    is_built_in = type(make("partition", config.partition or NATURAL)).__module__.startswith("dmtl.")
+    is_built_in = type(make_from_spec("partition", config.partition or NATURAL)).__module__.startswith("dmtl.")
     if not (is_built_in and is_instance_of(data, _FILE)):
         return None
     from dmtl.data.file import keep_stored_type
@@ -265,7 +272,7 @@ def _keep_stored_type(source: Data, data: Data, config: Config) -> Data | None:
     return keep_stored_type(source)
 
 
-def _divide(
+def _divide_pool(
     pool: Pool, data: Data, config: Config, ranks: int, assigner: Seating, moves_tasks: bool
 ) -> tuple[Pool, Partition, list[NDArray[np.int64]], Seats]:
     """Select the requested tasks, and divide their rows among the ranks.
@@ -284,10 +291,10 @@ def _divide(
     if spec == NATURAL:
         ranks = ranks or pool.task_count
         if pool.labels and not getattr(data, "by_type", False):
-            assignment = assigner.seat(pool.labels, ranks, list_codes(pool))
-            pool = reordered(pool, assignment.order) if moves_tasks else pool
-        check_count(pool.task_count, ranks)
-    partition = make("partition", spec)
+            assignment = assigner.assign_tasks(pool.labels, ranks, list_codes(pool))
+            pool = reorder_tasks(pool, assignment.order) if moves_tasks else pool
+        check_task_count(pool.task_count, ranks)
+    partition = make_from_spec("partition", spec)
     return pool, partition, partition.assign(pool, ranks or _DEFAULT_RANKS, config.seed), assignment
 
 
@@ -307,7 +314,7 @@ def _partition_single_task(pool: Pool, config: Config, ranks: int) -> tuple[Spec
     )
 
 
-def _default_loss(pool: Pool) -> str:
+def _choose_default_loss(pool: Pool) -> str:
     if pool.exposure is not None:
         return "poisson"
     return {0: "least-squares", 2: "logistic"}.get(pool.classes, "softmax")
@@ -320,26 +327,26 @@ def _find_dense_component(config: Config, task: TaskSettings, method: Method) ->
         if spec:
             return f"{kind} {spec['name']!r}"
     if not task.takes_sparse:
-        return f"task {describe('task', task)['name']!r}"
+        return f"task {describe_as_spec('task', task)['name']!r}"
     return f"method {config.algorithm['name']!r}" if method.needs & Needs.DUAL else ""
 
 
-def _generates_separately(data: Data, config: Config, ranks: int) -> bool:
+def _is_generated_separately(data: Data, config: Config, ranks: int) -> bool:
     """Return whether a process gains by generating only its own tasks."""
     if type(data) is not Synthetic or config.tasks or config.format < FIRST_FORMAT_WITH_TASK_DIGESTS:
         return False
     count = data.tasks or ranks
-    return count > 1 and count * data.rows * data.features > _FEW_NUMBERS
+    return count > 1 and count * data.rows * data.features > _MAX_SMALL_DATA_SIZE
 
 
 def _can_read_separately(config: Config) -> bool:
     """Return whether the settings allow each process to read only its own rows."""
-    attacks = [optional("attack", group.attack) for group in config.byzantine]
-    poisons = [optional("poison", group.poison) for group in config.byzantine]
+    attacks = [make_optional("attack", group.attack) for group in config.byzantine]
+    poisons = [make_optional("poison", group.poison) for group in config.byzantine]
     if config.test_set == "common":
         return False
     # An omniscient attack, or a poison that copies another rank's rows, needs all rows in its process.
-    is_omniscient = any(isinstance(part, Omniscient) for attack in attacks if attack for part in parts(attack))
+    is_omniscient = any(isinstance(part, Omniscient) for attack in attacks if attack for part in walk_attacks(attack))
     copies_rows = any(type(poison).source is not Poison.source for poison in poisons if poison)
     return config.partition in (None, NATURAL) and not (is_omniscient or copies_rows)
 
@@ -361,7 +368,7 @@ def _warn_of_untested_ranks(
     untested_ranks = [rank for rank, has_rows in enumerate(test_flags) if not has_rows]
     if len(untested_ranks) == len(rows):
         raise ConfigError("no rank has rows to test on. Give more groups of rows, or train on all rows: --test 0.")
-    names = list_names(pool.labels[rank] if is_natural and pool.labels else f"rank {rank}" for rank in untested_ranks)
+    names = quote_names(pool.labels[rank] if is_natural and pool.labels else f"rank {rank}" for rank in untested_ranks)
     return [f"tasks without rows to test on are trained, and are in no test error: {names}."] if untested_ranks else []
 
 

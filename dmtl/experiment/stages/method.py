@@ -6,24 +6,24 @@ from typing import Any
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core.types import Algorithm, Method, Screen
-from dmtl.experiment._defence.auto_screen import asks_screen
-from dmtl.experiment._defence.powerless import warn_of_powerless
+from dmtl.experiment._defence.auto_screen import is_screen_used
+from dmtl.experiment._defence.powerless import warn_of_powerless_attacks
 from dmtl.experiment._own_components import warn_of_ignored_batches
-from dmtl.experiment._planner.decisions import Settings, has_auto_screen
-from dmtl.experiment._planner.situation import Situation
+from dmtl.experiment._planner.decisions import DecisionLog, has_auto_screen
+from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.checks import check_run
 from dmtl.experiment.config import Config
-from dmtl.experiment.specs import make
-from dmtl.experiment.tuning import HELD_OUT as TUNED_ON
-from dmtl.experiment.wrappers import wrapped
+from dmtl.experiment.specs import make_from_spec
+from dmtl.experiment.tuning import DEFAULT_HELD_OUT as TUNED_ON
+from dmtl.experiment.wrappers import apply_wrappers
 
-__all__ = ["HELD_OUT", "check_method", "decide_held_out", "describe_unfinished", "on_graph"]
+__all__ = ["HELD_OUT", "bind_and_wrap", "check_method", "decide_held_out", "describe_unfinished"]
 
 HELD_OUT = 0.3
 """The fraction of training groups held out for a screen that validates models, if the user holds out none."""
 
 
-def decide_held_out(log: Settings, method: Method, screen: Screen, facts: Situation) -> Settings:
+def decide_held_out(log: DecisionLog, method: Method, screen: Screen, facts: RunFacts) -> DecisionLog:
     """Decide the folds of ``--tune``, and the share of the training rows on which models are validated."""
     config = log.config
     if config.tune:
@@ -37,9 +37,9 @@ def decide_held_out(log: Settings, method: Method, screen: Screen, facts: Situat
         return log
     if facts.tasks:
         if facts.can_hold_out:  # The share itself has no effect on tasks that bring their own held-out rows.
-            return log.spell_out(held_out=HELD_OUT)
-    elif make("screen", config.screen[-1]).needs_held_out and (
-        not facts.rules.follows_method or asks_screen(method, facts.info)
+            return log.set_without_record(held_out=HELD_OUT)
+    elif make_from_spec("screen", config.screen[-1]).needs_held_out and (
+        not facts.rules.follows_method or is_screen_used(method, facts.info)
     ):
         return log.decide("held_out", HELD_OUT, f"{config.screen[-1]['name']!r} judges models on held-out rows.")
     elif method.holds_out:
@@ -49,7 +49,7 @@ def decide_held_out(log: Settings, method: Method, screen: Screen, facts: Situat
     return log
 
 
-def check_method(log: Settings, method: Method, bound_method: Method, screen: Screen, facts: Situation) -> list[str]:
+def check_method(log: DecisionLog, method: Method, bound_method: Method, screen: Screen, facts: RunFacts) -> list[str]:
     """Return the warnings about a method, or raise CompatibilityError if it cannot run.
 
     ``bound_method`` is the same method, bound to the graph.
@@ -67,7 +67,7 @@ def check_method(log: Settings, method: Method, bound_method: Method, screen: Sc
         config,
         has_auto_screen(log.request),
     )
-    warnings += warn_of_powerless(method, byzantine)
+    warnings += warn_of_powerless_attacks(method, byzantine)
     warnings += warn_of_ignored_batches(method, config, facts.tasks)
     if unfinished_warning := describe_unfinished(method, config):
         warnings.append(unfinished_warning)
@@ -88,7 +88,7 @@ def describe_unfinished(method: Method, config: Config, planned_rounds: int = 0)
     )
 
 
-def on_graph(method: Method, config: Config, info: GraphInfo) -> Algorithm[Any]:
+def bind_and_wrap(method: Method, config: Config, info: GraphInfo) -> Algorithm[Any]:
     """Bind a method to a graph, and apply its wrappers."""
-    algorithm: Algorithm[Any] = wrapped(method._bind_to_graph(info), config, info)
+    algorithm: Algorithm[Any] = apply_wrappers(method._bind_to_graph(info), config, info)
     return algorithm

@@ -8,17 +8,25 @@ from typing import NamedTuple
 import numpy as np
 from msgspec.structs import replace
 
-from dmtl._inputs.kinds import Kind, mark
+from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Attack, Compressor
 from dmtl.data.collective import Collective
 from dmtl.data.pool import Poison
 from dmtl.experiment._defence.byzantine_count import find_ranks, parse_count
 from dmtl.experiment.checks import has_plain_links
-from dmtl.experiment.config import ByzantineGroup, Config, true_format
-from dmtl.experiment.specs import Explained, Spec, describe, explicit, make, optional, weighted
-from dmtl.experiment.user_code import is_place
+from dmtl.experiment.config import ByzantineGroup, Config, get_true_format
+from dmtl.experiment.specs import (
+    Explained,
+    Spec,
+    build_topology,
+    complete_spec,
+    describe_as_spec,
+    make_from_spec,
+    make_optional,
+)
+from dmtl.experiment.user_code import is_import_path
 from dmtl.formats.table import FIRST_FORMAT_WITH_FILLED_PLACES
 from dmtl.network._cuts import find_worst_cut
 from dmtl.network.conditions import Conditions, parse_joins, parse_link, parse_slow, parse_split
@@ -27,11 +35,20 @@ from dmtl.network.generators.drawn import choose_defaults
 from dmtl.network.generators.given import GivenGraph
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology, as_networkx
-from dmtl.network.weights import Graph, Links, as_text, linked, links_of, suited
+from dmtl.network.weights import Graph, Links, as_text, build_links, resolve_weights, to_links
 
-__all__ = ["Byzantine", "Network", "Sites", "broadcast_links", "fixed_size", "graph_of", "network_of", "network_on"]
+__all__ = [
+    "Byzantine",
+    "Network",
+    "Sites",
+    "broadcast_links",
+    "build_network",
+    "build_network_on_graph",
+    "find_fixed_size",
+    "generate_graph",
+]
 
-HEAVY = 1e4
+MAX_PLAUSIBLE_WEIGHT = 1e4
 """An edge weight above this is unlikely to be meant as the strength of a coupling."""
 
 
@@ -67,36 +84,36 @@ class Network(NamedTuple):
         return has_plain_links(self.topology, self.changing is not None, self.compressor)
 
 
-def network_of(config: Config, ranks: int) -> Network:
+def build_network(config: Config, ranks: int) -> Network:
     """Build the network for a given number of ranks, for a caller that has no data yet."""
-    generator = make("topology", config.topology)
-    return network_on(graph_of(generator, ranks, config), generator, config, Sites())
+    generator = make_from_spec("topology", config.topology)
+    return build_network_on_graph(generate_graph(generator, ranks, config), generator, config, Sites())
 
 
-def network_on(graph: Graph, generator: GraphGenerator, config: Config, sites: Sites) -> Network:
+def build_network_on_graph(graph: Graph, generator: GraphGenerator, config: Config, sites: Sites) -> Network:
     """Build the network on a ``graph`` that ``generator`` has produced."""
-    weights = suited(config.weights, graph)
-    topology = weighted(graph, weights)
-    link_schedule = optional("time-varying", config.time_varying) or generator.time_varying
-    compressor = optional("compressor", config.compressor)
+    weights = resolve_weights(config.weights, graph)
+    topology = build_topology(graph, weights)
+    link_schedule = make_optional("time-varying", config.time_varying) or generator.time_varying
+    compressor = make_optional("compressor", config.compressor)
     groups: list[ByzantineGroup] = []
     byzantine: dict[int, Byzantine] = {}
     for group in _place_byzantine(config.byzantine, topology.mixing.links, config.seed, sites):
-        attack = optional("attack", group.attack)
-        poison = optional("poison", group.poison)
-        groups.append(replace(group, attack=explicit("attack", attack), poison=explicit("poison", poison)))
+        attack = make_optional("attack", group.attack)
+        poison = make_optional("poison", group.poison)
+        groups.append(replace(group, attack=complete_spec("attack", attack), poison=complete_spec("poison", poison)))
         byzantine |= dict.fromkeys(map(int, group.ranks), Byzantine(attack, poison))
     config = replace(
         config,
         ranks=topology.size,
         topology=_describe_graph(generator, topology.size, config),
         weights=weights,
-        time_varying=explicit("time-varying", link_schedule),
-        compressor=explicit("compressor", compressor),
+        time_varying=complete_spec("time-varying", link_schedule),
+        compressor=complete_spec("compressor", compressor),
         byzantine=groups,
     )
     # Earlier releases did not fill the slots of missing messages, so an inactive link never counts as missing there.
-    is_missing = config.inactive_links == "missing" and true_format(config) >= FIRST_FORMAT_WITH_FILLED_PLACES
+    is_missing = config.inactive_links == "missing" and get_true_format(config) >= FIRST_FORMAT_WITH_FILLED_PLACES
     changing_graph = (
         ChangingGraph(graph, weights, link_schedule, config.seed, inactive_is_missing=is_missing)
         if link_schedule
@@ -110,13 +127,13 @@ def _describe_graph(generator: GraphGenerator, ranks: int, config: Config) -> Sp
     """Return the full spec of a graph, with the settings that follow from the number of ranks."""
     defaults = choose_defaults(generator, ranks)
     if not defaults:
-        return explicit("topology", generator, config.topology)
-    spec = describe("topology", generator) | defaults
+        return complete_spec("topology", generator, config.topology)
+    spec = describe_as_spec("topology", generator) | defaults
     values = ",".join(f"{key}={value:g}" for key, value in defaults.items())
     return Explained(spec, f"the graph is {spec['name']}:{values}, the default for {ranks} ranks.")
 
 
-def fixed_size(generator: GraphGenerator, seed: int) -> int:
+def find_fixed_size(generator: GraphGenerator, seed: int) -> int:
     """Return the number of ranks that a topology prescribes, or 0 if it works with any number."""
     try:
         return len(generator.graph(None, seed))
@@ -124,7 +141,7 @@ def fixed_size(generator: GraphGenerator, seed: int) -> int:
         return 0
 
 
-def graph_of(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
+def generate_graph(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
     """Generate the graph of a run. Raises ConfigError if it is not connected."""
     if isinstance(generator, RuleGraph):
         return generator.links(ranks)
@@ -150,10 +167,10 @@ def broadcast_links(generator: GraphGenerator, ranks: int, config: Config, colle
 
     def encode_links() -> tuple[bool, bytes]:
         try:
-            graph = as_networkx(graph_of(generator, ranks, config))
+            graph = as_networkx(generate_graph(generator, ranks, config))
         except ConfigError:
             return False, b""
-        edges = links_of(graph)
+        edges = to_links(graph)
         has_attributes = graph.graph or any(data for _, data in graph.nodes(data=True))
         is_lossless = not has_attributes and as_text(edges) == as_text(graph)
         return edges.directed, edges.pairs.astype(np.int32).tobytes() if is_lossless else b""
@@ -163,7 +180,7 @@ def broadcast_links(generator: GraphGenerator, ranks: int, config: Config, colle
     pairs = np.frombuffer(content[: len(content) // 8 * 8], np.int32).reshape(-1, 2).astype(np.int64)
     if len(pairs) and not 0 <= pairs.min() <= pairs.max() < ranks:
         raise ConfigError("rank 0 says nothing intelligible about the graph. Start all ranks with the same command.")
-    return linked(pairs, ranks, directed) if len(pairs) else None
+    return build_links(pairs, ranks, directed) if len(pairs) else None
 
 
 def _warn_of_degenerate_lattice(spec: Spec, topology: Topology) -> list[str]:
@@ -175,7 +192,11 @@ def _warn_of_degenerate_lattice(spec: Spec, topology: Topology) -> list[str]:
     cause = f"{ranks} is prime" if ranks != 4 else "its sides are 2"
     remedy = "For four neighbours, use random-regular:d=4." if ranks > 4 else "For more neighbours, use complete."
     actual_shape = "ring" if degrees.min() == 2 else "path"
-    return [mark(Kind.DEGENERATE, f"a {spec['name']} of {ranks} ranks is a {actual_shape}, because {cause}. {remedy}")]
+    return [
+        tag_sentence(
+            Kind.DEGENERATE, f"a {spec['name']} of {ranks} ranks is a {actual_shape}, because {cause}. {remedy}"
+        )
+    ]
 
 
 def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
@@ -187,14 +208,14 @@ def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
             f"the column {column[:60]!r} of the graph's file is not used, so all links couple their tasks equally. "
             "If its numbers are the strengths of the coupling, call it weight; otherwise give file:PATH,weighted=false."
         ]
-    if graph.graph.get("mixing") and not is_place(weights):
+    if graph.graph.get("mixing") and not is_import_path(weights):
         return [
             f"the graph's file is a mixing matrix, but its numbers are not used for mixing: they only couple tasks, as "
             f"in 'laplacian', and the mixing weights are {weights!r}. To mix with your matrix, give "
             f"--weights FILE.py:FUNCTION, a function of the graph that returns it."
         ]
     max_weight = max((weight for _, _, weight in graph.edges(data="weight", default=1.0)), default=1.0)
-    if max_weight <= HEAVY:
+    if max_weight <= MAX_PLAUSIBLE_WEIGHT:
         return []
     return [
         f"the graph has links of weight {max_weight:.3g}, which couple tasks that strongly. If they are times or "
@@ -231,7 +252,7 @@ def _place_byzantine(groups: list[ByzantineGroup], links: Links, seed: int, site
                 raise ConfigError(f"byzantine rank {rank}: it must be one of 0 .. {rank_count - 1}, named once.")
             taken_ranks.add(rank)
     placed_groups = []
-    order = [int(rank) for rank in stream(seed, Purpose.PLACEMENT).permutation(rank_count)]
+    order = [int(rank) for rank in make_rng(seed, Purpose.PLACEMENT).permutation(rank_count)]
     if sites.positions:
         order = np.argsort(sites.positions)[order].tolist()
     for group, members in zip(groups, named_ranks, strict=True):

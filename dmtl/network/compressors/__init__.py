@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
+from dmtl.core.lazy import make_lazy_exports
 
 COMPONENTS = {
     "compressor": {
@@ -26,4 +26,4 @@ if TYPE_CHECKING:
     from dmtl.network.compressors.sparse_loco import SparseLoCo as SparseLoCo
     from dmtl.network.compressors.top_k import TopK as TopK
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS)
+    __getattr__, __dir__, __all__ = make_lazy_exports(__name__, COMPONENTS)

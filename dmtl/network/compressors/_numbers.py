@@ -15,14 +15,14 @@ __all__ = [
     "Raw",
     "as_bytes",
     "as_float32",
-    "bfloat16",
     "check_gamma",
     "check_share",
-    "decode",
-    "encode",
+    "count_sent_coordinates",
+    "decode_numbers",
+    "encode_numbers",
     "from_bytes",
-    "number_kept",
-    "width",
+    "get_item_size",
+    "round_to_bfloat16",
 ]
 
 Format = Literal["same", "float32", "bfloat16"]
@@ -30,24 +30,24 @@ Format = Literal["same", "float32", "bfloat16"]
 Raw = NDArray[np.uint8]
 """An array (f, b) with b bytes for each of f vectors."""
 
-_QUIET = 0x7FC1
+_QUIET_NAN = 0x7FC1
 """The bits of a quiet NaN in bfloat16. They differ from the first half of the NaN that marks a missing message."""
 
 
-def width(number_format: Format, dtype: DTypeLike) -> int:
+def get_item_size(number_format: Format, dtype: DTypeLike) -> int:
     """Return the size in bytes of one number in a format, for a run whose precision is ``dtype``."""
     return {"same": np.dtype(dtype).itemsize, "float32": 4, "bfloat16": 2}[number_format]
 
 
-def encode(values: Mat, number_format: Format) -> Raw:
+def encode_numbers(values: Mat, number_format: Format) -> Raw:
     """Return the bytes (f, b) of ``values`` (f, n) in a format, rounded to nearest with ties to even."""
     if number_format == "bfloat16":
-        return as_bytes(bfloat16(values))
+        return as_bytes(round_to_bfloat16(values))
     with np.errstate(over="ignore", invalid="ignore"):  # An overflow gives infinity, which the receiver rejects.
         return as_bytes(values.astype(np.float32) if number_format == "float32" else values)
 
 
-def decode(raw: Raw, number_format: Format, dtype: DTypeLike) -> Mat:
+def decode_numbers(raw: Raw, number_format: Format, dtype: DTypeLike) -> Mat:
     """Return the numbers (f, n) that the bytes ``raw`` encode, converted to the run's precision ``dtype``."""
     values = as_float32(from_bytes(raw, np.uint16)) if number_format == "bfloat16" else None
     if values is None:
@@ -56,7 +56,7 @@ def decode(raw: Raw, number_format: Format, dtype: DTypeLike) -> Mat:
         return values.astype(dtype)
 
 
-def bfloat16(values: Mat) -> NDArray[np.uint16]:
+def round_to_bfloat16(values: Mat) -> NDArray[np.uint16]:
     """Return the 16 bits of the bfloat16 nearest to each value, with ties to even.
 
     A float64 is first rounded to a float32 whose last bit is set if the result is inexact (round to odd). This avoids
@@ -72,7 +72,7 @@ def bfloat16(values: Mat) -> NDArray[np.uint16]:
             np.where(is_inexact_and_even, np.where(is_rounded_towards_zero, 1, -1), 0).astype(np.int32).view(np.uint32)
         )
     upper_bits = (bits + np.uint32(0x7FFF) + (bits >> 16 & 1)) >> 16
-    return np.where(np.isnan(values), _QUIET, upper_bits).astype(np.uint16)
+    return np.where(np.isnan(values), _QUIET_NAN, upper_bits).astype(np.uint16)
 
 
 def as_float32(bits: NDArray[np.uint16]) -> NDArray[np.float32]:
@@ -90,7 +90,7 @@ def from_bytes(raw: Raw, dtype: DTypeLike) -> NDArray[Any]:
     return np.frombuffer(raw.tobytes(), dtype).reshape(len(raw), -1)
 
 
-def number_kept(share: float, d: int) -> int:
+def count_sent_coordinates(share: float, d: int) -> int:
     """Return the number k of coordinates to send, which is ``share * d`` rounded and at least 1."""
     return min(d, max(1, round(share * d)))
 

@@ -23,7 +23,8 @@ class Quantise(Compressor):
     the difference from what was sent before. A long vector is divided into buckets with an m each: the layers of a
     neural network differ much in size. Rounding to nearest moves no number further than to 0 and leaves the largest as
     it is, so |C(v) - v|^2 <= (1 - 1 / d) |v|^2 with d numbers in a bucket; with many bits the error is at most d / (4
-    L^2) |v|^2. Differences from the paper: rounding to nearest in place of at random, which makes C a contraction for
+    L^2) |v|^2.
+    Differences from the paper: rounding to nearest in place of at random, which makes C a contraction for
     every vector; the default gamma, 1, with which averaging was stable in a study on rings and complete graphs, also
     where numbers differ much in size; 0.2 with three levels, which is stable for long vectors too, and 0.5 with two.
 
@@ -59,7 +60,7 @@ class Quantise(Compressor):
         return self.bits < 4 or self.step < 1
 
     def size(self, d: int, dtype: DTypeLike) -> int:
-        return -(-d * self.bits // 8) + len(self._starts(d)) * np.dtype(dtype).itemsize
+        return -(-d * self.bits // 8) + len(self._list_bucket_starts(d)) * np.dtype(dtype).itemsize
 
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> Raw:
         """Return the bytes (f, size) of the levels, followed by the scale m of each bucket.
@@ -67,7 +68,7 @@ class Quantise(Compressor):
         A scale is not finite if a number in its bucket is not finite.
         """
         d = vectors.shape[1]
-        starts = self._starts(d)
+        starts = self._list_bucket_starts(d)
         if self.bits == 1:
             scale = np.add.reduceat(np.abs(vectors), starts, axis=1) / np.diff(starts, append=d)
             levels = vectors > 0
@@ -75,41 +76,43 @@ class Quantise(Compressor):
             scale = np.maximum.reduceat(np.abs(vectors), starts, axis=1)
             divisor = np.where((scale > 0) & np.isfinite(scale), scale, 1).astype(vectors.dtype)
             with np.errstate(invalid="ignore"):
-                levels = np.rint(vectors / self._spread(divisor, d) * self._levels) + self._levels
-        codes = np.where(self._spread(np.isfinite(scale), d), levels, 0).astype(np.uint16)
-        return np.concatenate((_pack(codes, self.bits), as_bytes(scale.astype(vectors.dtype))), axis=1)
+                levels = (
+                    np.rint(vectors / self._expand_buckets(divisor, d) * self._positive_levels) + self._positive_levels
+                )
+        codes = np.where(self._expand_buckets(np.isfinite(scale), d), levels, 0).astype(np.uint16)
+        return np.concatenate((_pack_codes(codes, self.bits), as_bytes(scale.astype(vectors.dtype))), axis=1)
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
         code_bytes = -(-d * self.bits // 8)
         scale = from_bytes(raw[:, code_bytes:], dtype)
-        codes = _unpack(raw[:, :code_bytes], self.bits, d).astype(dtype)
+        codes = _unpack_codes(raw[:, :code_bytes], self.bits, d).astype(dtype)
         with np.errstate(over="ignore", invalid="ignore"):  # A malicious message may have any scale.
-            levels = 2 * codes - 1 if self.bits == 1 else (codes - self._levels) / self._levels
-            vectors: Mat = levels * self._spread(scale, d)
+            levels = 2 * codes - 1 if self.bits == 1 else (codes - self._positive_levels) / self._positive_levels
+            vectors: Mat = levels * self._expand_buckets(scale, d)
         return vectors
 
-    def _starts(self, d: int) -> NDArray[np.int64]:
+    def _list_bucket_starts(self, d: int) -> NDArray[np.int64]:
         """Return the index of the first coordinate of each bucket."""
         return np.arange(0, d, self.bucket)
 
-    def _spread(self, bucket_values: NDArray[Any], d: int) -> NDArray[Any]:
+    def _expand_buckets(self, bucket_values: NDArray[Any], d: int) -> NDArray[Any]:
         """Return the value of each bucket (f, buckets) for each coordinate, in a shape that broadcasts to (f, d)."""
         return bucket_values if bucket_values.shape[1] == 1 else np.repeat(bucket_values, self.bucket, axis=1)[:, :d]
 
     @property
-    def _levels(self) -> int:
+    def _positive_levels(self) -> int:
         """The number L = 2^(bits - 1) - 1 of levels above zero."""
         return (1 << (self.bits - 1)) - 1
 
 
-def _pack(codes: NDArray[np.uint16], bits: int) -> Raw:
+def _pack_codes(codes: NDArray[np.uint16], bits: int) -> Raw:
     """Return the bytes (f, b) that hold the lowest ``bits`` bits of each of ``codes`` (f, d), without gaps."""
     raw = codes.astype(">u2").view(np.uint8).reshape(*codes.shape, 2)
     code_bits = np.unpackbits(raw if bits > 8 else raw[:, :, 1:], axis=2)
     return np.packbits(code_bits[:, :, -bits:].reshape(len(codes), -1), axis=1)
 
 
-def _unpack(raw: Raw, bits: int, d: int) -> NDArray[np.uint16]:
+def _unpack_codes(raw: Raw, bits: int, d: int) -> NDArray[np.uint16]:
     """Return the codes (f, d), of ``bits`` bits each, that are packed in ``raw``."""
     code_bits = np.zeros((len(raw), d, 16), np.uint8)
     code_bits[:, :, 16 - bits :] = np.unpackbits(raw, axis=1, count=d * bits).reshape(len(raw), d, bits)

@@ -8,9 +8,18 @@ from typing import ClassVar
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
-from dmtl.core._batched.functions import rows_of
+from dmtl.core._batched.functions import get_node_rows
 from dmtl.core.types import Compressor, Mat
-from dmtl.network.compressors._numbers import Format, Raw, check_gamma, check_share, decode, encode, number_kept, width
+from dmtl.network.compressors._numbers import (
+    Format,
+    Raw,
+    check_gamma,
+    check_share,
+    count_sent_coordinates,
+    decode_numbers,
+    encode_numbers,
+    get_item_size,
+)
 
 __all__ = ["RandomK"]
 
@@ -49,19 +58,21 @@ class RandomK(Compressor):
         return self.share / (2 - self.share) if self.gamma is None else self.gamma
 
     def size(self, d: int, dtype: DTypeLike) -> int:
-        return number_kept(self.share, d) * width(self.values, dtype)
+        return count_sent_coordinates(self.share, d) * get_item_size(self.values, dtype)
 
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> Raw:
-        return encode(np.take_along_axis(vectors, self._coordinates(vectors.shape[1], rng), axis=1), self.values)
+        return encode_numbers(
+            np.take_along_axis(vectors, self._draw_coordinates(vectors.shape[1], rng), axis=1), self.values
+        )
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
         """Return vectors (f, d) that have the transmitted coordinates, and zeros elsewhere."""
         vectors = np.zeros((len(raw), d), dtype)
-        np.put_along_axis(vectors, self._coordinates(d, rng), decode(raw, self.values, dtype), axis=1)
+        np.put_along_axis(vectors, self._draw_coordinates(d, rng), decode_numbers(raw, self.values, dtype), axis=1)
         return vectors
 
-    def _coordinates(self, d: int, rng: np.random.Generator | None) -> NDArray[np.intp]:
+    def _draw_coordinates(self, d: int, rng: np.random.Generator | None) -> NDArray[np.intp]:
         """Draw the coordinates to send, with shape (1, k), or (f, k) if each vector has its own random stream."""
         assert rng is not None  # The channel passes a generator because ``draws`` is set.
-        coordinates = rng.choice(d, number_kept(self.share, d), replace=False, shuffle=False)
-        return np.sort(rows_of(coordinates, 1)).astype(np.intp)
+        coordinates = rng.choice(d, count_sent_coordinates(self.share, d), replace=False, shuffle=False)
+        return np.sort(get_node_rows(coordinates, 1)).astype(np.intp)

@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import DTypeLike
 
 from dmtl.core.types import Compressor, Mat
-from dmtl.network.compressors._numbers import Raw, decode, encode, width
+from dmtl.network.compressors._numbers import Raw, decode_numbers, encode_numbers, get_item_size
 
 __all__ = ["BFloat16", "Float32"]
 
@@ -27,13 +27,13 @@ class Float32(Compressor):
     """send the rounded difference from what was sent before, so that rounding errors vanish as models converge"""
 
     def size(self, d: int, dtype: DTypeLike) -> int:
-        return d * width("float32", dtype)
+        return d * get_item_size("float32", dtype)
 
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> Raw:
-        return encode(vectors, "float32")
+        return encode_numbers(vectors, "float32")
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
-        return decode(raw, "float32", dtype)
+        return decode_numbers(raw, "float32", dtype)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,10 +50,10 @@ class BFloat16(Compressor):
     """send the rounded difference from what was sent before, so that rounding errors vanish as models converge"""
 
     def size(self, d: int, dtype: DTypeLike) -> int:
-        return d * width("bfloat16", dtype)
+        return d * get_item_size("bfloat16", dtype)
 
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> Raw:
-        return encode(vectors, "bfloat16")
+        return encode_numbers(vectors, "bfloat16")
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
-        return decode(raw, "bfloat16", dtype)
+        return decode_numbers(raw, "bfloat16", dtype)

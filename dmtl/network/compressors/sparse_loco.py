@@ -9,13 +9,20 @@ import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from dmtl.core.types import Compressor, Mask, Mat
-from dmtl.network.compressors._numbers import Raw, as_bytes, check_gamma, check_share, from_bytes, number_kept
+from dmtl.network.compressors._numbers import (
+    Raw,
+    as_bytes,
+    check_gamma,
+    check_share,
+    count_sent_coordinates,
+    from_bytes,
+)
 
 __all__ = ["SparseLoCo"]
 
 CHUNK = 4096
 """The maximum length of a chunk, within which the largest coordinates are chosen. An index thus fits in 12 bits."""
-_SIZE = np.dtype(np.float32)
+_MAGNITUDE_DTYPE = np.dtype(np.float32)
 Bits = NDArray[np.uint8]
 """An array (f, b) of ones and zeros."""
 
@@ -55,54 +62,56 @@ class SparseLoCo(Compressor):
         return min(1.0, 1.5 * self.share) if self.gamma is None else self.gamma
 
     def size(self, d: int, dtype: DTypeLike) -> int:
-        chunk_count, length = _chunks(d)
-        k = number_kept(self.share, length)
-        return -(-chunk_count * (_index_bits(k, length) + 2 * k) // 8) + 2 * _SIZE.itemsize
+        chunk_count, length = _plan_chunks(d)
+        k = count_sent_coordinates(self.share, length)
+        return -(-chunk_count * (_count_index_bits(k, length) + 2 * k) // 8) + 2 * _MAGNITUDE_DTYPE.itemsize
 
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> Raw:
         """Return the bytes (f, size) of the indices, the signs, the mask of large numbers, and the two magnitudes."""
-        (f, d), (chunk_count, length) = vectors.shape, _chunks(vectors.shape[1])
-        k = number_kept(self.share, length)
+        (f, d), (chunk_count, length) = vectors.shape, _plan_chunks(vectors.shape[1])
+        k = count_sent_coordinates(self.share, length)
         chunk_rows = np.pad(vectors, ((0, 0), (0, chunk_count * length - d))).reshape(-1, length)
         indices = np.argpartition(np.abs(chunk_rows), length - k, axis=1)[:, length - k :]
         indices.sort(axis=1)
         values = np.take_along_axis(chunk_rows, indices, axis=1).reshape(f, -1)
-        magnitudes, is_large = _two_sizes(np.abs(values).astype(np.float64))
-        bits = np.concatenate((_to_bits(indices, length).reshape(f, -1), values > 0, is_large), axis=1, dtype=np.uint8)
+        magnitudes, is_large = _fit_two_magnitudes(np.abs(values).astype(np.float64))
+        bits = np.concatenate(
+            (_encode_indices(indices, length).reshape(f, -1), values > 0, is_large), axis=1, dtype=np.uint8
+        )
         with np.errstate(over="ignore"):  # An overflow gives infinity, which the receiver rejects.
-            return np.concatenate((np.packbits(bits, axis=1), as_bytes(magnitudes.astype(_SIZE))), axis=1)
+            return np.concatenate((np.packbits(bits, axis=1), as_bytes(magnitudes.astype(_MAGNITUDE_DTYPE))), axis=1)
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
         """Return vectors (f, d) that have the transmitted coordinates, and zeros elsewhere."""
-        (chunk_count, length), code_bytes = _chunks(d), raw.shape[1] - 2 * _SIZE.itemsize
-        k = number_kept(self.share, length)
+        (chunk_count, length), code_bytes = _plan_chunks(d), raw.shape[1] - 2 * _MAGNITUDE_DTYPE.itemsize
+        k = count_sent_coordinates(self.share, length)
         bits, value_count, signs_start = (
             np.unpackbits(raw[:, :code_bytes], axis=1),
             chunk_count * k,
-            chunk_count * _index_bits(k, length),
+            chunk_count * _count_index_bits(k, length),
         )
         is_positive, is_large = (
             bits[:, signs_start : signs_start + value_count],
             bits[:, signs_start + value_count : signs_start + 2 * value_count],
         )
         with np.errstate(invalid="ignore"):  # A malicious NaN may be a signalling one.
-            magnitudes = from_bytes(raw[:, code_bytes:], _SIZE).astype(dtype)
+            magnitudes = from_bytes(raw[:, code_bytes:], _MAGNITUDE_DTYPE).astype(dtype)
             values = np.where(is_large, magnitudes[:, 1:], magnitudes[:, :1]) * np.where(is_positive, 1, -1).astype(
                 dtype
             )
         vectors = np.zeros((len(raw) * chunk_count, length), dtype)
-        indices = _from_bits(bits[:, :signs_start].reshape(len(vectors), -1), k, length)
+        indices = _decode_indices(bits[:, :signs_start].reshape(len(vectors), -1), k, length)
         np.put_along_axis(vectors, indices, values.reshape(-1, k), axis=1)
         return vectors.reshape(len(raw), -1)[:, :d]
 
 
-def _chunks(d: int) -> tuple[int, int]:
+def _plan_chunks(d: int) -> tuple[int, int]:
     """Return the number and the length of the chunks for d coordinates. The last chunk may be a little shorter."""
     chunk_count = -(-d // CHUNK)
     return chunk_count, -(-d // chunk_count)
 
 
-def _two_sizes(values: Mat) -> tuple[Mat, Mask]:
+def _fit_two_magnitudes(values: Mat) -> tuple[Mat, Mask]:
     """Divide each row of ``values`` (f, k) into a small and a large group with the least squared error.
 
     Return the means (f, 2) of the small and the large group, and the mask (f, k) of the large group.
@@ -120,12 +129,12 @@ def _two_sizes(values: Mat) -> tuple[Mat, Mask]:
     return np.stack(means, axis=1), is_large
 
 
-def _index_bits(k: int, length: int) -> int:
+def _count_index_bits(k: int, length: int) -> int:
     """Return the number of bits for k indices below ``length``, as a list or as a mask, whichever is shorter."""
     return min(k * (length - 1).bit_length(), length)
 
 
-def _to_bits(indices: NDArray[np.intp], length: int) -> Bits:
+def _encode_indices(indices: NDArray[np.intp], length: int) -> Bits:
     """Return the bits (m, b) that encode the ascending ``indices`` (m, k), as a list or as a mask."""
     digits = np.arange((length - 1).bit_length())
     if indices.shape[1] * len(digits) < length:
@@ -135,7 +144,7 @@ def _to_bits(indices: NDArray[np.intp], length: int) -> Bits:
     return mask
 
 
-def _from_bits(bits: Bits, k: int, length: int) -> NDArray[np.intp]:
+def _decode_indices(bits: Bits, k: int, length: int) -> NDArray[np.intp]:
     """Return the indices (m, k) that ``bits`` encode. A malicious index beyond the end becomes the last one."""
     digits = np.arange((length - 1).bit_length())
     if k * len(digits) < length:

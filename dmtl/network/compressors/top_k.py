@@ -15,11 +15,11 @@ from dmtl.network.compressors._numbers import (
     as_bytes,
     check_gamma,
     check_share,
-    decode,
-    encode,
+    count_sent_coordinates,
+    decode_numbers,
+    encode_numbers,
     from_bytes,
-    number_kept,
-    width,
+    get_item_size,
 )
 
 __all__ = ["TopK"]
@@ -58,34 +58,34 @@ class TopK(Compressor):
         return min(1.0, 1.5 * self.share) if self.gamma is None else self.gamma
 
     def size(self, d: int, dtype: DTypeLike) -> int:
-        k = number_kept(self.share, d)
-        return _index_bytes(k, d) + k * width(self.values, dtype)
+        k = count_sent_coordinates(self.share, d)
+        return _count_index_bytes(k, d) + k * get_item_size(self.values, dtype)
 
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> Raw:
         d = vectors.shape[1]
-        k = number_kept(self.share, d)
+        k = count_sent_coordinates(self.share, d)
         indices = np.argpartition(np.abs(vectors), d - k, axis=1)[:, d - k :]
         indices.sort(axis=1)
         values = np.take_along_axis(vectors, indices, axis=1)
-        return np.concatenate((_encode_indices(indices, d), encode(values, self.values)), axis=1)
+        return np.concatenate((_encode_indices(indices, d), encode_numbers(values, self.values)), axis=1)
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
         """Return vectors (f, d) that have the transmitted coordinates, and zeros elsewhere."""
-        k = number_kept(self.share, d)
-        index_bytes = _index_bytes(k, d)
+        k = count_sent_coordinates(self.share, d)
+        index_bytes = _count_index_bytes(k, d)
         vectors = np.zeros((len(raw), d), dtype)
         rows, columns, positions = _decode_indices(raw[:, :index_bytes], k, d)
-        vectors[rows, columns] = decode(raw[:, index_bytes:], self.values, dtype)[rows, positions]
+        vectors[rows, columns] = decode_numbers(raw[:, index_bytes:], self.values, dtype)[rows, positions]
         return vectors
 
 
-def _index(d: int) -> type[np.unsignedinteger]:
+def _choose_index_dtype(d: int) -> type[np.unsignedinteger]:
     return np.uint16 if d <= 2**16 else np.uint32
 
 
-def _index_bytes(k: int, d: int) -> int:
+def _count_index_bytes(k: int, d: int) -> int:
     """Return the number of bytes for k indices below d, as a list or as a mask. None are needed if k equals d."""
-    return 0 if k == d else min(k * _index(d)().itemsize, -(-d // 8))
+    return 0 if k == d else min(k * _choose_index_dtype(d)().itemsize, -(-d // 8))
 
 
 def _encode_indices(indices: NDArray[np.intp], d: int) -> Raw:
@@ -93,8 +93,8 @@ def _encode_indices(indices: NDArray[np.intp], d: int) -> Raw:
     f, k = indices.shape
     if k == d:
         return np.zeros((f, 0), np.uint8)
-    if k * _index(d)().itemsize <= -(-d // 8):
-        return as_bytes(indices.astype(_index(d)))
+    if k * _choose_index_dtype(d)().itemsize <= -(-d // 8):
+        return as_bytes(indices.astype(_choose_index_dtype(d)))
     mask = np.zeros((f, d), np.bool_)
     np.put_along_axis(mask, indices, True, axis=1)
     return np.packbits(mask, axis=1)
@@ -108,8 +108,8 @@ def _decode_indices(raw: Raw, k: int, d: int) -> tuple[NDArray[np.intp], NDArray
     row_indices = np.arange(len(raw))[:, None]
     if k == d:
         return row_indices, np.arange(d), np.arange(d)
-    if k * _index(d)().itemsize <= -(-d // 8):
-        return row_indices, np.minimum(from_bytes(raw, _index(d)), d - 1).astype(np.intp), np.arange(k)
+    if k * _choose_index_dtype(d)().itemsize <= -(-d // 8):
+        return row_indices, np.minimum(from_bytes(raw, _choose_index_dtype(d)), d - 1).astype(np.intp), np.arange(k)
     rows, columns = np.divmod(np.flatnonzero(np.unpackbits(raw, axis=1, count=d).view(bool)), d)
     counts = np.bincount(rows)
     positions = np.arange(len(rows)) - (counts.cumsum() - counts)[rows]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
+from dmtl.core.lazy import make_lazy_exports
 
 COMPONENTS = {
     "topology": {
@@ -57,4 +57,4 @@ if TYPE_CHECKING:
     from dmtl.network.generators.lattices import Torus as Torus
     from dmtl.network.generators.near import Near as Near
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS, common=("GraphGenerator",))
+    __getattr__, __dir__, __all__ = make_lazy_exports(__name__, COMPONENTS, common=("GraphGenerator",))

@@ -8,9 +8,9 @@ from typing import Any
 
 import networkx as nx
 
-from dmtl.network.generators.common import MOST_RANKS
+from dmtl.network.generators.common import MAX_RANKS
 
-__all__ = ["guessed_links", "list_former_lines"]
+__all__ = ["list_former_lines", "parse_former_links"]
 
 HEADERS = frozenset(
     ("source", "target", "from", "to", "node", "node1", "node2", "u", "v", "weight", "time", "src", "dst")
@@ -24,14 +24,14 @@ def list_former_lines(text: str) -> list[str]:
     return [line for line in lines if line and not line.startswith("%")]
 
 
-def guessed_links(lines: list[str], text: str, directed: bool | None) -> Any:
+def parse_former_links(lines: list[str], text: str, directed: bool | None) -> Any:
     """Return the graph in a list with one link per line, or in a symmetric adjacency matrix."""
     graph_class = nx.DiGraph if directed else nx.Graph
     if "{" in text:  # By default, networkx writes attributes as a dictionary.
         return nx.parse_edgelist(lines, create_using=graph_class)
     rows, graph = [line.replace(",", " ").replace(";", " ").split() for line in lines], graph_class()
     if text.startswith("%%MatrixMarket") and rows:
-        graph.add_nodes_from(str(node) for node in range(1, min(int(rows.pop(0)[0]), MOST_RANKS) + 1))
+        graph.add_nodes_from(str(node) for node in range(1, min(int(rows.pop(0)[0]), MAX_RANKS) + 1))
     elif _is_matrix(rows):
         links = ((i, j, weight) for i, row in enumerate(rows) for j, weight in enumerate(row) if float(weight))
         graph.add_nodes_from(map(str, range(len(rows))))

@@ -6,12 +6,12 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
-from dmtl._inputs.cells import NUMBERS, Kind, kind_of
-from dmtl._inputs.text import folded, tidy
+from dmtl._inputs.cells import NUMBERS, Kind, classify_cell
+from dmtl._inputs.text import fold_name, normalise_name
 
-__all__ = ["REAL", "Ends", "Line", "check_names", "check_spellings", "list_lines", "strip_comment"]
+__all__ = ["NUMBER_PATTERN", "Ends", "Line", "check_names", "check_spellings", "list_lines", "strip_comment"]
 
-REAL = r"[+-]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?"
+NUMBER_PATTERN = r"[+-]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?"
 """The regular expression of a real number, with an optional sign, decimal point and exponent."""
 _WORD = re.compile(r'"[^"]*"|[^\s,;"]+')
 _PUNCTUATION = re.compile(r"^[-=<>:|,;.*]+$|->|<-|=>|:$|^[\[{(][^\]})]*$|^[^\[{(]*[\]})]$")
@@ -65,8 +65,8 @@ def check_spellings(nodes: Collection[str]) -> None:
     """Raise ValueError if the names of two nodes differ only in case or blanks, and so probably mean one node."""
     spellings = dict[str, str]()
     for node in nodes:
-        if len(node) > 2 and spellings.setdefault(folded(node), node) != node:
-            raise ValueError(f"the nodes {spellings[folded(node)]!r} and {node!r} differ only in case or blanks")
+        if len(node) > 2 and spellings.setdefault(fold_name(node), node) != node:
+            raise ValueError(f"the nodes {spellings[fold_name(node)]!r} and {node!r} differ only in case or blanks")
 
 
 def check_names(nodes: Collection[str], heads: Sequence[str], text: str, ends: Ends | None = None) -> None:
@@ -76,10 +76,10 @@ def check_names(nodes: Collection[str], heads: Sequence[str], text: str, ends: E
     comment. ``heads`` are the first cells of the rows. A cell can only list neighbours if each node begins one row.
     """
     distinct_heads = {*heads}
-    words = [node for node in nodes if kind_of(node) not in NUMBERS]
+    words = [node for node in nodes if classify_cell(node) not in NUMBERS]
     ends = ends or Ends()
     sources = {*ends.sources}
-    quoted_names = {tidy(cell) for cell in re.findall(r'"([^"]*)"', text)}
+    quoted_names = {normalise_name(cell) for cell in re.findall(r'"([^"]*)"', text)}
     # Lists of neighbours have one line for each node, and the first cell of a line is never a list.
     single_names = quoted_names if len(sources) < len(ends.sources) else quoted_names & sources
     for node in nodes:
@@ -91,7 +91,7 @@ def check_names(nodes: Collection[str], heads: Sequence[str], text: str, ends: E
             raise ValueError(f"{node[:60]!r} may be one node or several; give form=links or form=neighbours")
         if _PUNCTUATION.search(node):
             raise ValueError(f"{node[:60]!r} is no name of a node; a line has only names, with one kind of separator")
-        if kind_of(node) == Kind.GAP or (kind_of(node) == Kind.GAP_OR_NAME and len(words) == 1):
+        if classify_cell(node) == Kind.GAP or (classify_cell(node) == Kind.GAP_OR_NAME and len(words) == 1):
             raise ValueError(f"it has the missing value {node!r} in place of a node")
     for match in re.finditer(r"(?m)^ *([#%][^,;|\t\n]*)", text):
         if (name := match[1].strip()) in nodes or (name := name.split()[0]) in nodes:

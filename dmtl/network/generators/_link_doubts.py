@@ -6,25 +6,25 @@ import re
 from collections.abc import Sequence
 from itertools import combinations
 
-from dmtl._inputs.cells import NUMBERS, kind_of
+from dmtl._inputs.cells import NUMBERS, classify_cell
 from dmtl.network.generators._margins import Rows
 
 __all__ = [
-    "NEIGHBOUR",
-    "are_mutual",
-    "check_bare_rows",
+    "NEIGHBOUR_COLUMN",
     "check_header",
-    "check_matrix",
-    "check_not_by_position",
+    "check_headerless_rows",
     "check_not_coordinates",
     "check_not_mutual",
+    "check_not_positional_lists",
+    "check_not_ragged_lists",
+    "check_not_size_line",
     "check_other_columns",
     "check_separator",
-    "check_sizes",
     "check_skipped_rows",
+    "is_symmetric_adjacency_list",
 ]
 
-NEIGHBOUR = re.compile(r"neighbou?r|adjacen|^(nbr?|adj|peer)s?[\W_\d]*$", re.IGNORECASE)
+NEIGHBOUR_COLUMN = re.compile(r"neighbou?r|adjacen|^(nbr?|adj|peer)s?[\W_\d]*$", re.IGNORECASE)
 """The pattern of the name of a column that lists neighbours."""
 _AXIS = re.compile(r"lat(itude)?|lon(g|gitude)?|lng|easting|northing", re.IGNORECASE)
 _FRACTION = re.compile(r"-?\d*[.,]\d*[1-9]0*")
@@ -39,7 +39,7 @@ def check_not_coordinates(rows: Rows) -> None:
     coordinate_columns = [
         index
         for index, cells in enumerate(columns)
-        if all(kind_of(cell) in NUMBERS for cell in cells)
+        if all(classify_cell(cell) in NUMBERS for cell in cells)
         and (_AXIS.fullmatch(rows[0][index]) or any(_FRACTION.fullmatch(cell) for cell in cells))
     ]
     name_columns = [cells for index, cells in enumerate(columns) if index not in coordinate_columns]
@@ -59,32 +59,32 @@ def check_not_coordinates(rows: Rows) -> None:
 
 def check_not_mutual(rows: Rows) -> None:
     """Raise ValueError if the rows could be the complete lists of neighbours of an undirected graph."""
-    if are_mutual(rows):
+    if is_symmetric_adjacency_list(rows):
         raise ValueError(_NEIGHBOURS_OR_LINKS)
 
 
-def check_bare_rows(rows: Rows) -> None:
+def check_headerless_rows(rows: Rows) -> None:
     """Raise ValueError if a list of links without a header could be lists of neighbours, or names with numbers."""
     nodes = {cell for row in rows for cell in row[:2]}
     third_cells = [cell for row in rows for cell in row[2:3] if cell]
     is_ragged = 0 < len(third_cells) < len(rows) == len({row[0] for row in rows})
-    if any(cell in nodes and (is_ragged or kind_of(cell) not in NUMBERS) for cell in third_cells):
+    if any(cell in nodes and (is_ragged or classify_cell(cell) not in NUMBERS) for cell in third_cells):
         raise ValueError(_NEIGHBOURS_OR_LINKS)
-    check_not_by_position(rows)
-    if len(rows) > 1 and all(kind_of(row[0]) not in NUMBERS and kind_of(row[1]) in NUMBERS for row in rows):
+    check_not_positional_lists(rows)
+    if len(rows) > 1 and all(classify_cell(row[0]) not in NUMBERS and classify_cell(row[1]) in NUMBERS for row in rows):
         raise ValueError("its first column has names and its second numbers; if both are nodes, give form=links")
 
 
-def check_not_by_position(rows: Rows) -> None:
+def check_not_positional_lists(rows: Rows) -> None:
     """Raise ValueError if row i could list the neighbours of node i without naming that node, as in METIS files."""
     for start in (0, 1) if len(rows) > 3 else ():
-        if are_mutual([[str(number), *row] for number, row in enumerate(rows, start)]):
+        if is_symmetric_adjacency_list([[str(number), *row] for number, row in enumerate(rows, start)]):
             raise ValueError(
                 "each row may list the neighbours of the node of its number; add these, or give form=links"
             )
 
 
-def check_matrix(rows: Rows) -> None:
+def check_not_ragged_lists(rows: Rows) -> None:
     """Raise ValueError if a matrix with empty cells could be lists of neighbours of different lengths."""
     body = rows if rows[0][0].isdecimal() else rows[1:]
     lists = [[*filter(None, row)] for row in body]
@@ -106,7 +106,7 @@ def check_separator(lines: Sequence[str], separator: str) -> None:
             )
 
 
-def check_sizes(rows: Rows) -> None:
+def check_not_size_line(rows: Rows) -> None:
     """Raise ValueError if the first row could be the numbers of nodes and links in the remaining rows."""
     first_row, *body = rows
     sizes = [str(len({cell for row in body for cell in row[:2]})), str(len(body))]
@@ -128,11 +128,13 @@ def check_other_columns(header: Sequence[str], body: Rows, ends: tuple[int, int]
     This check is for tables whose header does not say which two columns are the ends.
     """
     nodes = {row[column] for row in body for column in ends} - {""}
-    if len(header) > 2 and (are_mutual(body) or sum(bool(NEIGHBOUR.search(name)) for name in header) > 1):
+    if len(header) > 2 and (
+        is_symmetric_adjacency_list(body) or sum(bool(NEIGHBOUR_COLUMN.search(name)) for name in header) > 1
+    ):
         raise ValueError(_NEIGHBOURS_OR_LINKS)
     for column in extra_columns:
         cells = {row[column] for row in body} - {""}
-        node_cells = [cell for cell in cells & nodes if column < min(ends) or kind_of(cell) not in NUMBERS]
+        node_cells = [cell for cell in cells & nodes if column < min(ends) or classify_cell(cell) not in NUMBERS]
         if node_cells and 2 * len(node_cells) >= len(cells):
             raise ValueError(
                 f"its column {header[column][:60]!r} holds nodes too; call the ends of links source and target, or "
@@ -145,12 +147,12 @@ def check_skipped_rows(title_rows: Rows, nodes: set[str]) -> None:
     for row in title_rows:
         line = " ".join(filter(None, row))
         words = re.split(r"[\s,;|:>-]+", line)
-        is_link = len(words) == 2 or (len(words) == 3 and kind_of(words[2]) in NUMBERS)
+        is_link = len(words) == 2 or (len(words) == 3 and classify_cell(words[2]) in NUMBERS)
         if is_link and nodes.intersection(words[:2]):
             raise ValueError(f"line {line[:80]!r} names a node, and has not the separator of the other lines")
 
 
-def are_mutual(rows: Rows) -> bool:
+def is_symmetric_adjacency_list(rows: Rows) -> bool:
     """Return whether each row begins with a different node, and every node that it lists also lists that first node."""
     if len({row[0] for row in rows}) < len(rows):
         return False

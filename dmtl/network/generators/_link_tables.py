@@ -15,25 +15,25 @@ from typing import Any, NamedTuple
 import networkx as nx
 import numpy as np
 
-from dmtl._inputs.cells import GAPS, NUMBERS, Kind, kind_of, plain
+from dmtl._inputs.cells import GAPS, NUMBERS, Kind, classify_cell, to_float_text
 from dmtl._inputs.files import CELL, NODES
-from dmtl._inputs.text import folded, tidy
+from dmtl._inputs.text import fold_name, normalise_name
 from dmtl.core.types import Mat
 from dmtl.network.generators._lines import Ends, check_names, check_spellings, strip_comment
 from dmtl.network.generators._link_doubts import (
-    check_bare_rows,
     check_header,
-    check_matrix,
+    check_headerless_rows,
     check_not_coordinates,
     check_not_mutual,
+    check_not_ragged_lists,
+    check_not_size_line,
     check_other_columns,
     check_separator,
-    check_sizes,
     check_skipped_rows,
 )
-from dmtl.network.generators._margins import Choices, Rows, counts_up, without_margins
+from dmtl.network.generators._margins import Choices, Rows, is_counting_up, strip_margins
 from dmtl.network.generators._matrix_market import ASK_DIRECTION, from_matrix_market, has_banner
-from dmtl.network.generators._r_names import are_r_defaults, spell_as_r
+from dmtl.network.generators._r_names import is_default_r_header, to_r_name
 
 __all__ = ["SOURCES", "TARGETS", "from_rows", "from_text", "read_matrix"]
 
@@ -42,16 +42,18 @@ TARGETS = frozenset(
     ("target", "to", "dst", "dest", "v", "j", "node2", "nodeb", "end", "destination", "receiver", "head")
 )
 WEIGHTS = frozenset(("weight", "weights", "w", "strength", "coupling"))
-_INDEX = re.compile(r"|unnamed0|index|idx|no|nr|row|edge|link|key")
-_UNUSED = re.compile(r"|key|index|type|label|name|year|date|day|time|timestamp|colou?r|group|class|kind|edge|link")
+_INDEX_COLUMN = re.compile(r"|unnamed0|index|idx|no|nr|row|edge|link|key")
+_NON_WEIGHT_COLUMN = re.compile(
+    r"|key|index|type|label|name|year|date|day|time|timestamp|colou?r|group|class|kind|edge|link"
+)
 """The names of a third column that holds no weights."""
-_COUPLING = re.compile(r".*(weight|strength|coupling|similarit|affinit).*|value|wt|[vx]?\d*|unnamed\d+")
+_WEIGHT_COLUMN = re.compile(r".*(weight|strength|coupling|similarit|affinit).*|value|wt|[vx]?\d*|unnamed\d+")
 """The names of a third column that holds weights, including the defaults that programs give to unnamed columns."""
 _LINE = re.compile(r"^(?![^\S\n]*(?:[#%]|```|$)).+", re.MULTILINE)
 """The pattern of a line that is neither empty nor a comment."""
-_EITHER = "it may be a matrix or a list of links; give form=matrix or form=links"
+_MATRIX_OR_LINKS = "it may be a matrix or a list of links; give form=matrix or form=links"
 _ATTRIBUTES = re.compile(r"[ ,;\t]+\{.*\}$")
-_WHOLE = re.compile(r"\d{1,15}(\.0+)?|\d(\.\d+)?[eE]\+0\d")
+_WHOLE_NUMBER = re.compile(r"\d{1,15}(\.0+)?|\d(\.\d+)?[eE]\+0\d")
 _WEIGHT = re.compile(r"""[{ ]['"]weight['"]: *(?:[\w.]+\()?([^,)}]+)""")
 
 
@@ -66,7 +68,9 @@ def from_text(source: str, text: str, choices: Choices) -> Any:
     lines: Iterator[str] = (match[0] for match in _LINE.finditer(text))
     if text.startswith("%%MatrixMarket"):
         NODES.check(source, size := int(next(lines).split()[0]))
-        return _market(size, text[: text.find("\n")].lower(), [line.split() for line in lines], choices.directed)
+        return _parse_former_matrix_market(
+            size, text[: text.find("\n")].lower(), [line.split() for line in lines], choices.directed
+        )
     is_auto_form = choices.form == "auto"
     first_lines = [*islice(lines, 100)]
     separator_match = re.fullmatch(r'"?sep=(.)"?[,;\t]*', first_lines[0]) if first_lines else None
@@ -74,8 +78,8 @@ def from_text(source: str, text: str, choices: Choices) -> Any:
         choices = choices._replace(has_index=False)  # networkx numbers no rows.
         if choices.strict and choices.form == "auto":
             choices = choices._replace(form="links")
-    first_lines = [*map(_without_attributes, first_lines[bool(separator_match) :])]
-    lines = chain(first_lines, map(_without_attributes, lines))
+    first_lines = [*map(_replace_attributes_by_weight, first_lines[bool(separator_match) :])]
+    lines = chain(first_lines, map(_replace_attributes_by_weight, lines))
     comment_pattern = r" #(?!\d).*|\t# .*" if choices.strict else r"\s#.*"
     sample = [re.sub(rf'"[^"]*"|{comment_pattern}', "", line) for line in first_lines]
     frequent_separators = (
@@ -97,13 +101,15 @@ def from_text(source: str, text: str, choices: Choices) -> Any:
     lines = (_clean_line(line, separator, choices.strict) for line in lines)
     reader = csv.reader(chain(lines, [""]), delimiter=separator, skipinitialspace=True)
     for row in reader:
-        rows.append([*map(tidy, row)])
+        rows.append([*map(normalise_name, row)])
         if len(rows) == 1:
             may_have_index = (
-                len(row) != 2 and _word("".join(row[:1])) not in SOURCES and kind_of("".join(row[2:3])) not in NUMBERS
+                len(row) != 2
+                and _normalise_column_name("".join(row[:1])) not in SOURCES
+                and classify_cell("".join(row[2:3])) not in NUMBERS
             )
         nodes.update(row[may_have_index:2])  # The second column has nodes, with or without an index.
-        if not len(rows) % 2**14 and len(nodes) > NODES.most + 9:
+        if not len(rows) % 2**14 and len(nodes) > NODES.maximum + 9:
             NODES.check(source, len(nodes))
     if choices.strict and rows[-1]:  # An unclosed quote swallows the appended empty line.
         raise ValueError("it has a quote that is not closed")
@@ -124,7 +130,7 @@ def _clean_line(line: str, separator: str, strict: bool) -> str:
     return re.sub(r"\s#(\s.*|$)", "", line)
 
 
-def _without_attributes(line: str) -> str:
+def _replace_attributes_by_weight(line: str) -> str:
     """Replace the dictionary of attributes that networkx writes at the end of a line by the weight in it, if any."""
     match = _ATTRIBUTES.search(line.rstrip()) if line.rstrip().endswith("}") else None
     if not match:
@@ -139,33 +145,37 @@ def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") ->
     filled_columns = sorted({column for row in rows for column, cell in enumerate(row) if cell})
     rows = [[row[column] if column < len(row) else "" for column in filled_columns] for row in rows]
     titles = []
-    while len(rows) > 1 and sum(map(bool, rows[0])) == 1 and kind_of("".join(rows[0])) == Kind.TEXT:
+    while len(rows) > 1 and sum(map(bool, rows[0])) == 1 and classify_cell("".join(rows[0])) == Kind.TEXT:
         titles.append(rows.pop(0))
     declared_size = int(rows.pop(0)[0]) if len(rows) > 1 and rows[0][0].isdecimal() and not any(rows[0][1:]) else 0
     NODES.check(source, declared_size)
-    if choices.form != "links" and (matrix := _matrix(rows, separator, choices)):
+    if choices.form != "links" and (matrix := _parse_named_matrix(rows, separator, choices)):
         if choices.strict and choices.form == "auto":
-            check_matrix(rows)
+            check_not_ragged_lists(rows)
         return read_matrix(*matrix, choices)
     if choices.form == "matrix":
         raise ValueError("a matrix is square, with the same names above and before its numbers or none")
     graph = nx.DiGraph() if choices.directed else nx.Graph()
     if choices.strict and choices.form == "auto":
         check_not_mutual(rows)
-        if rows and SOURCES.isdisjoint(map(_word, rows[0])):
+        if rows and SOURCES.isdisjoint(map(_normalise_column_name, rows[0])):
             check_not_coordinates(rows)
-    link_rows = without_margins(rows, choices) if choices.revised else rows
+    link_rows = strip_margins(rows, choices) if choices.revised else rows
     try:
-        links, has_named_ends, unused_column = _links(link_rows, separator, choices)
+        links, has_named_ends, unused_column = _parse_link_rows(link_rows, separator, choices)
     except ValueError:
         _check_no_matrix(rows, choices)
         raise
     # Two columns of a matrix would pass for the ends of links, but they have loops or the same link twice.
     if len({frozenset(link[:2]) for link in links if link[0] != link[1]}) < len(links):
         _check_no_matrix(rows, choices)
-    if choices.header is None and separator != " " and link_rows and counts_up(link_rows[0], 0):
+    if choices.header is None and separator != " " and link_rows and is_counting_up(link_rows[0], 0):
         graph.graph["doubt"] = f"its first line {','.join(link_rows[0])} is a link, unless you give header=true"
-    elif choices.header is None and _header(link_rows) == 0 and SOURCES.isdisjoint(map(_word, link_rows[0])):
+    elif (
+        choices.header is None
+        and _find_header_row(link_rows) == 0
+        and SOURCES.isdisjoint(map(_normalise_column_name, link_rows[0]))
+    ):
         graph.graph["doubt"] = f"its line {','.join(link_rows[0])[:80]} is a header, unless you give header=false"
     graph.graph["ends"] = Ends([link[0] for link in links], has_named_ends)
     graph.graph["unused_column"] = unused_column
@@ -191,44 +201,47 @@ def read_matrix(names: list[str], matrix: Mat, choices: Choices) -> Any:
     if choices.strict and choices.directed is None:
         _check_equal_weights(names, matrix)
     graph = _from_matrix(names, matrix, choices.directed)
-    if choices.by_names and are_r_defaults(names):
+    if choices.by_names and is_default_r_header(names):
         nx.set_node_attributes(graph, {name: name[1:] for name in graph}, "label")
         graph.graph["aliases"] = [{name: name for name in graph}]
     return graph
 
 
-def _numbers(cells: Sequence[str], separator: str) -> list[str]:
+def _normalise_numbers(cells: Sequence[str], separator: str) -> list[str]:
     """Return the cells with numbers rewritten so that ``float`` parses them. Raise ValueError for an ambiguous one."""
-    kinds = {cell: kind_of(cell) for cell in cells}
+    kinds = {cell: classify_cell(cell) for cell in cells}
     decimal_marks = [mark for mark, kind in ((".", Kind.POINT), (",", Kind.COMMA)) if kind in kinds.values()]
     for cell, kind in kinds.items():
         if kind == Kind.EITHER and len(decimal_marks) != 1 and (decimal_marks or "," in cell or separator == ";"):
-            raise ValueError(f"{cell!r} may be {plain(cell, kind, '.')} or {plain(cell, kind, ',')}: add a decimal")
+            raise ValueError(
+                f"{cell!r} may be {to_float_text(cell, kind, '.')} or {to_float_text(cell, kind, ',')}: add a decimal"
+            )
     float_texts = {
-        cell: plain(cell, kind, "".join(decimal_marks)) if kind in NUMBERS else cell for cell, kind in kinds.items()
+        cell: to_float_text(cell, kind, "".join(decimal_marks)) if kind in NUMBERS else cell
+        for cell, kind in kinds.items()
     }
     return [float_texts[cell] for cell in cells]
 
 
-def _square(rows: Rows, separator: str) -> Mat | None:
+def _parse_square_matrix(rows: Rows, separator: str) -> Mat | None:
     """Return the matrix in a square table of numbers, where an empty cell is 0, or None for any other table."""
     if len(rows) < 2 or len(rows) != len(rows[0]):
         return None
     cells = [cell or "0" for row in rows for cell in row]
-    if not all(kind_of(cell) in NUMBERS for cell in {*cells}):
+    if not all(classify_cell(cell) in NUMBERS for cell in {*cells}):
         return None
-    return np.array(_numbers(cells, separator), np.float64).reshape(len(rows), -1)
+    return np.array(_normalise_numbers(cells, separator), np.float64).reshape(len(rows), -1)
 
 
-def _sums_to_one(matrix: Mat) -> bool:
+def _has_unit_sums(matrix: Mat) -> bool:
     """Return whether all rows or all columns sum to 1, within the error of weights that have two decimals."""
     return any(np.allclose(matrix.sum(axis), 1, atol=0.02) for axis in (0, 1))
 
 
-def _is_no_list(matrix: Mat) -> bool:
+def _is_clearly_adjacency(matrix: Mat) -> bool:
     """Return whether a square array must be an adjacency matrix, and not a list of links that happens to be square."""
     has_symmetric_links = np.array_equal(matrix != 0, matrix.T != 0)
-    is_stochastic = (matrix >= 0).all() and _sums_to_one(matrix)
+    is_stochastic = (matrix >= 0).all() and _has_unit_sums(matrix)
     if len(matrix) > 3:
         return bool(
             has_symmetric_links or is_stochastic or not matrix.diagonal().any() or np.isin(matrix, (0, 1)).all()
@@ -238,20 +251,22 @@ def _is_no_list(matrix: Mat) -> bool:
     return bool(is_hollow or is_binary or ((is_stochastic or has_symmetric_links) and (matrix[:, :2] % 1).any()))
 
 
-def _matrix(rows: Rows, separator: str, choices: Choices) -> tuple[list[str], Mat] | None:
+def _parse_named_matrix(rows: Rows, separator: str, choices: Choices) -> tuple[list[str], Mat] | None:
     """Return the names of the nodes and the adjacency matrix in a table, or None if the table is no matrix."""
     if not rows or abs(len(rows) - len(rows[0])) > 1:
         return None
-    rows = _spell_out_r_cells(rows) if choices.by_names else rows
+    rows = _convert_r_cells(rows) if choices.by_names else rows
     first_row, row_names = rows[0], [row[0] for row in rows[1:]]
-    spellings = {folded(name): name for name in row_names}
+    spellings = {fold_name(name): name for name in row_names}
     column_names = first_row[:-1] if not first_row[-1] else first_row[1:]  # R leaves out the corner cell.
-    column_names = [name if name in row_names else spellings.get(folded(name), name) for name in column_names]
-    inner_matrix = _square([row[1:] for row in rows[1:]], separator)
-    if choices.by_names and inner_matrix is not None and not counts_up(row_names, 0, 1):
-        column_names = _name_r_columns(column_names, row_names, choices.form == "matrix" or _is_no_list(inner_matrix))
+    column_names = [name if name in row_names else spellings.get(fold_name(name), name) for name in column_names]
+    inner_matrix = _parse_square_matrix([row[1:] for row in rows[1:]], separator)
+    if choices.by_names and inner_matrix is not None and not is_counting_up(row_names, 0, 1):
+        column_names = _restore_r_column_names(
+            column_names, row_names, choices.form == "matrix" or _is_clearly_adjacency(inner_matrix)
+        )
     # Without this test, the matrix 0 1 2 / 1 0 5 / 2 5 0 would seem to have names.
-    has_corner = not (first_row[0] and first_row[-1] and kind_of(first_row[0]) in NUMBERS)
+    has_corner = not (first_row[0] and first_row[-1] and classify_cell(first_row[0]) in NUMBERS)
     is_matrix_form = choices.form == "matrix"
     if (
         inner_matrix is not None
@@ -261,11 +276,11 @@ def _matrix(rows: Rows, separator: str, choices: Choices) -> tuple[list[str], Ma
     ):
         if (
             len(row_names) < 4
-            and counts_up(row_names, 0)
+            and is_counting_up(row_names, 0)
             and choices.revised
-            and not (is_matrix_form or _is_no_list(inner_matrix))
+            and not (is_matrix_form or _is_clearly_adjacency(inner_matrix))
         ):
-            raise ValueError(_EITHER)
+            raise ValueError(_MATRIX_OR_LINKS)
         column_indices = {name: index for index, name in enumerate(column_names)}
         return row_names, inner_matrix[:, [column_indices[name] for name in row_names]]
     first_column = [row[0] for row in rows]
@@ -274,29 +289,33 @@ def _matrix(rows: Rows, separator: str, choices: Choices) -> tuple[list[str], Ma
         choices.revised
         and has_corner
         and len(row_names) > 2
-        and (counts_up(row_names, 0, 1) or counts_up(column_names, 0, 1))
+        and (is_counting_up(row_names, 0, 1) or is_counting_up(column_names, 0, 1))
     ):
-        readings.append((column_names if counts_up(row_names, 0, 1) else row_names, [row[1:] for row in rows[1:]]))
+        readings.append((column_names if is_counting_up(row_names, 0, 1) else row_names, [row[1:] for row in rows[1:]]))
     for names, body in readings:
-        if len({*names} - {""}) < len(names) or (matrix := _square(body, separator)) is None:
+        if len({*names} - {""}) < len(names) or (matrix := _parse_square_matrix(body, separator)) is None:
             continue
-        has_link_header = names and names is not first_column and {*map(_word, names[:2])} <= SOURCES | TARGETS
-        if not is_matrix_form and (has_link_header or not _is_no_list(matrix)):
+        has_link_header = (
+            names and names is not first_column and {*map(_normalise_column_name, names[:2])} <= SOURCES | TARGETS
+        )
+        if not is_matrix_form and (has_link_header or not _is_clearly_adjacency(matrix)):
             continue
         may_be_numbered_links = len(body) == len(first_row) == 4 and (
-            counts_up(row_names, 0, 1) or counts_up(first_column, 0, 1)
+            is_counting_up(row_names, 0, 1) or is_counting_up(first_column, 0, 1)
         )
         if may_be_numbered_links and choices.revised and not (is_matrix_form or np.array_equal(matrix, matrix.T)):
-            raise ValueError(_EITHER)
-        are_words = all(kind_of(name) == Kind.TEXT for name in names) or (names is first_row and counts_up(names, 0))
+            raise ValueError(_MATRIX_OR_LINKS)
+        are_words = all(classify_cell(name) == Kind.TEXT for name in names) or (
+            names is first_row and is_counting_up(names, 0)
+        )
         if is_matrix_form or are_words or (choices.revised and len(names) > 2 and all(map(str.isdecimal, names))):
             return names or [*map(str, range(len(matrix)))], matrix
         if choices.revised and len(names) == 2:
-            raise ValueError(_EITHER)
+            raise ValueError(_MATRIX_OR_LINKS)
     return None
 
 
-def _spell_out_r_cells(rows: Rows) -> Rows:
+def _convert_r_cells(rows: Rows) -> Rows:
     """Return the table with 1 and 0 for the cells of a logical matrix from R, and with 0 for a diagonal of NA."""
     digits = {"TRUE": "1", "FALSE": "0", "True": "1", "False": "0"}
     inner_cells = {cell for row in rows[1:] for cell in row[1:]}
@@ -311,21 +330,23 @@ def _spell_out_r_cells(rows: Rows) -> Rows:
     return rows
 
 
-def _name_r_columns(column_names: list[str], row_names: list[str], is_matrix: bool) -> list[str]:
+def _restore_r_column_names(column_names: list[str], row_names: list[str], is_matrix: bool) -> list[str]:
     """Return the column names, replaced by the matching row names if R has respelt or numbered them."""
-    names_by_r_spelling = {folded(spell_as_r(name)): name for name in row_names}
-    if names_by_r_spelling.keys() == {*map(folded, column_names)}:
-        return [names_by_r_spelling[folded(name)] for name in column_names]
-    return row_names if is_matrix and are_r_defaults(column_names) else column_names
+    names_by_r_spelling = {fold_name(to_r_name(name)): name for name in row_names}
+    if names_by_r_spelling.keys() == {*map(fold_name, column_names)}:
+        return [names_by_r_spelling[fold_name(name)] for name in column_names]
+    return row_names if is_matrix and is_default_r_header(column_names) else column_names
 
 
 def _check_no_matrix(rows: Rows, choices: Choices) -> None:
     """Raise ValueError if rows that are no proper list of links look like a faulty matrix or lists of neighbours."""
-    if choices.form == "links" or any({*map(_word, row)} & (SOURCES | WEIGHTS) - {*"uvijw"} for row in rows[:3]):
+    if choices.form == "links" or any(
+        {*map(_normalise_column_name, row)} & (SOURCES | WEIGHTS) - {*"uvijw"} for row in rows[:3]
+    ):
         return
     corner = [row[-3:] for row in rows[-3:]]
     if choices.revised and len(rows) < 5 and len(corner) == 3 and corner == [*map(list, zip(*corner, strict=True))]:
-        raise ValueError(_EITHER)
+        raise ValueError(_MATRIX_OR_LINKS)
     arcs = {(row[0], cell) for row in rows for cell in row[1:] if cell}
     if (
         choices.revised
@@ -336,7 +357,7 @@ def _check_no_matrix(rows: Rows, choices: Choices) -> None:
     if len(rows[0]) < 4 or abs(len(rows) - len(rows[0])) > 2:
         return
     inner_cells = [cell or "0" for row in rows[1:] for cell in row[1:]]
-    non_numbers = {cell for cell in {*inner_cells} if kind_of(cell) not in NUMBERS}
+    non_numbers = {cell for cell in {*inner_cells} if classify_cell(cell) not in NUMBERS}
     if 3 * sum(cell in non_numbers for cell in inner_cells) < len(inner_cells):
         note = next((f", but has the entry {cell[:60]!r}" for cell in inner_cells if cell in non_numbers), "")
         raise ValueError(
@@ -348,7 +369,7 @@ def _check_no_matrix(rows: Rows, choices: Choices) -> None:
 def _check_equal_weights(names: Sequence[str], matrix: Mat) -> None:
     """Raise ValueError if the two directions of a link have different weights, unless this is a mixing matrix."""
     is_asymmetric = (matrix != 0) & (matrix.T != 0) & ~np.isclose(matrix, matrix.T)
-    if is_asymmetric.any() and not _sums_to_one(matrix):
+    if is_asymmetric.any() and not _has_unit_sums(matrix):
         row, column = np.argwhere(is_asymmetric)[0]
         raise ValueError(f"its matrix has two weights between {names[row]} and {names[column]}; {ASK_DIRECTION}")
 
@@ -362,13 +383,13 @@ def _from_matrix(names: Sequence[str], matrix: Mat, directed: bool | None) -> An
         raise ValueError(f"its matrix links {names[row]} to {names[column]} and not back; {ASK_DIRECTION}")
     weights = matrix if directed else np.where(has_link & has_link.T, matrix / 2 + matrix.T / 2, matrix + matrix.T)
     graph = nx.DiGraph() if directed else nx.Graph()
-    graph.graph["mixing"] = _sums_to_one(matrix) and (matrix % 1).any()
+    graph.graph["mixing"] = _has_unit_sums(matrix) and (matrix % 1).any()
     graph.add_nodes_from(names)
     graph.add_weighted_edges_from((names[i], names[j], weights[i, j].item()) for i, j in np.argwhere(has_link).tolist())
     return graph
 
 
-def _market(size: int, banner: str, rows: Rows, directed: bool | None) -> Any:
+def _parse_former_matrix_market(size: int, banner: str, rows: Rows, directed: bool | None) -> Any:
     """Return the graph in a Matrix Market file as formats 3 to 7 read it, which lost the direction of links."""
     names = [str(node) for node in range(1, size + 1)]
     if " array " in banner:
@@ -389,7 +410,7 @@ def _market(size: int, banner: str, rows: Rows, directed: bool | None) -> Any:
     return graph
 
 
-def _word(name: str) -> str:
+def _normalise_column_name(name: str) -> str:
     """Return the name of a column in lower case, without punctuation and without an ``id`` at its end."""
     return re.sub(r"[\W_]", "", name.lower()).removesuffix("id")
 
@@ -404,26 +425,28 @@ class _Links(NamedTuple):
     """The name of a third column of numbers, if that name does not suggest weights."""
 
 
-def _links(rows: Rows, separator: str, choices: Choices) -> _Links:
+def _parse_link_rows(rows: Rows, separator: str, choices: Choices) -> _Links:
     """Return the links in a table that is not a matrix. Raise ValueError for a row that is no link."""
-    header_index = _header(rows) if choices.header is None else 0 if choices.header else None
+    header_index = _find_header_row(rows) if choices.header is None else 0 if choices.header else None
     body = rows if header_index is None else rows[header_index + 1 :]
     source_column, target_column, weight_column = (
-        (0, 1, 2) if header_index is None else _columns(rows[header_index], body)
+        (0, 1, 2) if header_index is None else _find_link_columns(rows[header_index], body)
     )
     if header_index is not None and "weight" in (
-        _word(rows[header_index][source_column]),
-        _word(rows[header_index][target_column]),
+        _normalise_column_name(rows[header_index][source_column]),
+        _normalise_column_name(rows[header_index][target_column]),
     ):
         raise ValueError("it has weights and one column of nodes, and a link needs two")
     header = [] if header_index is None else rows[header_index]
     has_named_ends = (
-        bool(header) and _word(header[source_column]) in SOURCES - {"node1"} and _word(header[target_column]) in TARGETS
+        bool(header)
+        and _normalise_column_name(header[source_column]) in SOURCES - {"node1"}
+        and _normalise_column_name(header[target_column]) in TARGETS
     )
     unused_column = ""
     if choices.by_names and header and weight_column >= 0:
-        word = _word(header[weight_column])
-        if not (word in WEIGHTS or _COUPLING.fullmatch(word)):
+        word = _normalise_column_name(header[weight_column])
+        if not (word in WEIGHTS or _WEIGHT_COLUMN.fullmatch(word)):
             unused_column = header[weight_column]
             weight_column = -1
     if choices.strict and header_index is not None:
@@ -435,7 +458,7 @@ def _links(rows: Rows, separator: str, choices: Choices) -> _Links:
         u, v, w = (
             row[column] if 0 <= column < len(row) else "" for column in (source_column, target_column, weight_column)
         )
-        is_total_row = number == len(body) - 1 and not v and folded(u) in ("total", "sum")
+        is_total_row = number == len(body) - 1 and not v and fold_name(u) in ("total", "sum")
         if (header_index is not None and (not (u or v) or row == rows[header_index])) or is_total_row:
             continue  # This row has units or a total, or repeats the header.
         if not (u and v) or (header_index is None and any(row[3:])):
@@ -444,21 +467,21 @@ def _links(rows: Rows, separator: str, choices: Choices) -> _Links:
         links.append((u, v, w))
     if choices.strict and header_index is None and links:
         if choices.header is None:
-            check_sizes(body)
+            check_not_size_line(body)
         if choices.form == "auto":
-            check_bare_rows(body)
+            check_headerless_rows(body)
     nodes = {node for link in links for node in link[:2]}
     # NumPy and spreadsheets write the node 1 as 1.0 or 1E+00.
-    if all(_WHOLE.fullmatch(node) and float(node).is_integer() for node in nodes):
+    if all(_WHOLE_NUMBER.fullmatch(node) and float(node).is_integer() for node in nodes):
         integer_names = {node: node if node.isascii() and node.isdigit() else str(int(float(node))) for node in nodes}
         links = [(integer_names[u], integer_names[v], w) for u, v, w in links]
-    weights = _numbers([w for _, _, w in links], separator)
+    weights = _normalise_numbers([w for _, _, w in links], separator)
     return _Links([(u, v, w) for (u, v, _), w in zip(links, weights, strict=True)], has_named_ends, unused_column)
 
 
 def _check_columns(header: Sequence[str], body: Rows, ends: tuple[int, int], choices: Choices) -> None:
     """Raise ValueError if a column that is not read would change the graph."""
-    words = [*map(_word, header)]
+    words = [*map(_normalise_column_name, header)]
     extra_columns = [column for column in range(len(header)) if column not in ends]
     if choices.directed is None and any(row[column].lower() == "directed" for column in extra_columns for row in body):
         raise ValueError("a column calls its links directed; give directed=true or directed=false")
@@ -472,16 +495,16 @@ def _check_columns(header: Sequence[str], body: Rows, ends: tuple[int, int], cho
     if not (words[ends[0]] in SOURCES - {"node1"} and words[ends[1]] in TARGETS):
         if choices.header is None:
             check_header(header, body)
-        is_numbered = _INDEX.fullmatch(words[0]) and all(row[0].isdecimal() for row in body)
+        is_numbered = _INDEX_COLUMN.fullmatch(words[0]) and all(row[0].isdecimal() for row in body)
         check_other_columns(header, body, ends, [column for column in extra_columns if column or not is_numbered])
 
 
-def _header(rows: Rows) -> int | None:
+def _find_header_row(rows: Rows) -> int | None:
     """Return the index of the row that names the columns, or None if the first row is a link."""
     if len(rows) < 2 or len(rows[0]) < 2:
         return None
     for index, row in enumerate(rows[:20]):
-        words = {*map(_word, row)}
+        words = {*map(_normalise_column_name, row)}
         later_cells = {cell for later_row in rows[index + 1 :] if later_row != row for cell in later_row[:3]}
         if words & SOURCES and words & TARGETS and not later_cells & {*row[:2]} - {""}:
             return index
@@ -489,13 +512,13 @@ def _header(rows: Rows) -> int | None:
     candidate, later_rows = rows[header_index], rows[header_index + 1 :]
     later_nodes = {cell for row in later_rows for cell in row[:2]}
     if not later_rows or any(
-        kind_of(cell) == Kind.TEXT and kind_of(cell_below) in NUMBERS
+        classify_cell(cell) == Kind.TEXT and classify_cell(cell_below) in NUMBERS
         for cell, cell_below in zip(candidate[2:], later_rows[0][2:], strict=True)
     ):
         return header_index if later_rows and not later_nodes & {*candidate[:2]} - {""} else None
     if not candidate[0] or (candidate == [*map(str, range(len(candidate)))] and len(candidate) > 3):
         return header_index
-    if later_nodes & {*candidate[:2]} or any(kind_of(cell) in NUMBERS for cell in candidate):
+    if later_nodes & {*candidate[:2]} or any(classify_cell(cell) in NUMBERS for cell in candidate):
         return None
 
     def to_name_pattern(name: str) -> str:
@@ -505,10 +528,12 @@ def _header(rows: Rows) -> int | None:
     return None if {*map(to_name_pattern, candidate[:2])} <= {*map(to_name_pattern, later_nodes)} else header_index
 
 
-def _columns(header: Sequence[str], body: Rows) -> tuple[int, int, int]:
+def _find_link_columns(header: Sequence[str], body: Rows) -> tuple[int, int, int]:
     """Return the indices of the columns of source, target and weight. The last is -1 if there is no weight."""
-    words = [*map(_word, header)]
-    candidates = [column for column in range(len(words)) if len(words) == 2 or column or not _INDEX.fullmatch(words[0])]
+    words = [*map(_normalise_column_name, header)]
+    candidates = [
+        column for column in range(len(words)) if len(words) == 2 or column or not _INDEX_COLUMN.fullmatch(words[0])
+    ]
     weight = next((column for column in candidates if words[column] in WEIGHTS and len(candidates) > 2), -1)
     candidates = [column for column in candidates if column != weight]
 
@@ -536,8 +561,8 @@ def _columns(header: Sequence[str], body: Rows) -> tuple[int, int, int]:
         weight < 0
         and len(extra_columns) == 1
         and extra_columns[0] > target
-        and not _UNUSED.fullmatch(words[extra_columns[0]])
+        and not _NON_WEIGHT_COLUMN.fullmatch(words[extra_columns[0]])
     ):
-        kinds = {kind_of(row[extra_columns[0]]) for row in body} - {*GAPS}
+        kinds = {classify_cell(row[extra_columns[0]]) for row in body} - {*GAPS}
         weight = extra_columns[0] if kinds & {*NUMBERS} else -1
     return source, target, weight

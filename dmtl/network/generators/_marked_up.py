@@ -13,14 +13,14 @@ import networkx as nx
 
 from dmtl._inputs.files import NESTING, NODES, check_nesting
 from dmtl.network.generators._margins import Choices
-from dmtl.network.generators.common import are_counted
+from dmtl.network.generators.common import is_consecutive_numbering
 
-__all__ = ["check_declared", "choose_names", "from_gexf", "from_gml", "from_graphml"]
+__all__ = ["check_declared_nodes", "choose_names", "from_gexf", "from_gml", "from_graphml"]
 
 _NAMES = ("name", "Name", "_nx_name", "igraphnxname")
 """The attributes beside "label" that name nodes. igraph gives the last two to a graph that came from networkx."""
-USED = ("label", "weight", "source", *_NAMES)
-_GML_USED = frozenset((*USED, "graph", "node", "edge", "id", "target", "directed"))
+USED_ATTRIBUTES = ("label", "weight", "source", *_NAMES)
+_GML_USED = frozenset((*USED_ATTRIBUTES, "graph", "node", "edge", "id", "target", "directed"))
 _GML_TOKEN = re.compile(r'"[^"]*"|#[^\n]*|[][]|[^\s"\][]+')
 
 
@@ -61,12 +61,12 @@ def choose_names(graph: Any, choices: Choices) -> None:
     node_names = namings[0] if namings and are_running_numbers else labels
     nx.set_node_attributes(graph, node_names, "label")
     are_words = all(isinstance(node, str) and not node.isdecimal() for node in graph)
-    are_names = are_words or (choices.by_names and not are_counted([*map(str, graph)]))
+    are_names = are_words or (choices.by_names and not is_consecutive_numbering([*map(str, graph)]))
     identifiers = [{node: str(node) for node in graph}] if are_names else []
     graph.graph["aliases"] = [names for names in (labels, *namings, *identifiers) if names != node_names]
 
 
-def check_declared(nodes: Sequence[str], ends: Iterable[str]) -> None:
+def check_declared_nodes(nodes: Sequence[str], ends: Iterable[str]) -> None:
     """Raise ValueError if a file declares a node twice, or declares nodes and has a link to an undeclared one."""
     counts = Counter(nodes)
     for node, count in counts.most_common(1):
@@ -78,17 +78,17 @@ def check_declared(nodes: Sequence[str], ends: Iterable[str]) -> None:
 
 def _check_elements(root: Any, graph: Any) -> None:
     """Raise ValueError unless an XML file has exactly one graph, and all its nodes were read."""
-    nodes = [repr(element.get("id")) for element in root.iter() if _tag(element) == "node"]
-    if sum(_tag(element) == "graph" for element in root) > 1 or len(graph) < len({*nodes}):
+    nodes = [repr(element.get("id")) for element in root.iter() if _get_tag(element) == "node"]
+    if sum(_get_tag(element) == "graph" for element in root) > 1 or len(graph) < len({*nodes}):
         raise ValueError("it has several graphs, or one inside another")
-    check_declared(nodes, map(repr, graph))
+    check_declared_nodes(nodes, map(repr, graph))
 
 
-def _tree(source: str, text: str) -> Any:
+def _parse_xml(source: str, text: str) -> Any:
     """Return the root element of an XML text. Raise ConfigError if it has too many nodes or is nested too deeply."""
     NODES.check(source, len(re.findall(r"<(?:\w+:)?node[\s>]", text)))
     parser: Any = ElementTree.XMLPullParser(("start", "end"))
-    depth, max_depth, root, link_ends = 0, NESTING.most, None, set[str]()
+    depth, max_depth, root, link_ends = 0, NESTING.maximum, None, set[str]()
     text = text.lstrip()
     for start in range(0, len(text), 2**16):
         parser.feed(text[start : start + 2**16])
@@ -103,17 +103,19 @@ def _tree(source: str, text: str) -> Any:
     return root
 
 
-def _tag(element: Any) -> str:
+def _get_tag(element: Any) -> str:
     """Return the tag of an XML element without its namespace."""
     return str(element.tag).rpartition("}")[2]
 
 
 def from_graphml(source: str, text: str, choices: Choices) -> Any:
     """Return the graph in a GraphML text. The graphics of nodes are read too, because yEd stores labels there."""
-    root = _tree(source, text)
-    keys = [child for child in root if _tag(child) == "key"]
+    root = _parse_xml(source, text)
+    keys = [child for child in root if _get_tag(child) == "key"]
     used_key_ids = {
-        key.get("id") for key in keys if key.get("attr.name") in USED or key.get("yfiles.type") == "nodegraphics"
+        key.get("id")
+        for key in keys
+        if key.get("attr.name") in USED_ATTRIBUTES or key.get("yfiles.type") == "nodegraphics"
     }
     for key in keys:
         key.set("attr.type", "string")
@@ -122,8 +124,8 @@ def from_graphml(source: str, text: str, choices: Choices) -> Any:
         parent[:] = [
             child
             for child in parent
-            if _tag(child) != "port"
-            and (_tag(child) not in id_attributes or child.get(id_attributes[_tag(child)]) in used_key_ids)
+            if _get_tag(child) != "port"
+            and (_get_tag(child) not in id_attributes or child.get(id_attributes[_get_tag(child)]) in used_key_ids)
         ]
     if "}" not in root.tag:
         root.set("xmlns", "http://graphml.graphdrawing.org/xmlns")
@@ -143,21 +145,26 @@ def from_graphml(source: str, text: str, choices: Choices) -> Any:
 
 def from_gexf(source: str, text: str, choices: Choices) -> Any:
     """Return the graph in a GEXF text, ignoring its time stamps and visual attributes."""
-    root = _tree(source, text)
+    root = _parse_xml(source, text)
     used_attribute_ids = {
-        element.get("id") for element in root.iter() if _tag(element) == "attribute" and element.get("title") in USED
+        element.get("id")
+        for element in root.iter()
+        if _get_tag(element) == "attribute" and element.get("title") in USED_ATTRIBUTES
     }
     id_attributes = {"attribute": "id", "attvalue": "for"}
     for parent in root.iter():
         parent[:] = [
             element
             for element in parent
-            if _tag(element) in ("graph", "nodes", "node", "edges", "edge", "attributes", "attvalues")
-            or (_tag(element) in id_attributes and element.get(id_attributes[_tag(element)]) in used_attribute_ids)
+            if _get_tag(element) in ("graph", "nodes", "node", "edges", "edge", "attributes", "attvalues")
+            or (
+                _get_tag(element) in id_attributes
+                and element.get(id_attributes[_get_tag(element)]) in used_attribute_ids
+            )
         ]
         for time_attribute in ("start", "end", "timeformat"):
             parent.attrib.pop(time_attribute, None)
-        if _tag(parent) == "attribute":
+        if _get_tag(parent) == "attribute":
             parent.set("type", "string")
     graph = nx.read_gexf(BytesIO(ElementTree.tostring(root)))
     if choices.strict:

@@ -15,7 +15,7 @@ import networkx as nx
 import numpy as np
 
 from dmtl._inputs.files import NODES
-from dmtl.network.generators._lines import REAL, Line, list_lines
+from dmtl.network.generators._lines import NUMBER_PATTERN, Line, list_lines
 
 __all__ = ["ASK_DIRECTION", "from_matrix_market", "has_banner"]
 
@@ -59,7 +59,7 @@ def from_matrix_market(source: str, text: str, directed: bool | None) -> Any:
 
 
 def _read_sparse(lines: Sequence[Line], size: int, has_weights: bool) -> Iterator[tuple[int, int, float]]:
-    grammar = re.compile(r"(\d{1,18})\s+(\d{1,18})" + rf"\s+({REAL})" * has_weights)
+    grammar = re.compile(r"(\d{1,18})\s+(\d{1,18})" + rf"\s+({NUMBER_PATTERN})" * has_weights)
     for line in lines:
         entry = grammar.fullmatch(line.text)
         if not (entry and 1 <= int(entry[1]) <= size and 1 <= int(entry[2]) <= size):
@@ -71,7 +71,7 @@ def _read_dense(lines: Sequence[Line], size: int, is_symmetric: bool) -> Iterato
     nodes = range(1, size + 1)
     positions = ((row, column) for column in nodes for row in nodes if row >= column or not is_symmetric)
     for line, (row, column) in zip(lines, positions, strict=True):
-        if not re.fullmatch(REAL, line.text):
+        if not re.fullmatch(NUMBER_PATTERN, line.text):
             raise line.refuse("one number")
         if value := float(line.text):
             yield row, column, value

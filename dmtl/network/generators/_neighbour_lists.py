@@ -14,10 +14,14 @@ from typing import Any
 import networkx as nx
 
 from dmtl._inputs.files import NODES
-from dmtl._inputs.text import tidy
+from dmtl._inputs.text import normalise_name
 from dmtl.network.generators._former_links import list_former_lines
 from dmtl.network.generators._lines import Line, check_names, check_spellings, list_lines, strip_comment
-from dmtl.network.generators._link_doubts import NEIGHBOUR, are_mutual, check_not_by_position
+from dmtl.network.generators._link_doubts import (
+    NEIGHBOUR_COLUMN,
+    check_not_positional_lists,
+    is_symmetric_adjacency_list,
+)
 from dmtl.network.generators._link_tables import SOURCES, TARGETS, from_text
 from dmtl.network.generators._margins import Choices, Rows
 
@@ -25,8 +29,8 @@ __all__ = ["from_neighbour_rows", "from_neighbours"]
 
 _QUOTED = re.compile(r'"[^"]*"')
 _HEAD = re.compile(r'("[^"]*"|[^"]+?) ?:(?:\s|$)|([^":]+):')
-_BETWEEN_BLANKS = re.compile(r'"[^"]*"|[^\s,;|"]+')
-_BETWEEN_SIGNS = re.compile(r'"[^"]*"|[^\s,;|"][^\t,;|"]*')
+_BLANK_SEPARATED_NAME = re.compile(r'"[^"]*"|[^\s,;|"]+')
+_DELIMITED_NAME = re.compile(r'"[^"]*"|[^\s,;|"][^\t,;|"]*')
 
 
 def from_neighbours(source: str, text: str, choices: Choices) -> Any:
@@ -74,7 +78,7 @@ def from_neighbour_rows(rows: Rows, choices: Choices, text: str = "") -> Any:
 def _collect_rows(source: str, rows: Iterable[Iterable[str]]) -> Rows:
     """Return the rows as lists. Raise ConfigError as soon as they have too many nodes."""
     nodes = set[str]()
-    max_nodes = NODES.most
+    max_nodes = NODES.maximum
     node_lists: Rows = []
     for row in rows:
         node_lists.append([])
@@ -99,12 +103,16 @@ def _split_lines(source: str, lines: Sequence[Line]) -> Rows:
         if text.count('"') % 2:
             raise line.refuse("complete: it has a quote that is not closed")
         head = _HEAD.match(text) if has_colons else None
-        names = (_BETWEEN_BLANKS if is_blank_separated else _BETWEEN_SIGNS).findall(text, head.end() if head else 0)
+        names = (_BLANK_SEPARATED_NAME if is_blank_separated else _DELIMITED_NAME).findall(
+            text, head.end() if head else 0
+        )
         if names and text.startswith((",", ";", "|")) and line is not lines[0]:
             raise line.refuse("a node and its neighbours: its first cell is empty")
         if has_colons and not head and len(names) > 1:
             raise line.refuse("a node, a colon and its neighbours, as other lines are")
-        return filter(None, (tidy(name.strip('"')) for name in ([head[1] or head[2]] if head else []) + names))
+        return filter(
+            None, (normalise_name(name.strip('"')) for name in ([head[1] or head[2]] if head else []) + names)
+        )
 
     return _collect_rows(source, map(split_line, lines))
 
@@ -119,7 +127,7 @@ def _count_header_rows(rows: Rows) -> int:
         if any(last_rows[cell] > number for cell in row):
             break
         is_link_header = len(row) == 2 and row[0].lower() in SOURCES and row[1].lower() in TARGETS
-        if is_link_header or (row[1:] and all(map(NEIGHBOUR.search, row[1:]))):
+        if is_link_header or (row[1:] and all(map(NEIGHBOUR_COLUMN.search, row[1:]))):
             return number + 1
         words = re.split(r"[\s,;:()\[\]]+", " ".join(row))
         if row[1:] and not number and not any(last_rows.get(word) for word in words):
@@ -160,9 +168,9 @@ def _check_rows(rows: Rows, choices: Choices, text: str) -> None:
     are_numbered = all(map(str.isdecimal, heads)) and neighbours and not any(map(str.isdecimal, neighbours))
     if are_numbered and choices.has_index is None:
         raise ValueError("its first column may number the rows or name nodes; give index=true or index=false")
-    if choices.form != "auto" or len(rows) < 2 or are_mutual(rows):
+    if choices.form != "auto" or len(rows) < 2 or is_symmetric_adjacency_list(rows):
         return
-    check_not_by_position(rows)
+    check_not_positional_lists(rows)
     are_triples = all(len(row) == 3 and row[2].isdecimal() for row in rows)
     if are_triples and not (choices.directed and neighbours <= heads):
         raise ValueError(

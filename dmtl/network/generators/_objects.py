@@ -11,17 +11,17 @@ from typing import Any
 import networkx as nx
 import numpy as np
 
-from dmtl._inputs.text import list_names, tidy
+from dmtl._inputs.text import normalise_name, quote_names
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat
 from dmtl.network.generators._link_tables import read_matrix
 from dmtl.network.generators._margins import Choices
 from dmtl.network.generators._marked_up import choose_names
 from dmtl.network.generators._matrix_market import ASK_DIRECTION
-from dmtl.network.generators.common import order_labels, renumber
+from dmtl.network.generators.common import order_labels, renumber_nodes
 from dmtl.network.generators.files import list_simple_links, read_weight
 
-__all__ = ["convert_matrix", "number_graph", "spell_node"]
+__all__ = ["convert_matrix", "format_node_name", "number_graph"]
 
 _ASK_FOR_DIGRAPH = "make it symmetric, or give networkx.DiGraph(matrix) for links from rows to columns"
 
@@ -29,7 +29,7 @@ _ASK_FOR_DIGRAPH = "make it symmetric, or give networkx.DiGraph(matrix) for link
 def number_graph(user_graph: nx.Graph | nx.DiGraph) -> nx.Graph | nx.DiGraph:
     """Return the graph on the nodes 0 to n - 1, without repeated links, and with the names of the nodes as labels."""
     graph = _merge_links(user_graph) if user_graph.is_multigraph() else user_graph.copy()
-    identifiers = order_labels({node: spell_node(node) for node in graph})
+    identifiers = order_labels({node: format_node_name(node) for node in graph})
     are_ranks = set(graph) == set(range(len(graph)))
     for node, attributes in graph.nodes(data=True):
         attributes.setdefault("label", identifiers[node])
@@ -38,10 +38,10 @@ def number_graph(user_graph: nx.Graph | nx.DiGraph) -> nx.Graph | nx.DiGraph:
         return user_graph
     if not are_ranks:
         graph.graph["aliases"].append(identifiers)
-    return renumber(graph, [*identifiers])
+    return renumber_nodes(graph, [*identifiers])
 
 
-def spell_node(node: object) -> str:
+def format_node_name(node: object) -> str:
     """Return the name of a node as text, without the ".0" that pandas adds to whole numbers beside weights."""
     return str(node).removesuffix(".0") if isinstance(node, Real) else str(node)
 
@@ -58,7 +58,7 @@ def convert_matrix(adjacency: Any) -> nx.Graph:
         matrix: Mat = cells.astype(np.float64)
     except (TypeError, ValueError):
         raise ConfigError("topology has entries that are not numbers. Give 0 for no link, or else a weight.") from None
-    names, matrix = _name_rows(adjacency, matrix)
+    names, matrix = _align_rows_and_columns(adjacency, matrix)
     np.fill_diagonal(matrix, np.nan_to_num(matrix.diagonal()))
     for row, column in np.argwhere(matrix != 0).tolist():
         if row != column:
@@ -69,19 +69,20 @@ def convert_matrix(adjacency: Any) -> nx.Graph:
         raise ConfigError(f"topology: {str(error).replace(ASK_DIRECTION, _ASK_FOR_DIGRAPH)}.") from None
 
 
-def _name_rows(adjacency: Any, matrix: Mat) -> tuple[list[str], Mat]:
+def _align_rows_and_columns(adjacency: Any, matrix: Mat) -> tuple[list[str], Mat]:
     """Return the names of the rows, and the matrix with its columns in the same order."""
     numbers = [*map(str, range(len(matrix)))]
     rows, columns = (
-        [tidy(spell_node(name)) for name in getattr(adjacency, axis, numbers)] for axis in ("index", "columns")
+        [normalise_name(format_node_name(name)) for name in getattr(adjacency, axis, numbers)]
+        for axis in ("index", "columns")
     )
     if {*rows} != {*columns} and numbers in (rows, columns):  # Only one axis has names.
         rows = columns if rows == numbers else rows
         columns = rows
     if {*rows} != {*columns} or len({*rows}) < len(rows):
         raise ConfigError(
-            f"topology has the rows {list_names(rows, 4)} and the columns {list_names(columns, 4)}. Give each node one "
-            "row and one column of the same name."
+            f"topology has the rows {quote_names(rows, 4)} and the columns {quote_names(columns, 4)}. Give each node "
+            f"one row and one column of the same name."
         )
     column_indices = {name: number for number, name in enumerate(columns)}
     return rows, matrix[:, [column_indices[name] for name in rows]]

@@ -20,16 +20,18 @@ from typing import Any
 import networkx as nx
 
 from dmtl._inputs.files import NODES
-from dmtl.network.generators._lines import REAL, Line, list_lines
+from dmtl.network.generators._lines import NUMBER_PATTERN, Line, list_lines
 from dmtl.network.generators._margins import Choices
 
 __all__ = ["from_pajek"]
 
 _VERTICES = re.compile(r"\*vertices\s+(\d{1,18})(\s+\d+)?", re.IGNORECASE)
 _SECTION = re.compile(r'\*(edges|arcs|edgeslist|arcslist|matrix)(\s+\d+)?(\s*:\s*\d+)?(\s+".*")?', re.IGNORECASE)
-_LOOKS = rf"(?:{REAL}|ellipse|box|diamond|triangle|cross|empty|[ibl]c|[xy]_fact|s_size|bw|l[ar]|l?phi|fos|font|sh)"
-_VERTEX = re.compile(rf'(\d+)(?:\s+(?:"((?:[^"]|(?<=\\)")*)"(?:\s.*)?|([^\s"]+)(?:\s+{_LOOKS}(?:\s.*)?)?))?')
-_LINK = re.compile(rf'(\d+)\s+(\d+)(?:\s+({REAL}))?(?:\s+(?:[^\W\d]\w*|"[^"]*")\s+(?:"[^"]*"|[^\s"]+))*')
+_STYLE = (
+    rf"(?:{NUMBER_PATTERN}|ellipse|box|diamond|triangle|cross|empty|[ibl]c|[xy]_fact|s_size|bw|l[ar]|l?phi|fos|font|sh)"
+)
+_VERTEX = re.compile(rf'(\d+)(?:\s+(?:"((?:[^"]|(?<=\\)")*)"(?:\s.*)?|([^\s"]+)(?:\s+{_STYLE}(?:\s.*)?)?))?')
+_LINK = re.compile(rf'(\d+)\s+(\d+)(?:\s+({NUMBER_PATTERN}))?(?:\s+(?:[^\W\d]\w*|"[^"]*")\s+(?:"[^"]*"|[^\s"]+))*')
 
 _Link = tuple[int, int, dict[str, str]]
 
@@ -108,6 +110,6 @@ def _read_matrix(lines: Sequence[Line], size: int) -> Iterator[_Link]:
         raise ValueError(f"its *Matrix has {len(lines)} rows for {size} vertices")
     for row, line in enumerate(lines, 1):
         weights = line.text.split()
-        if len(weights) != size or not all(re.fullmatch(REAL, weight) for weight in weights):
+        if len(weights) != size or not all(re.fullmatch(NUMBER_PATTERN, weight) for weight in weights):
             raise line.refuse(f"a row of {size} numbers")
         yield from ((row, column, {"weight": weight}) for column, weight in enumerate(weights, 1) if float(weight))

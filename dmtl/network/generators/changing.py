@@ -6,8 +6,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
-from dmtl.network.generators.common import MOST_LINKS, GraphGenerator, clique, from_edges, size
+from dmtl.core.random import Purpose, make_rng
+from dmtl.network.generators.common import (
+    MAX_LINKS,
+    GraphGenerator,
+    check_rank_count,
+    from_edges,
+    generate_clique_links,
+)
 from dmtl.network.time_varying import base_k, epidemic
 
 if TYPE_CHECKING:
@@ -36,9 +42,9 @@ class BaseK(GraphGenerator):
         return base_k.BaseK(self.k)
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph:
-        n = size("base-k", ranks)
+        n = check_rank_count("base-k", ranks)
         return from_edges(
-            n, (link for round_graph in base_k.sequence(n, self.k) for link in round_graph.links.tolist())
+            n, (link for round_graph in base_k.build_round_sequence(n, self.k) for link in round_graph.links.tolist())
         )
 
 
@@ -58,7 +64,7 @@ class Epidemic(GraphGenerator):
 
     def __post_init__(self) -> None:
         epidemic.Epidemic(self.s)
-        _check_known("epidemic", self.known, self.s)
+        _check_candidate_count("epidemic", self.known, self.s)
 
     @property
     def time_varying(self) -> epidemic.Epidemic:
@@ -66,7 +72,7 @@ class Epidemic(GraphGenerator):
         return epidemic.Epidemic(self.s)
 
     def graph(self, ranks: int | None, seed: int) -> nx.DiGraph:
-        return _possible("epidemic", ranks, self.known, seed)
+        return _build_candidate_graph("epidemic", ranks, self.known, seed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +91,7 @@ class Pull(GraphGenerator):
 
     def __post_init__(self) -> None:
         epidemic.Pull(self.s)
-        _check_known("pull", self.known, self.s)
+        _check_candidate_count("pull", self.known, self.s)
 
     @property
     def time_varying(self) -> epidemic.Pull:
@@ -93,24 +99,24 @@ class Pull(GraphGenerator):
         return epidemic.Pull(self.s)
 
     def graph(self, ranks: int | None, seed: int) -> nx.DiGraph:
-        return _possible("pull", ranks, self.known, seed)
+        return _build_candidate_graph("pull", ranks, self.known, seed)
 
 
-def _check_known(name: str, candidate_count: int, s: int) -> None:
+def _check_candidate_count(name: str, candidate_count: int, s: int) -> None:
     if candidate_count and candidate_count < max(s, 1):
         raise ConfigError(f"{name!r} has known={candidate_count}. Give at least {max(s, 1)} ranks to draw among, or 0.")
 
 
-def _possible(name: str, ranks: int | None, candidate_count: int, seed: int) -> nx.DiGraph:
+def _build_candidate_graph(name: str, ranks: int | None, candidate_count: int, seed: int) -> nx.DiGraph:
     """Return the directed graph of all links that a round may draw.
 
     Each rank has ``candidate_count`` links in each direction. The graph is complete if that number is 0 or at least n -
     1.
     """
-    n = size(name, ranks)
+    n = check_rank_count(name, ranks)
     if 0 < candidate_count < n - 1:
         # The ranks form a circle in random order, and all use the same offsets. The offset 1 keeps them connected.
-        rng = stream(seed, Purpose.GRAPH, 0)
+        rng = make_rng(seed, Purpose.GRAPH, 0)
         order, offsets = (
             rng.permutation(n).tolist(),
             [1, *(2 + rng.choice(n - 2, candidate_count - 1, replace=False)).tolist()],
@@ -118,6 +124,6 @@ def _possible(name: str, ranks: int | None, candidate_count: int, seed: int) -> 
         return from_edges(
             n, ((order[position], order[(position + offset) % n]) for position in range(n) for offset in offsets), True
         )
-    if n * (n - 1) > MOST_LINKS:
+    if n * (n - 1) > MAX_LINKS:
         raise ConfigError(f"{name!r} on {n:,} ranks may use {n * (n - 1):,} links. Draw among fewer: {name}:known=32.")
-    return from_edges(n, clique(0, n)).to_directed()
+    return from_edges(n, generate_clique_links(0, n)).to_directed()

@@ -10,17 +10,17 @@ from dataclasses import dataclass
 from itertools import pairwise, product
 
 from dmtl.core.errors import ConfigError
-from dmtl.network.generators.common import Edges, RuleGraph, clique, size
+from dmtl.network.generators.common import Edges, RuleGraph, check_rank_count, generate_clique_links
 
 __all__ = ["Barbell", "Dumbbell", "Octopus", "TwoCastles"]
 
 
-def _at_least(name: str, field: str, value: int, minimum: int) -> None:
+def _check_at_least(name: str, field: str, value: int, minimum: int) -> None:
     if value < minimum:
         raise ConfigError(f"'{name}' has {field}={value}. {field} is a number of at least {minimum}: raise it.")
 
 
-def _at_most(name: str, field: str, value: int, clique_size: int) -> None:
+def _check_fits_clique(name: str, field: str, value: int, clique_size: int) -> None:
     if value > clique_size:
         raise ConfigError(
             f"'{name}' has {field}={value}, and each of its two cliques has {clique_size} ranks. "
@@ -28,12 +28,12 @@ def _at_most(name: str, field: str, value: int, clique_size: int) -> None:
         )
 
 
-def _parts(name: str, ranks: int | None, part_count: int, extra_ranks: int = 0) -> int:
+def _compute_part_size(name: str, ranks: int | None, part_count: int, extra_ranks: int = 0) -> int:
     """Return the size of each of ``part_count`` equal parts, which hold all ranks except ``extra_ranks`` of them.
 
     Raise ConfigError if the ranks cannot be divided evenly.
     """
-    n = size(name, ranks)
+    n = check_rank_count(name, ranks)
     part_size, remainder = divmod(n - extra_ranks, part_count)
     if remainder or part_size < 1:
         lower_count, higher_count = (extra_ranks + part_count * max(count, 1) for count in (part_size, part_size + 1))
@@ -45,9 +45,9 @@ def _parts(name: str, ranks: int | None, part_count: int, extra_ranks: int = 0) 
     return part_size
 
 
-def _two_cliques(h: int, gap: int = 0) -> list[tuple[int, int]]:
+def _link_two_cliques(h: int, gap: int = 0) -> list[tuple[int, int]]:
     """Return the links of two cliques of ``h`` ranks each, with ``gap`` unlinked ranks numbered between them."""
-    return [*clique(0, h), *clique(h + gap, 2 * h + gap)]
+    return [*generate_clique_links(0, h), *generate_clique_links(h + gap, 2 * h + gap)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +63,12 @@ class Dumbbell(RuleGraph):
     """links between the two cliques, 1 .. n/2"""
 
     def __post_init__(self) -> None:
-        _at_least("dumbbell", "bridges", self.bridges, 1)
+        _check_at_least("dumbbell", "bridges", self.bridges, 1)
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        h = _parts("dumbbell", ranks, 2)
-        _at_most("dumbbell", "bridges", self.bridges, h)
-        return 2 * h, [*_two_cliques(h), *((j, h + j) for j in range(self.bridges))]
+        h = _compute_part_size("dumbbell", ranks, 2)
+        _check_fits_clique("dumbbell", "bridges", self.bridges, h)
+        return 2 * h, [*_link_two_cliques(h), *((j, h + j) for j in range(self.bridges))]
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,14 +86,14 @@ class TwoCastles(RuleGraph):
     """links of each rank to the other clique, 1 .. n/2; None: all but one, n/2 - 1"""
 
     def __post_init__(self) -> None:
-        _at_least("two-castles", "across", 1 if self.across is None else self.across, 1)
+        _check_at_least("two-castles", "across", 1 if self.across is None else self.across, 1)
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        h = _parts("two-castles", ranks, 2)
+        h = _compute_part_size("two-castles", ranks, 2)
         across = max(h - 1, 1) if self.across is None else self.across
-        _at_most("two-castles", "across", across, h)
+        _check_fits_clique("two-castles", "across", across, h)
         links = ((i, h + (i + j) % h) for i, j in product(range(h), range(across)))
-        return 2 * h, [*_two_cliques(h), *links]
+        return 2 * h, [*_link_two_cliques(h), *links]
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,12 +110,12 @@ class Octopus(RuleGraph):
     """hands of each rank of the head, at least 1"""
 
     def __post_init__(self) -> None:
-        _at_least("octopus", "hands", self.hands, 1)
+        _check_at_least("octopus", "hands", self.hands, 1)
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        h = _parts("octopus", ranks, 1 + self.hands)
+        h = _compute_part_size("octopus", ranks, 1 + self.hands)
         n = h * (1 + self.hands)
-        return n, [*clique(0, h), *((r % h, r) for r in range(h, n))]
+        return n, [*generate_clique_links(0, h), *((r % h, r) for r in range(h, n))]
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,9 +131,9 @@ class Barbell(RuleGraph):
     """ranks between the two cliques; 0: a single link joins them"""
 
     def __post_init__(self) -> None:
-        _at_least("barbell", "path", self.path, 0)
+        _check_at_least("barbell", "path", self.path, 0)
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        h = _parts("barbell", ranks, 2, self.path)
+        h = _compute_part_size("barbell", ranks, 2, self.path)
         path_links = pairwise(range(h - 1, h + self.path + 1))
-        return 2 * h + self.path, [*_two_cliques(h, self.path), *path_links]
+        return 2 * h + self.path, [*_link_two_cliques(h, self.path), *path_links]

@@ -13,31 +13,31 @@ import numpy as np
 from dmtl.core._component import Component, default
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import TimeVarying
-from dmtl.network.weights import Links, linked
+from dmtl.network.weights import Links, build_links
 
 if TYPE_CHECKING:
     import networkx as nx
 
 __all__ = [
-    "MOST_RANKS",
+    "MAX_RANKS",
     "Edges",
     "GraphGenerator",
     "RuleGraph",
-    "are_counted",
     "check_connected",
-    "clique",
+    "check_rank_count",
     "from_edges",
+    "generate_clique_links",
+    "is_consecutive_numbering",
     "list_node_names",
     "order_labels",
-    "renumber",
-    "size",
+    "renumber_nodes",
 ]
 
 Edges = Iterable[tuple[int, int]]
 
-MOST_RANKS = 100_000
+MAX_RANKS = 100_000
 """The maximum number of ranks, which is the size of the largest network that was tried."""
-MOST_LINKS = 10_000_000
+MAX_LINKS = 10_000_000
 """The maximum number of links. A graph of this size takes 3 GB."""
 
 
@@ -89,22 +89,22 @@ class RuleGraph(GraphGenerator):
         """Return the links of the graph without loading networkx."""
         n, edges = self.edges(ranks)
         ends = np.fromiter(chain.from_iterable(_limit_links(n, edges)), np.int64)
-        return linked(ends.reshape(-1, 2), n, self.directed)
+        return build_links(ends.reshape(-1, 2), n, self.directed)
 
 
-def size(name: str, ranks: int | None) -> int:
+def check_rank_count(name: str, ranks: int | None) -> int:
     """Return ``ranks``. Raise ConfigError, naming the topology, if the number is missing or out of range."""
     if ranks is None:
         raise ConfigError(f"'{name}' works with any number of ranks: give --ranks N.")
-    if not 1 <= ranks <= MOST_RANKS:
-        raise ConfigError(f"'{name}' got {ranks} ranks. There are at least 1 and at most {MOST_RANKS}: give --ranks N.")
+    if not 1 <= ranks <= MAX_RANKS:
+        raise ConfigError(f"'{name}' got {ranks} ranks. There are at least 1 and at most {MAX_RANKS}: give --ranks N.")
     return ranks
 
 
 def from_edges(n: int, edges: Edges, directed: bool = False) -> nx.Graph | nx.DiGraph:
     """Return the simple networkx graph on 0 .. n-1. Self-loops are left out, and a repeated link counts once.
 
-    Raises ConfigError if there are more than ``MOST_LINKS`` links.
+    Raises ConfigError if there are more than ``MAX_LINKS`` links.
     """
     import networkx as nx  # A rank that is given its links need not load networkx.
 
@@ -115,12 +115,12 @@ def from_edges(n: int, edges: Edges, directed: bool = False) -> nx.Graph | nx.Di
 
 
 def _limit_links(n: int, edges: Edges) -> Iterator[tuple[int, int]]:
-    """Yield the links other than self-loops. Raise ConfigError if there are more than ``MOST_LINKS``."""
+    """Yield the links other than self-loops. Raise ConfigError if there are more than ``MAX_LINKS``."""
     links = ((u, v) for u, v in edges if u != v)
-    yield from islice(links, MOST_LINKS)
+    yield from islice(links, MAX_LINKS)
     if next(links, None):
         raise ConfigError(
-            f"this graph of {n:,} ranks has more than {MOST_LINKS:,} links. Take a sparse one, such as small-world."
+            f"this graph of {n:,} ranks has more than {MAX_LINKS:,} links. Take a sparse one, such as small-world."
         )
 
 
@@ -136,12 +136,12 @@ def check_connected(graph: nx.Graph | nx.DiGraph, graph_name: str, advice: str =
     if len(parts) > 1:
         kind = "strongly connected" if graph.is_directed() else "connected"
         names = list_node_names(graph)
-        listing = ", ".join(_abbreviate([names[rank] for rank in part]) for part in parts[:4])
+        listing = ", ".join(_abbreviate_names([names[rank] for rank in part]) for part in parts[:4])
         listing += " and more" if len(parts) > 4 else ""
         raise ConfigError(f"{graph_name} is not {kind}: it has {len(parts)} components, {listing}. {advice}")
 
 
-def _abbreviate(names: list[str]) -> str:
+def _abbreviate_names(names: list[str]) -> str:
     return "{" + ", ".join(names if len(names) <= 6 else [*names[:4], "...", names[-1]]) + "}"
 
 
@@ -150,7 +150,7 @@ def list_node_names(graph: nx.Graph | nx.DiGraph) -> list[str]:
     return [str(graph.nodes[rank].get("label", rank)) for rank in range(len(graph))]
 
 
-def are_counted(names: Sequence[str]) -> bool:
+def is_consecutive_numbering(names: Sequence[str]) -> bool:
     """Return whether n names are the numbers from 0 to n - 1 or from 1 to n, in any order."""
     numbers = {name.lstrip("0") or "0" for name in names}
     return any(numbers == {*map(str, range(start, start + len(names)))} for start in (0, 1))
@@ -162,7 +162,7 @@ def order_labels(labels: Mapping[Any, str]) -> dict[Any, str]:
     return dict(sorted(labels.items(), key=lambda item: int(item[1])) if are_whole else labels)
 
 
-def renumber(graph: nx.Graph | nx.DiGraph, nodes: Sequence[Any]) -> nx.Graph | nx.DiGraph:
+def renumber_nodes(graph: nx.Graph | nx.DiGraph, nodes: Sequence[Any]) -> nx.Graph | nx.DiGraph:
     """Return a copy of a graph, with all attributes, in which ``nodes[i]`` becomes rank i."""
     ranks = {node: rank for rank, node in enumerate(nodes)}
     copy = type(graph)()
@@ -174,6 +174,6 @@ def renumber(graph: nx.Graph | nx.DiGraph, nodes: Sequence[Any]) -> nx.Graph | n
     return copy
 
 
-def clique(start: int, stop: int) -> Iterator[tuple[int, int]]:
+def generate_clique_links(start: int, stop: int) -> Iterator[tuple[int, int]]:
     """Yield all links among the ranks start .. stop - 1."""
     return combinations(range(start, stop), 2)

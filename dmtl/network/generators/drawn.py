@@ -11,9 +11,9 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
-from dmtl.network.generators.common import GraphGenerator, check_connected, from_edges, size
-from dmtl.network.spectrum import DENSE
+from dmtl.core.random import Purpose, make_rng
+from dmtl.network.generators.common import GraphGenerator, check_connected, check_rank_count, from_edges
+from dmtl.network.spectrum import MAX_DENSE_RANKS
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -24,7 +24,7 @@ __all__ = ["BarabasiAlbert", "ErdosRenyi", "RandomRegular", "SmallWorld", "choos
 def _draw_seed(graph_seed: int | None, seed: int) -> int:
     """Return a seed for networkx, derived from the graph's own seed if it has one, and otherwise from the run's."""
     base_seed = seed if graph_seed is None else graph_seed
-    return int(stream(base_seed, Purpose.GRAPH).integers(2**32))
+    return int(make_rng(base_seed, Purpose.GRAPH).integers(2**32))
 
 
 def _check_probability(name: str, p: float) -> None:
@@ -37,12 +37,12 @@ def _check_seed(name: str, seed: int | None) -> None:
         raise ConfigError(f"'{name}' has seed={seed}. A seed is at least 0: give another or leave it out.")
 
 
-def _check_least(name: str, field: str, value: int) -> None:
+def _check_link_count(name: str, field: str, value: int) -> None:
     if value < 1:
         raise ConfigError(f"'{name}' has {field}={value}. {field} is a number of links, at least 1.")
 
 
-def _check_room(name: str, field: str, value: int, n: int) -> None:
+def _check_enough_ranks(name: str, field: str, value: int, n: int) -> None:
     if value >= n:
         raise ConfigError(
             f"'{name}' with {field}={value} needs at least {value + 1} ranks, got {n}. "
@@ -73,8 +73,8 @@ class ErdosRenyi(GraphGenerator):
     def graph(self, ranks: int | None, seed: int) -> nx.Graph:
         from networkx import fast_gnp_random_graph, gnp_random_graph
 
-        n = size("erdos-renyi", ranks)
-        draw = gnp_random_graph if n <= DENSE else fast_gnp_random_graph  # The first tries every pair.
+        n = check_rank_count("erdos-renyi", ranks)
+        draw = gnp_random_graph if n <= MAX_DENSE_RANKS else fast_gnp_random_graph  # The first tries every pair.
         p = choose_defaults(self, n).get("p", self.p)
         random_graph = draw(n, p, seed=_draw_seed(self.seed, seed))
         graph = from_edges(n, random_graph.edges)
@@ -101,15 +101,15 @@ class RandomRegular(GraphGenerator):
 
     def __post_init__(self) -> None:
         if self.d is not None:
-            _check_least("random-regular", "d", self.d)
+            _check_link_count("random-regular", "d", self.d)
         _check_seed("random-regular", self.seed)
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph:
         from networkx import random_regular_graph
 
-        n = size("random-regular", ranks)
+        n = check_rank_count("random-regular", ranks)
         d = self.d or int(choose_defaults(self, n)["d"])
-        _check_room("random-regular", "d", d, n)
+        _check_enough_ranks("random-regular", "d", d, n)
         if n * d % 2:
             raise ConfigError(f"'random-regular' with d={d} needs an even number of ranks, got {n}. Use {n + 1}.")
         random_graph = random_regular_graph(d, n, seed=_draw_seed(self.seed, seed))
@@ -143,8 +143,8 @@ class SmallWorld(GraphGenerator):
     def graph(self, ranks: int | None, seed: int) -> nx.Graph:
         from networkx import watts_strogatz_graph
 
-        n = size("small-world", ranks)
-        _check_room("small-world", "k", self.k, n)
+        n = check_rank_count("small-world", ranks)
+        _check_enough_ranks("small-world", "k", self.k, n)
         random_graph = watts_strogatz_graph(n, self.k, self.p, seed=_draw_seed(self.seed, seed))
         graph = from_edges(n, random_graph.edges)
         advice = "Raise k, lower p, or give another seed."
@@ -166,14 +166,14 @@ class BarabasiAlbert(GraphGenerator):
     """seed of the graph; None: that of the run"""
 
     def __post_init__(self) -> None:
-        _check_least("barabasi-albert", "m", self.m)
+        _check_link_count("barabasi-albert", "m", self.m)
         _check_seed("barabasi-albert", self.seed)
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph:
         from networkx import barabasi_albert_graph
 
-        n = size("barabasi-albert", ranks)
-        _check_room("barabasi-albert", "m", self.m, n)
+        n = check_rank_count("barabasi-albert", ranks)
+        _check_enough_ranks("barabasi-albert", "m", self.m, n)
         return from_edges(n, barabasi_albert_graph(n, self.m, seed=_draw_seed(self.seed, seed)).edges)
 
 

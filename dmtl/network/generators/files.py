@@ -15,18 +15,18 @@ from typing import Any, Literal
 
 import networkx as nx
 
-from dmtl._inputs.files import NODES, TEXT, check_nesting, check_unpacked, decoded, open_regular
-from dmtl._inputs.text import list_some, tidy, visible
-from dmtl.core.errors import ConfigError, unknown
-from dmtl.network.generators._former_links import guessed_links, list_former_lines
+from dmtl._inputs.files import NODES, TEXT, check_nesting, check_unpacked, decode_text, open_regular
+from dmtl._inputs.text import escape_controls, join_first_items, normalise_name
+from dmtl.core.errors import ConfigError, make_unknown_name_error
+from dmtl.network.generators._former_links import list_former_lines, parse_former_links
 from dmtl.network.generators._link_tables import from_rows, from_text
 from dmtl.network.generators._margins import Choices
-from dmtl.network.generators._marked_up import check_declared, choose_names, from_gexf, from_gml, from_graphml
+from dmtl.network.generators._marked_up import check_declared_nodes, choose_names, from_gexf, from_gml, from_graphml
 from dmtl.network.generators._neighbour_lists import from_neighbour_rows, from_neighbours
 from dmtl.network.generators._pajek import from_pajek
 from dmtl.network.generators.common import GraphGenerator, order_labels
 
-__all__ = ["File", "bundled", "bundled_sources", "list_simple_links", "read_weight"]
+__all__ = ["File", "find_bundled_graphs", "list_simple_links", "read_bundled_sources", "read_weight"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,20 +71,20 @@ class File(GraphGenerator):
     @property
     def graph_file(self) -> str:
         """The path of the user's file, or an empty string for a bundled graph."""
-        return "" if self.path in bundled() else self.path
+        return "" if self.path in find_bundled_graphs() else self.path
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
         is_strict = self.strict and self.revised and not self.guessed
         choices = Choices(
             self.directed, self.form, self.header, self.index, self.revised, is_strict, is_strict and self.by_names
         )
-        raw_graph = _read(_locate(self.path), choices, self.guessed)
-        graph = _number_nodes(raw_graph, self.path, self.weighted, str if self.guessed else tidy)
+        raw_graph = _read_graph(_locate_file(self.path), choices, self.guessed)
+        graph = _number_nodes(raw_graph, self.path, self.weighted, str if self.guessed else normalise_name)
         if self.directed is False and graph.is_directed():
             graph = nx.Graph(graph)
         n = len(graph)
         if self.graph_file:
-            graph.graph["as_read"] = _describe(self.path, graph, raw_graph.graph.get("doubt", ""))
+            graph.graph["as_read"] = _describe_graph(self.path, graph, raw_graph.graph.get("doubt", ""))
         if self.weighted and (column := raw_graph.graph.get("unused_column")):
             graph.graph["unused_column"] = column
         if ranks not in (None, n):
@@ -94,54 +94,56 @@ class File(GraphGenerator):
         return graph
 
 
-def _describe(path: str, graph: Any, caveat: str) -> str:
+def _describe_graph(path: str, graph: Any, caveat: str) -> str:
     """Return a sentence that lets the user check the graph that was read. It ends with the ``caveat``, if any."""
     labels = dict(graph.nodes(data="label"))
     arrow = "->" if graph.is_directed() else "-"
     links = [f"{labels[u]} {arrow} {labels[v]}" for u, v in islice(graph.edges, 3)]
     count = graph.number_of_edges()
-    return visible(
-        f"the graph {path!r} has {len(graph):,} nodes ({list_some([*labels.values()], 6)}) and {count:,} links"
+    return escape_controls(
+        f"the graph {path!r} has {len(graph):,} nodes ({join_first_items([*labels.values()], 6)}) and {count:,} links"
         + (f"{' with weights' if nx.is_weighted(graph) else ''}, such as {', '.join(links)}" if links else "")
         + (f"; {caveat}" if caveat else "")
     )
 
 
-def bundled() -> dict[str, pathlib.Path]:
+def find_bundled_graphs() -> dict[str, pathlib.Path]:
     """Return the path of every graph that comes with dmtl, by name."""
     package = pathlib.Path(__file__).resolve().parents[2]
     wheel_folder = package / "topologies"  # A clone has this folder beside the package instead.
     folder = wheel_folder if wheel_folder.is_dir() else package.with_name("topologies")
-    return {path.stem: path for path in sorted(folder.glob("*")) if _suffix(path) in READERS}
+    return {path.stem: path for path in sorted(folder.glob("*")) if _get_format_suffix(path) in READERS}
 
 
-def bundled_sources() -> dict[str, str]:
+def read_bundled_sources() -> dict[str, str]:
     """Return a sentence about the source of every bundled graph, by name."""
-    return {name: str(_read(path, Choices()).graph.get("source", "")) for name, path in bundled().items()}
+    return {
+        name: str(_read_graph(path, Choices()).graph.get("source", "")) for name, path in find_bundled_graphs().items()
+    }
 
 
-def _locate(path: str) -> pathlib.Path:
+def _locate_file(path: str) -> pathlib.Path:
     """Return the file for a path or for the name of a bundled graph. Raise ConfigError if there is none."""
     file = pathlib.Path(path).expanduser()
-    if _suffix(file) in READERS and file.is_file():
+    if _get_format_suffix(file) in READERS and file.is_file():
         return file
     if not file.suffix and file.name == path and not file.is_file():
-        files = bundled()
+        files = find_bundled_graphs()
         if path not in files:
-            raise unknown("bundled graph", path, files)
+            raise make_unknown_name_error("bundled graph", path, files)
         return files[path]
     suffixes = ", ".join(READERS)
-    if _suffix(file) not in READERS:
+    if _get_format_suffix(file) not in READERS:
         raise ConfigError(f"'file:{path}' has the suffix '{file.suffix}'. Allowed: {suffixes}. Rename or convert it.")
     raise ConfigError(f"'file:{path}' does not exist or is no file. Give the path of a file ending in {suffixes}.")
 
 
-def _suffix(path: pathlib.Path) -> str:
+def _get_format_suffix(path: pathlib.Path) -> str:
     """Return the suffix in lower case, ignoring a final .gz."""
     return pathlib.Path(path.stem if path.suffix.lower() == ".gz" else path.name).suffix.lower()
 
 
-def _text(path: pathlib.Path) -> str:
+def _read_file_text(path: pathlib.Path) -> str:
     """Return the text of a file, which may be compressed by gzip."""
     with open_regular(path, sys.maxsize) as file:
         TEXT.check(path, size := path.stat().st_size)
@@ -152,37 +154,37 @@ def _text(path: pathlib.Path) -> str:
             parts.append(block)
     content = b"".join(parts)
     try:
-        return decoded(content)
+        return decode_text(content)
     except UnicodeDecodeError:  # Only node names can be misread, and they are compared with the tasks' names.
         xml_encoding = re.match(rb"<\?xml[^>]*encoding=.([\w-]+)", content)
-        return decoded(content.decode(xml_encoding[1].decode() if xml_encoding else "cp1252").encode())
+        return decode_text(content.decode(xml_encoding[1].decode() if xml_encoding else "cp1252").encode())
 
 
-def _read(path: pathlib.Path, choices: Choices, is_former_format: bool = False) -> Any:
+def _read_graph(path: pathlib.Path, choices: Choices, is_former_format: bool = False) -> Any:
     """Return the graph in a file, using the reader for its suffix. Raise ConfigError if it cannot be read.
 
     With ``is_former_format``, a list of links is read as in formats 1 and 2.
     """
     try:
-        reader, text = READERS[_suffix(path)], _text(path)
+        reader, text = READERS[_get_format_suffix(path)], _read_file_text(path)
         if reader in (from_text, from_neighbours) and choices.form != "auto":
             reader = from_neighbours if choices.form == "neighbours" else from_text
         uses_former_reader = is_former_format and reader is from_text
         graph = (
-            guessed_links(list_former_lines(text), text, choices.directed)
+            parse_former_links(list_former_lines(text), text, choices.directed)
             if uses_former_reader
             else reader(str(path), text, choices)
         )
     except ConfigError:
         raise
     except Exception as error:  # The six parsers raise errors of many types.
-        reason = visible(" ".join(str(error).split())[:400]) or type(error).__name__
+        reason = escape_controls(" ".join(str(error).split())[:400]) or type(error).__name__
         advice = " after the path and a comma." if re.search(r"=\w+$", reason) else ". Correct or convert it."
-        raise ConfigError(f"'file:{path}' cannot be read as {_suffix(path)}: {reason}{advice}") from error
+        raise ConfigError(f"'file:{path}' cannot be read as {_get_format_suffix(path)}: {reason}{advice}") from error
     if not len(graph):
         raise ConfigError(f"'file:{path}' has no nodes. A graph has at least one: correct the file.")
     NODES.check(path, len(graph))
-    return _with_source(graph, text) if reader in (from_text, from_neighbours) else graph
+    return _add_source(graph, text) if reader in (from_text, from_neighbours) else graph
 
 
 def _number_nodes(
@@ -233,7 +235,7 @@ def read_weight(attributes: Mapping[str, Any], link_name: str) -> dict[str, floa
     return {"weight": weight}
 
 
-def _with_source(graph: Any, text: str) -> Any:
+def _add_source(graph: Any, text: str) -> Any:
     """Store the text of a comment ``# source: ...`` as the graph's attribute "source", and return the graph."""
     note = re.search(r"^# source: *(.+)$", text, re.MULTILINE)
     if note:
@@ -241,7 +243,7 @@ def _with_source(graph: Any, text: str) -> Any:
     return graph
 
 
-def _json(source: str, text: str, choices: Choices) -> Any:
+def _from_json(source: str, text: str, choices: Choices) -> Any:
     """Return the graph in a JSON text, which has the node-link format of networkx or the rows of a table."""
     import msgspec  # It is imported late, because few graphs are in JSON.
 
@@ -249,7 +251,7 @@ def _json(source: str, text: str, choices: Choices) -> Any:
     data = msgspec.json.decode(text)
     if isinstance(data, list):
         rows = msgspec.convert(data, list[list[str | int | float]])
-        cells = [[tidy(str(cell)) for cell in row] for row in rows]
+        cells = [[normalise_name(str(cell)) for cell in row] for row in rows]
         if choices.strict and choices.form == "neighbours":
             return from_neighbour_rows([*filter(None, cells)], choices)
         return from_rows(source, cells, choices)
@@ -265,7 +267,7 @@ def _json(source: str, text: str, choices: Choices) -> Any:
         graph.graph.pop(key, None)
     if choices.strict:
         node_ids = [repr(node.get("id", number)) for number, node in enumerate(data["nodes"])]
-        check_declared(node_ids, [repr(link[end]) for link in links for end in ("source", "target")])
+        check_declared_nodes(node_ids, [repr(link[end]) for link in links for end in ("source", "target")])
         choose_names(graph, choices)
     return graph
 
@@ -279,7 +281,7 @@ READERS: Mapping[str, Callable[[str, str, Choices], Any]] = MappingProxyType(
         ".gexf": from_gexf,
         ".adj": from_neighbours,
         ".adjlist": from_neighbours,
-        ".json": _json,
+        ".json": _from_json,
     }
 )
 """The reader for each suffix. A reader takes the file's name, its text and the user's options."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from numbers import Real
 from typing import TYPE_CHECKING
 
-from dmtl._inputs.text import list_some
+from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ConfigError
-from dmtl.network.generators.common import GraphGenerator, are_counted, list_node_names
-from dmtl.network.weights import links_of
+from dmtl.network.generators.common import GraphGenerator, is_consecutive_numbering, list_node_names
+from dmtl.network.weights import to_links
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -24,12 +24,12 @@ class GivenGraph(GraphGenerator):
 
     def __init__(self, graph: nx.Graph | nx.DiGraph) -> None:
         """Raise ConfigError for a graph without nodes."""
-        from dmtl.network.generators._objects import number_graph, spell_node  # This loads the file readers.
+        from dmtl.network.generators._objects import format_node_name, number_graph  # This loads the file readers.
 
         is_numbered = any(isinstance(node, Real) or str(node).isdecimal() for node in graph)
-        self._has_task_numbers = is_numbered and not are_counted([*map(spell_node, graph)])
+        self._has_task_numbers = is_numbered and not is_consecutive_numbering([*map(format_node_name, graph)])
         self._graph = number_graph(graph)
-        links_of(self._graph)
+        to_links(self._graph)
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
         if ranks not in (None, len(self._graph)):
@@ -42,6 +42,6 @@ class GivenGraph(GraphGenerator):
         """Raise ConfigError if the numbers of the nodes do not determine which node each unnamed task gets."""
         if self._has_task_numbers:
             raise ConfigError(
-                f"the graph has the nodes {list_some(list_node_names(self._graph), 4)}, and the tasks have no names to "
-                f"match. Number the nodes from 0 to {len(self._graph) - 1} in the order of the tasks."
+                f"the graph has the nodes {join_first_items(list_node_names(self._graph), 4)}, and the tasks have no "
+                f"names to match. Number the nodes from 0 to {len(self._graph) - 1} in the order of the tasks."
             )

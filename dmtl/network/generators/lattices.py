@@ -7,7 +7,7 @@ from itertools import product
 from math import isqrt, prod
 
 from dmtl.core.errors import ConfigError
-from dmtl.network.generators.common import MOST_RANKS, Edges, RuleGraph, clique, size
+from dmtl.network.generators.common import MAX_RANKS, Edges, RuleGraph, check_rank_count, generate_clique_links
 
 __all__ = [
     "Complete",
@@ -21,30 +21,30 @@ __all__ = [
 ]
 
 
-def _sides(name: str, shape: str) -> tuple[int, ...]:
+def _parse_sides(name: str, shape: str) -> tuple[int, ...]:
     """Return the side lengths in a shape such as 3x4. Raise ConfigError if the shape is malformed."""
     sides = shape.split("x") if shape else []
-    if not all(side.isdecimal() and 0 < float(side) <= MOST_RANKS for side in sides):
+    if not all(side.isdecimal() and 0 < float(side) <= MAX_RANKS for side in sides):
         raise ConfigError(f"'{name}' has shape={shape!r}. A shape is the sides joined by x, each at least 1: 3x4.")
     return tuple(map(int, sides))
 
 
 def _fit_sides(name: str, shape: str, ranks: int | None) -> tuple[int, ...]:
     """Return the side lengths of ``shape``, or of the most square rectangle of ``ranks`` if the shape is empty."""
-    sides = _sides(name, shape)
+    sides = _parse_sides(name, shape)
     if not sides:
-        n = size(name, ranks)
+        n = check_rank_count(name, ranks)
         short_side = next(side for side in range(isqrt(n), 0, -1) if n % side == 0)
         return short_side, n // short_side
     if ranks not in (None, prod(sides)):
         raise ConfigError(
             f"'{name}:{shape}' has {prod(sides)} nodes, got {ranks} ranks. Give --ranks {prod(sides)} or another shape."
         )
-    size(name, prod(sides))
+    check_rank_count(name, prod(sides))
     return sides
 
 
-def _lattice(sides: tuple[int, ...], wrap: bool) -> tuple[int, Edges]:
+def _build_lattice(sides: tuple[int, ...], wrap: bool) -> tuple[int, Edges]:
     """Return the number of ranks and the links of a lattice, whose sides close into rings if ``wrap`` is set."""
     ranks = {cell: i for i, cell in enumerate(product(*map(range, sides)))}
     edges = []
@@ -64,7 +64,7 @@ class Ring(RuleGraph):
     """
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        n = size("ring", ranks)
+        n = check_rank_count("ring", ranks)
         return n, ((i, (i + 1) % n) for i in range(n))
 
 
@@ -77,7 +77,7 @@ class Path(RuleGraph):
     """
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        n = size("path", ranks)
+        n = check_rank_count("path", ranks)
         return n, ((i, i + 1) for i in range(n - 1))
 
 
@@ -91,7 +91,7 @@ class Star(RuleGraph):
     """
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        n = size("star", ranks)
+        n = check_rank_count("star", ranks)
         return n, ((0, i) for i in range(1, n))
 
 
@@ -103,8 +103,8 @@ class Complete(RuleGraph):
     """
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        n = size("complete", ranks)
-        return n, clique(0, n)
+        n = check_rank_count("complete", ranks)
+        return n, generate_clique_links(0, n)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,10 +120,10 @@ class Grid(RuleGraph):
     """sides joined by x, such as 3x4; empty: the most square rectangle of that many ranks"""
 
     def __post_init__(self) -> None:
-        _sides("grid", self.shape)
+        _parse_sides("grid", self.shape)
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        return _lattice(_fit_sides("grid", self.shape, ranks), wrap=False)
+        return _build_lattice(_fit_sides("grid", self.shape, ranks), wrap=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,10 +139,10 @@ class Torus(RuleGraph):
     """sides joined by x, such as 3x4; empty: the most square rectangle of that many ranks"""
 
     def __post_init__(self) -> None:
-        _sides("torus", self.shape)
+        _parse_sides("torus", self.shape)
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        return _lattice(_fit_sides("torus", self.shape, ranks), wrap=True)
+        return _build_lattice(_fit_sides("torus", self.shape, ranks), wrap=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,13 +153,13 @@ class Hypercube(RuleGraph):
     """
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        n = size("hypercube", ranks)
+        n = check_rank_count("hypercube", ranks)
         lower_power = 1 << (n.bit_length() - 1)
         if n != lower_power:
             raise ConfigError(
                 f"'hypercube' needs a power of two, got {n} ranks. Use {lower_power} or {2 * lower_power}."
             )
-        return n, ((i, i ^ bit) for i in range(n) for bit in _powers(n))
+        return n, ((i, i ^ bit) for i in range(n) for bit in _list_powers_of_two(n))
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,10 +175,10 @@ class Exponential(RuleGraph):
     """links go to i + 2^j only, as needed by the time-varying one-peer-exponential"""
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        n = size("exponential", ranks)
-        return n, ((i, (i + hop) % n) for i in range(n) for hop in _powers(n))
+        n = check_rank_count("exponential", ranks)
+        return n, ((i, (i + hop) % n) for i in range(n) for hop in _list_powers_of_two(n))
 
 
-def _powers(n: int) -> list[int]:
+def _list_powers_of_two(n: int) -> list[int]:
     """Return the powers of two below ``n``."""
     return [1 << j for j in range((n - 1).bit_length())]

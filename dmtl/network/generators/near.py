@@ -10,18 +10,18 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
-from dmtl.network.generators.common import GraphGenerator, check_connected, from_edges, size
+from dmtl.core.random import Purpose, make_rng
+from dmtl.network.generators.common import GraphGenerator, check_connected, check_rank_count, from_edges
 
 if TYPE_CHECKING:
     import networkx as nx
 
-__all__ = ["Near", "place"]
+__all__ = ["Near", "draw_position"]
 
 
-def place(rank: int, side: float, seed: int) -> NDArray[np.float64]:
+def draw_position(rank: int, side: float, seed: int) -> NDArray[np.float64]:
     """Return the position (2,) of a rank, uniform in [0, side]^2. The graph and the data use the same positions."""
-    return stream(seed, Purpose.GRAPH, rank).uniform(0.0, side, 2)
+    return make_rng(seed, Purpose.GRAPH, rank).uniform(0.0, side, 2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,21 +57,21 @@ class Near(GraphGenerator):
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
         from scipy.spatial import KDTree  # Data sources import this module and need no SciPy.
 
-        n = size("near", ranks)
-        positions = np.array([place(rank, self.side, seed) for rank in range(n)])
+        n = check_rank_count("near", ranks)
+        positions = np.array([draw_position(rank, self.side, seed) for rank in range(n)])
         tree = KDTree(positions)
         nearby_ranks = (tree.query_ball_point(position, self.radius, return_sorted=True) for position in positions)
-        sources_by_rank = (self._sources(rank, np.array(ranks), seed) for rank, ranks in enumerate(nearby_ranks))
+        sources_by_rank = (self._draw_sources(rank, np.array(ranks), seed) for rank, ranks in enumerate(nearby_ranks))
         links = ((int(source), rank) for rank, sources in enumerate(sources_by_rank) for source in sources)
         graph = from_edges(n, links, directed=self.most > 0)
         advice = "Raise the radius or most, or give another seed."
         check_connected(graph, f"'near' with radius={self.radius}, most={self.most} and {n} ranks", advice)
         return graph
 
-    def _sources(self, rank: int, nearby_ranks: NDArray[np.intp], seed: int) -> NDArray[np.intp]:
+    def _draw_sources(self, rank: int, nearby_ranks: NDArray[np.intp], seed: int) -> NDArray[np.intp]:
         """Return the in-neighbours of a rank, which are the other ``nearby_ranks``, or a random sample if too many."""
         candidates: NDArray[np.intp] = nearby_ranks[nearby_ranks != rank]
         if not 0 < self.most < len(candidates):
             return candidates
-        sources: NDArray[np.intp] = stream(seed, Purpose.GRAPH, rank, 1).choice(candidates, self.most, replace=False)
+        sources: NDArray[np.intp] = make_rng(seed, Purpose.GRAPH, rank, 1).choice(candidates, self.most, replace=False)
         return sources

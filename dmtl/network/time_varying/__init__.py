@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dmtl.core.lazy import lazy
+from dmtl.core.lazy import make_lazy_exports
 
 COMPONENTS = {
     "time-varying": {
@@ -29,4 +29,4 @@ if TYPE_CHECKING:
     from dmtl.network.time_varying.matching import Matching as Matching
     from dmtl.network.time_varying.one_peer_exponential import OnePeerExponential as OnePeerExponential
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS, changing_graph=("ChangingGraph",))
+    __getattr__, __dir__, __all__ = make_lazy_exports(__name__, COMPONENTS, changing_graph=("ChangingGraph",))

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.random import NETWORK, Purpose, make_rng
 from dmtl.core.types import Mask, TimeVarying
 
 __all__ = ["Activation"]
@@ -36,7 +36,7 @@ class Activation(TimeVarying):
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
         """Return a mask of the active links, from one independent draw for each link."""
-        draws = stream(seed, Purpose.GRAPH, NETWORK, round).random(len(links))
+        draws = make_rng(seed, Purpose.GRAPH, NETWORK, round).random(len(links))
         return draws < self.p
 
     def _list_draw_sizes(self, neighbours: int, ranks: int) -> range:

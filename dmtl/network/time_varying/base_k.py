@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, TimeVarying, Vec
 
-__all__ = ["BaseK", "Round", "sequence"]
+__all__ = ["BaseK", "Round", "build_round_sequence"]
 
 Numbers = NDArray[np.int64]
 
@@ -56,9 +56,10 @@ class BaseK(TimeVarying):
 
     def active(self, links: Numbers, ranks: int, round: int, seed: int) -> Mask:
         """Return a mask of this round's links. In round 0, raise ConfigError if the base graph lacks a needed link."""
-        base_keys = _keys(links, ranks)
+        base_keys = _encode_links(links, ranks)
         if not round and not all(
-            np.isin(_keys(round_graph.links, ranks), base_keys).all() for round_graph in sequence(ranks, self.k)
+            np.isin(_encode_links(round_graph.links, ranks), base_keys).all()
+            for round_graph in build_round_sequence(ranks, self.k)
         ):
             raise ConfigError(
                 "'base-k' needs links that the base graph lacks. Use --topology base-k in place of --time-varying."
@@ -68,21 +69,27 @@ class BaseK(TimeVarying):
 
     def link_weights(self, links: Numbers, ranks: int, round: int, seed: int) -> Vec:
         """Return the weight of each link in this round, which is 0 for an inactive link."""
-        rounds, base_keys, weights = sequence(ranks, self.k), _keys(links, ranks), np.zeros(len(links))
+        rounds, base_keys, weights = (
+            build_round_sequence(ranks, self.k),
+            _encode_links(links, ranks),
+            np.zeros(len(links)),
+        )
         round_graph, order = rounds[round % len(rounds)], np.argsort(base_keys)
-        weights[order[np.searchsorted(base_keys, _keys(round_graph.links, ranks), sorter=order)]] = round_graph.weights
+        weights[order[np.searchsorted(base_keys, _encode_links(round_graph.links, ranks), sorter=order)]] = (
+            round_graph.weights
+        )
         return weights
 
 
-def _keys(links: Numbers, ranks: int) -> Numbers:
+def _encode_links(links: Numbers, ranks: int) -> Numbers:
     """Return a unique integer key (m,) for each link."""
     return links[:, 0] * ranks + links[:, 1]
 
 
 @lru_cache(maxsize=4)
-def sequence(n: int, k: int) -> tuple[Round, ...]:
+def build_round_sequence(n: int, k: int) -> tuple[Round, ...]:
     """Return the rounds after which ``n`` ranks with at most ``k`` neighbours each have the exact average."""
-    shortest_sequence, q = _in_blocks(n, k), n
+    shortest_sequence, q = _build_block_sequence(n, k), n
     for factor in range(2, min(k + 1, n) + 1):
         while q % factor == 0:
             q //= factor
@@ -91,33 +98,39 @@ def sequence(n: int, k: int) -> tuple[Round, ...]:
         groups = np.arange(n).reshape(p, q)
         group_rounds = [
             Round(groups[:, round_graph.links].reshape(-1, 2), np.tile(round_graph.weights, p))
-            for round_graph in _in_blocks(q, k)
+            for round_graph in _build_block_sequence(q, k)
         ]
-        grid = groups.reshape(*_factors(p, k + 1), q)
-        grouped_sequence = group_rounds + [_average(grid, axis) for axis in range(grid.ndim - 1)]
+        grid = groups.reshape(*_factorise(p, k + 1), q)
+        grouped_sequence = group_rounds + [_build_averaging_round(grid, axis) for axis in range(grid.ndim - 1)]
         shortest_sequence = min(grouped_sequence, shortest_sequence, key=len)
     return tuple(shortest_sequence)
 
 
-def _in_blocks(n: int, k: int) -> list[Round]:
+def _build_block_sequence(n: int, k: int) -> list[Round]:
     """Return the rounds that average ``n`` ranks block by block, without first dividing them into groups."""
-    if shape := _factors(n, k + 1):
-        return [_average(np.arange(n).reshape(shape), axis) for axis in range(len(shape))]
+    if shape := _factorise(n, k + 1):
+        return [_build_averaging_round(np.arange(n).reshape(shape), axis) for axis in range(len(shape))]
     blocks, parts, start = [], [], 0
     for power in reversed(range(n.bit_length())):
         count = (n - start) // (k + 1) ** power
         if count:
             block = np.arange(start, start + count * (k + 1) ** power)
-            blocks.append(block.reshape(_factors(len(block), k + 1)))
+            blocks.append(block.reshape(_factorise(len(block), k + 1)))
             parts.append(block.reshape(count, *(k + 1,) * power))
             start += len(block)
     last_index = len(blocks) - 1
     parts[last_index] = blocks[last_index][None]  # The last block has no later one to link to, so it needs no parts.
-    rounds = [_together(_average(block, t % block.ndim) for block in blocks) for t in range(blocks[0].ndim)]
+    rounds = [
+        _merge_rounds(_build_averaging_round(block, t % block.ndim) for block in blocks) for t in range(blocks[0].ndim)
+    ]
     for t in range(parts[0].ndim):
         cross_links = _link_blocks(parts[t], n, k) if t < last_index else ()
         averaging_parts = parts if t >= last_index else parts[:t]
-        rounds.append(_together([*cross_links, *(_average(part, 1 + t % (part.ndim - 1)) for part in averaging_parts)]))
+        rounds.append(
+            _merge_rounds(
+                [*cross_links, *(_build_averaging_round(part, 1 + t % (part.ndim - 1)) for part in averaging_parts)]
+            )
+        )
     return rounds
 
 
@@ -129,10 +142,12 @@ def _link_blocks(part: Numbers, n: int, k: int) -> Iterable[Round]:
     pairs = np.stack(np.broadcast_arrays(rows[:, : len(later_ranks)], later_ranks), axis=-1).reshape(-1, 2)
     yield Round(pairs, np.full(len(pairs), rows.size / (len(rows) * (n - first_rank))))
     idle_ranks = rows[:, len(later_ranks) :].ravel()
-    yield from (_average(idle_ranks[start : start + k + 1], 0) for start in range(0, len(idle_ranks), k + 1))
+    yield from (
+        _build_averaging_round(idle_ranks[start : start + k + 1], 0) for start in range(0, len(idle_ranks), k + 1)
+    )
 
 
-def _average(grid: Numbers, axis: int) -> Round:
+def _build_averaging_round(grid: Numbers, axis: int) -> Round:
     """Return the round in which each line of ranks along one axis of the ``grid`` forms a clique and averages."""
     groups = np.moveaxis(grid, axis, -1).reshape(-1, grid.shape[axis])
     first_ends, second_ends = np.triu_indices(groups.shape[1], 1)
@@ -140,20 +155,20 @@ def _average(grid: Numbers, axis: int) -> Round:
     return Round(links, np.full(len(links), 1 / groups.shape[1]))
 
 
-def _together(rounds: Iterable[Round]) -> Round:
+def _merge_rounds(rounds: Iterable[Round]) -> Round:
     """Return the links of several rounds, which share no rank, as one round."""
     links, weights = zip(*rounds, strict=True)
     return Round(np.concatenate(links), np.concatenate(weights))
 
 
 @cache
-def _factors(n: int, max_factor: int) -> tuple[int, ...]:
+def _factorise(n: int, max_factor: int) -> tuple[int, ...]:
     """Return the fewest factors up to ``max_factor`` whose product is ``n``, or an empty tuple if there are none."""
     if n <= max_factor:
         return (n,)
     candidates = [
         (f, *other_factors)
         for f in range(max_factor, 1, -1)
-        if n % f == 0 and (other_factors := _factors(n // f, max_factor))
+        if n % f == 0 and (other_factors := _factorise(n // f, max_factor))
     ]
     return min(candidates, key=len, default=())

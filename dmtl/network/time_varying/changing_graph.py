@@ -23,9 +23,9 @@ from numpy.typing import NDArray
 from dmtl.core.channel import Links, LinkSchedule
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Mask, TimeVarying, Vec
-from dmtl.network.weights import Graph, links_of
+from dmtl.network.weights import Graph, to_links
 
-__all__ = ["ChangingGraph", "Coverage", "coverage"]
+__all__ = ["ChangingGraph", "Coverage", "measure_coverage"]
 
 Indices = NDArray[np.int64]
 Matrix = NDArray[np.float64]
@@ -88,29 +88,31 @@ class ChangingGraph(LinkSchedule):
 
         Raises ConfigError or CompatibilityError if round 0 shows that they do not fit together.
         """
-        links = links_of(graph)
+        links = to_links(graph)
         self.directed = links.directed
-        self._rule = _rule(weights, self.directed)
+        self._rule = _get_weight_rule(weights, self.directed)
         self._inactive_is_missing = inactive_is_missing
         self.piece = piece
         self.seed = seed
         self.size = links.size
         """The number of ranks."""
         reversed_links = links.reversed()
-        link_keys = np.sort(self._keys(*links.pairs.T))
+        link_keys = np.sort(self._encode_links(*links.pairs.T))
         self.links: Indices = np.stack(np.divmod(link_keys, self.size), axis=1)
         """The (source, target) of each link (m, 2), in lexical order. An undirected link appears once, with u < v."""
         self.links.flags.writeable = False
         self._sources = np.split(links.source, links.start[1:-1])
-        self._incoming = np.split(np.searchsorted(link_keys, self._keys(links.source, links.target)), links.start[1:-1])
+        self._incoming = np.split(
+            np.searchsorted(link_keys, self._encode_links(links.source, links.target)), links.start[1:-1]
+        )
         self._outgoing = np.split(
-            np.searchsorted(link_keys, self._keys(reversed_links.target, reversed_links.source)),
+            np.searchsorted(link_keys, self._encode_links(reversed_links.target, reversed_links.source)),
             reversed_links.start[1:-1],
         )
         self._largest = int(links.degree.max())
         self._counted, self._uses = 0, np.zeros(len(link_keys), np.int64)
         """The number of rounds counted so far, and the number of them (m,) in which each link was active."""
-        self._recent = self._draw(0)
+        self._recent = self._draw_round(0)
         if self._recent.weights is not None and weights != "metropolis":
             raise ConfigError(
                 f"the time-varying graph has weights of its own, for links that go both ways, got {weights!r}. Use an "
@@ -119,7 +121,7 @@ class ChangingGraph(LinkSchedule):
 
     def row(self, rank: int, round: int) -> Links:
         """Return the links and weights of ``rank`` in ``round``."""
-        _, is_active, degree, link_weights = self._at(round)
+        _, is_active, degree, link_weights = self._get_round(round)
         receives = is_active[self._incoming[rank]]
         weights = np.empty(1 + len(receives))
         if link_weights is None:
@@ -140,7 +142,7 @@ class ChangingGraph(LinkSchedule):
 
     def active(self, round: int) -> Mask:
         """Return a read-only mask (m,) of the ``links`` that are active in a round."""
-        return self._at(round).active
+        return self._get_round(round).active
 
     def matrix(self, round: int) -> Matrix:
         """Return the mixing matrix (n, n) of a round, for analysis. Rank i needs only row i."""
@@ -149,20 +151,20 @@ class ChangingGraph(LinkSchedule):
             matrix[rank, [rank, *sources]] = self.row(rank, round).weights
         return matrix
 
-    def _keys(self, source: Indices, target: Indices) -> Indices:
+    def _encode_links(self, source: Indices, target: Indices) -> Indices:
         """Return an integer key for each link, which increases in the order of ``links``."""
         if not self.directed:
             source, target = np.minimum(source, target), np.maximum(source, target)
         return source * self.size + target
 
-    def _at(self, round: int) -> _Round:
+    def _get_round(self, round: int) -> _Round:
         """Return the links of a round. The last round is cached, because all simulated ranks ask for the same one."""
         cached_round = self._recent
         if cached_round.number != round:
-            cached_round = self._recent = self._draw(round)
+            cached_round = self._recent = self._draw_round(round)
         return cached_round
 
-    def _draw(self, round: int) -> _Round:
+    def _draw_round(self, round: int) -> _Round:
         is_active = self.piece.active(self.links, self.size, round, self.seed)
         is_active.flags.writeable = False
         source, target = self.links[is_active].T
@@ -171,7 +173,7 @@ class ChangingGraph(LinkSchedule):
         return _Round(round, is_active, degree, self.piece.link_weights(self.links, self.size, round, self.seed))
 
 
-def _rule(weights: str, directed: bool) -> Rule:
+def _get_weight_rule(weights: str, directed: bool) -> Rule:
     if weights not in RULES:
         raise CompatibilityError(
             f"the weights {weights!r} are defined for a fixed graph, and this one is time-varying. "
@@ -197,16 +199,18 @@ class Coverage(NamedTuple):
     """
 
 
-def coverage(changing_graph: ChangingGraph, rounds: int = 200) -> Coverage:
+def measure_coverage(changing_graph: ChangingGraph, rounds: int = 200) -> Coverage:
     """Return the speed at which the rounds 0 .. rounds - 1 connect and mix all ranks.
 
     The disagreement is x minus its mean; after t rounds it has shrunk, from the worst start, by the 2-norm of
     (I - 11'/n) W(t-1) .. W(0). With doubly stochastic weights that is the second singular value of the product.
     """
-    return Coverage(rounds, _connected_after(changing_graph, rounds), _rounds_to_1e6(changing_graph, rounds))
+    return Coverage(
+        rounds, _count_rounds_to_connect(changing_graph, rounds), _count_rounds_to_1e6(changing_graph, rounds)
+    )
 
 
-def _connected_after(changing_graph: ChangingGraph, rounds: int) -> int | None:
+def _count_rounds_to_connect(changing_graph: ChangingGraph, rounds: int) -> int | None:
     from scipy.sparse import coo_array  # It is imported late, because a run does not need it.
     from scipy.sparse.csgraph import connected_components
 
@@ -223,7 +227,7 @@ def _connected_after(changing_graph: ChangingGraph, rounds: int) -> int | None:
     return round_count if round_count <= rounds else None
 
 
-def _rounds_to_1e6(changing_graph: ChangingGraph, rounds: int) -> int | None:
+def _count_rounds_to_1e6(changing_graph: ChangingGraph, rounds: int) -> int | None:
     n = changing_graph.size
     if n > 200:
         return None

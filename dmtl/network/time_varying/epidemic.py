@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.random import NETWORK, Purpose, make_rng
 from dmtl.core.types import Mask, TimeVarying
 
 __all__ = ["Epidemic", "Pull"]
@@ -37,7 +37,7 @@ class Epidemic(TimeVarying):
     example = MappingProxyType({"s": 2})
 
     def __post_init__(self) -> None:
-        _check("epidemic", self.s)
+        _check_sample_size("epidemic", self.s)
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
         """Return a mask of the active links, drawing ``s`` targets for each sender."""
@@ -64,7 +64,7 @@ class Pull(TimeVarying):
     example = MappingProxyType({"s": 2})
 
     def __post_init__(self) -> None:
-        _check("pull", self.s)
+        _check_sample_size("pull", self.s)
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
         """Return a mask of the active links, drawing ``s`` sources for each receiver."""
@@ -80,7 +80,7 @@ def _count_draws(s: int, ranks: int) -> int:
     return s or (ranks - 1).bit_length()
 
 
-def _check(name: str, s: int) -> None:
+def _check_sample_size(name: str, s: int) -> None:
     if s < 0:
         raise ConfigError(f"{name!r} has s={s}. s is a number of ranks, at least 1, or 0 for log2 of all.")
 
@@ -93,7 +93,7 @@ def _draw_links(name: str, links: NDArray[np.int64], end: int, s: int, ranks: in
     if len(links) and not (links[:, 0] > links[:, 1]).any():  # Undirected links are listed once, lower rank first.
         raise ConfigError(f"{name!r} needs links with a direction. Use --topology {name} in place of --time-varying.")
     drawing_ranks = links[:, end]
-    order = np.lexsort((stream(seed, Purpose.GRAPH, NETWORK, round).random(len(links)), drawing_ranks))
+    order = np.lexsort((make_rng(seed, Purpose.GRAPH, NETWORK, round).random(len(links)), drawing_ranks))
     starts = np.searchsorted(drawing_ranks[order], drawing_ranks[order])  # The links of each rank begin at this index.
     is_active = np.zeros(len(links), np.bool_)
     is_active[order] = np.arange(len(links)) - starts < _count_draws(s, ranks)

@@ -13,13 +13,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.files import TEXT, read_text
-from dmtl._inputs.text import list_some
+from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, TimeVarying
 
 __all__ = ["File"]
 
-LARGE = 10**9
+RANK_LIMIT = 10**9
 """The exclusive upper bound on ranks and rounds in a file."""
 
 
@@ -59,10 +59,14 @@ class File(TimeVarying):
         """The content of the file. Reading it raises ConfigError with the number of every malformed line."""
         try:
             TEXT.check(self.path, Path(self.path).stat().st_size)
-            text = read_text(self.path, TEXT.most)
+            text = read_text(self.path, TEXT.maximum)
         except (OSError, UnicodeDecodeError) as error:
             raise ConfigError(f"'file:{self.path}' cannot be read: {error}. Give the path of a schedule.") from None
-        by_round = _json(text, self.path) if self.path.lower().endswith(".json") else _text(text, self.path)
+        by_round = (
+            _parse_json_schedule(text, self.path)
+            if self.path.lower().endswith(".json")
+            else _parse_text_schedule(text, self.path)
+        )
         if not by_round:
             raise ConfigError(f"'file:{self.path}' has no rounds. Write lines such as 0: 0-1 2-3.")
         entries = [(round, line, u, v) for round, (line, links) in sorted(by_round.items()) for u, v in links]
@@ -76,12 +80,12 @@ class File(TimeVarying):
         # Undirected links have u < v; a strongly connected directed graph has a link from a higher to a lower rank.
         is_undirected = not (links[:, 0] > links[:, 1]).any()
         if round == 0:
-            self._check(_keys(schedule.link, ranks, is_undirected), base_keys)
+            self._check_links_exist(_encode_links(schedule.link, ranks, is_undirected), base_keys)
         row = round % schedule.rounds if self.repeat else round
         start, stop = np.searchsorted(schedule.round, [row, row + 1])
-        return np.isin(base_keys, _keys(schedule.link[start:stop], ranks, is_undirected))
+        return np.isin(base_keys, _encode_links(schedule.link[start:stop], ranks, is_undirected))
 
-    def _check(self, keys: NDArray[np.int64], base_keys: NDArray[np.int64]) -> None:
+    def _check_links_exist(self, keys: NDArray[np.int64], base_keys: NDArray[np.int64]) -> None:
         """Raise ConfigError if the base graph lacks a link of the file."""
         unknown_entries = np.flatnonzero(~np.isin(keys, base_keys))
         if len(unknown_entries):
@@ -89,12 +93,12 @@ class File(TimeVarying):
             descriptions = [f"{number} ({u}-{v})" for number, (u, v) in zip(line.tolist(), link.tolist(), strict=True)]
             unit = "rounds" if self.path.endswith(".json") else "lines"
             raise ConfigError(
-                f"'file:{self.path}' names links that the base graph lacks, in {unit} {list_some(descriptions, 8)}. "
-                f"Add them to the topology or remove them from the file."
+                f"'file:{self.path}' names links that the base graph lacks, in {unit} "
+                f"{join_first_items(descriptions, 8)}. Add them to the topology or remove them from the file."
             )
 
 
-def _keys(links: NDArray[np.int64], ranks: int, is_undirected: bool) -> NDArray[np.int64]:
+def _encode_links(links: NDArray[np.int64], ranks: int, is_undirected: bool) -> NDArray[np.int64]:
     """Return an integer key (e,) for each link, which is -1 if one of its ends is not a rank."""
     ends = np.sort(links, axis=1) if is_undirected else links
     return np.where((ends < ranks).all(axis=1), ends[:, 0] * ranks + ends[:, 1], -1)
@@ -104,22 +108,23 @@ Parsed = dict[int, tuple[int, list[tuple[int, int]]]]
 """The line number and the links of each round."""
 
 
-def _text(text: str, path: str) -> Parsed:
+def _parse_text_schedule(text: str, path: str) -> Parsed:
     by_round: Parsed = {}
     bad_lines = []
-    for number, round, links in _lines(text):
+    for number, round, links in _parse_lines(text):
         if links is None or round in by_round:
             bad_lines.append(f"{number} ({'not understood' if links is None else f'round {round} again'})")
         else:
             by_round[round] = number, links
     if bad_lines:
         raise ConfigError(
-            f"'file:{path}' has bad lines: {list_some(bad_lines, 8)}. A line is ROUND: u-v u-v ..., each round once."
+            f"'file:{path}' has bad lines: {join_first_items(bad_lines, 8)}. A line is ROUND: u-v u-v ..., each round "
+            f"once."
         )
     return by_round
 
 
-def _lines(text: str) -> Iterator[tuple[int, int, list[tuple[int, int]] | None]]:
+def _parse_lines(text: str) -> Iterator[tuple[int, int, list[tuple[int, int]] | None]]:
     """Yield the number, round and links of each line that is not empty. The links are None if it is malformed."""
     for number, line in enumerate(text.splitlines(), 1):
         line = line.partition("#")[0].strip()
@@ -133,10 +138,10 @@ def _lines(text: str) -> Iterator[tuple[int, int, list[tuple[int, int]] | None]]
             yield number, -1, None
 
 
-def _json(text: str, path: str) -> Parsed:
+def _parse_json_schedule(text: str, path: str) -> Parsed:
     import msgspec  # It is imported late, because few schedules are in JSON.
 
-    rank_type = Annotated[int, msgspec.Meta(ge=0, lt=LARGE)]
+    rank_type = Annotated[int, msgspec.Meta(ge=0, lt=RANK_LIMIT)]
     try:
         rounds = msgspec.json.decode(text, type=list[list[tuple[rank_type, rank_type]]])
     except msgspec.DecodeError as error:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.random import NETWORK, Purpose, make_rng
 from dmtl.core.types import Mask, TimeVarying
 
 __all__ = ["Matching"]
@@ -31,7 +31,7 @@ class Matching(TimeVarying):
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
         """Return a mask of the links in the greedy matching for the random order of this round."""
-        priority = stream(seed, Purpose.GRAPH, NETWORK, round).permutation(len(links))  # Priority 0 is first.
+        priority = make_rng(seed, Purpose.GRAPH, NETWORK, round).permutation(len(links))  # Priority 0 is first.
         is_matched = np.zeros(len(links), np.bool_)
         open_links = np.arange(len(links))
         u, v = links.T

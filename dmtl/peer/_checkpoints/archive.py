@@ -31,19 +31,21 @@ import numpy as np
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ConfigError, DmtlError, ResultsError
 from dmtl.formats.durable import make_folder
-from dmtl.formats.numbers import checked
+from dmtl.formats.numbers import check_format_number
 from dmtl.formats.table import FORMAT
-from dmtl.results.folder import replacing, writing
+from dmtl.results.folder import open_atomically, translate_write_errors
 
-__all__ = ["DamagedError", "from_bytes", "read", "read_head", "to_bytes", "write"]
+__all__ = ["DamagedError", "from_bytes", "read_archive", "read_head", "to_bytes", "write_archive"]
 
-ALLOWED = "numbers, texts, arrays, tensors, generators, what has a state_dict, and containers or dataclasses of these"
+ALLOWED_VALUES = (
+    "numbers, texts, arrays, tensors, generators, what has a state_dict, and containers or dataclasses of these"
+)
 
 _SEQUENCES: dict[str, Any] = {kind.__name__: kind for kind in (list, tuple, set, frozenset)}
 _MAPPINGS: dict[str, Any] = {kind.__name__: kind for kind in (dict, OrderedDict, Counter)}
 _FACTORIES: dict[str, Any] = {"": None, "int": int, "float": float} | _SEQUENCES | _MAPPINGS
 """The default factories that a saved ``defaultdict`` may have, by name."""
-_TEXTS: dict[type, Callable[[str], Any]] = {
+_TEXT_PARSERS: dict[type, Callable[[str], Any]] = {
     **{kind: kind for kind in (complex, Decimal, Fraction, PosixPath, PurePosixPath)},
     **{kind: kind.fromisoformat for kind in (datetime.datetime, datetime.date, datetime.time)},
 }
@@ -54,24 +56,24 @@ class DamagedError(ResultsError):
     """A file cannot be read as a checkpoint."""
 
 
-def write(path: Path, values: Mapping[str, Any], head: Mapping[str, Any] | None = None) -> None:
+def write_archive(path: Path, values: Mapping[str, Any], head: Mapping[str, Any] | None = None) -> None:
     """Write the values and a JSON header ``head`` to an archive, and flush the file to the disk.
 
     Raises ConfigError for a value that could not be read back. An existing file at ``path`` is then left unchanged.
     """
-    with writing(path.parent):
+    with translate_write_errors(path.parent):
         make_folder(path.parent)
-        with replacing(path) as file:
-            _pack(file, values, head or {})
+        with open_atomically(path) as file:
+            _write_zip(file, values, head or {})
 
 
 def to_bytes(values: Mapping[str, Any]) -> bytes:
     """Return the bytes of an archive that holds these values."""
-    _pack(file := BytesIO(), values, {})
+    _write_zip(file := BytesIO(), values, {})
     return file.getvalue()
 
 
-def _pack(file: IO[bytes], values: Mapping[str, Any], head: Mapping[str, Any]) -> None:
+def _write_zip(file: IO[bytes], values: Mapping[str, Any], head: Mapping[str, Any]) -> None:
     with zipfile.ZipFile(file, "w") as archive:
         writer = _Writer(archive)
         contents = {name: writer.encode(value, name) for name, value in values.items()}
@@ -79,25 +81,25 @@ def _pack(file: IO[bytes], values: Mapping[str, Any], head: Mapping[str, Any]) -
         archive.writestr("head.json", json.dumps({**head, "format": FORMAT}))
 
 
-def read(path: Path) -> dict[str, Any]:
+def read_archive(path: Path) -> dict[str, Any]:
     """Return the values in an archive file; raise DamagedError if the file is corrupt."""
     return from_bytes(None, path)
 
 
 def from_bytes(content: bytes | None, path: Path) -> dict[str, Any]:
     """Return the values in the bytes of an archive, or in the file ``path`` if ``content`` is None."""
-    with _open(path, content) as (archive, _):
+    with _open_archive(path, content) as (archive, _):
         return {name: _decode(value, archive) for name, value in json.loads(archive.read("contents.json")).items()}
 
 
 def read_head(path: Path) -> dict[str, Any]:
     """Return the JSON header of an archive file, without reading its values."""
-    with _open(path) as (_, head):
+    with _open_archive(path) as (_, head):
         return head
 
 
 @contextmanager
-def _open(path: Path, content: bytes | None = None) -> Iterator[tuple[zipfile.ZipFile, dict[str, Any]]]:
+def _open_archive(path: Path, content: bytes | None = None) -> Iterator[tuple[zipfile.ZipFile, dict[str, Any]]]:
     """Yield the open archive and its header, from ``content`` or else from ``path``; raise DamagedError if corrupt."""
     try:
         with (
@@ -107,7 +109,7 @@ def _open(path: Path, content: bytes | None = None) -> Iterator[tuple[zipfile.Zi
             if any(member.compress_type for member in archive.infolist()):  # It could unpack to any size.
                 raise ValueError("it is compressed")
             head = json.loads(archive.read("head.json"))
-            checked(head.pop("format"), path)
+            check_format_number(head.pop("format"), path)
             yield archive, head
     except (DmtlError, MemoryError, ImportError):
         raise
@@ -120,24 +122,26 @@ class _Writer:
 
     def __init__(self, archive: zipfile.ZipFile) -> None:
         self._archive = archive
-        self._within: set[int] = set()
+        self._ancestor_ids: set[int] = set()
 
     def encode(self, value: Any, label: str) -> Any:
         """Return the JSON form of a value; ``label`` names the value in error messages."""
         value_type = type(value)
         if value is None or value_type in (bool, int, float, str):
             return value
-        if id(value) in self._within:
-            raise ConfigError(f"{label} contains itself, and cannot be saved. Save {ALLOWED}.")
-        self._within.add(id(value))
+        if id(value) in self._ancestor_ids:
+            raise ConfigError(f"{label} contains itself, and cannot be saved. Save {ALLOWED_VALUES}.")
+        self._ancestor_ids.add(id(value))
         encoding = (
             self._encode_container(value, label)
             or self._encode_array(value, label)
             or self._encode_instance(value, label)
         )
-        self._within.remove(id(value))
+        self._ancestor_ids.remove(id(value))
         if not encoding:
-            raise ConfigError(f"{label} is a {value_type.__name__}, which restore could not return. Save {ALLOWED}.")
+            raise ConfigError(
+                f"{label} is a {value_type.__name__}, which restore could not return. Save {ALLOWED_VALUES}."
+            )
         return encoding
 
     def _encode_items(self, values: Any, label: str) -> list[Any]:
@@ -166,7 +170,7 @@ class _Writer:
             return ["range", value.start, value.stop, value.step]
         if kind in (bytes, bytearray):
             return [kind.__name__, self._add_member(value)]
-        return ["text", kind.__name__, str(value)] if kind in _TEXTS else None
+        return ["text", kind.__name__, str(value)] if kind in _TEXT_PARSERS else None
 
     def _encode_array(self, value: Any, label: str) -> list[Any] | None:
         """Return the JSON form of a NumPy or JAX array or of a dense PyTorch tensor, or None for other values."""
@@ -273,7 +277,7 @@ def _decode(encoding: Any, archive: zipfile.ZipFile) -> Any:
         case ["bytearray", member]:
             return bytearray(archive.read(member))
         case ["text", name, text]:
-            return next(parse for value_type, parse in _TEXTS.items() if value_type.__name__ == name)(text)
+            return next(parse for value_type, parse in _TEXT_PARSERS.items() if value_type.__name__ == name)(text)
         case ["objects", values, shape]:
             return np.fromiter(decode_items(values), object, len(values)).reshape(shape)
         case ["array" | "scalar" as kind, member, described, shape]:

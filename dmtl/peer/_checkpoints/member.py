@@ -12,9 +12,9 @@ from dmtl.core.errors import TransportError
 
 __all__ = ["CheckpointPeer", "allgather_values", "choose_log_folder"]
 
-_NUMBERS = 255
+_NUMBERS_PER_GATHER = 255
 """The count of integers that one gather carries, after the flag that says whether more follow."""
-_BYTES = 7
+_BYTES_PER_NUMBER = 7
 """The count of bytes that are packed into one integer."""
 _MAX_BYTES = 2**16
 """The largest size of one rank's value, in bytes of JSON."""
@@ -59,13 +59,17 @@ class CheckpointPeer(Protocol):
 def allgather_values(peer: CheckpointPeer, value: Any) -> list[Any]:
     """Return the JSON-serialisable ``value`` of each rank. All ranks call this, before their first exchange."""
     text = json.dumps(value).encode()
-    numbers = [int.from_bytes(text[offset : offset + _BYTES]) for offset in range(0, len(text), _BYTES)]
+    numbers = [
+        int.from_bytes(text[offset : offset + _BYTES_PER_NUMBER]) for offset in range(0, len(text), _BYTES_PER_NUMBER)
+    ]
     texts = [b""] * peer.size
     try:
-        for offset in range(0, _MAX_BYTES // _BYTES, _NUMBERS):
-            numbers_by_rank = peer.gather([len(numbers) > offset + _NUMBERS, *numbers[offset : offset + _NUMBERS]])
+        for offset in range(0, _MAX_BYTES // _BYTES_PER_NUMBER, _NUMBERS_PER_GATHER):
+            numbers_by_rank = peer.gather(
+                [len(numbers) > offset + _NUMBERS_PER_GATHER, *numbers[offset : offset + _NUMBERS_PER_GATHER]]
+            )
             for rank, (_, *rank_numbers) in enumerate(numbers_by_rank):
-                texts[rank] += b"".join(number.to_bytes(_BYTES).lstrip(b"\0") for number in rank_numbers)
+                texts[rank] += b"".join(number.to_bytes(_BYTES_PER_NUMBER).lstrip(b"\0") for number in rank_numbers)
             if not any(has_more for has_more, *_ in numbers_by_rank):
                 break
         return [json.loads(text) for text in texts]

@@ -33,22 +33,22 @@ import msgspec
 import numpy as np
 
 from dmtl.core.errors import ConfigError, DmtlError, ResultsError, TransportError
-from dmtl.data.optional import optional_module
-from dmtl.formats.numbers import checked
+from dmtl.data.optional import import_optional_module
+from dmtl.formats.numbers import check_format_number
 from dmtl.peer._checkpoints import archive
 from dmtl.peer._checkpoints.member import CheckpointPeer, allgather_values, choose_log_folder
 from dmtl.peer._checkpoints.parts import extract_state, get_generator_states, load_state, set_generator_states
-from dmtl.peer._exchange.states import is_of_earlier_auto
-from dmtl.runtime.links.failures import name_ranks
-from dmtl.runtime.observers import warn
+from dmtl.peer._exchange.states import has_legacy_auto
+from dmtl.runtime.links.failures import format_ranks
+from dmtl.runtime.observers import issue_warnings
 
 __all__ = ["Checkpoints"]
 
-KEPT = 2
+KEPT_CHECKPOINTS = 2
 """The number of checkpoints that each rank keeps; another rank may have died before it wrote the last one."""
 # The user's names are keyword arguments, and so cannot collide with these dotted names.
-_NETWORK = "dmtl.network"
-_GENERATORS = "dmtl.generators"
+_NETWORK_KEY = "dmtl.network"
+_GENERATORS_KEY = "dmtl.generators"
 _MAX_OFFERED = 16
 """The largest number of checkpoints in a rank's offer, and of counters in each checkpoint."""
 
@@ -92,13 +92,13 @@ class Checkpoints:
             raise ConfigError("there is no folder to save in. Give join one: out=FOLDER.")
         self._peer = peer
         self._overwrite = overwrite
-        self._out = Path(peer.folder).expanduser()
-        self._own_folder = self._out / f"saved-rank-{peer.rank:04d}"
+        self._run_folder = Path(peer.folder).expanduser()
+        self._rank_folder = self._run_folder / f"saved-rank-{peer.rank:04d}"
         self._key: _Key | None = None
         """The number of this start and the number of its last save."""
         self._history: list[_Key] = []
         """The keys of the retained checkpoints that this run has restored or written, the oldest first."""
-        self._first = True
+        self._is_first = True
 
     def save(self, parts: Mapping[str, Any], synchronised: bool) -> None:
         """Write the states of ``parts``, of the network and of the random generators; then delete older files.
@@ -110,19 +110,23 @@ class Checkpoints:
         key = start, save_number + 1
         counters = _select_counters(parts)
         step = next((counters[name] for name in ("step", "epoch") if counters.get(name, -1) >= 0), save_number + 1)
-        is_first = self._first and not (synchronised and self._history)
+        is_first = self._is_first and not (synchronised and self._history)
         head = _Head(key, step, peer.averages, peer.size, is_first, bool(peer.lost), counters)
         values = {name: extract_state(part) for name, part in parts.items()}
-        values |= {_NETWORK: peer.state_dict(), _GENERATORS: get_generator_states()}
-        archive.write(self._own_folder / f"step-{step:09d}.{start}-{save_number + 1}.zip", values, head._asdict())
+        values |= {_NETWORK_KEY: peer.state_dict(), _GENERATORS_KEY: get_generator_states()}
+        archive.write_archive(
+            self._rank_folder / f"step-{step:09d}.{start}-{save_number + 1}.zip", values, head._asdict()
+        )
         history = [*self._history, key]
         self._key = key
-        self._first = is_first
-        self._history = history[-KEPT:] if synchronised else sorted({history[0], *history[-KEPT:]})
+        self._is_first = is_first
+        self._history = (
+            history[-KEPT_CHECKPOINTS:] if synchronised else sorted({history[0], *history[-KEPT_CHECKPOINTS:]})
+        )
         with suppress(OSError):  # A leftover file is no reason to end a run.
-            self._delete(include_earlier_starts=synchronised or self._history[0][0] != start)
+            self._delete_old_files(include_earlier_starts=synchronised or self._history[0][0] != start)
 
-    def _delete(self, include_earlier_starts: bool) -> None:
+    def _delete_old_files(self, include_earlier_starts: bool) -> None:
         """Delete the files that no restart can need; with ``include_earlier_starts``, also those of earlier starts."""
         files = self._list_files()
         oldest_key = self._history[0]
@@ -133,16 +137,16 @@ class Checkpoints:
             is_from_this_start = key[0] == start
             if key not in self._history and (
                 is_from_this_start
-                or (include_earlier_starts and key < oldest_key and not self._has_other_size(key, path))
+                or (include_earlier_starts and key < oldest_key and not self._has_other_rank_count(key, path))
             ):
                 path.unlink()
                 if not key[0]:
                     with suppress(OSError):  # Other ranks may still have files in this folder.
                         path.parent.rmdir()
-        for partial_file in self._own_folder.glob(".step-*"):
+        for partial_file in self._rank_folder.glob(".step-*"):
             partial_file.unlink()
 
-    def _has_other_size(self, key: _Key, path: Path) -> bool:
+    def _has_other_rank_count(self, key: _Key, path: Path) -> bool:
         """Return whether a job with another number of ranks wrote a file, such as a script started without mpirun."""
         with suppress(archive.DamagedError):
             return self._count_ranks(key, path) != self._peer.size
@@ -152,7 +156,9 @@ class Checkpoints:
         """Return the number of ranks that saved a checkpoint. For earlier releases it is inferred from file names."""
         if key[0]:
             return int(archive.read_head(path).get("ranks", 0))
-        matches = (re.fullmatch(r"rank-(\d+)\.pt", file.name) for file in self._out.glob("saved-[0-9]*/rank-*.pt"))
+        matches = (
+            re.fullmatch(r"rank-(\d+)\.pt", file.name) for file in self._run_folder.glob("saved-[0-9]*/rank-*.pt")
+        )
         return max([self._peer.size, *(int(match[1]) + 1 for match in matches if match)])
 
     def restore(self, parts: Mapping[str, Any]) -> dict[str, Any]:
@@ -163,7 +169,7 @@ class Checkpoints:
         """
         peer = self._peer
         files = self._list_files()
-        offers, target, own_head, values = self._agree(files)
+        offers, target, own_head, values = self._agree_on_checkpoint(files)
         last_start = max((head.key[0] for offer in offers for head in offer.heads), default=0)
         last_start = max(numbers[0] for numbers in peer.gather([max([last_start, *(start for start, _ in files)])]))
         self._key = last_start + 1, target.key[1] if target else 0
@@ -177,32 +183,35 @@ class Checkpoints:
             heads = [head for offer in offers for head in offer.heads if head.key == target.key]
             has_rank_died = any(head.after_loss for head in heads)
             if has_rank_died and peer.rank in lagging_ranks:
-                values |= _majority_counters([head.counters for head in heads])
+                values |= _find_majority_counters([head.counters for head in heads])
             self._warn_on_rank_0(
-                f"{self._out} goes on from step {target.step}, which {name_ranks(lagging_ranks)} did not save. "
-                f"Each such rank takes its own last state or its start"
-                f"{', and the counters of the others' if has_rank_died else ''}."
+                f"{self._run_folder} goes on from step {target.step}, which {format_ranks(lagging_ranks)} did not "
+                f"save. Each such rank takes its own last state or its "
+                f"start{', and the counters of the others' if has_rank_died else ''}."
             )
         if target.ranks > peer.size:
-            values.pop(_NETWORK, None)
+            values.pop(_NETWORK_KEY, None)
             self._warn_on_rank_0(
-                f"{self._out} has checkpoints of {target.ranks} ranks. Only the first {peer.size} go on from them."
+                f"{self._run_folder} has checkpoints of {target.ranks} ranks. Only the first {peer.size} go on from "
+                f"them."
             )
         self._history = [own_head.key] if own_head else []
-        self._first = False
-        network_state = values.pop(_NETWORK, {"averages": target.averages})
+        self._is_first = False
+        network_state = values.pop(_NETWORK_KEY, {"averages": target.averages})
         # A rank without a checkpoint needs the method of the others.
-        has_earlier_auto = any(flag for (flag,) in peer.gather([int(is_of_earlier_auto(network_state))]))
+        has_earlier_auto = any(flag for (flag,) in peer.gather([int(has_legacy_auto(network_state))]))
         peer.load_state_dict({"earlier_auto": has_earlier_auto, **network_state})
         choose_log_folder(peer, target.averages)
-        generator_states = values.pop(_GENERATORS, None)
+        generator_states = values.pop(_GENERATORS_KEY, None)
         if own_head:
-            _load(parts, values, files[own_head.key])
+            _load_parts(parts, values, files[own_head.key])
         if generator_states:
             set_generator_states(generator_states)
         return values
 
-    def _agree(self, files: Mapping[_Key, Path]) -> tuple[list[_Offer], _Head | None, _Head | None, dict[str, Any]]:
+    def _agree_on_checkpoint(
+        self, files: Mapping[_Key, Path]
+    ) -> tuple[list[_Offer], _Head | None, _Head | None, dict[str, Any]]:
         """Return all ranks' offers, the header of the agreed checkpoint, and the header and values of this rank's file.
 
         This rank's file is its newest one that is not later than the agreed checkpoint. A header is None if there is no
@@ -222,10 +231,10 @@ class Checkpoints:
         ) and matching_heads != heads:
             if (newest_head := heads[max(heads)]).key not in matching_heads:
                 self._warn_on_rank_0(
-                    f"{self._out} has a later checkpoint of {newest_head.ranks} ranks, which is passed over."
+                    f"{self._run_folder} has a later checkpoint of {newest_head.ranks} ranks, which is passed over."
                 )
             heads = matching_heads
-        has_results = any(not path.name.startswith("saved-") for path in self._out.glob("*"))
+        has_results = any(not path.name.startswith("saved-") for path in self._run_folder.glob("*"))
         loaded_key: _Key | None = None
         values: dict[str, Any] = {}
         previous_offers = None
@@ -233,12 +242,16 @@ class Checkpoints:
             offers := self._gather_offers(_Offer([*heads.values()], damage[:500], error[:500], has_results))
         ) != previous_offers:
             previous_offers = offers
-            target = self._choose(offers)
+            target = self._choose_checkpoint(offers)
             own_head = max((head for head in heads.values() if target and head.key <= target.key), default=None)
             if own_head and own_head.key != loaded_key:
                 loaded_key = own_head.key
                 try:
-                    values = archive.read(files[loaded_key]) if loaded_key[0] else _read_earlier(files[loaded_key])
+                    values = (
+                        archive.read_archive(files[loaded_key])
+                        if loaded_key[0]
+                        else _read_legacy_file(files[loaded_key])
+                    )
                 except archive.DamagedError as exception:
                     damage = str(exception)
                     del heads[loaded_key]
@@ -255,9 +268,9 @@ class Checkpoints:
         except msgspec.ValidationError:
             raise TransportError("not all ranks call restore. Call it on all of them, at the same place.") from None
 
-    def _choose(self, offers: Sequence[_Offer]) -> _Head | None:
+    def _choose_checkpoint(self, offers: Sequence[_Offer]) -> _Head | None:
         """Return the checkpoint to resume from, or None to start afresh; raise ResultsError if all are unusable."""
-        advice = f"or give another out than {self._out} to start afresh"
+        advice = f"or give another out than {self._run_folder} to start afresh"
         heads = [head for offer in offers for head in offer.heads]
         for offer in offers:
             if offer.error:
@@ -286,8 +299,8 @@ class Checkpoints:
         if all(head.first for head in heads):
             return None
         raise ResultsError(
-            f"{name_ranks(ranks_without_file)} cannot go on from step {target.step}: there is no checkpoint in "
-            f"{self._out}/saved-rank-{ranks_without_file[0]:04d}. Bring that folder back, "
+            f"{format_ranks(ranks_without_file)} cannot go on from step {target.step}: there is no checkpoint in "
+            f"{self._run_folder}/saved-rank-{ranks_without_file[0]:04d}. Bring that folder back, "
             f"or copy that of another rank, {advice}."
         )
 
@@ -295,22 +308,24 @@ class Checkpoints:
         """Warn if an earlier start has left files, and move the log to a subfolder so that its results are kept."""
         has_results_to_keep = any(offer.results for offer in offers) and not self._overwrite
         if has_results_to_keep or any(offer.heads for offer in offers):
-            self._warn_on_rank_0(f"{self._out} starts afresh: the last start ended before all ranks had saved once.")
+            self._warn_on_rank_0(
+                f"{self._run_folder} starts afresh: the last start ended before all ranks had saved once."
+            )
         if has_results_to_keep:
             choose_log_folder(self._peer, 0)
 
     def _warn_on_rank_0(self, text: str) -> None:
         if not self._peer.rank:
-            warn([text])
+            issue_warnings([text])
 
     def _list_files(self) -> dict[_Key, Path]:
         """Return this rank's checkpoint files by their keys, including files of earlier releases."""
         files = {}
-        for path in self._out.glob("saved-[0-9]*"):
+        for path in self._run_folder.glob("saved-[0-9]*"):
             file = path / f"rank-{self._peer.rank:04d}.pt"
             if (match := re.fullmatch(r"saved-(\d{9,})", path.name)) and file.is_file():
                 files[0, int(match[1])] = file
-        for path in self._own_folder.glob("step-*"):
+        for path in self._rank_folder.glob("step-*"):
             if match := re.fullmatch(r"step-\d+\.([1-9]\d{0,8})-(\d{1,12})\.zip", path.name):
                 files[int(match[1]), int(match[2])] = path
         return files
@@ -325,13 +340,13 @@ def _select_counters(values: Mapping[str, Any]) -> dict[str, int]:
     }
 
 
-def _majority_counters(counters: Sequence[Mapping[str, int]]) -> dict[str, int]:
+def _find_majority_counters(counters: Sequence[Mapping[str, int]]) -> dict[str, int]:
     """Return the counters that have the same value on more than half of the ranks, from one mapping for each rank."""
     votes = Counter(pair for rank_counters in counters for pair in rank_counters.items())
     return {name: value for (name, value), count in votes.items() if 2 * count > len(counters)}
 
 
-def _load(parts: Mapping[str, Any], values: dict[str, Any], path: Path) -> None:
+def _load_parts(parts: Mapping[str, Any], values: dict[str, Any], path: Path) -> None:
     """Load the parts in place and remove their states from ``values``; the states of immutable parts stay there."""
     if missing_names := [name for name in parts if name not in values]:
         raise ConfigError(f"{path} has no {missing_names[0]!r}. It has: {', '.join(values)}.")
@@ -342,7 +357,7 @@ def _load(parts: Mapping[str, Any], values: dict[str, Any], path: Path) -> None:
 
 def _read_head(key: _Key, path: Path, ranks: int) -> _Head:
     if not key[0]:  # A file of an earlier release does not record whether neighbours were lost.
-        return _Head(key, key[1], key[1], ranks, False, True, _select_counters(_read_earlier(path)))
+        return _Head(key, key[1], key[1], ranks, False, True, _select_counters(_read_legacy_file(path)))
     head = archive.read_head(path)
     try:
         return msgspec.convert([key, *(head.get(name) for name in _Head._fields[1:])], _Head)
@@ -350,13 +365,13 @@ def _read_head(key: _Key, path: Path, ranks: int) -> _Head:
         raise archive.DamagedError(f"{path} is no checkpoint of a loop: {error}") from None
 
 
-def _read_earlier(path: Path) -> dict[str, Any]:
+def _read_legacy_file(path: Path) -> dict[str, Any]:
     """Return the values of a checkpoint that an earlier release has written with ``torch.save``."""
-    torch = optional_module("restore", "torch", "torch", "torch")
+    torch = import_optional_module("restore", "torch", "torch", "torch")
     try:
         values = dict(torch.load(path, map_location="cpu", weights_only=True))  # Run no code from the file.
     except Exception as error:
         reason = " ".join(str(error).split())[:200]
         raise archive.DamagedError(f"{path} is no checkpoint, or damaged: {reason}") from error
-    checked(values.pop("dmtl.format", 2), path)
+    check_format_number(values.pop("dmtl.format", 2), path)
     return values

@@ -32,13 +32,13 @@ class Wire(Protocol):
         messages are sent.
         """
 
-    def violate(self, target: int, message: NDArray[Any], attack: ProtocolAttack) -> None:
+    def send_malformed(self, target: int, message: NDArray[Any], attack: ProtocolAttack) -> None:
         """Send a message as distorted by an attack on the transport protocol."""
 
     def give_up(self, rank: int, reason: str) -> None:
         """Disconnect from a neighbour; ``reason`` describes its fault, as in "sends a malformed header"."""
 
-    def play(self, work: Callable[[], None]) -> None:
+    def run_round(self, work: Callable[[], None]) -> None:
         """Run ``work`` as one round of the transport."""
 
 
@@ -77,7 +77,7 @@ class PeerBackend(Protocol):
         All ranks call this. ``check`` raises the errors that all ranks must see.
         """
 
-    def others_exchange(self, can_serve: bool) -> bool:
+    def is_needed_by_others(self, can_serve: bool) -> bool:
         """Return whether this rank, which ends without any exchange, must serve other ranks. The call is collective."""
 
     def record(self, state: NodeState) -> None:
@@ -110,7 +110,7 @@ class SingleRankBackend:
         """Raise TypeError: there is nobody to connect to."""
         raise TypeError("a network of one rank is never connected")
 
-    def others_exchange(self, can_serve: bool) -> bool:
+    def is_needed_by_others(self, can_serve: bool) -> bool:
         """Return False, because there are no other ranks."""
         return False
 

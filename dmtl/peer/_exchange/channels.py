@@ -24,24 +24,24 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.attacks.omniscient import parts
-from dmtl.core._donation import donated
+from dmtl.attacks.omniscient import walk_attacks
+from dmtl.core._donation import donate_rows
 from dmtl.core.errors import DivergedError
-from dmtl.core.mailbox import Mailbox, inbox_of, silent_rows
+from dmtl.core.mailbox import Mailbox, list_silent_rows, make_inbox
 from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Algorithm, Block, Exchange, Inbox, Mat, Outbox, ProtocolAttack, Vec, View
 from dmtl.peer._exchange.backend import Connection, Wire
 from dmtl.peer._exchange.handshake import CHUNK_LENGTH, ActiveEdges
-from dmtl.peer._exchange.records import MessageStatistics, squared_distances
+from dmtl.peer._exchange.records import MessageStatistics, compute_squared_distances
 from dmtl.peer._exchange.states import flatten_state, restore_state
-from dmtl.peer._exchange.weights import LIMIT, reweight
+from dmtl.peer._exchange.weights import DEFAULT_WEIGHT_LIMIT, apply_site_weights
 from dmtl.peer.pieces import Loop, OwnLoop, State, TensorView
-from dmtl.screens.compiled import use_sums
+from dmtl.screens.compiled import apply_sums_setting
 
-__all__ = ["ChunkAccess", "TensorChannel", "access_vectors", "split_into_chunks"]
+__all__ = ["ChunkAccess", "TensorChannel", "make_vector_access", "split_into_chunks"]
 
-_WINDOW = 64
+_MAX_WINDOW_CHUNKS = 64
 """The largest number of chunks that are sent at once. They never add up to more than one copy of the group."""
 _SILENCE = np.zeros(0, np.uint8)
 
@@ -70,7 +70,7 @@ class _Routes(NamedTuple):
     """The targets whose links are off in this round. They get empty messages."""
 
 
-def access_vectors(vectors: Sequence[Vec], averages: Sequence[Vec]) -> ChunkAccess:
+def make_vector_access(vectors: Sequence[Vec], averages: Sequence[Vec]) -> ChunkAccess:
     """Return a ``ChunkAccess`` that reads from f ``vectors`` (d,), and writes into the f arrays ``averages``."""
 
     def read(rows: Mat, offset: int) -> None:
@@ -109,7 +109,8 @@ class TensorChannel:
     algorithm : Algorithm, optional
         The multi-task method. By default the vectors are averaged.
     weight_limit : float, optional
-        The factor that caps the neighbours' site weights; see ``reweight``. By default it depends on the screen.
+        The factor that caps the neighbours' site weights; see ``apply_site_weights``. By default it depends on the
+        screen.
     """
 
     def __init__(
@@ -136,17 +137,17 @@ class TensorChannel:
             links,
             dtype,
         )
-        self.node = use_sums(node, plan.config.sums)
+        self.node = apply_sums_setting(node, plan.config.sums)
         self.view = self.node.view
         """The node's view of the network, with the current round and trust."""
         self.state: NodeState | None = None
         """The state of the node. It is None before the first round, and on a rank that streams."""
-        self.statistics = MessageStatistics.initial(self.view)
+        self.statistics = MessageStatistics.make_initial(self.view)
         self.uses_site_weights = True
         self._wire = cast(Wire, connection.wire)
         self._asynchronous_exchange = cast(Exchange, connection.wire)
         self._loop = loop
-        self._weight_limit = weight_limit or (LIMIT if node.screen.linear else 1.0)
+        self._weight_limit = weight_limit or (DEFAULT_WEIGHT_LIMIT if node.screen.linear else 1.0)
         self._rushing_ranks = {rank for rank, fault in plan.byzantine.items() if fault.attack and fault.attack.rushing}
         keeps_messages = plan.config.asynchronous or (links and (links.compressor or links.age or links.joins))
         is_near_attack = node.attack is not None or not self._rushing_ranks.isdisjoint({*view.sources, *view.targets})
@@ -154,25 +155,25 @@ class TensorChannel:
         self._half_precision = "" if links and links.compressor else half_precision
         self._chunks = split_into_chunks(node.message_format[0][1])
         self._blocks: dict[int, tuple[Block, Inbox]] = {}
-        self._saved: Mapping[str, Any] = {}
+        self._saved_state: Mapping[str, Any] = {}
         """The loaded checkpoint, until the node's state is created from it."""
         self._all_routes = _Routes({rank: row for row, rank in enumerate(view.sources)}, list(view.targets), [])
 
     def state_dict(self) -> dict[str, Any]:
         """Return the round number and the node's state as named arrays, for a checkpoint."""
-        return {**(flatten_state(self.state) if self.state else self._saved), "round": self.view.round}
+        return {**(flatten_state(self.state) if self.state else self._saved_state), "round": self.view.round}
 
     def load_state_dict(self, saved_state: Mapping[str, Any]) -> None:
         """Resume from a ``state_dict``."""
-        self._saved = saved_state
+        self._saved_state = saved_state
         self.view = self.view._replace(round=int(saved_state["round"]))
 
     def ensure_state(self, tensors: TensorView, x: Vec) -> NodeState:
         """Return the state; before the first round, create it from the checkpoint or from the model ``x`` (d,)."""
         self._loop.tensors = tensors
         if self.state is None:
-            self.state = restore_state(self.node.start(x), self._saved)
-            self._saved = {}
+            self.state = restore_state(self.node.start(x), self._saved_state)
+            self._saved_state = {}
             self.view = self.view._replace(trust=self.state.view.trust)
         return self.state
 
@@ -203,10 +204,10 @@ class TensorChannel:
         node = self.node
         if edges:
             edges.resolve()
-        state = self.state._replace(model=method_state, view=self._weighted_view(edges))
+        state = self.state._replace(model=method_state, view=self._make_weighted_view(edges))
         early_inbox = None
         if node.rushing:
-            early_inbox = self._receive_first(state, edges) if edges else self._asynchronous_exchange.receive()
+            early_inbox = self._receive_before_sending(state, edges) if edges else self._asynchronous_exchange.receive()
         outbox, state = node.send(state, early_inbox)
         if edges:
             inbox = self._send_and_receive(outbox, edges, early_inbox)
@@ -218,7 +219,7 @@ class TensorChannel:
         is_single_average = isinstance(method_state, State) and len(method_state.vectors) == 1
         can_overwrite_messages = is_single_average and not (node.attack or node.channel)
         statistics = MessageStatistics.from_inbox(inbox, self._loop.has_new_metrics) if can_overwrite_messages else None
-        with donated(self._mailbox_memory) if can_overwrite_messages and edges else nullcontext():
+        with donate_rows(self._mailbox_memory) if can_overwrite_messages and edges else nullcontext():
             state = node.step(state, inbox)
         self.state = state
         self.view = self.view._replace(round=state.view.round, trust=state.view.trust)
@@ -238,15 +239,15 @@ class TensorChannel:
         shape, dtype = self.node.message_format
         return Mailbox(self.view, shape, dtype, self._mailbox_memory.reshape(len(self._mailbox_memory), *shape))
 
-    def _weighted_view(self, edges: ActiveEdges | None) -> View:
+    def _make_weighted_view(self, edges: ActiveEdges | None) -> View:
         """Return the view of this round, with mixing weights that reflect the site weights in the headers."""
         view = self.node.at_round(self.view)
         if edges is None or not self.uses_site_weights:
             return view
         source_weights = [edges.headers[rank].weight if rank in edges.ranks else 0.0 for rank in view.sources]
-        if not (edges.own.weight or any(source_weights)):
+        if not (edges.own_header.weight or any(source_weights)):
             return view
-        return reweight(view, edges.own.weight, source_weights, self._weight_limit)
+        return apply_site_weights(view, edges.own_header.weight, source_weights, self._weight_limit)
 
     def _find_routes(self, edges: ActiveEdges) -> _Routes:
         """Return the sources and targets of this exchange, with the targets split by whether their links are active."""
@@ -271,10 +272,10 @@ class TensorChannel:
             messages = []
             for offset, _, send_buffer in window:
                 access.read(send_buffer, offset)
-                messages += [self._encode(row) for row in send_buffer]
+                messages += [self._encode_chunk(row) for row in send_buffer]
             was_sent_eagerly = edges.resolve(() if self.node.channel else messages)
             if index == 0:
-                view = self._weighted_view(edges)
+                view = self._make_weighted_view(edges)
                 routes = self._find_routes(edges)
             for message in messages:
                 self._loop.bytes_sent += message.nbytes * len(routes.active_targets)
@@ -293,7 +294,7 @@ class TensorChannel:
                 mixer.linear &= len(arrived_ranks) == len(view.sources)
                 chunk_statistics.append((length / d, self._screen_chunk(mixer, access, offset, length)))
                 if distance_squares is not None:
-                    distance_squares += squared_distances(inbox.rows[0])
+                    distance_squares += compute_squared_distances(inbox.rows[0])
         self.statistics = MessageStatistics.from_chunks(chunk_statistics, distance_squares)
         self.view = self.view._replace(round=view.round + 1)
 
@@ -308,7 +309,7 @@ class TensorChannel:
         else:
             means = [mixer(row) for row in range(mixer.rule.vectors)]
         # A screen such as the median would hide that the rank's own vector is not finite.
-        if means[0] is not mixer.sound and not all(
+        if means[0] is not mixer.checked_average and not all(
             vector.dot(vector) < inf for vector in (means[0], mixer.inbox.rows[0][0])
         ):
             raise DivergedError(
@@ -330,7 +331,7 @@ class TensorChannel:
         if len(self._chunks) == 1:
             block, _ = self._get_block(max_length)
             return [[(0, max_length, block[0])]]
-        chunks_per_window = max(min(len(self._chunks), _WINDOW) // f, 1)
+        chunks_per_window = max(min(len(self._chunks), _MAX_WINDOW_CHUNKS) // f, 1)
         memory = np.empty((chunks_per_window, f, max_length), self.node.dtype)
         chunks = [
             (offset, length, memory[index % chunks_per_window, :, :length])
@@ -347,16 +348,16 @@ class TensorChannel:
             if memory is None:
                 memory = np.zeros((1 + k) * f * length, self.node.dtype)
             block = memory[: (1 + k) * f * length].reshape(1 + k, f, length)
-            self._blocks[length] = block, inbox_of(block, np.zeros(k, np.int64))
+            self._blocks[length] = block, make_inbox(block, np.zeros(k, np.int64))
         return self._blocks[length]
 
-    def _encode(self, chunk: Vec) -> NDArray[Any]:
+    def _encode_chunk(self, chunk: Vec) -> NDArray[Any]:
         """Return a chunk in the precision in which it is transmitted."""
         if self._half_precision == "bfloat16":
             return (chunk.view(np.uint32) >> 16).astype(np.uint16)
         return chunk.astype(np.float16) if self._half_precision else chunk
 
-    def _decode(self, half_values: NDArray[Any], chunk: Vec) -> None:
+    def _decode_chunk(self, half_values: NDArray[Any], chunk: Vec) -> None:
         """Convert received 16-bit values to the node's precision, and write them into ``chunk``."""
         if self._half_precision == "bfloat16":
             np.left_shift(half_values, 16, out=chunk.view(np.uint32), dtype=np.uint32)
@@ -379,39 +380,39 @@ class TensorChannel:
                 arrived_ranks = {rank for rank in arrived_ranks if lengths.get(rank) == buffers[rank].nbytes}
                 if self._half_precision:
                     for rank in arrived_ranks:
-                        self._decode(buffers[rank], outputs[rank])
+                        self._decode_chunk(buffers[rank], outputs[rank])
         return arrived_ranks
 
-    def _post(self, targets: Sequence[int], message: Mat | None) -> None:
+    def _post_message(self, targets: Sequence[int], message: Mat | None) -> None:
         """Send all chunks of a message (f, d) to the targets, or empty chunks if ``message`` is None."""
         if not targets:
             return
         for offset, length in self._chunks:
             for vector in range(len(self._mailbox.sent)):
-                chunk = _SILENCE if message is None else self._encode(message[vector, offset : offset + length])
+                chunk = _SILENCE if message is None else self._encode_chunk(message[vector, offset : offset + length])
                 self._wire.post(targets, chunk)
                 self._loop.bytes_sent += chunk.nbytes * len(targets)
 
-    def _post_each(self, targets: Sequence[int], messages: Block) -> None:
+    def _post_per_target(self, targets: Sequence[int], messages: Block) -> None:
         """Send each target its own row of ``messages`` (k_out, f, d)."""
-        silent_indices = silent_rows(messages)
-        attack = next((part for part in parts(self.node.attack) if isinstance(part, ProtocolAttack)), None)
+        silent_indices = list_silent_rows(messages)
+        attack = next((part for part in walk_attacks(self.node.attack) if isinstance(part, ProtocolAttack)), None)
         for target in targets:
             row = self.view.targets.index(target)
             if row in silent_indices and attack:
                 for offset, length in self._chunks:
                     for vector in messages[row]:
-                        self._wire.violate(target, vector[None, offset : offset + length], attack)
+                        self._wire.send_malformed(target, vector[None, offset : offset + length], attack)
             else:
-                self._post([target], None if row in silent_indices else messages[row])
+                self._post_message([target], None if row in silent_indices else messages[row])
 
-    def _receive(self, source_rows: Mapping[int, int], age: NDArray[np.int64] | None = None) -> Inbox:
+    def _receive_inbox(self, source_rows: Mapping[int, int], age: NDArray[np.int64] | None = None) -> Inbox:
         mailbox = self._mailbox
         arrived_ranks = self._receive_chunks(mailbox.received, source_rows, self._chunks)
         mailbox.forget([row for row, rank in enumerate(self.view.sources) if rank not in arrived_ranks])
         return mailbox.open(age)
 
-    def _receive_first(self, state: NodeState, edges: ActiveEdges) -> Inbox:
+    def _receive_before_sending(self, state: NodeState, edges: ActiveEdges) -> Inbox:
         """Return this round's inbox before sending, as a rushing attacker does.
 
         Other rushing attackers also wait before they send, so they first get this rank's messages of the previous
@@ -422,11 +423,11 @@ class TensorChannel:
             rank for rank in (*routes.active_targets, *routes.inactive_targets) if rank in self._rushing_ranks
         ]
         if state.view.round and state.channel.sent is not None:
-            self._post_each(rushing_targets, state.channel.sent)
+            self._post_per_target(rushing_targets, state.channel.sent)
         else:
-            self._post(rushing_targets, None)
+            self._post_message(rushing_targets, None)
         age = np.array([rank in self._rushing_ranks for rank in self.view.sources], np.int64)
-        return self._receive(routes.source_rows, age)
+        return self._receive_inbox(routes.source_rows, age)
 
     def _send_and_receive(self, outbox: Outbox, edges: ActiveEdges, early_inbox: Inbox | None) -> Inbox:
         """Send an outbox, and return this round's messages; a rushing attacker has them in ``early_inbox`` already."""
@@ -437,11 +438,11 @@ class TensorChannel:
             for rank in set(edges.headers).difference(edges.ranks):
                 self._wire.give_up(rank, "has missed a message that is the difference from the one before")
         self._mailbox.post(Outbox(outbox.common))
-        self._post([rank for rank in routes.inactive_targets if rank not in served_ranks], None)
+        self._post_message([rank for rank in routes.inactive_targets if rank not in served_ranks], None)
         if outbox.edges is None:
-            self._post(targets, self._mailbox.sent)
+            self._post_message(targets, self._mailbox.sent)
         else:
-            self._post_each(targets, np.ascontiguousarray(outbox.edges, self._mailbox.sent.dtype))
+            self._post_per_target(targets, np.ascontiguousarray(outbox.edges, self._mailbox.sent.dtype))
         if early_inbox:
             self._wire.collect({})
-        return early_inbox or self._receive(routes.source_rows)
+        return early_inbox or self._receive_inbox(routes.source_rows)

@@ -27,12 +27,12 @@ from numpy.typing import NDArray
 
 from dmtl.peer._exchange.backend import Wire
 
-__all__ = ["CHUNK_LENGTH", "MAX_KEYS", "PAUSE", "ActiveEdges", "Handshake", "Header"]
+__all__ = ["CHUNK_LENGTH", "MAX_KEYS", "PAUSE_KEY", "ActiveEdges", "Handshake", "Header"]
 
 CHUNK_LENGTH = 2**19 - 1
 """The most entries in one message. On longer vectors screens load a compiler, which outweighs many models in memory."""
 MAX_KEYS = 32
-PAUSE = 2**32 - 1
+PAUSE_KEY = 2**32 - 1
 """A key that belongs to no group, with which an idle rank announces that it will train again."""
 _FIXED_FIELDS = Struct("<HHId")
 """The layout of a header's turn, number of eager messages, key and weight. The served keys follow these fields."""
@@ -66,26 +66,28 @@ class Handshake:
     def swap_headers(self, own_header: Header, eager_chunks: Sequence[NDArray[Any]] = ()) -> dict[int, Header]:
         """Begin a turn: send the header and any eager chunks, and return the headers of the connected neighbours."""
         self.turn += 1
-        self._send(own_header, self.neighbours)
+        self._send_header(own_header, self.neighbours)
         for message in eager_chunks:
             self.wire.post(self.targets, message)
-        return self._receive(self.neighbours)
+        return self._receive_headers(self.neighbours)
 
-    def negotiate(
+    def negotiate_groups(
         self, own_header: Header, headers: Mapping[int, Header], is_pausing: bool = False
     ) -> tuple[dict[int, list[int]], set[int]]:
         """Return the neighbours with which to exchange each group, by its key, and all keys known to be requested.
 
-        The requested keys include ``PAUSE`` if an idle rank will train again, which this rank announces by
+        The requested keys include ``PAUSE_KEY`` if an idle rank will train again, which this rank announces by
         ``is_pausing``.
         """
         keys_by_neighbour = {rank: {own_header.key, header.key} for rank, header in headers.items()}
-        wanted_keys = {own_header.key, PAUSE if is_pausing else 0, *(header.key for header in headers.values())} - {0}
+        wanted_keys = {own_header.key, PAUSE_KEY if is_pausing else 0, *(header.key for header in headers.values())} - {
+            0
+        }
         idle_neighbours = [] if own_header.key else [rank for rank, header in headers.items() if not header.key]
         for _ in range(self.hops if idle_neighbours else 0):
             forwarded_keys = sorted(wanted_keys, key=lambda key: (key not in own_header.served_keys, key))[:MAX_KEYS]
-            self._send(Header(0, forwarded_keys), idle_neighbours)
-            for rank, header in self._receive(idle_neighbours).items():
+            self._send_header(Header(0, forwarded_keys), idle_neighbours)
+            for rank, header in self._receive_headers(idle_neighbours).items():
                 keys_by_neighbour[rank] = {*forwarded_keys, *header.served_keys}
                 wanted_keys.update(header.served_keys)
         partners: dict[int, list[int]] = {}
@@ -98,14 +100,14 @@ class Handshake:
                     self.wire.collect({rank: np.empty(CHUNK_LENGTH)}, flush=False)
         return partners, wanted_keys
 
-    def _send(self, own_header: Header, ranks: Sequence[int]) -> None:
+    def _send_header(self, own_header: Header, ranks: Sequence[int]) -> None:
         fixed_bytes = _FIXED_FIELDS.pack(
             self.turn & 0xFFFF, own_header.eager_messages, own_header.key, own_header.weight
         )
         key_bytes = pack(f"<{len(own_header.served_keys)}I", *own_header.served_keys)
         self.wire.post(ranks, np.frombuffer(fixed_bytes + key_bytes, np.uint8))
 
-    def _receive(self, ranks: Sequence[int]) -> dict[int, Header]:
+    def _receive_headers(self, ranks: Sequence[int]) -> dict[int, Header]:
         """Return the valid headers of these ranks, and disconnect any rank whose header is malformed."""
         headers = {}
         lengths = self.wire.collect({rank: self._buffers[rank] for rank in ranks}, flush=False)
@@ -127,7 +129,7 @@ class ActiveEdges:
 
     def __init__(self, handshake: Handshake, own_header: Header) -> None:
         self.handshake = handshake
-        self.own = own_header
+        self.own_header = own_header
         self.headers: Mapping[int, Header] = {}
         self.ranks: Sequence[int] = ()
         """The neighbours at the other ends of the edges."""
@@ -137,9 +139,9 @@ class ActiveEdges:
         """Do the handshake unless it is done already, and return whether ``eager_chunks`` were sent to all targets."""
         if self._is_resolved:
             return False
-        own_header = self.own._replace(eager_messages=len(eager_chunks))
+        own_header = self.own_header._replace(eager_messages=len(eager_chunks))
         headers = self.handshake.swap_headers(own_header, eager_chunks)
-        partners, _ = self.handshake.negotiate(own_header, headers)
+        partners, _ = self.handshake.negotiate_groups(own_header, headers)
         self.set_result(headers, partners.get(own_header.key, ()))
         return bool(eager_chunks)
 

@@ -8,27 +8,27 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.mailbox import inbox_of
+from dmtl.core.mailbox import make_inbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import Task
 from dmtl.core.types import Inbox, Mat, Vec, View
 from dmtl.peer.pieces import Loop, State
 
-__all__ = ["EVENT_FIELDS", "LoggingNode", "MessageStatistics", "squared_distances"]
+__all__ = ["EVENT_FIELDS", "LoggingNode", "MessageStatistics", "compute_squared_distances"]
 
 EVENT_FIELDS = frozenset(
     """event rank round time seconds clock bytes trust status age rejected distance bound weights verdicts refused
     resumed format""".split()  # noqa: SIM905
 )
 """The field names of the log's own events, which a user's metric must not overwrite."""
-_TILE = 2**15
+_TILE_LENGTH = 2**15
 
 
-def squared_distances(rows: Mat) -> Vec:
+def compute_squared_distances(rows: Mat) -> Vec:
     """Return the squared distances (k,) of ``rows[1:]`` from ``rows[0]``, without copying a whole row."""
     total = np.zeros(len(rows) - 1)
-    for offset in range(0, rows.shape[1], _TILE):
-        differences = rows[1:, offset : offset + _TILE] - rows[0, offset : offset + _TILE]
+    for offset in range(0, rows.shape[1], _TILE_LENGTH):
+        differences = rows[1:, offset : offset + _TILE_LENGTH] - rows[0, offset : offset + _TILE_LENGTH]
         total += np.vecdot(differences, differences)
     return total
 
@@ -47,14 +47,14 @@ class MessageStatistics(NamedTuple):
     """The squared distances (k,) from this rank's own message, or None if they were not measured."""
 
     @classmethod
-    def initial(cls, view: View) -> MessageStatistics:
+    def make_initial(cls, view: View) -> MessageStatistics:
         """Return the statistics before the first exchange."""
         return cls(view.trust, np.full(len(view.sources), -1))
 
     @classmethod
     def from_inbox(cls, inbox: Inbox, with_distances: bool) -> MessageStatistics:
         """Return the statistics of an inbox that no screen has judged yet."""
-        squares = squared_distances(inbox.rows[0]) if with_distances else None
+        squares = compute_squared_distances(inbox.rows[0]) if with_distances else None
         return cls(np.ones(len(inbox.age)), inbox.age, ~inbox.valid, squares=squares)
 
     @classmethod
@@ -74,7 +74,7 @@ class MessageStatistics(NamedTuple):
             block[1:, 0, 0] = np.sqrt(self.squares)
         if self.invalid is not None:
             block[1:][self.invalid] = np.nan
-        inbox = inbox_of(block, self.age.copy())
+        inbox = make_inbox(block, self.age.copy())
         inbox = inbox._replace(rows=()) if self.squares is None else inbox
         return NodeState(view._replace(round=round, trust=self.trust), State(np.zeros(0)), (), (), inbox, self.status)
 
@@ -116,7 +116,7 @@ class LoggingNode(Node):
 
     def start(self, x0: Vec | None = None) -> NodeState:
         """Return the state before the first exchange."""
-        return MessageStatistics.initial(self.view).to_state(self.view, 0)
+        return MessageStatistics.make_initial(self.view).to_state(self.view, 0)
 
     def bytes_sent(self, rounds: int) -> int:
         """Return the bytes of all models that the rank has sent so far."""

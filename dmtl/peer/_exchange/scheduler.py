@@ -28,17 +28,17 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Algorithm
 from dmtl.peer._exchange.backend import Connection, PeerBackend, Wire
 from dmtl.peer._exchange.channels import TensorChannel
-from dmtl.peer._exchange.handshake import MAX_KEYS, PAUSE, ActiveEdges, Handshake, Header
+from dmtl.peer._exchange.handshake import MAX_KEYS, PAUSE_KEY, ActiveEdges, Handshake, Header
 from dmtl.peer._exchange.records import MessageStatistics
 from dmtl.peer._tensors.arrays import Signature
 from dmtl.peer.pieces import Loop, TensorView
-from dmtl.runtime.observers import warn
+from dmtl.runtime.observers import issue_warnings
 
 __all__ = ["ExchangeScheduler", "SharedTensors", "hash_key"]
 
-SERVED_PER_OWN = 100
+MAX_SERVED_PER_OWN = 100
 """An idle rank serves at most this many times its own exchanges, because a Byzantine rank may never end."""
-MIN_SERVED = 10_000
+MIN_SERVING_LIMIT = 10_000
 """The limit on the exchanges that an idle rank serves is never below this number."""
 
 
@@ -182,7 +182,7 @@ class ExchangeScheduler:
             self._future = self.backend.submit(lambda: self._run_turn(group, serves_others=False))
         else:
             self._run_turn(group)
-            self._record()
+            self._log_last_exchange()
 
     def wait(self) -> None:
         """Complete the non-blocking exchange, if there is one."""
@@ -192,25 +192,27 @@ class ExchangeScheduler:
             future.result()
         if self._is_in_flight:
             self._is_in_flight = False
-            self._record()
+            self._log_last_exchange()
 
-    def serve_until_idle(self, final: bool = False) -> None:
+    def serve_until_idle(self, is_final: bool = False) -> None:
         """Serve other ranks' exchanges until all ranks are idle or, if ``is_final``, until all loops have ended."""
         self.wait()
-        self._record(force=final)
+        self._log_last_exchange(force=is_final)
         if not self._handshake:
             return
         for group in self.groups:
             group.refresh()
-        limit = max(SERVED_PER_OWN * self._requested_count, MIN_SERVED)
+        limit = max(MAX_SERVED_PER_OWN * self._requested_count, MIN_SERVING_LIMIT)
         for _ in range(limit):
-            requested_keys = self._run_turn(None, is_pausing=not final)
-            self._record(force=final)
-            if not final:
-                requested_keys.discard(PAUSE)
+            requested_keys = self._run_turn(None, is_pausing=not is_final)
+            self._log_last_exchange(force=is_final)
+            if not is_final:
+                requested_keys.discard(PAUSE_KEY)
             if not requested_keys:
                 return
-        warn([f"rank {self.backend.rank} has served {limit:,} exchanges of other ranks, and waits for them no longer."])
+        issue_warnings(
+            [f"rank {self.backend.rank} has served {limit:,} exchanges of other ranks, and waits for them no longer."]
+        )
 
     def _run_turn(self, group: SharedTensors | None, serves_others: bool = True, is_pausing: bool = False) -> set[int]:
         """Run one turn as a round of the transport, and return the keys that ranks are known to have requested."""
@@ -218,15 +220,15 @@ class ExchangeScheduler:
         requested_keys: set[int] = set()
         with np.errstate(over="ignore", invalid="ignore"):  # Malicious messages may hold any values.
             if handshake:
-                handshake.wire.play(
-                    lambda: requested_keys.update(self._take_turn(handshake, group, serves_others, is_pausing))
+                handshake.wire.run_round(
+                    lambda: requested_keys.update(self._exchange_groups(handshake, group, serves_others, is_pausing))
                 )
             else:
                 assert group is not None
-                self._count(group, group.exchange(None))
+                self._count_exchange(group, group.exchange(None))
         return requested_keys
 
-    def _take_turn(
+    def _exchange_groups(
         self, handshake: Handshake, group: SharedTensors | None, serves_others: bool, is_pausing: bool
     ) -> set[int]:
         """Exchange ``group`` (None on an idle rank), serve the neighbours' requests, and return the requested keys."""
@@ -245,11 +247,11 @@ class ExchangeScheduler:
             )
         if group and len(groups_by_key) == 1:  # The channel does the handshake, so that it can send chunks eagerly.
             edges = ActiveEdges(handshake, own_header)
-            self._count(group, group.exchange(edges))
+            self._count_exchange(group, group.exchange(edges))
             self._check_neighbours(group, edges)
             return {group.key}
         headers = handshake.swap_headers(own_header)
-        partners, requested_keys = handshake.negotiate(own_header, headers, is_pausing)
+        partners, requested_keys = handshake.negotiate_groups(own_header, headers, is_pausing)
         for key in sorted({*partners, own_header.key} - {0}):
             edges = ActiveEdges(handshake, own_header)
             edges.set_result(headers, partners.get(key, ()))
@@ -258,15 +260,15 @@ class ExchangeScheduler:
                 channel = groups_by_key[key].exchange(edges)
             else:
                 channel = groups_by_key[key].serve(edges)
-            self._count(groups_by_key[key], channel)
+            self._count_exchange(groups_by_key[key], channel)
         return requested_keys
 
-    def _count(self, group: SharedTensors, channel: TensorChannel | None) -> None:
+    def _count_exchange(self, group: SharedTensors, channel: TensorChannel | None) -> None:
         if group.counted:
             self.exchange_count += 1
             self.last_statistics = channel.statistics if channel else None
 
-    def _record(self, force: bool = False) -> None:
+    def _log_last_exchange(self, force: bool = False) -> None:
         """Write the last exchange to the log, at most once, if the loop has logged new metrics or ``force`` is set."""
         is_due = (force or self.loop.has_new_metrics) and self._count_when_recorded < self.exchange_count
         if is_due and self.connection and self.last_statistics:
@@ -290,7 +292,7 @@ class ExchangeScheduler:
             )
         for neighbour in sorted(set(absent_ranks) - self._warned_ranks):
             self._warned_ranks.add(neighbour)
-            warn(
+            issue_warnings(
                 [
                     f"rank {rank} averages its {description} without rank {neighbour}, "
                     f"which does not share them. {advice}"

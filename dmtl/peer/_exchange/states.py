@@ -7,32 +7,32 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core.mailbox import inbox_of
+from dmtl.core.mailbox import make_inbox
 from dmtl.core.node import NodeState
-from dmtl.results.checkpoints import checkpoint, flatten, unflatten
+from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint, unflatten_from_arrays
 
-__all__ = ["copy_to_numpy", "flatten_state", "is_of_earlier_auto", "restore_state"]
+__all__ = ["copy_to_numpy", "flatten_state", "has_legacy_auto", "restore_state"]
 
 
 def flatten_state(state: NodeState) -> dict[str, Any]:
     """Return a copy of a node's state as named arrays."""
-    return {name: array.copy() for name, array in flatten(checkpoint(state)).items()}
+    return {name: array.copy() for name, array in flatten_to_arrays(make_checkpoint(state)).items()}
 
 
 def restore_state(start: NodeState, saved_arrays: Mapping[str, Any]) -> NodeState:
     """Return the state ``start`` with the arrays from ``flatten_state``; raise ResultsError if they do not fit."""
     if "trust" not in saved_arrays:
         return start
-    template = checkpoint(start)
-    arrays = flatten(template) | dict(saved_arrays, round=np.array(0))
-    _, trust, model, memory, attack, saved_inbox, channel = unflatten(template, arrays)
+    template = make_checkpoint(start)
+    arrays = flatten_to_arrays(template) | dict(saved_arrays, round=np.array(0))
+    _, trust, model, memory, attack, saved_inbox, channel = unflatten_from_arrays(template, arrays)
     inbox = start.inbox
     if saved_inbox:
-        inbox = inbox_of(saved_inbox[0].reshape(-1, *inbox.messages.shape[1:]), saved_inbox[1])
+        inbox = make_inbox(saved_inbox[0].reshape(-1, *inbox.messages.shape[1:]), saved_inbox[1])
     return NodeState(start.view._replace(trust=trust), model, memory, attack, inbox, None, channel)
 
 
-def is_of_earlier_auto(peer_state: Mapping[str, Any]) -> bool:
+def has_legacy_auto(peer_state: Mapping[str, Any]) -> bool:
     """Return whether a peer's saved state is of a run begun in release 0.4.0 or earlier, when 'auto' was another
     method.
 

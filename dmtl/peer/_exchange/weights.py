@@ -10,9 +10,9 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import View
 
-__all__ = ["LIMIT", "check_weight", "reweight"]
+__all__ = ["DEFAULT_WEIGHT_LIMIT", "apply_site_weights", "check_weight"]
 
-LIMIT = 3.0
+DEFAULT_WEIGHT_LIMIT = 3.0
 """The default of ``weight_limit`` with the plain average. With a screen the default is 1."""
 
 
@@ -25,7 +25,7 @@ def check_weight(weight: float | None) -> float:
     return float(weight)
 
 
-def reweight(view: View, own_weight: float, source_weights: Sequence[float], limit: float) -> View:
+def apply_site_weights(view: View, own_weight: float, source_weights: Sequence[float], limit: float) -> View:
     """Return a view whose mixing weights are scaled by the site weights of this rank and of its sources.
 
     No neighbour counts for more than ``limit`` times the larger of this rank's weight and the median of all stated

@@ -10,11 +10,11 @@ from typing import Any
 
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.peer._checkpoints.member import allgather_values, choose_log_folder
-from dmtl.peer._training.hooks import KEY
+from dmtl.peer._training.hooks import STATE_KEY
 from dmtl.peer.peer import Peer
 from dmtl.peer.process_groups import refuse_ddp
-from dmtl.results.folder import writing
-from dmtl.runtime.observers import warn
+from dmtl.results.folder import translate_write_errors
+from dmtl.runtime.observers import issue_warnings
 
 __all__ = ["SiteCallback", "is_same_folder", "is_same_path"]
 
@@ -29,7 +29,9 @@ class SiteCallback:
         self._settings = settings
         self._optimizers: list[Any] = []
 
-    def _attach(self, model: Any, optimizers: Sequence[Any], step: int, saved_state: Mapping[str, Any] | None) -> None:
+    def _attach_optimizers(
+        self, model: Any, optimizers: Sequence[Any], step: int, saved_state: Mapping[str, Any] | None
+    ) -> None:
         """Register the optimisers with the peer, and load ``saved_state`` if the framework resumes (``step`` > 0)."""
         peer = self._peer
         refuse_ddp(peer.size)
@@ -44,9 +46,11 @@ class SiteCallback:
             )
         if len(set(averages)) > 1 and peer.rank == 0:
             text = f"the ranks resume from steps {min(steps)} to {max(steps)}"
-            warn([f"{text}, so the result will differ from that of an uninterrupted run."])
+            issue_warnings([f"{text}, so the result will differ from that of an uninterrupted run."])
         if step and not saved_state:
-            warn([f"the checkpoint of step {step} has no state of dmtl: the method begins anew from its model."])
+            issue_warnings(
+                [f"the checkpoint of step {step} has no state of dmtl: the method begins anew from its model."]
+            )
         self._optimizers = [peer.optimizer(optimizer, model=model, **self._settings) for optimizer in optimizers]
         if step:
             peer.load_state_dict(saved_state["network"] if saved_state else {"averages": 0})
@@ -56,11 +60,11 @@ class SiteCallback:
             self._optimizers, saved_state["methods"] if saved_state else (), strict=False
         ):
             if method_state is not None:
-                optimizer.load_state_dict(optimizer.state_dict() | {KEY: method_state})
+                optimizer.load_state_dict(optimizer.state_dict() | {STATE_KEY: method_state})
 
     def _collect_state(self) -> dict[str, Any]:
         """Return the state for a checkpoint: that of the peer, that of each optimiser's method, and the rank count."""
-        method_states = [optimizer.state_dict().get(KEY) for optimizer in self._optimizers]
+        method_states = [optimizer.state_dict().get(STATE_KEY) for optimizer in self._optimizers]
         return {"network": self._peer.state_dict(), "methods": method_states, "ranks": self._peer.size}
 
     def _check_unused(self) -> None:
@@ -89,7 +93,7 @@ def is_same_folder(peer: Peer, folder: Any) -> bool:
     local_folder = Path(folder) if folder and not is_remote and peer.size > 1 else None
     token = secrets.randbits(48)
     if local_folder:
-        with writing(local_folder):
+        with translate_write_errors(local_folder):
             local_folder.mkdir(parents=True, exist_ok=True)
             (local_folder / f".dmtl-{token}").touch()
     try:

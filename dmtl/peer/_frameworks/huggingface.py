@@ -23,17 +23,17 @@ from dmtl.formats.durable import sync_path
 from dmtl.peer._checkpoints import archive
 from dmtl.peer._checkpoints.member import allgather_values
 from dmtl.peer._frameworks.base import SiteCallback, is_same_path
-from dmtl.peer._training.hooks import KEY
+from dmtl.peer._training.hooks import STATE_KEY
 from dmtl.peer._training.torch_steps import unwrap_optimizer
 from dmtl.peer.peer import end_training, flush_steps
 from dmtl.peer.process_groups import refuse_ddp
-from dmtl.runtime.observers import warn
+from dmtl.runtime.observers import issue_warnings
 
-__all__ = ["FILE", "TransformersEvents"]
+__all__ = ["STATE_FILE", "TransformersEvents"]
 
-FILE = "dmtl.zip"
+STATE_FILE = "dmtl.zip"
 """The name of the file that holds the state of the network in a checkpoint of transformers."""
-_TRAINER_STATE = "trainer_state.json"
+_TRAINER_STATE_FILE = "trainer_state.json"
 """The name of the last file that a Trainer writes into a checkpoint."""
 
 
@@ -63,7 +63,7 @@ class TransformersEvents(SiteCallback):
                     f"Bring back its folder, or give another output_dir to start afresh."
                 )
             if any(all_steps) and self._peer.rank == 0:
-                warn([f"{self._folder} starts afresh: the last start ended before all ranks had saved once."])
+                issue_warnings([f"{self._folder} starts afresh: the last start ended before all ranks had saved once."])
             return None
         # A site with fewer batches has finished before the others saved; they need not go back to its last step.
         latest_steps = max(all_steps, key=max)[-2:]
@@ -87,19 +87,19 @@ class TransformersEvents(SiteCallback):
         self._check_unused()
         if self._folder is None:  # The callback came through Trainer.add_callback.
             self.on_init_end(args, state, control)
-        folders = [Path(state.stateful_callbacks[KEY])] if KEY in state.stateful_callbacks else []
-        folders.append(self._checkpoint_folder(state))
-        file = next((folder / FILE for folder in folders if (folder / FILE).is_file()), None)
-        saved_state = archive.read(file) if file and state.global_step else None
-        self._attach(model, [optimizer], state.global_step, saved_state)
+        folders = [Path(state.stateful_callbacks[STATE_KEY])] if STATE_KEY in state.stateful_callbacks else []
+        folders.append(self._get_checkpoint_folder(state))
+        file = next((folder / STATE_FILE for folder in folders if (folder / STATE_FILE).is_file()), None)
+        saved_state = archive.read_archive(file) if file and state.global_step else None
+        self._attach_optimizers(model, [optimizer], state.global_step, saved_state)
         self._is_training = True
         self._resumed_step = state.global_step
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         """Complete the exchanges before the Trainer evaluates for the last time or saves."""
         # No event reports the folder from which a Trainer resumes, so each checkpoint stores its own path.
-        state.stateful_callbacks[KEY] = str(self._checkpoint_folder(state).absolute())
-        if control.should_training_stop and _selects_best(args):
+        state.stateful_callbacks[STATE_KEY] = str(self._get_checkpoint_folder(state).absolute())
+        if control.should_training_stop and _is_selecting_best(args):
             end_training(self._peer)
         elif control.should_training_stop:
             flush_steps(self._peer)
@@ -112,11 +112,11 @@ class TransformersEvents(SiteCallback):
 
     def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         """Add the state of the network to the checkpoint, and flush it to the disk."""
-        folder = self._checkpoint_folder(state)
+        folder = self._get_checkpoint_folder(state)
         if self._saved_step != state.global_step:
             if control.should_save:  # The files of an earlier launch are about to be replaced.
-                (folder / _TRAINER_STATE).unlink(missing_ok=True)
-            archive.write(folder / FILE, self._collect_state())
+                (folder / _TRAINER_STATE_FILE).unlink(missing_ok=True)
+            archive.write_archive(folder / STATE_FILE, self._collect_state())
             self._saved_step = state.global_step
         _sync_folder(folder)
 
@@ -132,14 +132,14 @@ class TransformersEvents(SiteCallback):
         self._is_training = False
         has_changed = end_training(self._peer)
         is_this_run = state.global_step in (self._saved_step, self._resumed_step)
-        folder = self._checkpoint_folder(state)
-        if has_changed and is_this_run and _is_complete(folder) and not _selects_best(args):
+        folder = self._get_checkpoint_folder(state)
+        if has_changed and is_this_run and _is_complete(folder) and not _is_selecting_best(args):
             self._replace_weights(model, folder)
         self._peer.close()
 
     def _replace_weights(self, model: Any, folder: Path) -> None:
         """Write the final model into a checkpoint, as the Trainer does. Until then, the checkpoint is incomplete."""
-        hidden_file = (folder / _TRAINER_STATE).replace(folder / f".{_TRAINER_STATE}")
+        hidden_file = (folder / _TRAINER_STATE_FILE).replace(folder / f".{_TRAINER_STATE_FILE}")
         sync_path(folder)
         if hasattr(model, "save_pretrained"):
             model.save_pretrained(folder)
@@ -151,17 +151,17 @@ class TransformersEvents(SiteCallback):
             import torch
 
             torch.save(model.state_dict(), folder / "pytorch_model.bin")
-        archive.write(folder / FILE, self._collect_state())
+        archive.write_archive(folder / STATE_FILE, self._collect_state())
         _sync_folder(folder)
-        hidden_file.replace(folder / _TRAINER_STATE)
+        hidden_file.replace(folder / _TRAINER_STATE_FILE)
         sync_path(folder)
 
-    def _checkpoint_folder(self, state: Any) -> Path:
+    def _get_checkpoint_folder(self, state: Any) -> Path:
         assert self._folder is not None
         return self._folder / f"checkpoint-{state.global_step}"
 
 
-def _selects_best(args: Any) -> bool:
+def _is_selecting_best(args: Any) -> bool:
     """Return whether the training arguments make the Trainer select its best checkpoint by a metric."""
     return bool(args.load_best_model_at_end or args.save_strategy == "best")
 
@@ -175,10 +175,10 @@ def _is_metric(name: str, value: Any) -> bool:
 def _is_complete(folder: Path) -> bool:
     """Return whether a checkpoint has the Trainer's last file and the state of the network."""
     try:
-        json.loads((folder / _TRAINER_STATE).read_bytes())
+        json.loads((folder / _TRAINER_STATE_FILE).read_bytes())
     except (OSError, ValueError):
         return False
-    return (folder / FILE).is_file()
+    return (folder / STATE_FILE).is_file()
 
 
 def _sync_folder(folder: Path) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from dmtl.core.errors import ConfigError
 from dmtl.peer._checkpoints import archive
 from dmtl.peer._frameworks.base import SiteCallback, is_same_folder, is_same_path
-from dmtl.peer._training.hooks import KEY
+from dmtl.peer._training.hooks import STATE_KEY
 from dmtl.peer.peer import end_training, flush_steps
 from dmtl.peer.process_groups import refuse_ddp
 
@@ -42,7 +42,7 @@ class LightningEvents(SiteCallback):
                 "several ranks would write their checkpoints into one folder. Give each its own: default_root_dir or "
                 "dirpath=f'site{peer.rank}'."
             )
-        self._attach(module, trainer.optimizers, trainer.global_step, self._saved)
+        self._attach_optimizers(module, trainer.optimizers, trainer.global_step, self._saved)
         self._resumed_step = trainer.global_step
 
     def on_train_batch_end(self, trainer: Any, module: Any, *_: Any, **__: Any) -> None:
@@ -75,12 +75,14 @@ class LightningEvents(SiteCallback):
             import torch
 
             # The state is stored as bytes in a tensor, because Lightning may read its checkpoints with weights_only.
-            checkpoint[KEY] = torch.frombuffer(bytearray(archive.to_bytes(self._collect_state())), dtype=torch.uint8)
+            checkpoint[STATE_KEY] = torch.frombuffer(
+                bytearray(archive.to_bytes(self._collect_state())), dtype=torch.uint8
+            )
 
     def on_load_checkpoint(self, trainer: Any, module: Any, checkpoint: dict[str, Any]) -> None:
         """Keep the state of the network until the optimisers exist."""
-        if KEY in checkpoint and not self._optimizers:
-            self._saved = archive.from_bytes(checkpoint[KEY].cpu().numpy().tobytes(), trainer.ckpt_path)
+        if STATE_KEY in checkpoint and not self._optimizers:
+            self._saved = archive.from_bytes(checkpoint[STATE_KEY].cpu().numpy().tobytes(), trainer.ckpt_path)
 
     def _find_outdated_files(self, trainer: Any, checkpointer: Any) -> set[str]:
         """Return the files that a ``ModelCheckpoint`` has written at the last step, before the final exchanges.

@@ -24,10 +24,10 @@ from dmtl.peer._tensors.names import (
 
 __all__ = ["FlatTensors", "Signature", "flatten_model", "is_module"]
 
-ALLOWED = "a torch.nn.Module, an array or tensor, or a list or dictionary of these"
+ALLOWED_MODELS = "a torch.nn.Module, an array or tensor, or a list or dictionary of these"
 _FLOAT32 = np.dtype(np.float32)
 _FLOAT64 = np.dtype(np.float64)
-_TILE = 2**16
+_TILE_LENGTH = 2**16
 
 Signature = tuple[tuple[str, tuple[int, ...]], ...]
 """The name and the shape of each tensor, in the order of the flat vector."""
@@ -46,7 +46,7 @@ class FlatTensors:
         self._ends = list(accumulate([prod(shape) for _, shape in self.signature]))
         self.size = self._ends[-1] if names else 0
         """The length d of the vector."""
-        dtype_names = {_dtype_name(_to_local(tensor).dtype) for tensor in self.tensors}
+        dtype_names = {_get_dtype_name(_to_local(tensor).dtype) for tensor in self.tensors}
         self.dtype: np.dtype[Any] = _FLOAT64 if "float64" in dtype_names else _FLOAT32
         self.half_precision = dtype_names.pop() if dtype_names in ({"bfloat16"}, {"float16"}) else ""
         """The name of the 16-bit format that all tensors have, or an empty string if there is none."""
@@ -60,14 +60,14 @@ class FlatTensors:
 
     def norm(self) -> float:
         """Return the Euclidean norm of the vector."""
-        buffer = np.empty(min(self.size, _TILE))
-        chunks = (self.read(buffer[: self.size - offset], offset) for offset in range(0, self.size, _TILE))
+        buffer = np.empty(min(self.size, _TILE_LENGTH))
+        chunks = (self.read(buffer[: self.size - offset], offset) for offset in range(0, self.size, _TILE_LENGTH))
         return float(np.sqrt(sum(chunk.dot(chunk) for chunk in chunks)))
 
     def read(self, chunk: Vec, offset: int = 0) -> Vec:
         """Fill ``chunk`` with the vector's entries from ``offset`` on, and return the chunk."""
         for index, tensor_slice, chunk_part in self._iterate_spans(chunk, offset):
-            flat_tensor = self._get_flat(index, for_writing=False)[tensor_slice]
+            flat_tensor = self._get_flat_tensor(index, for_writing=False)[tensor_slice]
             if isinstance(flat_tensor, np.ndarray):
                 chunk_part[...] = flat_tensor
             else:
@@ -77,7 +77,7 @@ class FlatTensors:
     def write(self, chunk: Vec, offset: int = 0) -> None:
         """Set the entries from ``offset`` on to ``chunk``. The chunks of one tensor must be written in order."""
         for index, tensor_slice, chunk_part in self._iterate_spans(chunk, offset):
-            flat_tensor = self._get_flat(index, for_writing=True)
+            flat_tensor = self._get_flat_tensor(index, for_writing=True)
             tensor = _to_local(self.tensors[index])
             if isinstance(flat_tensor, np.ndarray):
                 flat_tensor[tensor_slice] = chunk_part
@@ -94,13 +94,13 @@ class FlatTensors:
         index = bisect_right(self._ends, offset)
         if offset + length > self._ends[index]:
             return None
-        flat_tensor = self._get_flat(index, for_writing=True)
+        flat_tensor = self._get_flat_tensor(index, for_writing=True)
         if index in self._staged or not isinstance(flat_tensor, np.ndarray) or flat_tensor.dtype != self.dtype:
             return None
         start = offset - self._ends[index] + len(flat_tensor)
         return flat_tensor[start : start + length]
 
-    def result(self) -> Any:
+    def get_updated_source(self) -> Any:
         """Return the user's object or, if it has immutable arrays, a new object with the written values."""
         if not self._staged:
             return self._source
@@ -128,7 +128,7 @@ class FlatTensors:
             yield index, slice(position - start, end - start), chunk[position - offset : end - offset]
             position = end
 
-    def _get_flat(self, index: int, for_writing: bool) -> Any:
+    def _get_flat_tensor(self, index: int, for_writing: bool) -> Any:
         """Return a flattened tensor: a view of its memory where possible (as a NumPy array if it can be), or a copy."""
         tensor = _to_local(self.tensors[index])
         if index in self._staged:
@@ -158,7 +158,7 @@ def _to_local(tensor: Any) -> Any:
 
 
 @cache
-def _dtype_name(dtype: Any) -> str:
+def _get_dtype_name(dtype: Any) -> str:
     """Return the name of a floating-point dtype; raise ConfigError for other dtypes, which cannot be averaged."""
     name = str(dtype).removeprefix("torch.")
     if not name.startswith(("float", "bfloat")):
@@ -198,7 +198,7 @@ def _select_arrays(named_tensors: dict[str, Any], rules: SharingRules) -> dict[s
     if len(named_tensors) == 1 and not private_names:
         return named_tensors
     has_trainable = any(getattr(leaf, "requires_grad", False) for leaf in named_tensors.values())
-    identities = {name: _identify(leaf) for name, leaf in named_tensors.items()}
+    identities = {name: _get_identity(leaf) for name, leaf in named_tensors.items()}
     private_identities = {identities[name] for name in private_names}
     unique_names = {
         identities[name]: name
@@ -213,7 +213,7 @@ def _is_frozen(leaf: Any) -> bool:
     return type(leaf).__name__ == "Parameter" and not leaf.requires_grad
 
 
-def _identify(leaf: Any) -> Any:
+def _get_identity(leaf: Any) -> Any:
     """Return a key that is equal for tied tensors, which share their memory."""
     is_torch_tensor = type(leaf).__name__ in ("Tensor", "Parameter")
     return (leaf.data_ptr(), leaf.shape, leaf.stride()) if is_torch_tensor else id(leaf)
@@ -227,7 +227,7 @@ def _iterate_leaves(source: Any, name: str) -> Iterator[tuple[str, Any]]:
         for key, value in source.items() if isinstance(source, Mapping) else enumerate(source):
             yield from _iterate_leaves(value, f"{name}.{key}" if name else str(key))
     else:
-        raise ConfigError(f"a model holds {type(source).__name__}. Average {ALLOWED}.")
+        raise ConfigError(f"a model holds {type(source).__name__}. Average {ALLOWED_MODELS}.")
 
 
 def _replace_leaves(source: Any, replacements: Mapping[int, Any]) -> Any:

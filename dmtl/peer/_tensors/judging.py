@@ -30,7 +30,7 @@ class Judge:
     def count_rows(self) -> int:
         """Return the number of losses that the closure returns."""
         if not self._rows:
-            with self._evaluation_mode():
+            with self._enter_evaluation_mode():
                 self._rows = len(self._compute_losses())
         return self._rows
 
@@ -41,7 +41,7 @@ class Judge:
         try:
             for candidate in candidates:
                 model.write(candidate)
-                with self._evaluation_mode():
+                with self._enter_evaluation_mode():
                     losses.append(self._compute_losses())
         finally:
             model.write(original_vector)
@@ -55,7 +55,7 @@ class Judge:
         return np.asarray(losses, np.float64).reshape(-1)
 
     @contextmanager
-    def _evaluation_mode(self) -> Iterator[None]:
+    def _enter_evaluation_mode(self) -> Iterator[None]:
         """Evaluate without side effects on gradients, running statistics and random generators."""
         with ExitStack() as stack:
             if torch := sys.modules.get("torch"):

@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple, cast
 
 from dmtl.core.errors import ConfigError
-from dmtl.runtime.observers import warn
+from dmtl.runtime.observers import issue_warnings
 
 __all__ = [
     "BY_DEFAULT",
@@ -26,8 +26,8 @@ _WRAPPER_INFIX = re.compile(r"(?<![^.])(_orig_mod|_forward_module|_checkpoint_wr
 """Matches the components that wrappers, such as ``torch.compile``, insert into tensor names at any depth."""
 _WRAPPER_PREFIX = re.compile(r"^(module\.|base_model\.model\.)+")
 """Matches the prefixes that wrappers put before all tensor names."""
-_RUNNING = re.compile(r"(^|_)(running|moving|ema)(_|$)")
-_SHOWN = 12
+_RUNNING_STATISTIC = re.compile(r"(^|_)(running|moving|ema)(_|$)")
+_MAX_LISTED_LAYERS = 12
 
 
 class _ByDefault(int):
@@ -74,7 +74,9 @@ def _match_names(names: tuple[str, ...], patterns: tuple[str, ...], setting: str
         if not (pattern_matches := find_below(pattern) or find_below(f"*.{pattern}")):
             layers = list(dict.fromkeys(name.rpartition(".")[0] or name for name in bare_names))
             listed_layers = (
-                layers if len(layers) <= _SHOWN else [*layers[: _SHOWN // 2], "...", *layers[-_SHOWN // 2 :]]
+                layers
+                if len(layers) <= _MAX_LISTED_LAYERS
+                else [*layers[: _MAX_LISTED_LAYERS // 2], "...", *layers[-_MAX_LISTED_LAYERS // 2 :]]
             )
             raise ConfigError(f"{setting}={pattern!r} is no layer of the model. It has: {', '.join(listed_layers)}.")
         matches |= pattern_matches
@@ -124,7 +126,11 @@ def _find_running_statistics(module: Any) -> set[int]:
             is_frozen = "weight" in layer._buffers or (
                 weights and not any(parameter.requires_grad for parameter in weights)
             )
-            ids |= {id(buffer) for name, buffer in layer._buffers.items() if _RUNNING.search(name) and not is_frozen}
+            ids |= {
+                id(buffer)
+                for name, buffer in layer._buffers.items()
+                if _RUNNING_STATISTIC.search(name) and not is_frozen
+            }
     return ids
 
 
@@ -173,7 +179,9 @@ class BufferMonitor:
         changed_names = [name for name, total in self._sums.items() if abs(total - previous_sums.get(name, total)) > 0]
         if changed_names:
             name = changed_names[0]
-            warn([f"the buffer {name!r} changes, and is not shared. Give join buffers={name!r} or private={name!r}."])
+            issue_warnings(
+                [f"the buffer {name!r} changes, and is not shared. Give join buffers={name!r} or private={name!r}."]
+            )
 
 
 def select_module_parameters(module: Any, rules: SharingRules) -> dict[str, Any]:

@@ -37,7 +37,7 @@ class ModelAverager:
         self._groups: dict[Signature, AveragedTensors | CoupledTensors] = {}
         self._models: dict[Signature, Any] = {}
         """The user's object that holds the tensors of each group."""
-        self._saved: dict[str, Any] = {}
+        self._saved_states: dict[str, Any] = {}
         self._change: Vec | None = None
         """The change (d,) that ``finish`` adds to the model. It is valid once the messages have arrived."""
         self._buffer_monitor = BufferMonitor(rules)
@@ -51,7 +51,7 @@ class ModelAverager:
         """Exchange a model and return it, or a new object if its arrays are immutable."""
         group = self._get_group(model, weight, judge)
         self._scheduler.exchange(group)
-        self._models[group.signature] = group.model.result()
+        self._models[group.signature] = group.model.get_updated_source()
         return self._models[group.signature]
 
     def begin(self, model: Any, weight: float) -> None:
@@ -80,7 +80,7 @@ class ModelAverager:
         for offset, length in split_into_chunks(tensors.size):
             chunk = tensors.read(np.empty(length, tensors.dtype), offset)
             tensors.write(chunk + change[offset : offset + length], offset)
-        self._models[group.signature] = tensors.result()
+        self._models[group.signature] = tensors.get_updated_source()
         return self._models[group.signature]
 
     def agree(self, model: Any) -> Any:
@@ -94,11 +94,11 @@ class ModelAverager:
             )
         self._scheduler.exchange(agreement)
         agreement.warn_if_different(self._scheduler.backend.rank)
-        return tensors.result()
+        return tensors.get_updated_source()
 
     def state_dict(self) -> dict[str, Any]:
         """Return the states of the coupled groups, and the result of an exchange that has not been finished."""
-        state = dict(self._saved)
+        state = dict(self._saved_states)
         for signature, group in self._groups.items():
             if isinstance(group, CoupledTensors):
                 state[repr(signature)] = group.state_dict()
@@ -109,7 +109,7 @@ class ModelAverager:
     def load_state_dict(self, saved_state: dict[str, Any]) -> None:
         """Resume from a ``state_dict``."""
         self._change = saved_state.pop("change", None)
-        self._saved = saved_state
+        self._saved_states = saved_state
 
     def _get_group(
         self, model: Any, weight: float | None, judge: Callable[[], Any] | None
@@ -119,7 +119,7 @@ class ModelAverager:
         is_metric = not is_module(model) and any(map(is_module, self._models.values()))
         has_optimizer = any(group.always_served for group in self._scheduler.groups)
         coupling = None if is_metric or has_optimizer else self.coupling
-        tensors = self._flatten(model, coupling)
+        tensors = self._flatten_model(model, coupling)
         group = self._groups.get(tensors.signature) or self._add_group(model, tensors.signature, coupling)
         self._models[tensors.signature] = model
         if weight is not None:
@@ -133,7 +133,7 @@ class ModelAverager:
             self._buffer_monitor.check(model)
         return group
 
-    def _flatten(self, model: Any, coupling: Coupling | None) -> FlatTensors:
+    def _flatten_model(self, model: Any, coupling: Coupling | None) -> FlatTensors:
         rules = self._rules if is_module(model) or not self._scheduler.groups else self._rules._replace(strict=False)
         return flatten_model(model, rules, buffers=coupling is None)
 
@@ -153,15 +153,15 @@ class ModelAverager:
             scheduler.release_channel(old_group.key)
 
         def get_tensors() -> FlatTensors:
-            return self._flatten(self._models[signature], coupling)
+            return self._flatten_model(self._models[signature], coupling)
 
         group: AveragedTensors | CoupledTensors
         if coupling:
             if is_module(model) and coupling.name == "auto":
                 refuse_buffers(model, self._rules)
             group = make_coupled_tensors(scheduler, get_tensors, coupling)
-            if repr(signature) in self._saved:
-                group.load_state_dict(self._saved.pop(repr(signature)))
+            if repr(signature) in self._saved_states:
+                group.load_state_dict(self._saved_states.pop(repr(signature)))
         else:
             group = AveragedTensors(scheduler, get_tensors)
             group.checks_initialisation = is_module(model) and not (scheduler.exchange_count or scheduler.connection)

@@ -18,7 +18,7 @@ from dmtl.peer._training.torch_steps import StepListener
 
 __all__ = ["OptimizerHooks"]
 
-KEY = "dmtl"
+STATE_KEY = "dmtl"
 """The entry of an optimiser's ``state_dict`` that holds the state of a local-step method"""
 
 
@@ -78,7 +78,7 @@ class OptimizerHooks:
         scheduler.groups.append(self.group)
         if self.buffers:
             scheduler.groups.append(self.buffers)
-        StepListener(optimizer, self._before_step, self._after_step)
+        StepListener(optimizer, self._on_step_begin, self._on_step_end)
 
     @property
     def has_unshared_steps(self) -> bool:
@@ -130,7 +130,7 @@ class OptimizerHooks:
         buffers = self._select_buffers() if self._includes_buffers else {}
         return FlatTensors(self._parameters | buffers, ordered=self._has_unnamed_layout)
 
-    def _before_step(self) -> None:
+    def _on_step_begin(self) -> None:
         """Update the shared parameters if the trainable ones have changed, and prepare the method for the step."""
         param_groups = self.optimizer.param_groups
         trainable_ids = [id(tensor) for group in param_groups for tensor in group["params"] if tensor.requires_grad]
@@ -147,16 +147,16 @@ class OptimizerHooks:
         if not self.group.key:
             return
         if isinstance(self.group, OuterSteps):
-            self.group.before_step()
+            self.group.prepare_inner_step()
         elif isinstance(self.group, CoupledTensors):
             self.group.ensure_start()
             self.group.step_size += _read_step_size(self.optimizer)
 
-    def _after_step(self) -> None:
+    def _on_step_end(self) -> None:
         """Count the step, and end the round if an exchange is due."""
         self.steps += 1
         if isinstance(self.group, OuterSteps):
-            self.group.after_step()
+            self.group.apply_offsets()
         if self.steps >= self.every and self.group.key:
             self._end_round()
 
@@ -178,15 +178,15 @@ class OptimizerHooks:
     def _save_method_state(self, _: Any, optimizer_state: dict[str, Any]) -> None:
         assert isinstance(self.group, OuterSteps)
         if method_state := self.group.state_dict():
-            optimizer_state[KEY] = method_state | {"steps": self.steps, "former": self._has_unnamed_layout}
+            optimizer_state[STATE_KEY] = method_state | {"steps": self.steps, "former": self._has_unnamed_layout}
 
     def _load_method_state(self, _: Any, optimizer_state: dict[str, Any]) -> None:
         assert isinstance(self.group, OuterSteps)
-        if KEY in optimizer_state:
-            self.steps = optimizer_state[KEY]["steps"]
-            self._has_unnamed_layout = optimizer_state[KEY].get("former", True)
+        if STATE_KEY in optimizer_state:
+            self.steps = optimizer_state[STATE_KEY]["steps"]
+            self._has_unnamed_layout = optimizer_state[STATE_KEY].get("former", True)
             self._parameters = self.select_parameters()
-            self.group.load_state_dict(optimizer_state[KEY])
+            self.group.load_state_dict(optimizer_state[STATE_KEY])
 
 
 def _read_step_size(optimizer: Any) -> float:

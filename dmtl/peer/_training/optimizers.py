@@ -16,7 +16,7 @@ from dmtl.peer._training.rounds import OuterSteps
 from dmtl.peer._training.starts import InitialWeights
 from dmtl.peer._training.torch_steps import unwrap_optimizer
 from dmtl.peer.pieces import TensorView
-from dmtl.runtime.observers import warn
+from dmtl.runtime.observers import issue_warnings
 
 __all__ = ["OptimizerRegistry"]
 
@@ -35,12 +35,12 @@ class OptimizerRegistry:
         self._scheduler = scheduler
         self._rules = rules
         self._method = method
-        self._common_start = common_start
+        self._has_common_start = common_start
         self.hooks: list[OptimizerHooks] = []
-        self._saved: list[dict[str, Any]] = []
+        self._saved_states: list[dict[str, Any]] = []
         self._has_resumed = False
         self._has_started = False
-        self._compared: dict[int, Any] = {}
+        self._compared_parameters: dict[int, Any] = {}
         """The parameters that have been compared with those of the other ranks, by their ids."""
 
     @property
@@ -64,8 +64,8 @@ class OptimizerRegistry:
         if module is not None and not isinstance(self._method, Coupling):
             monitor = BufferMonitor(self._rules)
             hooks.on_round = lambda: monitor.check(module)
-        if index < len(self._saved):
-            hooks.load_state_dict(self._saved[index])
+        if index < len(self._saved_states):
+            hooks.load_state_dict(self._saved_states[index])
         self.hooks.append(hooks)
 
     def set_coupling(self, coupling: Coupling) -> None:
@@ -76,11 +76,11 @@ class OptimizerRegistry:
 
     def state_dict(self) -> list[dict[str, Any]]:
         """Return the state of the hooks of each optimiser."""
-        return [hooks.state_dict() for hooks in self.hooks] + self._saved[len(self.hooks) :]
+        return [hooks.state_dict() for hooks in self.hooks] + self._saved_states[len(self.hooks) :]
 
     def load_state_dict(self, saved_states: list[dict[str, Any]]) -> None:
         """Resume from a ``state_dict``, with the present optimisers and those that are added later."""
-        self._saved = saved_states
+        self._saved_states = saved_states
         self._has_resumed = True
         for hooks, state in zip(self.hooks, saved_states, strict=False):
             hooks.load_state_dict(state)
@@ -90,7 +90,9 @@ class OptimizerRegistry:
         if self._scheduler.connection:
             return
         can_serve = bool(self.hooks) and not self._is_asynchronous
-        if any(hooks.has_unshared_steps for hooks in self.hooks) or self._scheduler.backend.others_exchange(can_serve):
+        if any(hooks.has_unshared_steps for hooks in self.hooks) or self._scheduler.backend.is_needed_by_others(
+            can_serve
+        ):
             self._agree_on_parameters(self.hooks[0], {})
 
     def flush(self) -> None:
@@ -98,7 +100,7 @@ class OptimizerRegistry:
         for hooks in self.hooks:
             hooks.flush()
 
-    def finalise(self) -> bool:
+    def finalise_models(self) -> bool:
         """Give the parameters the final model of a local-step method, and return whether any parameter has changed."""
         change_flags = [hooks.group.finalise() for hooks in self.hooks if isinstance(hooks.group, OuterSteps)]
         return any(change_flags)
@@ -120,7 +122,7 @@ class OptimizerRegistry:
             f"{name} of optimiser {self.hooks.index(owner)}" if len(self.hooks) > 1 else name: tensor
             for owner, tensors in candidates.items()
             for name, tensor in tensors.items()
-            if id(tensor) not in self._compared
+            if id(tensor) not in self._compared_parameters
         }
         if not parameters:
             if is_first:
@@ -128,20 +130,20 @@ class OptimizerRegistry:
             return
         is_trained = is_first and (self._has_resumed or scheduler.exchange_count > 0)
         is_trained |= any(owner.optimizer.state.get(tensor) for owner in candidates for tensor in parameters.values())
-        self._compared |= {id(tensor): tensor for tensor in parameters.values()}
+        self._compared_parameters |= {id(tensor): tensor for tensor in parameters.values()}
         model = FlatTensors(parameters)
         judge = hooks.group.judge
         view = TensorView(model.size, model.to_vector, rows=judge.count_rows() if judge else 0)
-        agreement = InitialWeights(model, view, self._common_start and not is_trained, repr(self._method))
+        agreement = InitialWeights(model, view, self._has_common_start and not is_trained, repr(self._method))
         agreement.always_served = is_first  # No rank has reached an exchange of an optimiser yet.
         scheduler.exchange(agreement)
         if is_first:
             for owner in self.hooks:
                 owner.group.refresh()
         agreement.warn_if_different(scheduler.backend.rank)
-        if agreement.changed and not agreement.different_ranks:
+        if agreement.has_changed and not agreement.different_ranks:
             text = (
                 "ranks start from different weights, and all take those of one of them. Seed the shared layers alike "
                 "on all ranks, or give join start='own'."
             )
-            warn([text])
+            issue_warnings([text])

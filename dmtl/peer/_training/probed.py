@@ -18,7 +18,7 @@ from dmtl.peer._exchange.handshake import ActiveEdges
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer._training.sharing import CoupledTensors
-from dmtl.results.checkpoints import flatten, unflatten
+from dmtl.results.checkpoints import flatten_to_arrays, unflatten_from_arrays
 
 __all__ = ["make_coupled_tensors"]
 
@@ -49,9 +49,9 @@ class _ProbedTensors(CoupledTensors):
         return cast(MedianPull, self._coupling.algorithm)
 
     def state_dict(self) -> dict[str, Any]:
-        arrays = flatten(tuple(self._probes.values())) if self._state_key else {}
+        arrays = flatten_to_arrays(tuple(self._probes.values())) if self._state_key else {}
         probes = {name: array.copy() for name, array in arrays.items()}
-        return self._saved or {"key": self._state_key, "probes": probes, "record": flatten(self._record)}
+        return self._saved or {"key": self._state_key, "probes": probes, "record": flatten_to_arrays(self._record)}
 
     def load_state_dict(self, saved_state: dict[str, Any]) -> None:
         self._saved = saved_state
@@ -72,15 +72,15 @@ class _ProbedTensors(CoupledTensors):
             is_projected = any(name.endswith(".whole_start") for name in saved_probes)
             is_lasting = not any(name.endswith(".resistance") for name in saved_probes)
         probes = tuple(
-            Probe.at_start(self._read(*chunk), neighbour_count, has_checks, is_projected, is_lasting)
+            Probe.from_initial_block(self._read_chunk(*chunk), neighbour_count, has_checks, is_projected, is_lasting)
             for chunk in chunks.items()
         )
         if saved_probes:
-            probes = unflatten(probes, saved_probes)
+            probes = unflatten_from_arrays(probes, saved_probes)
         self._probes = dict(zip(chunks, probes, strict=True))
-        self._record = None if self._method.trust_majority is None else Record.at_start(neighbour_count)
+        self._record = None if self._method.trust_majority is None else Record.make_initial(neighbour_count)
         if saved_probes and self._saved and self._saved.get("record"):
-            self._record = unflatten(self._record, self._saved["record"])
+            self._record = unflatten_from_arrays(self._record, self._saved["record"])
         self._saved = None
         self._state_key = self.key
 
@@ -89,7 +89,7 @@ class _ProbedTensors(CoupledTensors):
             return None
         self.ensure_start()
         rounds_before = sum(probe.rounds for probe in self._probes.values())
-        channel, record = self._run_round(edges, self._store)
+        channel, record = self._run_round(edges, self._store_chunk)
         has_trained = sum(probe.rounds for probe in self._probes.values()) > rounds_before
         if has_trained and self._method.trust_majority is False and not self.judge:
             raise ConfigError("trust_majority=false needs judge=, a function that returns the losses on held-out rows.")
@@ -115,11 +115,11 @@ class _ProbedTensors(CoupledTensors):
         """Take the method's step, and pass each updated chunk to ``write``. Return the channel and the new record."""
         channel = self.scheduler.get_channel(self, 1, self.model.half_precision, self._coupling.algorithm)
         if edges and channel.can_stream and channel.node.screen.linear and not self.judge:
-            access = ChunkAccess(lambda rows, offset: self.model.read(rows[0], offset), write, combine=self._move_chunk)
+            access = ChunkAccess(lambda rows, offset: self.model.read(rows[0], offset), write, combine=self._pull_chunk)
             channel.stream(self.view, access, edges)
             trust, age, invalid_mask, *_ = channel.statistics
             is_present = age >= 0 if invalid_mask is None else (age >= 0) & ~invalid_mask
-            return channel, self._record and self._record.conclude(trust, is_present, [*self._probes.values()])
+            return channel, self._record and self._record.end_round(trust, is_present, [*self._probes.values()])
         empty_state = channel.ensure_state(self.view, np.zeros(0, self.dtype)).model
         trained_vector = self.model.to_vector()
         self.view.trained = trained_vector
@@ -134,22 +134,22 @@ class _ProbedTensors(CoupledTensors):
             write([state.x[offset : offset + length]], offset)
         return channel, state.record
 
-    def _move_chunk(self, inbox: Inbox, view: View, offset: int) -> tuple[Vec, Vec]:
+    def _pull_chunk(self, inbox: Inbox, view: View, offset: int) -> tuple[Vec, Vec]:
         """Update a chunk's probe, and return the chunk (n,) pulled towards the neighbours, and the trust (k,)."""
         own_chunk = inbox.rows[0][0]
         neighbour_chunks = inbox.messages[:, 0]
         is_present = inbox.valid & (view.weights[1:] > 0)
-        probe = self._probes[offset].observe(own_chunk, neighbour_chunks, is_present)
+        probe = self._probes[offset].observe_blocks(own_chunk, neighbour_chunks, is_present)
         self._probes[offset] = probe
         trust = probe.trust * is_present
         pull = probe.compute_pull(own_chunk, neighbour_chunks, is_present, trust, self._method.strength)
         return own_chunk + pull, trust if probe.whole_start is None else trust * pull.any()
 
-    def _store(self, new_chunks: Sequence[Vec], offset: int) -> None:
+    def _store_chunk(self, new_chunks: Sequence[Vec], offset: int) -> None:
         """Write an updated chunk into the model, and make it the starting point of the chunk's probe."""
         self.model.write(new_chunks[0], offset)
-        stored_chunk = self._read(offset, len(new_chunks[0]))  # Rounding to 16 bits must not look like training.
-        self._probes[offset] = self._probes[offset].restart(stored_chunk)
+        stored_chunk = self._read_chunk(offset, len(new_chunks[0]))  # Rounding to 16 bits must not look like training.
+        self._probes[offset] = self._probes[offset].restart_from(stored_chunk)
 
-    def _read(self, offset: int, length: int) -> Vec:
+    def _read_chunk(self, offset: int, length: int) -> Vec:
         return self.model.read(np.empty(length, self.dtype), offset)

@@ -7,10 +7,10 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.algorithms.local_steps.outer import Inner, Outer, merged_late
+from dmtl.algorithms.local_steps.outer import Inner, Outer, apply_delayed_outer_step
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, access_vectors, split_into_chunks
+from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, make_vector_access, split_into_chunks
 from dmtl.peer._exchange.handshake import ActiveEdges
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors
@@ -50,7 +50,7 @@ class OuterSteps(NamedTensors):
         self.in_flight_averages: tuple[Vec, ...] = ()
         """The message for ``in_flight``, which the exchange overwrites with its averages. It is empty until it is sent.
         """
-        self._saved: dict[str, Any] = {}
+        self._saved_state: dict[str, Any] = {}
         self._state_key = 0
         """The key of the tensors to which the method's memory belongs."""
         self._is_final = False
@@ -59,20 +59,20 @@ class OuterSteps(NamedTensors):
     def set_tensors(self, model: FlatTensors) -> None:
         """Set the tensors that are exchanged next. The method's message may be shorter than they are."""
         super().set_tensors(model)
-        self.view.dim = self.outer.length(model.size) if model.size else 0
+        self.view.dim = self.outer.get_vector_length(model.size) if model.size else 0
 
-    def before_step(self) -> None:
+    def prepare_inner_step(self) -> None:
         """Begin the first round if the tensors are new, and correct the gradients."""
         import torch
 
-        if self._saved:
-            self.load_state_dict(self._saved)
-            self._saved = {}
+        if self._saved_state:
+            self.load_state_dict(self._saved_state)
+            self._saved_state = {}
         self._is_final = False
         if self._state_key != self.key:
             self._begin_first_round()
         if self.in_flight and not self.in_flight_averages:  # The loaded checkpoint had no messages.
-            self._send(self.in_flight)
+            self._start_exchange(self.in_flight)
         if not (self.corrections or self.gradient_sums or self.outer.adapts):
             return
         with torch.no_grad():
@@ -85,7 +85,7 @@ class OuterSteps(NamedTensors):
             if self.gradient_sums:
                 torch._foreach_add_(self.gradient_sums, gradients)
 
-    def after_step(self) -> None:
+    def apply_offsets(self) -> None:
         """Add one step's share of the method's offset to the parameters."""
         import torch
 
@@ -96,7 +96,7 @@ class OuterSteps(NamedTensors):
     def end_round(self) -> None:
         """Take the outer step."""
         if self.outer.overlaps:
-            self._send(self._merge_in_flight())
+            self._start_exchange(self._merge_in_flight())
         else:
             self.scheduler.exchange(self)
 
@@ -109,17 +109,17 @@ class OuterSteps(NamedTensors):
     def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
         """Average the message that is in flight, or take the outer step."""
         if self.in_flight:
-            return self._average(self.in_flight_averages, edges)
+            return self._average_vectors(self.in_flight_averages, edges)
         self._is_final = False
         if self.outer.by_coordinate:
             channel = self._step_by_chunks(edges)
             self._set_memory(self.memory)
             return channel
-        inner = self._read_inner()
-        means = tuple([vector.copy() for vector in self.outer.message(self.memory, inner)])
-        channel = self._average(means, edges)
+        inner = self._read_inner_result()
+        means = tuple([vector.copy() for vector in self.outer.make_message(self.memory, inner)])
+        channel = self._average_vectors(means, edges)
         self.start, memory = self.outer.step(self.memory, inner, means)
-        self._write(self.start, self.outer.squares(memory) if self.outer.adapts else inner.squares)
+        self._write_parameters(self.start, self.outer.get_mean_squares(memory) if self.outer.adapts else inner.squares)
         self._set_memory(memory)
         return channel
 
@@ -143,8 +143,8 @@ class OuterSteps(NamedTensors):
             self.in_flight = None
             self.in_flight_averages = ()
             self._is_final = True
-        if self.outer.model(self.memory, self.start) is not self.start:
-            self.model.write(self.outer.model(self.memory, self.model.to_vector()))
+        if self.outer.get_model(self.memory, self.start) is not self.start:
+            self.model.write(self.outer.get_model(self.memory, self.model.to_vector()))
             self._is_final = True
         return self._is_final
 
@@ -157,7 +157,7 @@ class OuterSteps(NamedTensors):
         self.scheduler.wait()
         state: dict[str, Any] = {
             "start": torch.tensor(self.start),
-            "sums": torch.tensor(_flatten(self.gradient_sums).to_vector()),
+            "sums": torch.tensor(_flatten_tensors(self.gradient_sums).to_vector()),
             "memory": [torch.tensor(value) for value in self.memory],
         }
         if self.in_flight:
@@ -171,8 +171,8 @@ class OuterSteps(NamedTensors):
     def load_state_dict(self, saved_state: dict[str, Any]) -> None:
         """Resume from a ``state_dict``. A state of other tensors is kept until the next step, when they may match."""
         self.set_tensors(self.get_tensors())
-        self._saved = {} if saved_state.get("key", self.key) == self.key else saved_state
-        if self._saved or "start" not in saved_state:
+        self._saved_state = {} if saved_state.get("key", self.key) == self.key else saved_state
+        if self._saved_state or "start" not in saved_state:
             return
         self.start = _to_numpy(saved_state["start"])
         self._state_key = self.key
@@ -181,7 +181,7 @@ class OuterSteps(NamedTensors):
         self._set_memory(memory_type(*map(_to_numpy, saved_state["memory"])))
         self.in_flight = Inner(*map(_to_numpy, saved_state["travelling"])) if "travelling" in saved_state else None
         self.in_flight_averages = tuple(map(_to_numpy, saved_state.get("arrived", ())))
-        _flatten(self.gradient_sums).write(_to_numpy(saved_state["sums"]))
+        _flatten_tensors(self.gradient_sums).write(_to_numpy(saved_state["sums"]))
 
     def _begin_first_round(self) -> None:
         self.scheduler.wait()
@@ -196,9 +196,9 @@ class OuterSteps(NamedTensors):
 
     def _get_inner_tensors(self) -> tuple[FlatTensors, FlatTensors, FlatTensors]:
         """Return the parameters, the gradient sums and Adam's second moments; the last two may be empty."""
-        return self.model, _flatten(self.gradient_sums), self._get_mean_squares()
+        return self.model, _flatten_tensors(self.gradient_sums), self._get_mean_squares()
 
-    def _read_inner(self) -> Inner:
+    def _read_inner_result(self) -> Inner:
         """Return the result of the inner steps since the last exchange."""
         return self._read_inner_chunk(self._get_inner_tensors(), 0, self.model.size)
 
@@ -210,7 +210,7 @@ class OuterSteps(NamedTensors):
         start = self.start[offset : offset + length]
         return Inner(start, end, gradient_sum / self.every, self.every, self.scheduler.exchange_count, squares)
 
-    def _access_chunks(self) -> ChunkAccess:
+    def _make_chunk_access(self) -> ChunkAccess:
         """Return a ``ChunkAccess`` that takes the outer step chunk by chunk, updating the method's memory in place."""
         tensors = self._get_inner_tensors()
         model, _, squares = tensors
@@ -222,7 +222,7 @@ class OuterSteps(NamedTensors):
         def read(rows: Mat, offset: int) -> None:
             cached_inner.clear()
             cached_inner[offset] = self._read_inner_chunk(tensors, offset, rows.shape[1])
-            message = self.outer.message(slice_memory(offset, rows.shape[1]), cached_inner[offset])
+            message = self.outer.make_message(slice_memory(offset, rows.shape[1]), cached_inner[offset])
             for row, vector in zip(rows, message, strict=True):
                 row[...] = vector
 
@@ -232,14 +232,14 @@ class OuterSteps(NamedTensors):
             x, new_memory = self.outer.step(old_memory, inner, tuple(means))
             model.write(x, offset)
             if squares.size:
-                squares.write(self.outer.squares(new_memory), offset)
+                squares.write(self.outer.get_mean_squares(new_memory), offset)
             for old_vector, new_vector in zip((inner.start, *old_memory), (x, *new_memory), strict=True):
                 old_vector[...] = new_vector
 
         return ChunkAccess(read, write)
 
     def _step_by_chunks(self, edges: ActiveEdges | None) -> TensorChannel | None:
-        access = self._access_chunks()
+        access = self._make_chunk_access()
         if self.scheduler.connection:
             channel = self._get_channel()
             channel.average(self.view, access, edges)
@@ -260,20 +260,20 @@ class OuterSteps(NamedTensors):
         channel.uses_site_weights = self.outer.renormalises
         return channel
 
-    def _average(self, vectors: tuple[Vec, ...], edges: ActiveEdges | None) -> TensorChannel | None:
+    def _average_vectors(self, vectors: tuple[Vec, ...], edges: ActiveEdges | None) -> TensorChannel | None:
         """Replace vectors by their averages in place, and return the channel, or None on a single rank."""
         if not self.scheduler.connection:
             return None
         channel = self._get_channel()
-        channel.average(self.view, access_vectors(vectors, vectors), edges)
+        channel.average(self.view, make_vector_access(vectors, vectors), edges)
         return channel
 
     def _prepare_message(self, inner: Inner) -> None:
         self._is_final = False
         self.in_flight = inner
-        self.in_flight_averages = tuple([vector.copy() for vector in self.outer.message(self.memory, inner)])
+        self.in_flight_averages = tuple([vector.copy() for vector in self.outer.make_message(self.memory, inner)])
 
-    def _send(self, inner: Inner) -> None:
+    def _start_exchange(self, inner: Inner) -> None:
         """Start a non-blocking exchange, during which the next inner steps are taken."""
         self._prepare_message(inner)
         self.view.judge = None  # The judge would overwrite tensors that the loop is training.
@@ -283,14 +283,14 @@ class OuterSteps(NamedTensors):
         """Take the outer step for the message in flight, if any, and return the inner steps since it was sent."""
         self.scheduler.wait()
         if not (self.in_flight and self.in_flight_averages):
-            return self._read_inner()
-        _, inner, self.memory = merged_late(
-            self.outer, self.memory, self.in_flight, self._read_inner(), self.in_flight_averages
+            return self._read_inner_result()
+        _, inner, self.memory = apply_delayed_outer_step(
+            self.outer, self.memory, self.in_flight, self._read_inner_result(), self.in_flight_averages
         )
-        self._write(inner.end, inner.squares)
+        self._write_parameters(inner.end, inner.squares)
         return inner._replace(round=self.scheduler.exchange_count)
 
-    def _write(self, x: Vec, squares: Vec) -> None:
+    def _write_parameters(self, x: Vec, squares: Vec) -> None:
         """Set the parameters to ``x``, and Adam's second moments to ``squares``."""
         self.model.write(x)
         self._get_mean_squares().write(squares)
@@ -300,9 +300,9 @@ class OuterSteps(NamedTensors):
         import torch
 
         self.memory = memory
-        if (correction := self.outer.correction(memory)) is not None:
+        if (correction := self.outer.get_gradient_correction(memory)) is not None:
             self.corrections = self.model.unflatten(correction)
-        if (offset := self.outer.offset(memory)) is not None:
+        if (offset := self.outer.get_model_offset(memory)) is not None:
             self.offsets = self.model.unflatten(offset / self.every)
         if self.gradient_sums:
             torch._foreach_zero_(self.gradient_sums)
@@ -316,7 +316,7 @@ class OuterSteps(NamedTensors):
         """Return Adam's second moments if the method averages them; raise ConfigError for an optimiser without any."""
         tensors = self.model.tensors if self.outer.adapts else ()
         try:
-            return _flatten([self.optimizer.state[tensor]["exp_avg_sq"] for tensor in tensors])
+            return _flatten_tensors([self.optimizer.state[tensor]["exp_avg_sq"] for tensor in tensors])
         except KeyError:
             raise ConfigError(
                 f"the method averages the mean squares of Adam, and {type(self.optimizer).__name__} has none. Write "
@@ -324,7 +324,7 @@ class OuterSteps(NamedTensors):
             ) from None
 
 
-def _flatten(tensors: Sequence[Any]) -> FlatTensors:
+def _flatten_tensors(tensors: Sequence[Any]) -> FlatTensors:
     """Return unnamed tensors as one vector, in their order."""
     return FlatTensors({str(index): tensor for index, tensor in enumerate(tensors)}, ordered=True)
 

@@ -11,17 +11,17 @@ import numpy as np
 from dmtl.algorithms.coupled.in_a_loop import Coupling, Pace
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, access_vectors
+from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, make_vector_access
 from dmtl.peer._exchange.handshake import ActiveEdges
 from dmtl.peer._exchange.scheduler import ExchangeScheduler, SharedTensors, hash_key
 from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer._tensors.judging import Judge
 from dmtl.peer.pieces import TensorView
-from dmtl.runtime.observers import warn
+from dmtl.runtime.observers import issue_warnings
 
 __all__ = ["AveragedTensors", "CoupledTensors", "NamedTensors", "SharedVectors"]
 
-_ISOLATED_EXCHANGES = 10
+_MAX_ISOLATED_EXCHANGES = 10
 """The number of consecutive exchanges without a trusted neighbour after which the user is warned"""
 _MIN_NORM_RATIO = 0.8
 """If the first average shrinks the norm of a model below this ratio, the ranks were initialised differently."""
@@ -79,7 +79,7 @@ class AveragedTensors(NamedTensors):
             chunk = snapshot[offset : offset + len(means[0])]
             np.subtract(means[0], chunk, out=chunk)
 
-        return self._average(access_vectors([snapshot], [snapshot])._replace(write=write_difference), edges)
+        return self._average_chunks(make_vector_access([snapshot], [snapshot])._replace(write=write_difference), edges)
 
     def serve(self, edges: ActiveEdges | None) -> TensorChannel | None:
         """Replace the tensors by their screened average, and return the channel, or None on a single rank."""
@@ -94,16 +94,16 @@ class AveragedTensors(NamedTensors):
             write=lambda means, offset: model.write(means[0], offset),
             output_buffer=model.get_buffer,
         )
-        channel = self._average(access, edges)
+        channel = self._average_chunks(access, edges)
         if initial_norm and not connection.plan.byzantine and (ratio := model.norm() / initial_norm) < _MIN_NORM_RATIO:
             text = (
                 f"the first average leaves {ratio:.0%} of the norm of rank {channel.view.rank}'s model: ranks seem to "
                 f"start from different weights. Call peer.agree(model) before you train."
             )
-            warn([text])
+            issue_warnings([text])
         return channel
 
-    def _average(self, access: ChunkAccess, edges: ActiveEdges | None) -> TensorChannel:
+    def _average_chunks(self, access: ChunkAccess, edges: ActiveEdges | None) -> TensorChannel:
         channel = self.scheduler.get_channel(self, half_precision=self.model.half_precision)
         channel.average(self.view, access, edges)
         return channel
@@ -130,7 +130,7 @@ class SharedVectors(SharedTensors):
         if not self.scheduler.connection:
             return None
         channel = self.scheduler.get_channel(self, len(self._vectors))
-        channel.average(self.view, access_vectors(self._vectors, self._vectors), edges)
+        channel.average(self.view, make_vector_access(self._vectors, self._vectors), edges)
         return channel
 
 
@@ -194,8 +194,8 @@ class CoupledTensors(NamedTensors):
         channel, state, step_size = self._prepare_round(start)
         self.view.trained = trained_vector
         self.view.gradient = self._coupling.gradient(update, step_size)
-        state = channel.run_round(self._coupling.before(state, trained_vector), edges)
-        self.model.write(self._coupling.model(state))
+        state = channel.run_round(self._coupling.prepare_state(state, trained_vector), edges)
+        self.model.write(self._coupling.get_model(state))
         self.view.trained = None
         self.view.gradient = None
         self.start = self.model.to_vector()  # Read back, because the tensors may round the values.
@@ -208,7 +208,7 @@ class CoupledTensors(NamedTensors):
         channel, state, _ = self._prepare_round(self._get_start())
         self.view.trained = self.start
         self._suspend_judge()
-        channel.run_round(self._coupling.before(state, self._get_start()), edges)
+        channel.run_round(self._coupling.prepare_state(state, self._get_start()), edges)
         channel.set_method_state(state)
         self.refresh()
         return channel
@@ -221,15 +221,19 @@ class CoupledTensors(NamedTensors):
         """Warn, once, if the rank has trained but trusted no neighbour in many consecutive exchanges."""
         is_isolated = has_trained and not channel.statistics.trust.any()
         self._isolated_exchanges = self._isolated_exchanges + 1 if is_isolated else 0
-        if self._isolated_exchanges < _ISOLATED_EXCHANGES or self._has_warned_of_isolation or self._coupling.judges:
+        if (
+            self._isolated_exchanges < _MAX_ISOLATED_EXCHANGES
+            or self._has_warned_of_isolation
+            or self._coupling.needs_judge
+        ):
             return
         self._has_warned_of_isolation = True
         text = (
-            f"rank {channel.view.rank} has used no neighbour in {_ISOLATED_EXCHANGES} exchanges, and learns alone. "
+            f"rank {channel.view.rank} has used no neighbour in {_MAX_ISOLATED_EXCHANGES} exchanges, and learns alone. "
             f"Sites need related data, the same initial weights and a similar learning rate, and a screen needs enough "
             f"neighbours. If the loop calls peer.average, call it once before the training too."
         )
-        warn([text])
+        issue_warnings([text])
 
     def _prepare_round(self, start: Vec) -> tuple[TensorChannel, Any, float]:
         """Configure the method for this round; return its channel, its state, and the step size of the training."""
@@ -239,14 +243,14 @@ class CoupledTensors(NamedTensors):
         channel.uses_site_weights = coupling.form.weighs
         if self.weight and not channel.uses_site_weights:
             raise ConfigError(f"{coupling.name!r} has weights of its own for its neighbours. Leave out weight.")
-        if coupling.judges and not self.judge and channel.state is None and channel.view.rank == 0:
+        if coupling.needs_judge and not self.judge and channel.state is None and channel.view.rank == 0:
             text = (
                 f"{coupling.name!r} uses neighbours whose models lower the local loss, and will use few without a way "
                 f"to compute it. Give judge=, a function that returns the loss on a batch."
             )
-            warn([text])
+            issue_warnings([text])
         max_degree = int(np.diff(self.scheduler.connection.plan.topology.mixing.links.start).max())
         max_coupling = float(channel.node.view.couplings.max())
         pace = Pace(channel.view.round, self.step_size, self._update_norm, max_degree, max_coupling)
-        channel.node.algorithm, step_size = coupling.in_round(pace)
+        channel.node.algorithm, step_size = coupling.configure_round(pace)
         return channel, channel.ensure_state(self.view, start).model, step_size

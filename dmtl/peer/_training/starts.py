@@ -29,7 +29,7 @@ from dmtl.peer._exchange.handshake import ActiveEdges
 from dmtl.peer._exchange.scheduler import SharedTensors, hash_key
 from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer.pieces import TensorView
-from dmtl.runtime.observers import warn
+from dmtl.runtime.observers import issue_warnings
 
 __all__ = ["InitialWeights"]
 
@@ -39,9 +39,9 @@ _LONE = b"\1"
 _ABSTAINS = b"\2"
 _HASH_BYTES = 16
 
-_MAX_FACTOR = 2.0
+_MAX_STD_FACTOR = 2.0
 """The factor by which the standard deviation of an offered tensor may differ from that of the local tensor."""
-_MIN_SIZE = 32
+_MIN_SIZE_FOR_STD = 32
 """Smaller tensors have no reliable standard deviation, and only their magnitude is checked."""
 
 
@@ -54,12 +54,12 @@ class InitialWeights(SharedTensors):
     def __init__(self, model: FlatTensors, view: TensorView, may_change: bool, tag: str = "") -> None:
         """Without ``may_change``, the rank keeps its weights and offers none; names and shapes are still compared."""
         self._model = model
-        self._may_change = may_change
+        self._can_change = may_change
         self.view = view
         self.signature = model.signature
         self.dtype = model.dtype
         self.key = hash_key("start", tag, model.signature, model.dtype.char, model.half_precision)
-        self.changed = False
+        self.has_changed = False
         """Whether the rank has taken the weights of another rank."""
         self.different_ranks: list[int] = []
         """The neighbours whose weights still differ after the exchange."""
@@ -72,10 +72,10 @@ class InitialWeights(SharedTensors):
         wire = edges.handshake.wire
         ranks = edges.ranks
         refused_ranks: set[int] = set()
-        own_offer = _LONE + _hash_chunks(self._read_chunks()) if self._may_change else _ABSTAINS + bytes(_HASH_BYTES)
+        own_offer = _LONE + _hash_chunks(self._read_chunks()) if self._can_change else _ABSTAINS + bytes(_HASH_BYTES)
         offers = _swap_offers(wire, ranks, own_offer)
         equal_count = sum(offer[1:] == own_offer[1:] for offer in offers.values())
-        is_firm = self._may_change and 2 * equal_count >= max(len(offers), 1)
+        is_firm = self._can_change and 2 * equal_count >= max(len(offers), 1)
         if is_firm:
             own_offer = _FIRM + own_offer[1:]
         for _ in range(edges.handshake.hops + 1):  # One round more is for a rank that has refused an offer.
@@ -84,20 +84,20 @@ class InitialWeights(SharedTensors):
             better_ranks = [rank for rank in offers if offers[rank] < own_offer and rank not in refused_ranks]
             # A rank asks only one neighbour, or it would need memory for the tensors of all.
             best_rank = (
-                min(better_ranks, key=offers.__getitem__, default=None) if self._may_change and not is_firm else None
+                min(better_ranks, key=offers.__getitem__, default=None) if self._can_change and not is_firm else None
             )
-            weights = self._transfer(wire, ranks, best_rank)
+            weights = self._transfer_weights(wire, ranks, best_rank)
             if best_rank is None:
                 continue
             if _hash_chunks([weights]) == offers[best_rank][1:] and self._is_plausible(weights):
                 own_offer = offers[best_rank]
-                self.changed = True
+                self.has_changed = True
                 self._model.write(weights)
             else:
                 refused_ranks.update(rank for rank in offers if offers[rank] == offers[best_rank])
         offers = _swap_offers(wire, ranks, own_offer)
         self.different_ranks = [
-            rank for rank, offer in offers.items() if self._may_change and offer[1:] != own_offer[1:]
+            rank for rank, offer in offers.items() if self._can_change and offer[1:] != own_offer[1:]
         ]
 
     def warn_if_different(self, rank: int) -> None:
@@ -107,13 +107,13 @@ class InitialWeights(SharedTensors):
                 f"rank {rank} keeps its starting weights, which differ from those of rank {min(self.different_ranks)}. "
                 f"Seed or load the shared layers alike on all ranks."
             )
-            warn([text])
+            issue_warnings([text])
 
     def _read_chunks(self) -> Iterable[Vec]:
         for offset, length in split_into_chunks(self._model.size):
             yield self._model.read(np.empty(length, self.dtype), offset)
 
-    def _transfer(self, wire: Wire, ranks: Sequence[int], source: int | None) -> Vec:
+    def _transfer_weights(self, wire: Wire, ranks: Sequence[int], source: int | None) -> Vec:
         """Send the weights to the neighbours that ask, and return the weights of ``source`` (empty if it is None)."""
         for rank in ranks:
             wire.post([rank], np.array([rank == source], np.uint8))
@@ -122,7 +122,7 @@ class InitialWeights(SharedTensors):
         weights = np.zeros(0 if source is None else self._model.size, self.dtype)
         if requesters or source is not None:
             for (offset, length), chunk in zip(split_into_chunks(self._model.size), self._read_chunks(), strict=True):
-                wire.post(requesters, chunk if self._may_change else chunk[:0])
+                wire.post(requesters, chunk if self._can_change else chunk[:0])
                 wire.collect({} if source is None else {source: weights[offset : offset + length]})
         return weights
 
@@ -136,13 +136,13 @@ class InitialWeights(SharedTensors):
             offset += len(offered_values)
             if len(local_values) > 1 and (local_values == local_values[0]).all():
                 is_similar = (offered_values == local_values[0]).all()
-            elif len(local_values) < _MIN_SIZE:
-                is_similar = (abs(offered_values) <= 2 * _MAX_FACTOR * max_magnitude).all()
+            elif len(local_values) < _MIN_SIZE_FOR_STD:
+                is_similar = (abs(offered_values) <= 2 * _MAX_STD_FACTOR * max_magnitude).all()
             else:
                 deviation = local_values.std()
                 is_similar = abs(offered_values.mean() - local_values.mean()) <= deviation * 6 / sqrt(len(local_values))
-                is_similar &= deviation / _MAX_FACTOR <= offered_values.std() <= deviation * _MAX_FACTOR
-                is_similar &= abs(offered_values).max() <= 2 * _MAX_FACTOR * abs(local_values).max()
+                is_similar &= deviation / _MAX_STD_FACTOR <= offered_values.std() <= deviation * _MAX_STD_FACTOR
+                is_similar &= abs(offered_values).max() <= 2 * _MAX_STD_FACTOR * abs(local_values).max()
             if not is_similar:
                 return False
         return True

@@ -21,7 +21,7 @@ def unwrap_optimizer(optimizer: Any) -> Any:
     while True:
         if hasattr(optimizer, "optimizer"):
             optimizer = optimizer.optimizer
-        elif _accepts_hooks(optimizer):
+        elif _can_take_hooks(optimizer):
             return optimizer
         elif len(inner_optimizers := _find_inner_optimizers(optimizer)) == 1:
             optimizer = inner_optimizers[0]
@@ -32,7 +32,7 @@ def unwrap_optimizer(optimizer: Any) -> Any:
             )
 
 
-def _accepts_hooks(optimizer: Any) -> bool:
+def _can_take_hooks(optimizer: Any) -> bool:
     """Return whether ``Optimizer.__init__`` has run. Wrappers often inherit from that class without calling it."""
     return "_optimizer_step_post_hooks" in getattr(optimizer, "__dict__", {})
 
@@ -64,10 +64,10 @@ class StepListener:
         ]
         disable_tracing: Callable[..., Any] = torch.compiler.disable  # The hooks use NumPy and the network.
         for hooked_optimizer in (optimizer, *delegates):
-            hooked_optimizer.register_step_pre_hook(disable_tracing(self._enter))
-            hooked_optimizer.register_step_post_hook(disable_tracing(self._exit))
+            hooked_optimizer.register_step_pre_hook(disable_tracing(self._on_step_entry))
+            hooked_optimizer.register_step_post_hook(disable_tracing(self._on_step_exit))
 
-    def _enter(self, *_: Any) -> None:
+    def _on_step_entry(self, *_: Any) -> None:
         # A step that raises an exception runs no post-hook, so the depth alone cannot be trusted.
         if self._depth and _is_running(self._outermost_step):
             self._depth += 1
@@ -76,7 +76,7 @@ class StepListener:
         self._outermost_step = _find_calling_step()
         self._before_step()
 
-    def _exit(self, *_: Any) -> None:
+    def _on_step_exit(self, *_: Any) -> None:
         self._depth -= 1
         if self._depth == 0:
             self._outermost_step = None
@@ -87,7 +87,7 @@ def _has_same_parameters(inner_optimizer: Any, outer_optimizer: Any) -> bool:
     def collect_ids(optimizer: Any) -> set[int]:
         return {id(tensor) for group in optimizer.param_groups for tensor in group["params"]}
 
-    return _accepts_hooks(inner_optimizer) and collect_ids(inner_optimizer) == collect_ids(outer_optimizer)
+    return _can_take_hooks(inner_optimizer) and collect_ids(inner_optimizer) == collect_ids(outer_optimizer)
 
 
 def _find_calling_step() -> FrameType | None:

@@ -9,13 +9,13 @@ from numpy.typing import NDArray
 
 from dmtl.core.types import Mat, Task
 from dmtl.experiment.saved_models import Model
-from dmtl.results._model.evaluate import model_inputs
+from dmtl.results._model.evaluate import prepare_model_inputs
 from dmtl.tasks._count_limit import CountLimit, find_limit
 from dmtl.tasks._poisson import PoissonTask
 
-__all__ = ["describe_limited_rows", "record_count_limits", "share_count_limits"]
+__all__ = ["describe_limited_rows", "pool_count_limits", "record_count_limits"]
 
-_WILD_RISE = np.log(5)
+_TENFOLD_LOG_RISE = np.log(5)
 """The rise of a log rate above the base of its limit that means over ten times the largest training count.
 
 The base itself is the logarithm of at least twice that count.
@@ -30,7 +30,7 @@ def record_count_limits(model: Model, task: Task) -> Model:
     return model._replace(count_limits=np.array(limits))
 
 
-def share_count_limits(model: Model, models: Iterable[Model]) -> Model:
+def pool_count_limits(model: Model, models: Iterable[Model]) -> Model:
     """Return ``model`` with pooled count limits, so that it can predict for a task without training rows.
 
     The pooled limit has the highest base and the median trend of the honest ``models``. No limit is set unless most
@@ -64,7 +64,7 @@ def describe_limited_rows(
         model = find_model(task)
         if model.count_limits is None:
             continue
-        inputs = model_inputs(model, rows[row_indices], describe_row)
+        inputs = prepare_model_inputs(model, rows[row_indices], describe_row)
         width = inputs.shape[1]
         for parameters, limit in zip(model.models, map(CountLimit.unpack, model.count_limits), strict=True):
             scores = inputs @ parameters[:width] + parameters[width:].sum()
@@ -72,7 +72,7 @@ def describe_limited_rows(
             rises[row_indices] = np.fmax(rises[row_indices], scores - limit.base)
     rises[excess > 0] = 0.0
     notes = []
-    if extreme_count := np.count_nonzero(rises > _WILD_RISE):
+    if extreme_count := np.count_nonzero(rises > _TENFOLD_LOG_RISE):
         notes.append(
             f"the predicted counts of {extreme_count:,} of {len(rises):,} rows are extrapolated to over ten times the "
             f"largest training count of their task, most of all in {describe_row(int(rises.argmax()))}. The training "

@@ -10,17 +10,17 @@ from numpy.typing import NDArray
 
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Task, Vec
-from dmtl.data.sparse import is_sparse, moments
+from dmtl.data.sparse import compute_moments, is_sparse
 from dmtl.experiment.saved_models import Model
 
 __all__ = ["describe_extrapolation", "record_training_moments", "use_scale_of_run"]
 
-FAR = 8
+FAR_DEVIATIONS = 8
 """The number of standard deviations beyond which a value is far from the mean of its column.
 
 The standard deviation is that within the task, or that of the whole run if it is larger.
 """
-_LEAST_INDICATOR_DEVIATION = 0.01
+_MIN_INDICATOR_DEVIATION = 0.01
 """The standard deviation of a single 1 among 10,000 rows. A training column that varied less was nearly constant."""
 
 
@@ -29,12 +29,14 @@ def record_training_moments(model: Model, task: Task) -> Model:
 
     Only linear models of dense, unmapped features record these moments. Other models are returned unchanged.
     """
-    rows = task._observations(keeps_sparse=True) if isinstance(task, Likelihood) and not model.facts.mapping else None
+    rows = (
+        task._get_observations(keeps_sparse=True) if isinstance(task, Likelihood) and not model.facts.mapping else None
+    )
     if rows is None or not len(rows.y) or rows.x.shape[1] - bool(task.intercepts) != model.facts.columns:
         return model
     if is_sparse(rows.x):  # Nearly every new row has a value in a column that is empty in training.
         return model
-    means, variances = (values[: model.facts.columns] for values in moments(rows.x))
+    means, variances = (values[: model.facts.columns] for values in compute_moments(rows.x))
     # Exact moments would disclose the values of a tiny task, so both are rounded to whole units of the run's scale.
     means = means.round()
     deviations = model.deviation * np.sqrt(np.maximum(variances, 1.0)).round()
@@ -70,7 +72,7 @@ def describe_extrapolation(
             continue
         means, deviations = model.training_moments
         indices, columns, values = _find_far_cells(
-            rows[row_indices], means - FAR * deviations, means + FAR * deviations
+            rows[row_indices], means - FAR_DEVIATIONS * deviations, means + FAR_DEVIATIONS * deviations
         )
         distances = np.abs(values - means[columns]) / deviations[columns]
         far_row_count += len(np.unique(indices))
@@ -83,7 +85,7 @@ def describe_extrapolation(
             reference = "the tasks of the run" if is_new_task else f"task {model.facts.label!r}"
             farthest_description = (
                 f"In {describe_row(int(row_indices[indices[cell]]))}, {name} is {values[cell]:.6g}, "
-                f"which is over {FAR} standard deviations from its mean in {reference}"
+                f"which is over {FAR_DEVIATIONS} standard deviations from its mean in {reference}"
             )
     if not far_row_count:
         return limit_notes
@@ -102,6 +104,6 @@ def _find_far_cells(rows: Any, low: Vec, high: Vec) -> tuple[NDArray[np.int64], 
         return cells.row[is_far], cells.col[is_far], cells.data[is_far]
     # The mean of an indicator lies between its two values.
     is_indicator = ((rows == 0) | (rows == 1)) & (np.abs(low + high - 1) <= 1 + 1e-6)
-    is_indicator &= high - low >= 2 * FAR * _LEAST_INDICATOR_DEVIATION
+    is_indicator &= high - low >= 2 * FAR_DEVIATIONS * _MIN_INDICATOR_DEVIATION
     indices, columns = np.nonzero(((rows < low) | (rows > high)) & ~is_indicator)
     return indices, columns, rows[indices, columns]

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 __all__ = ["pack_tensors"]
 
-_SMALL = 2**16
+_MAX_SMALL_BYTES = 2**16
 """The total size of the arrays, in bytes, up to which writing their header takes longer than copying them."""
 
 
@@ -24,18 +24,18 @@ def pack_tensors(arrays: Mapping[str, NDArray[Any]], metadata: dict[str, str]) -
     """Return the content of a safetensors file with one or more arrays."""
     arrays = {name: np.ascontiguousarray(array) for name, array in arrays.items()}
     layout = tuple((name, array.dtype.str, array.shape) for name, array in arrays.items())
-    if sum(array.nbytes for array in arrays.values()) > _SMALL or any(">" in dtype for _, dtype, _ in layout):
+    if sum(array.nbytes for array in arrays.values()) > _MAX_SMALL_BYTES or any(">" in dtype for _, dtype, _ in layout):
         from safetensors.numpy import save
 
         return save(arrays, metadata)
-    entries = _describe_layout(layout)
+    entries = _build_header_entries(layout)
     header = msgspec.json.encode({"__metadata__": metadata, **entries})
     header += b" " * (-len(header) % 8)
     return b"".join((len(header).to_bytes(8, "little"), header, *(arrays[name].tobytes() for name in entries)))
 
 
 @lru_cache
-def _describe_layout(layout: tuple[tuple[str, str, tuple[int, ...]], ...]) -> dict[str, Any]:
+def _build_header_entries(layout: tuple[tuple[str, str, tuple[int, ...]], ...]) -> dict[str, Any]:
     """Return the header entries for arrays of these names, dtypes and shapes, in the order of their data offsets."""
     from safetensors.numpy import save
 

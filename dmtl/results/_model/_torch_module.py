@@ -14,8 +14,8 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.data.pool import Dataset
-from dmtl.experiment.saved_models import Model, get_image_format, make_component
-from dmtl.tasks._torch_model import Tensor, import_torch, keeping_threads
+from dmtl.experiment.saved_models import Model, get_image_format, make_model_component
+from dmtl.tasks._torch_model import Tensor, import_torch, preserve_threads
 
 __all__ = ["TrainedModule", "build_module", "convert_to_onnx"]
 
@@ -58,7 +58,7 @@ class TrainedModule(_Module):  # type: ignore[misc]
         """Convert rows or images in the units of the data to the standardised rows (m, p) of the neural networks."""
         rows = x.to(self.mean.dtype)
         if self.image_format:
-            rows = rows.movedim(*self.image_format.choose_move(tuple(x.shape))) / self._choose_divisor(x)
+            rows = rows.movedim(*self.image_format.choose_axis_move(tuple(x.shape))) / self._choose_divisor(x)
         rows = rows.flatten(1)
         if not torch.jit.is_tracing() and rows.shape[1] != len(self.mean):
             raise ConfigError(f"the rows have shape {tuple(x.shape)}. Give (m, {len(self.mean)}).")
@@ -88,7 +88,7 @@ def build_module(model: Model) -> TrainedModule:
             f"the run has the features {mapping['name']!r}, which a PyTorch module cannot compute. Use predict, or "
             f"train without --features."
         )
-    with keeping_threads():
+    with preserve_threads():
         networks = [_build_network(model, *arrays) for arrays in zip(model.models, model.statistics, strict=True)]
     module = TrainedModule(model, networks)
     module.eval()
@@ -99,7 +99,7 @@ def _build_network(model: Model, parameters: Vec, statistics: Vec) -> Any:
     """Return the bare neural network of a model, loaded with these ``parameters`` and BatchNorm ``statistics``."""
     x = np.zeros((2, model.facts.columns))  # BatchNorm needs two rows.
     y = np.zeros(2)
-    settings = replace(make_component(model, "task"), device="cpu")
+    settings = replace(make_model_component(model, "task"), device="cpu")
     task = settings.build(Dataset(x, y, x[:0], y[:0], x, y, model.facts.classes))
     network = task.network
     sizes = task.dim, sum(2 * len(norm.running_mean) for norm in network.norms)

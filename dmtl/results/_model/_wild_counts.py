@@ -16,14 +16,16 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Task
 from dmtl.experiment.saved_models import Model
 
-__all__ = ["WILD_COUNTS", "describe_wild_counts"]
+__all__ = ["EXCESSIVE_COUNTS_PREFIX", "describe_excessive_counts"]
 
-_FACTOR = 4
-WILD_COUNTS = f"The effects imply over {_FACTOR} times a task's largest count for some of that task's own training rows"
+_MAX_COUNT_RATIO = 4
+EXCESSIVE_COUNTS_PREFIX = (
+    f"The effects imply over {_MAX_COUNT_RATIO} times a task's largest count for some of that task's own training rows"
+)
 """The first words of each note on excessive counts, by which callers recognise such a note."""
 
 
-def describe_wild_counts(model: Model, task: Task) -> list[str]:
+def describe_excessive_counts(model: Model, task: Task) -> list[str]:
     """Return a note if a single column makes the predicted count of a training row of ``task`` far too large.
 
     The note names that column. Without such a column, the list is empty.
@@ -32,13 +34,13 @@ def describe_wild_counts(model: Model, task: Task) -> list[str]:
     is_linear = facts.task.get("name") in COUNT_LOSSES and not facts.mapping and len(model.models) == 1
     if not (is_linear and isinstance(task, Likelihood)) or facts.byzantine or not facts.features:
         return []
-    rows = task._observations(keeps_sparse=True)
+    rows = task._get_observations(keeps_sparse=True)
     parameters = model.models[0].astype(np.float64)
     if rows is None or not rows.weights.any() or rows.x.shape[1] != len(parameters):
         return []
     scores = np.where(rows.weights > 0, rows.x @ parameters + rows.offsets, -np.inf)
     row = int(scores.argmax())
-    limit = np.log(_FACTOR * (rows.y.max() + 1))
+    limit = np.log(_MAX_COUNT_RATIO * (rows.y.max() + 1))
     if scores[row] <= limit:
         return []
     values = coo_array(rows.x[[row]]).toarray()[0, : facts.columns]
@@ -46,10 +48,11 @@ def describe_wild_counts(model: Model, task: Task) -> list[str]:
     is_indicator = np.isclose(cells, 0, atol=1e-5) | np.isclose(cells, 1)
     terms = np.where(is_indicator, 0.0, parameters[: facts.columns] * values)
     column = int(terms.argmax())
-    if terms[column] < np.log(_FACTOR):  # A task with few rows may have low counts by chance.
+    if terms[column] < np.log(_MAX_COUNT_RATIO):  # A task with few rows may have low counts by chance.
         return []
     name = facts.features[column]
     return [
-        f"{WILD_COUNTS}, because of extreme values of {name!r}. Fit the logarithm of that column instead. If it is a "
+        f"{EXCESSIVE_COUNTS_PREFIX}, because of extreme values of {name!r}. Fit the logarithm of that column instead. "
+        f"If it is a "
         "size to which the counts are proportional, make it the exposure with " + advise("data.exposure", name) + "."
     ]

@@ -12,29 +12,29 @@ import msgspec
 import numpy as np
 
 from dmtl._mixed.fit import WIDTH_COUNTS, Prior
-from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks, to_classes
+from dmtl._mixed.own_task import fit_own_tasks, make_class_map, make_own_tasks
 from dmtl._mixed.summary import Design
 from dmtl.core._inference import Caution
 from dmtl.core.arrays import Mat
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.data._frame import Frame
-from dmtl.data.file import File, continue_schema
+from dmtl.data.file import File, adapt_file_to_schema
 from dmtl.data.pool import Dataset, Pool
-from dmtl.data.split import divided
-from dmtl.data.tables.streams import stem
+from dmtl.data.split import divide_rows
+from dmtl.data.tables.streams import strip_suffixes
 from dmtl.experiment._stored_inference import OwnPosterior, Population
-from dmtl.experiment.saved_models import Facts, Model, make_component
-from dmtl.experiment.specs import make
+from dmtl.experiment.saved_models import Facts, Model, make_model_component
+from dmtl.experiment.specs import make_from_spec
 from dmtl.formats.durable import make_folder
 from dmtl.results._model._count_limits import record_count_limits
 from dmtl.results._model._extrapolation import record_training_moments
-from dmtl.results._model.evaluate import model_inputs
+from dmtl.results._model.evaluate import prepare_model_inputs
 from dmtl.results._model.model_file import pack_arrays
-from dmtl.results._model.new_rows import file_spec
-from dmtl.results._model.new_tasks import best_informed, population_model
-from dmtl.results.folder import replacing, writing
+from dmtl.results._model.new_rows import parse_file_spec
+from dmtl.results._model.new_tasks import build_population_model, find_largest_population
+from dmtl.results.folder import open_atomically, translate_write_errors
 
-__all__ = ["adapt_to_rows", "write_adapted"]
+__all__ = ["adapt_to_rows", "write_adapted_models"]
 
 _MAX_DOF = 1e3
 """The upper limit on the degrees of freedom of a new task's prior on the residual variance."""
@@ -48,7 +48,7 @@ def adapt_to_rows(
     ``task`` is the name of the single task of all rows. Otherwise ``column`` names the task of each row, and defaults
     to the run's column of tasks.
     """
-    model_and_population = best_informed(models)
+    model_and_population = find_largest_population(models)
     if model_and_population is None:
         raise ConfigError("this run has no population from which a new task could learn. Train with 'dmtl fit'.")
     model, population = model_and_population
@@ -58,41 +58,41 @@ def adapt_to_rows(
     if not names:
         if not isinstance(data, str | os.PathLike):
             raise ConfigError(f"the rows have no column {facts.by!r} that names their task. Add it, or give the task.")
-        names = (stem(Path(file_spec(os.fspath(data))["path"])),)
+        names = (strip_suffixes(Path(parse_file_spec(os.fspath(data))["path"])),)
     if existing_task := next((name for name in names if name in population.names or name in models), ""):
         raise ConfigError(
             f"task {existing_task!r} was in the run, so its rows would count twice. "
             "Give new tasks only, or fit all again."
         )
-    prior = population_model(model, population)
-    inputs = model_inputs(prior, pool.x, lambda row: f"row {row + 1}")
+    prior = build_population_model(model, population)
+    inputs = prepare_model_inputs(prior, pool.x, lambda row: f"row {row + 1}")
     pool = replace(pool, x=inputs, y=(pool.y - facts.level) / facts.unit, classes=facts.classes)
     peer_models = np.array([peer.models[0] for peer in models.values() if not peer.facts.byzantine])
     new_models = dict[str, Model]()
     for task_index, name in enumerate(names):
         rows = np.flatnonzero((pool.task == task_index) | (len(names) == 1))
-        new_models[name] = _adapt(
-            prior, population, peer_models, name, divided(pool, rows, np.zeros(len(rows), np.int64))
+        new_models[name] = _fit_new_task(
+            prior, population, peer_models, name, divide_rows(pool, rows, np.zeros(len(rows), np.int64))
         )
     # The notes on how the columns are read are left out, because the run has decided that already.
     return new_models, [note for note in pool.notes if note not in pool.column_notes]
 
 
-def _adapt(prior: Model, population: Population, peer_models: Mat, name: str, data: Dataset) -> Model:
+def _fit_new_task(prior: Model, population: Population, peer_models: Mat, name: str, data: Dataset) -> Model:
     """Return the model of a new task, fitted to its ``data`` as a rank of the run would fit it.
 
     ``prior`` is the population model. The sufficient statistics of the run's tasks are not stored, so the plausible
     size of each slope comes from ``peer_models`` (n, d), their models, whose slopes the run has bounded.
     """
-    task = make_component(prior, "task").build(data)
-    rows = task._observations()
+    task = make_model_component(prior, "task").build(data)
+    rows = task._get_observations()
     feature_count = rows.x.shape[1]
     design = Design(
         rows.family, feature_count, task.dim // feature_count - (rows.family == "categorical"), bool(task.intercepts)
     )
     design = design._replace(dispersion="estimated" if population.dispersion or rows.dispersion else "none")
     design = design._replace(trust_majority=population.caution == Caution.NONE)
-    expansion = to_classes(design)
+    expansion = make_class_map(design)
     noise_dof = min(population.noise_freedom, _MAX_DOF)
     population_prior = Prior(
         mean=population.mean @ expansion,
@@ -131,15 +131,15 @@ def _read_rows(facts: Facts, data: Any, task_column: str) -> Pool:
     }
     source: File
     if isinstance(data, str | os.PathLike):
-        source = make("data", settings | file_spec(os.fspath(data)))
+        source = make_from_spec("data", settings | parse_file_spec(os.fspath(data)))
     else:
-        source = Frame("the frame", **settings).holding(data)  # type: ignore[arg-type]
-    return continue_schema(source, schema, facts.kinds).load(0, 0)
+        source = Frame("the frame", **settings).attach_frame(data)  # type: ignore[arg-type]
+    return adapt_file_to_schema(source, schema, facts.kinds).load(0, 0)
 
 
-def write_adapted(folder: Path, models: Mapping[str, Model], overwrite: bool) -> None:
+def write_adapted_models(folder: Path, models: Mapping[str, Model], overwrite: bool) -> None:
     """Write a file for each model; raise ResultsError if the folder holds anything else, or cannot be written."""
-    with writing(folder):
+    with translate_write_errors(folder):
         existing_paths = [*folder.iterdir()] if folder.is_dir() else []
         if any(not path.match("rank-*.safetensors") for path in existing_paths):
             raise ResultsError(
@@ -150,7 +150,7 @@ def write_adapted(folder: Path, models: Mapping[str, Model], overwrite: bool) ->
         make_folder(folder)
         for rank, model in enumerate(models.values()):
             model = model._replace(facts=msgspec.structs.replace(model.facts, layers=()))
-            with replacing(folder / f"rank-{rank:04d}.safetensors") as file:
+            with open_atomically(folder / f"rank-{rank:04d}.safetensors") as file:
                 file.write(
                     pack_arrays(model._replace(population=None, complete_population=None) if rank else model, {})
                 )

@@ -72,7 +72,7 @@ def score_classes(probabilities: Mat, labels: NDArray[Any], weights: Vec | None 
     positive_classes = [1] if is_binary else present_classes
     if len(present_classes) < 2:  # The AUC needs rows of two classes.
         positive_classes = []
-    areas = [_area_under_curve(probabilities[:, label], labels == label, weights) for label in positive_classes]
+    areas = [_compute_auc(probabilities[:, label], labels == label, weights) for label in positive_classes]
 
     calibrated_classes = np.ones_like(labels) if is_binary else probabilities.argmax(axis=1)
     confidence = probabilities[rows, calibrated_classes]
@@ -92,7 +92,7 @@ def pool_calibration(calibrations: Sequence[Calibration]) -> Calibration:
     return Calibration(*map(tuple, sums.tolist()))
 
 
-def _area_under_curve(scores: Vec, is_positive: NDArray[np.bool_], weights: Vec) -> float:
+def _compute_auc(scores: Vec, is_positive: NDArray[np.bool_], weights: Vec) -> float:
     """Return the probability that a positive row has a higher score than a negative one; a tie counts as half."""
     _, score_ranks = np.unique(scores, return_inverse=True)
     positives = np.bincount(score_ranks, weights * is_positive)

@@ -19,13 +19,13 @@ from dmtl.experiment.saved_models import Facts, Model
 __all__ = [
     "INTERCEPT",
     "Contrasts",
-    "centre_contrasts",
-    "columns_of_features",
+    "build_centre_contrasts",
+    "build_effect_contrasts",
+    "compute_contrast_variances",
     "compute_effects",
-    "effect_contrasts",
-    "layout",
+    "get_linear_layout",
+    "group_features_by_column",
     "name_columns",
-    "variances",
 ]
 
 INTERCEPT = "intercept"
@@ -41,13 +41,13 @@ class Contrasts(NamedTuple):
     """The constant (k,) that is added to each combination."""
 
 
-def layout(model: Model) -> tuple[bool, int]:
+def get_linear_layout(model: Model) -> tuple[bool, int]:
     """Return whether a linear model has intercepts, and its number of scores."""
     facts = model.facts
     return bool(facts.task.get("bias", True)), facts.classes if facts.task.get("name") == "softmax" else 1
 
 
-def columns_of_features(facts: Facts) -> dict[str, list[int]]:
+def group_features_by_column(facts: Facts) -> dict[str, list[int]]:
     """Return the feature indices of each column of the user's table. A categorical column has one for each level.
 
     The features of a formula are encoded already, so each of them counts as a column.
@@ -57,23 +57,25 @@ def columns_of_features(facts: Facts) -> dict[str, list[int]]:
     return {name: [*features] for name, features in facts.schema.locate_terms().items()}
 
 
-def effect_contrasts(model: Model) -> Contrasts:
+def build_effect_contrasts(model: Model) -> Contrasts:
     """Return the contrasts of the intercept, of each numeric column, and of each level of a category but the first.
 
     The intercept is the score at which all numbers are zero and all categories have their first level.
     """
     coding = describe_coding(model.facts.schema, model.mean, model.deviation)
-    return _by_class(model, _name_effects(model.facts, coding), coding.list_effects(layout(model)[0]))
+    return _expand_to_parameters(
+        model, _name_effects(model.facts, coding), coding.list_effects(get_linear_layout(model)[0])
+    )
 
 
 def compute_effects(model: Model) -> tuple[tuple[str, ...], Vec]:
-    """Return the names and the values of a linear model's effects, as ``effect_contrasts`` defines them.
+    """Return the names and the values of a linear model's effects, as ``build_effect_contrasts`` defines them.
 
     This avoids the contrast matrix, whose size is quadratic in the number of features.
     """
     facts = model.facts
     coding = describe_coding(facts.schema, model.mean, model.deviation)
-    weights = (model.shares @ model.models).reshape(-1, layout(model)[1])
+    weights = (model.shares @ model.models).reshape(-1, get_linear_layout(model)[1])
     slopes = weights[: facts.columns] / model.deviation[:, None]
     first_levels = [levels[0] for levels in coding.levels]
     intercepts = weights[facts.columns :].sum(axis=0) + slopes[first_levels].sum(axis=0) - model.mean @ slopes
@@ -82,7 +84,7 @@ def compute_effects(model: Model) -> tuple[tuple[str, ...], Vec]:
     effects_by_score = np.vstack((intercepts, np.delete(slopes, first_levels, axis=0)))
     names = _name_effects(facts, coding)
     if weights.shape[1] > 1:
-        return _name_by_class(model, names), (effects_by_score[:, 1:] - effects_by_score[:, :1]).T.ravel()
+        return _add_class_labels(model, names), (effects_by_score[:, 1:] - effects_by_score[:, :1]).T.ravel()
     return names, facts.unit * effects_by_score[:, 0] + facts.level * (np.arange(len(names)) == 0)
 
 
@@ -94,54 +96,54 @@ def _name_effects(facts: Facts, coding: Coding) -> tuple[str, ...]:
     return (intercept, *names)
 
 
-def centre_contrasts(model: Model) -> Contrasts:
+def build_centre_contrasts(model: Model) -> Contrasts:
     """Return the contrasts that give the score of a typical row.
 
     That row has each number at its centre, and weights the levels of each category by their shares.
     """
     facts = model.facts
     centre = model.mean.copy()
-    for column, features in columns_of_features(facts).items():
+    for column, features in group_features_by_column(facts).items():
         if facts.schema and column in facts.schema.categories and not facts.schema.formula:
             total = centre[features].sum()
             centre[features] = centre[features] / total if total > 0 else 1 / len(features)
-    return _by_class(model, ("level",), _standardise(model, centre)[None])
+    return _expand_to_parameters(model, ("level",), _standardise_row(model, centre)[None])
 
 
-def variances(matrix: Mat, covariance: Mat) -> Vec:
+def compute_contrast_variances(matrix: Mat, covariance: Mat) -> Vec:
     """Return the variance (k,) of each row of ``matrix`` (k, d) applied to parameters with this ``covariance``."""
     contrast_variances: Vec = np.maximum(((matrix @ covariance) * matrix).sum(axis=1), 0.0)
     return contrast_variances
 
 
-def _standardise(model: Model, row: Vec) -> Vec:
+def _standardise_row(model: Model, row: Vec) -> Vec:
     """Return a row of features on the model's scale, followed by a 1 if the model has an intercept."""
-    has_intercept, _ = layout(model)
+    has_intercept, _ = get_linear_layout(model)
     scaled_row: Vec = (row - model.mean) / model.deviation
     return np.append(scaled_row, 1.0) if has_intercept else scaled_row
 
 
-def _by_class(model: Model, names: tuple[str, ...], matrix: Mat) -> Contrasts:
+def _expand_to_parameters(model: Model, names: tuple[str, ...], matrix: Mat) -> Contrasts:
     """Return contrasts of the model's parameters, from the combinations of features in the rows of ``matrix``.
 
     The first row is an absolute score, such as the intercept, so it gets the target's centre as its offset. With
     several scores, each combination is repeated for every class but the first, as a difference from the first.
     """
     facts = model.facts
-    _, score_count = layout(model)
+    _, score_count = get_linear_layout(model)
     if score_count == 1:
         offsets = np.zeros(len(names))
         offsets[0] = facts.level
         return Contrasts(names, facts.unit * matrix, offsets)
     class_differences = np.eye(score_count)[1:] - np.eye(score_count)[0]
     blocks = [np.kron(matrix, difference) for difference in class_differences]
-    contrast_names = _name_by_class(model, names)
+    contrast_names = _add_class_labels(model, names)
     return Contrasts(contrast_names, np.concatenate(blocks), np.zeros(len(contrast_names)))
 
 
-def _name_by_class(model: Model, names: tuple[str, ...]) -> tuple[str, ...]:
+def _add_class_labels(model: Model, names: tuple[str, ...]) -> tuple[str, ...]:
     """Return ``names`` once for each class but the first, with the label of the class in brackets."""
-    classes = model.facts.kinds or tuple(map(str, range(layout(model)[1])))
+    classes = model.facts.kinds or tuple(map(str, range(get_linear_layout(model)[1])))
     return tuple(f"{name} ({label})" for label in classes[1:] for name in names)
 
 

@@ -24,15 +24,15 @@ from dmtl.core.arrays import Mat, Vec
 from dmtl.data._dictionary import GRID, Dictionary
 from dmtl.experiment._stored_inference import Population
 from dmtl.experiment.saved_models import Model
-from dmtl.results._model.contrasts import columns_of_features, layout, variances
+from dmtl.results._model.contrasts import compute_contrast_variances, get_linear_layout, group_features_by_column
 from dmtl.results._model.summary import Curve, CurvePoint
 
-__all__ = ["compute_curves", "name_features"]
+__all__ = ["compute_curves", "name_mapped_features"]
 
-_UPPER = 0.975
-_TAIL = 0.002
+_UPPER_QUANTILE = 0.975
+_TAIL_SHARE = 0.002
 """The share of the rows at either end of a column of numbers that its curve leaves out."""
-_RAREST_LEVEL = 1e-3
+_MIN_LEVEL_SHARE = 1e-3
 """The smallest share of a categorical level, which a level gets if most sites lack it."""
 
 
@@ -58,11 +58,11 @@ class _Factors(NamedTuple):
     """The factor (k, j) of each mapped feature at each of the column's k values."""
 
 
-def name_features(model: Model) -> dict[int, str]:
+def name_mapped_features(model: Model) -> dict[int, str]:
     """Return the name of the user's column for each mapped feature that depends on only one column."""
     assert model.dictionary
     column_by_feature = {
-        feature: name for name, features in columns_of_features(model.facts).items() for feature in features
+        feature: name for name, features in group_features_by_column(model.facts).items() for feature in features
     }
     column_sets = [
         {column_by_feature[feature] for feature in row if feature in column_by_feature}
@@ -80,16 +80,16 @@ def compute_curves(model: Model, population: Population | None) -> tuple[Curve, 
     dictionary = model.dictionary
     if dictionary is None:
         return ()
-    has_intercept, score_count = layout(model)
+    has_intercept, score_count = get_linear_layout(model)
     feature_count = len(dictionary.groups)
     if model.models.shape[1] != (feature_count + has_intercept) * score_count:
         return ()
-    columns = list(_describe_columns(model, dictionary.marginals))
-    factors = _factorise(dictionary, columns)
+    columns = list(_discretise_columns(model, dictionary.marginals))
+    factors = _compute_factors(dictionary, columns)
     curves = []
     for index, column in enumerate(columns):
         features, values = factors[index]
-        other_means, other_products = _average_others(index, columns, factors)
+        other_means, other_products = _average_other_columns(index, columns, factors)
         centred_values = values - column.shares @ values
         total_covariance = (centred_values.T * column.shares) @ centred_values * other_products
         parameter_indices = (features[:, None] * score_count + np.arange(score_count)).ravel()
@@ -118,7 +118,7 @@ def compute_curves(model: Model, population: Population | None) -> tuple[Curve, 
 def _list_scores(model: Model) -> list[tuple[str, Vec]]:
     """Return the class label of each displayed score, and the weights that form it from the scores of the model."""
     facts = model.facts
-    _, score_count = layout(model)
+    _, score_count = get_linear_layout(model)
     if score_count == 1:
         return [("", np.array([facts.unit]))]
     classes = facts.kinds or tuple(map(str, range(score_count)))
@@ -134,22 +134,24 @@ def _compute_uncertainty(
     ``contrasts`` (k, j) weights the j parameters with the given indices.
     """
     block = np.ix_(parameter_indices, parameter_indices)
-    mean_variances = variances(contrasts, population.mean_covariance[block])
-    between_variances = variances(contrasts, population.between[block])
+    mean_variances = compute_contrast_variances(contrasts, population.mean_covariance[block])
+    between_variances = compute_contrast_variances(contrasts, population.between[block])
     task_count = max(int(np.count_nonzero(population.rows)), 2)
     # These are Satterthwaite's degrees of freedom. Only the part of the variance that comes from the spread between
     # tasks is estimated from few observations.
     between_share = np.clip(
         between_variances / task_count / np.maximum(mean_variances, np.finfo(float).tiny), 1e-3, 1.0
     )
-    return stdtrit((task_count - 1) / between_share**2, _UPPER) * np.sqrt(mean_variances), np.sqrt(between_variances)
+    return stdtrit((task_count - 1) / between_share**2, _UPPER_QUANTILE) * np.sqrt(mean_variances), np.sqrt(
+        between_variances
+    )
 
 
-def _describe_columns(model: Model, marginals: Mat) -> Iterator[_Column]:
+def _discretise_columns(model: Model, marginals: Mat) -> Iterator[_Column]:
     """Yield the distribution of each column of the user's table, from the ``marginals`` of its features."""
     facts = model.facts
     categories = facts.schema.categories if facts.schema else {}
-    for name, features in columns_of_features(facts).items():
+    for name, features in group_features_by_column(facts).items():
         if not features:
             continue
         mean = model.mean[features]
@@ -161,7 +163,7 @@ def _describe_columns(model: Model, marginals: Mat) -> Iterator[_Column]:
             rows = np.eye(len(features))
             pairs = zip((0.5 - mean) / deviation, cdf.T, strict=True)
             shares = np.array(
-                [max(1 - np.interp(threshold, GRID, column), _RAREST_LEVEL) for threshold, column in pairs]
+                [max(1 - np.interp(threshold, GRID, column), _MIN_LEVEL_SHARE) for threshold, column in pairs]
             )
         else:
             values, shares = _choose_values(cdf[:, 0], float(mean[0]), float(deviation[0]))
@@ -177,7 +179,7 @@ def _choose_values(cdf: Vec, mean: float, deviation: float) -> tuple[list[float]
     """
     padded_cdf = np.concatenate(([0.0], cdf, [1.0]))
     shares = np.diff(padded_cdf)
-    cells = np.flatnonzero((shares > 0) & (padded_cdf[1:] > _TAIL) & (padded_cdf[:-1] < 1 - _TAIL))
+    cells = np.flatnonzero((shares > 0) & (padded_cdf[1:] > _TAIL_SHARE) & (padded_cdf[:-1] < 1 - _TAIL_SHARE))
     edges = mean + deviation * np.concatenate(([4 * GRID[0]], GRID, [4 * GRID[-1]]))
     centres = mean + deviation * np.concatenate((GRID[:1], (GRID[:-1] + GRID[1:]) / 2, GRID[-1:]))
     return [_find_roundest(edges[cell], edges[cell + 1], centres[cell]) for cell in cells], shares[cells]
@@ -201,14 +203,14 @@ def _list_inputs(dictionary: Dictionary) -> NDArray[np.int64]:
     return np.vstack((np.column_stack((single_inputs, padding)), dictionary.ramps.columns))
 
 
-def _factorise(dictionary: Dictionary, columns: Sequence[_Column]) -> list[_Factors]:
+def _compute_factors(dictionary: Dictionary, columns: Sequence[_Column]) -> list[_Factors]:
     """Return the factors of each column. The values of all columns are mapped together, in one matrix."""
     rows = np.zeros((max(len(column.shares) for column in columns), dictionary.columns))
     for column in columns:
         rows[: len(column.shares), column.features] = column.standardised
     mapped_rows = dictionary(rows)
     ramps = dictionary.ramps
-    positions = np.column_stack((dictionary.locate(rows), np.zeros(len(rows))))
+    positions = np.column_stack((dictionary.compute_positions(rows), np.zeros(len(rows))))
     ramp_values = np.clip(ramps.steepness * (positions[:, ramps.columns] - ramps.thresholds), -1.0, 1.0)
     inputs = _list_inputs(dictionary)
     first_product = len(inputs) - len(ramps.columns)
@@ -221,7 +223,7 @@ def _factorise(dictionary: Dictionary, columns: Sequence[_Column]) -> list[_Fact
     return factors
 
 
-def _average_others(index: int, columns: Sequence[_Column], factors: Sequence[_Factors]) -> tuple[Vec, Mat]:
+def _average_other_columns(index: int, columns: Sequence[_Column], factors: Sequence[_Factors]) -> tuple[Vec, Mat]:
     """Return the first (j,) and second (j, j) moments of the other columns' factors in the features of one column.
 
     ``index`` is the position of that column among ``columns``.

@@ -10,21 +10,21 @@ import numpy as np
 from msgspec.structs import astuple, replace
 from scipy.special import ndtri, stdtr, stdtrit
 
-from dmtl._inputs.text import list_some
+from dmtl._inputs.text import join_first_items
 from dmtl._mixed.effects import UNLIMITED_DOF
 from dmtl.core._inference import Certification, EffectRow
 from dmtl.experiment._stored_inference import Population
 from dmtl.experiment.saved_models import Model
-from dmtl.results._model.contrasts import Contrasts, variances
+from dmtl.results._model.contrasts import Contrasts, compute_contrast_variances
 from dmtl.results._model.summary import Certified, Effect, PopulationEffect
 
-__all__ = ["NOT_CONVERGED", "estimate_effects", "list_population_effects", "list_task_effects"]
+__all__ = ["NOT_CONVERGED_NOTE", "estimate_effects", "list_population_effects", "list_task_effects"]
 
-NOT_CONVERGED = (
+NOT_CONVERGED_NOTE = (
     "The estimate of the variances between tasks has not converged, so they and the standard errors may be wrong. "
     "Try fewer random effects."
 )
-_NOT_CERTIFIED = {
+_UNCERTIFIED_REASONS = {
     Certification.TOO_MANY_PARAMETERS: "the model has too many parameters",
     Certification.NO_LIARS: "a fifth of so few tasks is less than one",
     Certification.TOO_FEW_TASKS: "too few tasks would be left to say anything if {count} of them lied",
@@ -36,25 +36,25 @@ _NOT_CERTIFIED = {
         "Name the loss, or write these numbers into the formula"
     ),
 }
-_UPPER = 0.975
+_UPPER_QUANTILE = 0.975
 """The upper end of a 95 % interval."""
-_UNDETERMINED = 1e3
+_MAX_DETERMINED_VARIANCE = 1e3
 """The data do not determine a unit-length combination of standardised parameters whose variance is above this."""
 
 
 def estimate_effects(contrasts: Contrasts, population: Population) -> tuple[Effect, ...]:
     """Return the estimate and interval of each contrast of the population's parameters, from their covariance."""
     estimates = contrasts.matrix @ population.effects + contrasts.offsets
-    effect_variances = variances(contrasts.matrix, population.effects_covariance)
+    effect_variances = compute_contrast_variances(contrasts.matrix, population.effects_covariance)
     effects = []
     for name, row, estimate, variance in zip(
         contrasts.names, contrasts.matrix, estimates, effect_variances, strict=True
     ):
-        if not row.any() or variance > _UNDETERMINED * (row @ row):
+        if not row.any() or variance > _MAX_DETERMINED_VARIANCE * (row @ row):
             effects.append(Effect(name))
             continue
         dof = population.effects_freedom[row != 0].min()
-        effects.append(_make_effect(name, float(estimate), sqrt(variance), float(stdtrit(dof, _UPPER))))
+        effects.append(_make_effect(name, float(estimate), sqrt(variance), float(stdtrit(dof, _UPPER_QUANTILE))))
     return tuple(effects)
 
 
@@ -68,19 +68,19 @@ def list_population_effects(
     rows = population.list_effect_rows()
     estimates = (contrasts.matrix @ population.effects + contrasts.offsets) / unit
     if len(rows) == len(estimates) and np.allclose(estimates, [row.estimate for row in rows], 1e-4, 1e-6):
-        effects = tuple(_read_row(name, row, unit) for name, row in zip(contrasts.names, rows, strict=True))
+        effects = tuple(_convert_effect_row(name, row, unit) for name, row in zip(contrasts.names, rows, strict=True))
     else:  # The run is from an earlier release, or its ranks have standardised their columns differently.
         rows = []
         effects = tuple(PopulationEffect(*astuple(effect)) for effect in estimate_effects(contrasts, population))
     dofs = [row.dof for row in rows] or [
         population.effects_freedom[row != 0].min(initial=inf) for row in contrasts.matrix
     ]
-    effects = tuple(map(_add_test, effects, dofs))
-    notes = [*_write_notes(effects, rows, unit)]
-    return effects, notes if population.converged else [NOT_CONVERGED, *notes]
+    effects = tuple(map(_add_t_test, effects, dofs))
+    notes = [*_list_effect_notes(effects, rows, unit)]
+    return effects, notes if population.converged else [NOT_CONVERGED_NOTE, *notes]
 
 
-def _add_test(effect: PopulationEffect, dof: float) -> PopulationEffect:
+def _add_t_test(effect: PopulationEffect, dof: float) -> PopulationEffect:
     """Return the effect with the two-sided p-value of Student's t test, if it has a standard error."""
     if effect.estimate is None or not effect.se:
         return effect
@@ -88,18 +88,18 @@ def _add_test(effect: PopulationEffect, dof: float) -> PopulationEffect:
     return replace(effect, p=2 * float(stdtr(dof, -abs(effect.estimate) / effect.se)), dof=dof)
 
 
-def _read_row(name: str, row: EffectRow, unit: float) -> PopulationEffect:
+def _convert_effect_row(name: str, row: EffectRow, unit: float) -> PopulationEffect:
     """Return a stored row of the effect table as an effect in the user's units, with its certified interval."""
     if not isfinite(row.error):
         return PopulationEffect(name)
     if row.is_separated:
         return PopulationEffect(name, unit * row.estimate, not_certified="the outcomes are separated")
-    effect = _make_effect(name, unit * row.estimate, unit * row.error, float(stdtrit(row.dof, _UPPER)))
+    effect = _make_effect(name, unit * row.estimate, unit * row.error, float(stdtrit(row.dof, _UPPER_QUANTILE)))
     population_effect = PopulationEffect(*astuple(effect))
     certification = Certification(int(row.certification))
-    if certification in _NOT_CERTIFIED:
+    if certification in _UNCERTIFIED_REASONS:
         return replace(
-            population_effect, not_certified=_NOT_CERTIFIED[certification].format(count=f"{row.byzantine:,.0f}")
+            population_effect, not_certified=_UNCERTIFIED_REASONS[certification].format(count=f"{row.byzantine:,.0f}")
         )
     tolerated_count = int(row.sign_survives) if 0 <= row.sign_survives < inf else None
     is_enumerated = certification == Certification.ENUMERATED
@@ -107,7 +107,7 @@ def _read_row(name: str, row: EffectRow, unit: float) -> PopulationEffect:
     return replace(population_effect, certified=certified_interval)
 
 
-def _write_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow], unit: float) -> Iterator[str]:
+def _list_effect_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow], unit: float) -> Iterator[str]:
     """Yield notes on effects that are undetermined, separated, confounded, moved by flagged tasks or uncertified."""
     if undetermined_names := ", ".join(effect.name for effect in effects if effect.estimate is None):
         yield f"The data do not determine {undetermined_names}: a column is constant, or follows from other columns."
@@ -130,7 +130,7 @@ def _write_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow],
         for effect, row in zip(effects, rows, strict=False)
         if isfinite(row.with_all_tasks)
     ]:
-        yield f"The effects leave out the tasks that do not fit. With all tasks, {list_some(shift_clauses, 8)}."
+        yield f"The effects leave out the tasks that do not fit. With all tasks, {join_first_items(shift_clauses, 8)}."
     names_by_reason: dict[str, list[str]] = {}
     for effect in effects:
         if effect.not_certified and effect.se is not None:
@@ -163,8 +163,8 @@ def list_task_effects(
                 if name in parameters_and_errors and len(population.effect_table)
                 else parameters
             )
-            parameters_and_errors[name] = parameters, np.sqrt(variances(matrix, model.own.covariance))
-    quantiles = repeat(float(ndtri(_UPPER)))
+            parameters_and_errors[name] = parameters, np.sqrt(compute_contrast_variances(matrix, model.own.covariance))
+    quantiles = repeat(float(ndtri(_UPPER_QUANTILE)))
     return {
         name: tuple(
             map(

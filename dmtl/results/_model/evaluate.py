@@ -14,24 +14,24 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import PlainTask, Task
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.data.sparse import dense, entries, filled_with, scaled
-from dmtl.experiment.saved_models import Model, make_component
-from dmtl.results._model.contrasts import layout
+from dmtl.data.sparse import fill_nans, get_stored_entries, standardise_matrix, to_dense
+from dmtl.experiment.saved_models import Model, make_model_component
+from dmtl.results._model.contrasts import get_linear_layout
 from dmtl.tasks._count_limit import CountLimit
-from dmtl.tasks._poisson import OVERFLOW, Poisson
-from dmtl.tasks._torch_model import keeping_threads
-from dmtl.tasks.rows import weighted_sum
+from dmtl.tasks._poisson import MAX_LOG_COUNT, Poisson
+from dmtl.tasks._torch_model import preserve_threads
+from dmtl.tasks.rows import compute_weighted_sum
 
-__all__ = ["compute_outputs", "design_matrix", "model_inputs"]
+__all__ = ["build_design_matrix", "compute_outputs", "prepare_model_inputs"]
 
 
-def model_inputs(model: Model, rows: Mat, describe_row: Callable[[int], str]) -> Mat:
+def prepare_model_inputs(model: Model, rows: Mat, describe_row: Callable[[int], str]) -> Mat:
     """Return ``rows`` (m, p), which are in the units of the data, imputed, scaled and mapped as the model needs them.
 
     Raises ConfigError for a missing value that the model cannot impute. ``describe_row`` names its row in the message.
     """
     facts = model.facts
-    if np.isnan(entries(rows)).any():
+    if np.isnan(get_stored_entries(rows)).any():
         if model.filling is None:
             row, column = (int(indices[0]) for indices in (rows != rows).nonzero())
             name = facts.features[column] if facts.features else f"number {column}"
@@ -39,25 +39,25 @@ def model_inputs(model: Model, rows: Mat, describe_row: Callable[[int], str]) ->
                 f"{describe_row(row)} has no value of feature {name!r}. Fill it in, or train with "
                 f"missing=mean, as 'dmtl fit' does."
             )
-        rows = filled_with(rows, model.filling)
-    rows = scaled(rows, model.mean, model.deviation)
-    if facts.mapping or not make_component(model, "task").takes_sparse:
-        rows = dense(rows, f"the run's {'features' if facts.mapping else 'task'}")
+        rows = fill_nans(rows, model.filling)
+    rows = standardise_matrix(rows, model.mean, model.deviation)
+    if facts.mapping or not make_model_component(model, "task").takes_sparse:
+        rows = to_dense(rows, f"the run's {'features' if facts.mapping else 'task'}")
     if facts.mapping:
-        feature_map = model.dictionary or make_component(model, "features").drawn(rows.shape[1], facts.seed)
+        feature_map = model.dictionary or make_model_component(model, "features").drawn(rows.shape[1], facts.seed)
         rows = feature_map(rows)
     return rows
 
 
-def design_matrix(model: Model, inputs: Mat) -> Mat:
-    """Return the dense design matrix (m, q) of a linear model, from the result of ``model_inputs``."""
-    has_intercept, _ = layout(model)
-    design = np.asarray(dense(inputs, "an interval"), np.float64)
+def build_design_matrix(model: Model, inputs: Mat) -> Mat:
+    """Return the dense design matrix (m, q) of a linear model, from the result of ``prepare_model_inputs``."""
+    has_intercept, _ = get_linear_layout(model)
+    design = np.asarray(to_dense(inputs, "an interval"), np.float64)
     return np.column_stack([design, np.ones(len(design))]) if has_intercept else design
 
 
 def compute_outputs(model: Model, inputs: Mat) -> Mat:
-    """Return predicted numbers (m,) or class probabilities (m, classes), from the result of ``model_inputs``."""
+    """Return predicted numbers (m,) or class probabilities (m, classes) for inputs from ``prepare_model_inputs``."""
     facts = model.facts
     # A task evaluates its test rows, so new rows are passed as test rows and predicted by the same code.
     row_count = inputs.shape[0]
@@ -65,11 +65,11 @@ def compute_outputs(model: Model, inputs: Mat) -> Mat:
     data = Dataset(
         placeholder_rows, np.zeros(2), inputs[:0], np.zeros(0), inputs, np.zeros(row_count), classes=facts.classes
     )
-    settings = make_component(model, "task")
+    settings = make_model_component(model, "task")
     if isinstance(settings, Poisson):  # The limits come from the true training rows, and are stored.
         settings = replace(settings, limited=False)
     loss_name = str(facts.task.get("name"))
-    with keeping_threads(loss_name) if loss_name in ("cnn", "torch") or sys.modules.get("torch") else nullcontext():
+    with preserve_threads(loss_name) if loss_name in ("cnn", "torch") or sys.modules.get("torch") else nullcontext():
         task = settings.build(replace(data, level=facts.level, unit=facts.unit))
         pairs = zip(model.models, model.statistics, strict=True)
         outputs = [_predict_test_rows(task, parameters, statistics) for parameters, statistics in pairs]
@@ -82,8 +82,8 @@ def compute_outputs(model: Model, inputs: Mat) -> Mat:
         )
     if model.count_limits is not None:
         for rates, limit in zip(outputs, model.count_limits, strict=True):
-            np.minimum(rates, np.exp(np.minimum(CountLimit.unpack(limit).evaluate(inputs), OVERFLOW)), out=rates)
-    return weighted_sum(model.shares, outputs)
+            np.minimum(rates, np.exp(np.minimum(CountLimit.unpack(limit).evaluate(inputs), MAX_LOG_COUNT)), out=rates)
+    return compute_weighted_sum(model.shares, outputs)
 
 
 def _predict_test_rows(task: Any, parameters: Vec, statistics: Vec) -> Mat:

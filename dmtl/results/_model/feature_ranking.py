@@ -10,21 +10,21 @@ from msgspec.structs import replace
 
 from dmtl.core.arrays import Vec
 from dmtl.experiment.saved_models import Model
-from dmtl.results._model.contrasts import layout, name_columns
+from dmtl.results._model.contrasts import get_linear_layout, name_columns
 from dmtl.results._model.summary import Effect, FitSummary, SharedFeature
 
 __all__ = ["keep_ranked_effects", "rank_features", "select_effects"]
 
 E = TypeVar("E", bound=Effect)
 
-WIDE = 100
+MIN_FEATURES_TO_RANK = 100
 """The number of features from which a summary ranks them."""
-_RANKED = 20
-_OWN = 5
+_MAX_SHARED_FEATURES = 20
+_MAX_OWN_FEATURES = 5
 """The largest number of task-specific features that are named for one task."""
-_RELIANCE = 0.02
+_MIN_RELIANCE_SHARE = 0.02
 """A task relies on a feature that has at least this share of the task's squared weights."""
-_OWN_RELIANCE = 0.05
+_MIN_OWN_RELIANCE_SHARE = 0.05
 
 
 def rank_features(summary: FitSummary, models: Mapping[str, Model]) -> FitSummary:
@@ -33,31 +33,35 @@ def rank_features(summary: FitSummary, models: Mapping[str, Model]) -> FitSummar
     unflagged_models = {
         name: model for name, model in models.items() if name not in flagged_names and not model.facts.byzantine
     }
-    if not unflagged_models or (facts := next(iter(unflagged_models.values())).facts).columns < WIDE:
+    if not unflagged_models or (facts := next(iter(unflagged_models.values())).facts).columns < MIN_FEATURES_TO_RANK:
         return summary
     sizes = np.array([_measure_weights(model) for model in unflagged_models.values()])
     shares = sizes**2 / np.maximum(np.vecdot(sizes, sizes), 1e-300)[:, None]
-    relying_task_counts = (shares >= _RELIANCE).sum(axis=0)
+    relying_task_counts = (shares >= _MIN_RELIANCE_SHARE).sum(axis=0)
     # The sizes are clipped at the upper quartile, so that a few tasks cannot make a feature a shared one.
     importance = np.minimum(sizes, np.quantile(sizes, 0.75, axis=0, method="lower")).mean(axis=0)
     names = name_columns(facts)
-    top_features = [feature for feature in np.argsort(-importance, kind="stable")[:_RANKED] if importance[feature] > 0]
+    top_features = [
+        feature for feature in np.argsort(-importance, kind="stable")[:_MAX_SHARED_FEATURES] if importance[feature] > 0
+    ]
     shared_features = tuple(
         SharedFeature(names[index], float(importance[index]), int(relying_task_counts[index])) for index in top_features
     )
-    is_specific = (shares >= _OWN_RELIANCE) & (relying_task_counts <= (len(unflagged_models) + 7) // 10)
+    is_specific = (shares >= _MIN_OWN_RELIANCE_SHARE) & (relying_task_counts <= (len(unflagged_models) + 7) // 10)
     specific_features = {}
     for task, task_shares, is_specific_to_task in zip(unflagged_models, shares, is_specific, strict=True):
         specific_features[task] = tuple(
             names[index] for index in sorted(np.flatnonzero(is_specific_to_task), key=lambda index: -task_shares[index])
         )
-    tasks = tuple(replace(task, own_features=specific_features.get(task.name, ())[:_OWN]) for task in summary.tasks)
+    tasks = tuple(
+        replace(task, own_features=specific_features.get(task.name, ())[:_MAX_OWN_FEATURES]) for task in summary.tasks
+    )
     return replace(summary, shared_features=shared_features, tasks=tasks)
 
 
 def _measure_weights(model: Model) -> Vec:
     """Return the size (p,) of the change in the score for one standard deviation of each feature."""
-    weights = (model.shares @ model.models).reshape(-1, layout(model)[1])[: model.facts.columns]
+    weights = (model.shares @ model.models).reshape(-1, get_linear_layout(model)[1])[: model.facts.columns]
     if weights.shape[1] > 1:
         weights = weights - weights.mean(axis=1, keepdims=True)
     sizes: Vec = model.facts.unit * np.linalg.norm(weights, axis=1)

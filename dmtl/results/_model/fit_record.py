@@ -18,12 +18,12 @@ from dmtl._inputs.advice import StoredText
 from dmtl._inputs.files import read_regular
 from dmtl.experiment.saved_models import Model
 from dmtl.formats._run_files import ChosenFiles, choose_files
-from dmtl.formats.numbers import checked
+from dmtl.formats.numbers import check_format_number
 from dmtl.formats.table import FIRST_FORMAT_WITH_LIMITED_WEIGHTS, FORMAT
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
 from dmtl.results._model.class_scores import ClassScores, pool_calibration
 from dmtl.results._model.summary import FitSummary, Score, TaskSummary
-from dmtl.results.folder import replacing, writing
+from dmtl.results.folder import open_atomically, translate_write_errors
 
 __all__ = [
     "FitRecord",
@@ -37,10 +37,10 @@ __all__ = [
     "write_fit_record",
 ]
 
-_LARGEST = 2**30
+_MAX_FILE_BYTES = 2**30
 """The largest size of a record file that is read, in bytes."""
-_MOST_QUARTILES = 4
-_MOST_SHARE = 0.05
+_MAX_WEIGHT_IN_QUARTILES = 4
+_MAX_WEIGHT_SHARE = 0.05
 """A task may weigh four times the upper quartile, or this share of the total if all tasks had that quartile's weight.
 """
 
@@ -73,7 +73,7 @@ class FitRecord(msgspec.Struct, frozen=True):
     tasks: dict[str, TaskRecord] = {}
 
     @property
-    def counts_sites(self) -> bool:
+    def limits_task_weights(self) -> bool:
         """Whether pooled errors limit the weight of each task. Fits of earlier releases keep their full weights."""
         return self.format >= FIRST_FORMAT_WITH_LIMITED_WEIGHTS
 
@@ -86,7 +86,7 @@ def digest_model(model: Model) -> str:
 
 def write_fit_record(folder: Path, rank: int, record: FitRecord) -> None:
     """Write the record of the process whose first rank is ``rank``; raise ResultsError if that fails."""
-    with writing(folder), replacing(folder / f"fit-{rank:04d}.json") as file:
+    with translate_write_errors(folder), open_atomically(folder / f"fit-{rank:04d}.json") as file:
         file.write(msgspec.json.encode(record))
 
 
@@ -105,11 +105,11 @@ def read_fit_record(
     files = files or choose_files(folder)
     for path in files.fit_records:
         try:
-            record = msgspec.json.decode(read_regular(path, _LARGEST), type=FitRecord)
+            record = msgspec.json.decode(read_regular(path, _MAX_FILE_BYTES), type=FitRecord)
         except (OSError, ValueError, msgspec.DecodeError):
             notes.append(f"{path} is damaged, so its cross-validated errors and calibration rows are left out.")
             continue
-        checked(record.format, path)
+        check_format_number(record.format, path)
         model_entries = ((name, task) for name, task in record.tasks.items() if name in models)
         matching_entries = ((name, task) for name, task in model_entries if task.model == digest_model(models[name]))
         if current_tasks := record.tasks if labels else dict(matching_entries):
@@ -121,9 +121,9 @@ def read_fit_record(
     if not tasks and any(facts.has_gaps and not facts.has_complete_rows for facts in population_facts):
         notes.append("The effects rest on filled gaps, which can bias them. 'dmtl fit' takes them from complete rows.")
     if population_facts and files.has_lost_rank:
-        from dmtl.results._sites import site_warnings  # It loads the planner, which a prediction does not need.
+        from dmtl.results._sites import list_site_warnings  # It loads the planner, which a prediction does not need.
 
-        notes += [sentence[0].upper() + sentence[1:] for sentence in site_warnings(folder)]
+        notes += [sentence[0].upper() + sentence[1:] for sentence in list_site_warnings(folder)]
     is_partial = any(model.facts.ranks > max(len(models), len(tasks)) for model in models.values())
     if is_partial and (absent_ranks := find_absent_ranks(folder)):
         notes.append(
@@ -160,7 +160,7 @@ def limit_weights(tasks: Sequence[TaskRecord]) -> list[TaskRecord]:
     The limit is a multiple of the upper quartile, which a fifth of the tasks cannot raise beyond the honest weights.
     """
     quartile = float(np.quantile([task.weight for task in tasks], 0.75, method="lower"))
-    limit = quartile * max(_MOST_QUARTILES, _MOST_SHARE * len(tasks))
+    limit = quartile * max(_MAX_WEIGHT_IN_QUARTILES, _MAX_WEIGHT_SHARE * len(tasks))
     return [msgspec.structs.replace(task, weight=min(task.weight, limit)) for task in tasks]
 
 

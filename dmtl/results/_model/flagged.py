@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
-from dmtl._inputs.text import list_some, visible
+from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.core.errors import ResultsError
 from dmtl.results._model.summary import FitSummary, describe_cut_off, describe_overdispersion
 
 __all__ = ["describe_flagged", "read_model_summary"]
 
-_MOST_SENTENCES = 8
-_MOST_NAMES = 6
+_MAX_SENTENCES = 8
+_MAX_NAMES = 6
 
 
 def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("mixed-model",)) -> FitSummary | None:
@@ -40,8 +40,8 @@ def describe_flagged(summary: FitSummary | None) -> list[str]:
     for task in summary.flagged if summary else ():
         names_by_reason.setdefault(task.reason, []).append(repr(task.name))
     groups = sorted(names_by_reason.items(), key=lambda group: len(group[1]))
-    sentences = [_describe_group(reason, names) for reason, names in groups[:_MOST_SENTENCES]]
-    if remaining_names := [name for _, names in groups[_MOST_SENTENCES:] for name in names]:
+    sentences = [_describe_group(reason, names) for reason, names in groups[:_MAX_SENTENCES]]
+    if remaining_names := [name for _, names in groups[_MAX_SENTENCES:] for name in names]:
         sentences.append(_describe_group("'dmtl summary' gives the reason", remaining_names))
     return sentences + describe_cut_off(summary.tasks if summary else ()) + describe_overdispersion(summary)
 
@@ -49,5 +49,5 @@ def describe_flagged(summary: FitSummary | None) -> list[str]:
 def _describe_group(reason: str, names: Sequence[str]) -> str:
     """Return a sentence that says that the named tasks do not fit the others, for the given reason."""
     if len(names) == 1:
-        return visible(f"task {names[0]} does not fit the others: {reason}.")
-    return visible(f"tasks {list_some(names, _MOST_NAMES)} do not fit the others. For each, {reason}.")
+        return escape_controls(f"task {names[0]} does not fit the others: {reason}.")
+    return escape_controls(f"tasks {join_first_items(names, _MAX_NAMES)} do not fit the others. For each, {reason}.")

@@ -15,19 +15,25 @@ from dmtl._inputs.advice import advise
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.errors import ConfigError
-from dmtl.data.sparse import dense, entries
+from dmtl.data.sparse import get_stored_entries, to_dense
 from dmtl.experiment.saved_models import Model
-from dmtl.results._model.contrasts import columns_of_features, layout, variances
+from dmtl.results._model.contrasts import compute_contrast_variances, get_linear_layout, group_features_by_column
 from dmtl.results._model.fit_record import FitRecord
 from dmtl.results._model.model_choice import list_names
-from dmtl.results._model.new_tasks import best_informed
+from dmtl.results._model.new_tasks import find_largest_population
 from dmtl.tasks._count_limit import CountLimit
 
-__all__ = ["Calibration", "check_level", "conformity_scores", "posterior_bounds", "variance_of_gaps"]
+__all__ = [
+    "Calibration",
+    "check_level",
+    "compute_conformity_scores",
+    "compute_imputation_variance",
+    "compute_posterior_bounds",
+]
 
-_BLOCK = 2**22
+_MAX_GRADIENT_ENTRIES = 2**22
 """The number of entries of the gradients of class probabilities that are held in memory at a time."""
-_LARGEST_LOG_VARIANCE = 25.0
+_MAX_LOG_VARIANCE = 25.0
 """Beyond this variance of a log rate, the interval of a count covers every realistic value anyway."""
 
 
@@ -37,7 +43,7 @@ def check_level(level: object) -> None:
         raise ConfigError(f"interval is {level!r}. Give a probability between 0 and 1, such as 0.9 for 90 %.")
 
 
-def posterior_bounds(
+def compute_posterior_bounds(
     model: Model, design: Mat, exposure: Vec, level: float, extra_variance: Vec | float = 0.0
 ) -> tuple[Vec, Vec]:
     """Return the lower and upper ends (m,) of the posterior interval for each row of the ``design`` matrix (m, q).
@@ -62,86 +68,90 @@ def posterior_bounds(
     upper_quantile = (1 + level) / 2
     scores = design @ (model.shares @ model.models).reshape(design.shape[1], -1)
     if facts.classes:
-        log_odds, variance = _log_odds(design, scores, posterior.covariance)
+        log_odds, variance = _compute_log_odds(design, scores, posterior.covariance)
         margin = ndtri(upper_quantile) * np.sqrt(variance + extra_variance)
         return expit(log_odds - margin), expit(log_odds + margin)
-    variance = variances(design, posterior.covariance) + extra_variance
+    variance = compute_contrast_variances(design, posterior.covariance) + extra_variance
     if facts.task.get("name") in COUNT_LOSSES:
         log_rates = scores[:, 0]
         if model.count_limits is not None:
             log_rates = np.minimum(log_rates, CountLimit.unpack(model.count_limits[0]).evaluate(design))
-        return _count_bounds(log_rates + np.log(exposure), variance, max(posterior.noise - 1, 0.0), upper_quantile)
+        return _compute_count_bounds(
+            log_rates + np.log(exposure), variance, max(posterior.noise - 1, 0.0), upper_quantile
+        )
     centre = facts.level + facts.unit * scores[:, 0]
     margin = facts.unit * stdtrit(posterior.freedom, upper_quantile) * np.sqrt(variance + posterior.noise)
     return centre - margin, centre + margin
 
 
-def variance_of_gaps(model: Model, rows: Mat, notes: list[str]) -> Vec | float:
+def compute_imputation_variance(model: Model, rows: Mat, notes: list[str]) -> Vec | float:
     """Return the variance that the missing values of ``rows`` (m, p) add to each score, for independent columns.
 
     It cannot be computed for mapped features or several scores. The result is then 0, and a note is added to ``notes``.
     """
     facts = model.facts
-    if not np.isnan(entries(rows)).any():
+    if not np.isnan(get_stored_entries(rows)).any():
         return 0.0
-    if facts.mapping or layout(model)[1] > 1:
+    if facts.mapping or get_linear_layout(model)[1] > 1:
         notes.append("gaps are filled, and the intervals of their rows take the filled values as known")
         return 0.0
     slopes = (model.shares @ model.models)[: facts.columns] / model.deviation
     variance = np.zeros(rows.shape[0])
-    for features in columns_of_features(facts).values():
+    for features in group_features_by_column(facts).values():
         effects = slopes[features]
         shares = model.mean[features]
         if len(features) == 1:
             column_variance = float(effects[0] * model.deviation[features[0]]) ** 2
         else:
             column_variance = float(np.cov(effects, aweights=shares if shares.sum() > 0 else None, ddof=0))
-        variance += column_variance * np.isnan(dense(rows[:, features[:1]], "an interval")[:, 0])
+        variance += column_variance * np.isnan(to_dense(rows[:, features[:1]], "an interval")[:, 0])
     return variance
 
 
-def _log_odds(design: Mat, scores: Mat, covariance: Mat) -> tuple[Vec, Vec]:
+def _compute_log_odds(design: Mat, scores: Mat, covariance: Mat) -> tuple[Vec, Vec]:
     """Return the log odds of one class in each row, and their variance by the delta method.
 
     The class is the second of two classes, and otherwise the predicted class.
     """
     row_count, score_count = scores.shape
     if score_count == 1:
-        return scores[:, 0], variances(design, covariance)
+        return scores[:, 0], compute_contrast_variances(design, covariance)
     is_target_class = np.eye(score_count, dtype=bool)[
         scores.argmax(axis=1) if score_count > 2 else np.ones(row_count, np.int64)
     ]
     other_scores = np.where(is_target_class, -np.inf, scores)
     slopes = is_target_class - softmax(other_scores, axis=1)
     variance = np.empty(row_count)
-    block_rows = max(1, _BLOCK // len(covariance))
+    block_rows = max(1, _MAX_GRADIENT_ENTRIES // len(covariance))
     for start in range(0, row_count, block_rows):
         rows = slice(start, start + block_rows)
         gradients = design[rows, :, None] * slopes[rows, None, :]
-        variance[rows] = variances(gradients.reshape(-1, len(covariance)), covariance)
+        variance[rows] = compute_contrast_variances(gradients.reshape(-1, len(covariance)), covariance)
     return scores[is_target_class] - logsumexp(other_scores, axis=1), variance
 
 
-def _count_bounds(log_mean: Vec, log_variance: Vec, dispersion: float, upper: float) -> tuple[Vec, Vec]:
+def _compute_count_bounds(
+    log_mean: Vec, log_variance: Vec, dispersion: float, upper_quantile: float
+) -> tuple[Vec, Vec]:
     """Return the ends of an interval for a count whose mean is lognormal.
 
     They are quantiles of the negative binomial distribution with the same first two moments.
     """
     from scipy.stats import lognorm, nbinom
 
-    log_variance = np.clip(log_variance, 1e-9, _LARGEST_LOG_VARIANCE)
+    log_variance = np.clip(log_variance, 1e-9, _MAX_LOG_VARIANCE)
     shape = 1 / np.expm1(log_variance + np.log1p(dispersion))
     success_probability = expit(np.log(shape) - log_mean - log_variance / 2)
-    low = nbinom.ppf(1 - upper, shape, success_probability)
+    low = nbinom.ppf(1 - upper_quantile, shape, success_probability)
     # Overdispersed counts are often 0. The probability that the lower tail cannot use goes to the upper tail.
-    unused_tail = 1 - upper - nbinom.cdf(low - 1, shape, success_probability) if dispersion else 0.0
-    high = nbinom.ppf(upper - unused_tail, shape, success_probability)
+    unused_tail = 1 - upper_quantile - nbinom.cdf(low - 1, shape, success_probability) if dispersion else 0.0
+    high = nbinom.ppf(upper_quantile - unused_tail, shape, success_probability)
     # Once the mean varies by more than its size, the negative binomial piles up at 0, unlike the lognormal.
-    lognormal_high = np.floor(lognorm.ppf(upper - unused_tail, np.sqrt(log_variance), scale=np.exp(log_mean)))
+    lognormal_high = np.floor(lognorm.ppf(upper_quantile - unused_tail, np.sqrt(log_variance), scale=np.exp(log_mean)))
     return low, np.where(log_variance > np.log(2), np.fmax(high, lognormal_high), high)
 
 
-def conformity_scores(targets: Vec, predictions: Vec, has_counts: bool) -> Vec:
+def compute_conformity_scores(targets: Vec, predictions: Vec, has_counts: bool) -> Vec:
     """Return the absolute errors of the predictions. Those of counts are taken on the scale of square roots."""
     scores: Vec = np.abs(np.sqrt(targets) - np.sqrt(predictions) if has_counts else targets - predictions)
     return scores
@@ -156,14 +166,14 @@ class Calibration:
         self._counts = next(iter(models.values())).facts.task.get("name") in COUNT_LOSSES
         self._least = ceil(round(level / (1 - level), 9))
         self._scores = {name: record.tasks[name].calibration if name in record.tasks else () for name in models}
-        largest_fit = best_informed(models)
+        largest_fit = find_largest_population(models)
         flagged_names = set(compress(largest_fit[1].names, largest_fit[1].flags)) if largest_fit else set()
         trusted_names = [name for name, model in models.items() if not (model.facts.byzantine or name in flagged_names)]
         trusted_scores = [self._scores[name] for name in trusted_names if self._scores[name]]
         self._pooled = np.array([score for scores in trusted_scores for score in scores])
         sizes = np.array([*map(len, trusted_scores)], np.int64)
         # No task has more weight in the pooled scores than the median task, however many rows it has.
-        max_task_weight = np.median(sizes) if trusted_scores and record.counts_sites else np.inf
+        max_task_weight = np.median(sizes) if trusted_scores and record.limits_task_weights else np.inf
         self._weights = np.minimum(max_task_weight / sizes, 1.0).repeat(sizes)
         self._borrowing = list[str]()
         if (available_rows := max(len(self._pooled), *map(len, self._scores.values()))) < self._least:
@@ -176,7 +186,7 @@ class Calibration:
 
     @property
     def notes(self) -> list[str]:
-        """A note on the tasks whose intervals from ``bounds`` have used the pooled calibration rows, if any."""
+        """A note on the tasks whose intervals from ``compute_bounds`` have used the pooled calibration rows, if any."""
         if not self._borrowing:
             return []
         return [
@@ -192,7 +202,7 @@ class Calibration:
         index = np.searchsorted(cumulative_weights.round(9), round(self._level * (cumulative_weights[-1] + 1), 9))
         return float(self._pooled[order[min(index, len(order) - 1)]])
 
-    def bounds(self, task: str, predictions: Vec) -> tuple[Vec, Vec]:
+    def compute_bounds(self, task: str, predictions: Vec) -> tuple[Vec, Vec]:
         """Return the ends (m,) of the intervals around a task's ``predictions``; raise ConfigError for a new task."""
         scores = self._scores.get(task, ())
         if len(scores) >= self._least:

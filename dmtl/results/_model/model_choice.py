@@ -8,16 +8,16 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._inputs.text import list_some, visible
-from dmtl.core.errors import ConfigError, unknown
-from dmtl.experiment.families import family_of
+from dmtl._inputs.text import escape_controls, join_first_items
+from dmtl.core.errors import ConfigError, make_unknown_name_error
+from dmtl.experiment.families import get_family_name
 from dmtl.experiment.saved_models import Model
 
-__all__ = ["ModelChoice", "list_names", "trains_one_model"]
+__all__ = ["ModelChoice", "is_single_model_method", "list_names"]
 
-_EQUAL = 1e-3
+_COMMON_MODEL_TOLERANCE = 1e-3
 """The relative distance up to which the models of all tasks count as one common model."""
-_AVERAGING = (
+_AVERAGING_METHODS = (
     *("fedavg-gossip", "fednova-gossip", "fedprox-gossip", "gt-adam"),
     *("local-gossip", "local-tracking", "scaffold-gossip"),
 )
@@ -32,15 +32,18 @@ class _Fallback(NamedTuple):
 
 
 @cache
-def trains_one_model(method: str, private_layers: str) -> bool:
+def is_single_model_method(method: str, private_layers: str) -> bool:
     """Return whether all ranks of a built-in method aim at the same model."""
-    is_model_shared = method in _AVERAGING or family_of("algorithm", method) in ("one model", "task weights")
+    is_model_shared = method in _AVERAGING_METHODS or get_family_name("algorithm", method) in (
+        "one model",
+        "task weights",
+    )
     return is_model_shared and not private_layers
 
 
 def list_names(names: Iterable[str], max_names: int = 10) -> str:
     """Return a text with the first ``max_names`` names, and the number of the remaining ones."""
-    return visible(list_some([*names], max_names))
+    return escape_controls(join_first_items([*names], max_names))
 
 
 class ModelChoice:
@@ -61,21 +64,23 @@ class ModelChoice:
             raise ConfigError(
                 f"the model of task {task!r} is in the folder of that site. This folder has: {list_names(models)}."
             )
-        if task and self._population and self._facts.ranks != 1:
-            return self._population.model
-        if self._common:
-            return self._common
+        if task and self._population_fallback and self._facts.ranks != 1:
+            return self._population_fallback.model
+        if self._common_model:
+            return self._common_model
         if not task:
             column_advice = f" Or give the rows a column {self._facts.by!r}." if self._facts.target else ""
             raise ConfigError(
                 f"each of the {len(models)} tasks has its own model. "
                 f"Name one of them: {list_names(models)}.{column_advice}"
             )
-        if self._typical:
-            return self._typical.model
-        if self._lacks_names:
-            raise ConfigError(f"{unknown('task', task, models)} {self._describe_part()}")
-        raise ConfigError(f"{unknown('task', task, models)} The models of 'dmtl fit' also predict for new tasks.")
+        if self._median_fallback:
+            return self._median_fallback.model
+        if self._has_unknown_tasks:
+            raise ConfigError(f"{make_unknown_name_error('task', task, models)} {self._describe_missing_models()}")
+        raise ConfigError(
+            f"{make_unknown_name_error('task', task, models)} The models of 'dmtl fit' also predict for new tasks."
+        )
 
     @cached_property
     def names(self) -> tuple[str, ...]:
@@ -91,23 +96,23 @@ class ModelChoice:
         new_tasks = [task for task in tasks if task and task not in self.models]
         if not new_tasks or self._facts.ranks == 1:
             return []
-        fallback = self._population or (None if self._common else self._typical)
-        if self._lacks_names and (fallback or not self._facts.one_model):
+        fallback = self._population_fallback or (None if self._common_model else self._median_fallback)
+        if self._has_unknown_tasks and (fallback or not self._facts.one_model):
             origin = fallback.origin if fallback else "the mean of the models here"
             return [
                 f"tasks without a model here are predicted by {origin}: {list_names(new_tasks, 5)}. "
-                f"{self._describe_part()}"
+                f"{self._describe_missing_models()}"
             ]
         if not fallback:
             return []
         return [f"tasks that were not in the run are predicted by {fallback.origin}: {list_names(new_tasks, 5)}"]
 
     @property
-    def _lacks_names(self) -> bool:
+    def _has_unknown_tasks(self) -> bool:
         """Whether some task names of the run are unknown here, so that a task of another host looks like a new task."""
         return max(len(self.models), len(self._tasks_of_run)) < self._facts.ranks
 
-    def _describe_part(self) -> str:
+    def _describe_missing_models(self) -> str:
         """Return sentences that say how many of the run's models are in this folder, and how to get the others."""
         from dmtl.results._absent_ranks import COPY_ADVICE  # Training need not load this module.
 
@@ -116,9 +121,9 @@ class ModelChoice:
     @cached_property
     def _tasks_of_run(self) -> frozenset[str]:
         """The names of the tasks in the stored population, or an empty set if no model has a population."""
-        from dmtl.results._model.new_tasks import best_informed
+        from dmtl.results._model.new_tasks import find_largest_population
 
-        model_and_population = best_informed(self.models)
+        model_and_population = find_largest_population(self.models)
         return frozenset(model_and_population[1].names if model_and_population else ())
 
     @property
@@ -127,33 +132,34 @@ class ModelChoice:
         return not (self._facts.schema and len(self._facts.schema.targets) > 1)
 
     @cached_property
-    def _population(self) -> _Fallback | None:
+    def _population_fallback(self) -> _Fallback | None:
         """The population model for new tasks, or None if the run has no population or several targets."""
-        from dmtl.results._model.new_tasks import best_informed, population_model
+        from dmtl.results._model.new_tasks import build_population_model, find_largest_population
 
-        model_and_population = best_informed(self.models)
+        model_and_population = find_largest_population(self.models)
         if not (model_and_population and self._has_one_target):
             return None
         return _Fallback(
-            self._for_any_task(population_model(*model_and_population)), "the population model, which is less certain"
+            self._add_pooled_limits(build_population_model(*model_and_population)),
+            "the population model, which is less certain",
         )
 
     @cached_property
-    def _typical(self) -> _Fallback | None:
+    def _median_fallback(self) -> _Fallback | None:
         """The median of the honest models for new tasks, or None if the run has no such model."""
-        from dmtl.results._model.new_tasks import typical_model
+        from dmtl.results._model.new_tasks import build_median_model
 
-        model = typical_model(self.models) if self._has_one_target else None
-        return model and _Fallback(self._for_any_task(model), "the median of the tasks' models")
+        model = build_median_model(self.models) if self._has_one_target else None
+        return model and _Fallback(self._add_pooled_limits(model), "the median of the tasks' models")
 
     @cached_property
-    def _common(self) -> Model | None:
+    def _common_model(self) -> Model | None:
         """The mean of all honest models if they are equal up to a small consensus error, and otherwise None."""
         models = [model for model in self.models.values() if not model.facts.byzantine]
         if not models or len({model.models.shape for model in models}) > 1:
             return None
         if len(models) == 1:  # A single model says nothing about the models of other sites.
-            return self._for_any_task(models[0]) if self._facts.one_model or self._facts.ranks == 1 else None
+            return self._add_pooled_limits(models[0]) if self._facts.one_model or self._facts.ranks == 1 else None
         parameters = np.array([model.models for model in models])
         scales = np.array(
             [
@@ -162,13 +168,15 @@ class ModelChoice:
             ]
         )
         mean = parameters.mean(axis=0)
-        has_differences = np.abs(parameters - mean).max() > _EQUAL * max(np.abs(mean).max(), np.finfo(np.float64).tiny)
+        has_differences = np.abs(parameters - mean).max() > _COMMON_MODEL_TOLERANCE * max(
+            np.abs(mean).max(), np.finfo(np.float64).tiny
+        )
         if has_differences or np.ptp(scales, axis=0).any():
             return None
-        return self._for_any_task(models[0]._replace(models=mean, own=None))
+        return self._add_pooled_limits(models[0]._replace(models=mean, own=None))
 
-    def _for_any_task(self, model: Model) -> Model:
+    def _add_pooled_limits(self, model: Model) -> Model:
         """Return the model with the pooled count limits of this folder's models, so that it suits any task."""
-        from dmtl.results._model._count_limits import share_count_limits  # Training need not load it.
+        from dmtl.results._model._count_limits import pool_count_limits  # Training need not load it.
 
-        return share_count_limits(model, self.models.values())
+        return pool_count_limits(model, self.models.values())

@@ -15,51 +15,51 @@ from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import get_pixel_range
-from dmtl.experiment._checked_run import datasets_of
+from dmtl.experiment._checked_run import get_datasets
 from dmtl.experiment._stored_inference import (
     OwnPosterior,
     Population,
-    compress_own,
-    own_arrays,
-    population_arrays,
+    compress_posterior,
+    get_verdict,
+    pack_population,
+    pack_posterior,
     read_population,
-    verdict_at,
 )
-from dmtl.experiment.config import true_format
+from dmtl.experiment.config import get_true_format
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
 from dmtl.results._model._extrapolation import record_training_moments
 from dmtl.results._model._tensors import pack_tensors
-from dmtl.results._model.model_choice import trains_one_model
+from dmtl.results._model.model_choice import is_single_model_method
 
-__all__ = ["model_of", "pack_arrays", "pack_model", "pack_predictors"]
+__all__ = ["extract_model", "pack_arrays", "pack_model", "pack_predictors"]
 
 
-def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
+def extract_model(plan: Plan, node: Node, state: NodeState) -> Model | None:
     """Return the trained model of a rank, or None if the run shifts each rank's features, which new rows are not."""
     if plan.config.shift:
         return None
     models, shares = node.algorithm.predictors(state.model)
     inference = node.algorithm._inference(state.model, node.task)
-    return _describe_model(plan, node, models, shares, inference, node.algorithm._get_caution(state.model))
+    return _assemble_model(plan, node, models, shares, inference, node.algorithm._get_caution(state.model))
 
 
 def pack_model(plan: Plan, node: Node, state: NodeState, extracted_model: Model | None = None) -> bytes:
     """Return the content of a rank's model file, or empty bytes if the rank has no model.
 
-    ``extracted_model`` is the result of ``model_of``, if the caller has it already.
+    ``extracted_model`` is the result of ``extract_model``, if the caller has it already.
     """
-    model = extracted_model or model_of(plan, node, state)
-    return _pack(model, node) if model else b""
+    model = extracted_model or extract_model(plan, node, state)
+    return _pack_with_layers(model, node) if model else b""
 
 
 def pack_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None = None) -> bytes:
     """Return the content of the model file of a rank that mixes ``models`` (k, d) with the weights ``shares`` (k,)."""
-    return _pack(_describe_model(plan, node, models, shares, inference, Caution.UNSTATED), node)
+    return _pack_with_layers(_assemble_model(plan, node, models, shares, inference, Caution.UNSTATED), node)
 
 
-def _describe_model(
+def _assemble_model(
     plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None, caution: Caution
 ) -> Model:
     """Return the ``Model`` of a rank, which adds the run's facts, scaling and posterior to the parameters."""
@@ -69,7 +69,7 @@ def _describe_model(
     if len(models[0]) != sum(layer.where.stop - layer.where.start for layer in layers.values()):
         layers = {}
     scale, filling = plan.scaling(rank)
-    data = datasets_of(plan, final=True)
+    data = get_datasets(plan, final=True)
     level, unit = plan.units(rank)
     facts = Facts(
         label=plan.label(rank),
@@ -90,8 +90,8 @@ def _describe_model(
         chosen=bool(config.tasks) or config.data.get("least", 1) > 1,
         method=config.algorithm["name"],
         ranks=plan.topology.size,
-        one_model=trains_one_model(config.algorithm["name"], config.private),
-        has_sample=config.algorithm.get("nearest") == 0 and true_format(config) >= FIRST_FORMAT_WITH_SAMPLES,
+        one_model=is_single_model_method(config.algorithm["name"], config.private),
+        has_sample=config.algorithm.get("nearest") == 0 and get_true_format(config) >= FIRST_FORMAT_WITH_SAMPLES,
         has_gaps=not data.is_complete,
         has_complete_rows=bool(config.algorithm.get("complete_rows")),
         caution=int(caution),
@@ -133,19 +133,19 @@ def _split_inference(
     if inference is None:
         return None, None
     index = int(inference.ranks.searchsorted(rank))
-    verdict = verdict_at(inference, index) if rank in inference.ranks[index : index + 1].tolist() else None
-    own_posterior = compress_own(
+    verdict = get_verdict(inference, index) if rank in inference.ranks[index : index + 1].tolist() else None
+    own_posterior = compress_posterior(
         OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict)
     )
     own_posterior = own_posterior._replace(model=inference.own_model)
     if not len(inference.effects):
         return own_posterior, None
     return own_posterior, read_population(
-        population_arrays(inference), size, [*map(plan.label, inference.ranks.tolist())]
+        pack_population(inference), size, [*map(plan.label, inference.ranks.tolist())]
     )
 
 
-def _pack(model: Model, node: Node) -> bytes:
+def _pack_with_layers(model: Model, node: Node) -> bytes:
     """Return the content of a model's file, with its parameters divided into the layers of the node's task."""
     return pack_arrays(model, {name: node.task.layers[name].where for name in model.facts.layers})
 
@@ -168,12 +168,12 @@ def pack_arrays(model: Model, layer_slices: Mapping[str, slice]) -> bytes:
         if model.statistics.size:
             arrays[f"statistics.{model_index}"] = model.statistics[model_index]
     if model.own:
-        arrays |= own_arrays(model.own)
+        arrays |= pack_posterior(model.own)
     if model.population:
-        arrays |= population_arrays(model.population)
+        arrays |= pack_population(model.population)
         metadata["dmtl.tasks"] = msgspec.json.encode(model.population.names).decode()
-    complete_arrays = own_arrays(model.complete_own) if model.complete_own else {}
+    complete_arrays = pack_posterior(model.complete_own) if model.complete_own else {}
     if model.complete_population:
-        complete_arrays |= population_arrays(model.complete_population)
+        complete_arrays |= pack_population(model.complete_population)
     arrays |= {f"complete.{name}": array for name, array in complete_arrays.items()}
     return pack_tensors(arrays, metadata)

@@ -11,33 +11,33 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.data.sparse import compressed
+from dmtl.data.sparse import to_csr
 from dmtl.data.tables._labels.cells import recode_for_model
 from dmtl.data.tables._row_values import read_exposure
 from dmtl.data.tables._stored import follow_schema
-from dmtl.data.tables.columns import without_gaps
-from dmtl.data.tables.features import features, read_cells
-from dmtl.data.tables.former import FormerRules, with_guessed_types
+from dmtl.data.tables.columns import blank_gap_codes
+from dmtl.data.tables.features import compute_features, read_cells
+from dmtl.data.tables.former import FormerRules, guess_column_types
 from dmtl.data.tables.frames import frame_table, to_pandas
-from dmtl.data.tables.pooling import names_in
+from dmtl.data.tables.pooling import read_name_column
 from dmtl.data.tables.schema import Schema
-from dmtl.data.tables.survey import with_marks
-from dmtl.data.tables.table import Reading, Rules, Table, Text, task_key
+from dmtl.data.tables.survey import add_decimal_marks
+from dmtl.data.tables.table import ReadOptions, Rules, Table, Text, normalise_task_name
 from dmtl.experiment.saved_models import Facts, get_image_format
-from dmtl.experiment.specs import Spec, parse
+from dmtl.experiment.specs import Spec, parse_spec
 
 __all__ = [
     "NewRows",
-    "exposure_of",
-    "file_spec",
-    "frame_rows",
-    "name_task",
-    "read_given",
-    "reading_for",
-    "respell_tasks",
-    "rows_by_task",
-    "rows_of",
-    "with_offset",
+    "add_formula_offset",
+    "build_read_options",
+    "encode_frame_rows",
+    "encode_table_rows",
+    "group_rows_by_task",
+    "match_task_spellings",
+    "parse_file_spec",
+    "read_exposure_or_ones",
+    "read_frame_or_array",
+    "resolve_task_name",
 ]
 
 
@@ -56,15 +56,15 @@ class NewRows(NamedTuple):
     """The offset (m,) that the run's formula adds to each predicted number."""
 
 
-def file_spec(data: str) -> Spec:
+def parse_file_spec(data: str) -> Spec:
     """Return the data spec of a file or folder. Settings may follow the path, as in ``rows.csv,decimal=comma``."""
     if Path(data).expanduser().exists():
         return {"name": "file", "path": data}
-    spec = parse(data if data.startswith("file:") else f"file:{data}", "--data")
+    spec = parse_spec(data if data.startswith("file:") else f"file:{data}", "--data")
     return {key or "path": value for key, value in spec.items()}
 
 
-def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> NewRows:
+def read_frame_or_array(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> NewRows:
     """Return a frame or an array as new rows for the run's models. Raise ConfigError if they do not fit the run.
 
     All rows belong to ``task`` if it is given. Otherwise the frame's column of tasks assigns them, unless
@@ -73,33 +73,33 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
     notes = list[str]()
     tasks = None
     table = None
-    task = name_task(facts, task)
-    options = reading_for(facts, Reading(site=task))
+    task = resolve_task_name(facts, task)
+    options = build_read_options(facts, ReadOptions(site=task))
     is_frame = hasattr(x, "columns")
     if is_frame:
         frame = to_pandas(x)
-        x, names, notes = frame_rows(facts, frame, task)
+        x, names, notes = encode_frame_rows(facts, frame, task)
         if known_tasks and not task and names is not None:
             is_exact = options.is_exact(options.task)
-            tasks = rows_by_task(names if is_exact else respell_tasks(known_tasks, names))
+            tasks = group_rows_by_task(names if is_exact else match_task_spellings(known_tasks, names))
         elif known_tasks and not task and options.task in frame.columns:
             # This raises the error for the row that has no task.
-            names_in(frame_table("the frame", frame[[options.task]], options), options.task)
+            read_name_column(frame_table("the frame", frame[[options.task]], options), options.task)
         if options.exposure or (facts.schema and facts.schema.formula):
             table = recode_for_model(frame_table("the frame", frame, options), options)
     x = _flatten_images(facts, x, notes)
     try:
-        rows: Any = compressed(x).astype(np.float64) if hasattr(x, "tocsr") else np.asarray(x, np.float64)
+        rows: Any = to_csr(x).astype(np.float64) if hasattr(x, "tocsr") else np.asarray(x, np.float64)
     except (TypeError, ValueError) as error:
         raise ConfigError(f"the rows are no numbers: {error}. Give text as columns of a data frame.") from None
     if rows.ndim != 2 or rows.shape[1] != facts.columns:
         raise ConfigError(f"the rows have shape {rows.shape}. Give (m, {facts.columns}), a column a feature.")
     if not is_frame and isinstance(rows, np.ndarray) and facts.schema and facts.schema.by_codes:
-        rows = _blank_gaps(rows, facts.schema, options)
-    exposure = exposure_of(table, options, rows.shape[0], notes)
+        rows = _replace_missing_codes(rows, facts.schema, options)
+    exposure = read_exposure_or_ones(table, options, rows.shape[0], notes)
     tasks = {task: np.arange(rows.shape[0])} if tasks is None else tasks
     new_rows = NewRows(rows, tasks, exposure, lambda row: f"row {row + 1}", notes)
-    return with_offset(facts, new_rows, [] if table is None else [table], options)
+    return add_formula_offset(facts, new_rows, [] if table is None else [table], options)
 
 
 def _flatten_images(facts: Facts, x: Any, notes: list[str]) -> Any:
@@ -115,10 +115,10 @@ def _flatten_images(facts: Facts, x: Any, notes: list[str]) -> Any:
     return image_format.convert(images, notes)
 
 
-def _blank_gaps(rows: Mat, schema: Schema, options: Reading) -> Mat:
+def _replace_missing_codes(rows: Mat, schema: Schema, options: ReadOptions) -> Mat:
     """Return an array of features with NaN in place of the codes that meant a missing value in the run."""
     if schema.width or not (options.gaps or schema.codebooks):
-        return without_gaps(rows, options)
+        return blank_gap_codes(rows, options)
     numeric_features = {*schema.list_plain_numbers()}
     indices = {
         name: term.start for name, term in schema.locate_terms().items() if term and term.start in numeric_features
@@ -126,25 +126,25 @@ def _blank_gaps(rows: Mat, schema: Schema, options: Reading) -> Mat:
     table = Table("the array", "column", {name: rows[:, index] for name, index in indices.items()})
     cleaned_rows = rows.copy()
     for name, column in recode_for_model(table, options).columns.items():
-        cleaned_rows[:, indices[name]] = without_gaps(column, options)
+        cleaned_rows[:, indices[name]] = blank_gap_codes(column, options)
     return cleaned_rows
 
 
-def with_offset(facts: Facts, rows: NewRows, tables: Sequence[Table], options: Reading) -> NewRows:
+def add_formula_offset(facts: Facts, rows: NewRows, tables: Sequence[Table], options: ReadOptions) -> NewRows:
     """Return the rows with the offset of the run's formula, evaluated on ``tables``. A missing cell gives NaN."""
     schema = facts.schema
     if not (schema and schema.formula and (offset := schema.formula.offset)):
         return rows
     if not tables or tables[0].unit == "array":
         raise ConfigError(f"the run's formula has the offset {offset!r}, which needs named columns. Give a table.")
-    cells = [read_cells(with_marks(table, schema, options), schema, options, []) for table in tables]
+    cells = [read_cells(add_decimal_marks(table, schema, options), schema, options, []) for table in tables]
     values = np.concatenate([table_cells.evaluate(offset, schema.formula.learnt)[:, 0] for table_cells in cells])
     if not schema.formula.offset_is_exposure:
         return rows._replace(offset=values)
     return rows._replace(exposure=np.exp(values) * (1.0 if rows.exposure is None else rows.exposure))
 
 
-def exposure_of(table: Table | None, options: Reading, row_count: int, notes: list[str]) -> Vec | None:
+def read_exposure_or_ones(table: Table | None, options: ReadOptions, row_count: int, notes: list[str]) -> Vec | None:
     """Return the exposure of ``row_count`` rows, or None if the run had no exposure.
 
     If the table lacks that column, the exposure is 1 and a note is added to ``notes``.
@@ -159,28 +159,30 @@ def exposure_of(table: Table | None, options: Reading, row_count: int, notes: li
     return np.ones(row_count)
 
 
-def name_task(facts: Facts, task: str) -> str:
+def resolve_task_name(facts: Facts, task: str) -> str:
     """Return the name of a task that the user has given by its name or by its code."""
     labels = facts.schema.get_codebook(facts.by).labels if facts.schema else {}
     return task if task in labels.values() else labels.get(task, task)
 
 
-def respell_tasks(known_tasks: Sequence[str], tasks: Text) -> Text:
+def match_task_spellings(known_tasks: Sequence[str], tasks: Text) -> Text:
     """Return the task names of rows as the run spelt them, since a spreadsheet or a person may have changed them."""
     spellings = dict[str, list[str]]()
     for name in known_tasks:
-        spellings.setdefault(task_key(name), []).append(name)
-    return tasks.mapped(lambda name: matches[0] if len(matches := spellings.get(task_key(name), [])) == 1 else name)
+        spellings.setdefault(normalise_task_name(name), []).append(name)
+    return tasks.map_values(
+        lambda name: matches[0] if len(matches := spellings.get(normalise_task_name(name), [])) == 1 else name
+    )
 
 
-def reading_for(facts: Facts, file_options: Reading) -> Reading:
+def build_read_options(facts: Facts, file_options: ReadOptions) -> ReadOptions:
     """Return the options for reading new rows, which combine the run's schema with the ``file_options``."""
     schema = facts.schema or Schema()
     # A run on files that has stored no schema is of format 1 or 2.
     rules = FormerRules() if facts.schema is None and facts.target else Rules()
     columns = schema.columns or tuple(dict.fromkeys(name.partition("=")[0] for name in facts.features))
     return follow_schema(file_options, schema)._replace(
-        task=file_options.task if file_options.task != Reading().task else rules.clean(facts.by),
+        task=file_options.task if file_options.task != ReadOptions().task else rules.clean_text(facts.by),
         targets=schema.targets,
         group="",
         test="",
@@ -197,7 +199,7 @@ def reading_for(facts: Facts, file_options: Reading) -> Reading:
     )
 
 
-def rows_of(facts: Facts, table: Table, options: Reading, notes: list[str]) -> Mat:
+def encode_table_rows(facts: Facts, table: Table, options: ReadOptions, notes: list[str]) -> Mat:
     """Return the features (m, p) of a table, and add to ``notes``. Raise ConfigError if it does not fit the run."""
     schema = facts.schema or _infer_schema(facts, table)
     if table.unit == "array":
@@ -205,23 +207,25 @@ def rows_of(facts: Facts, table: Table, options: Reading, notes: list[str]) -> M
             name: _flatten_images(facts, table.columns[name], notes) for name in ("x", "X") if name in table.columns
         }
         table = table._replace(columns={**table.columns, **images})
-        return features(table, Schema(width=facts.columns), options, notes)
+        return compute_features(table, Schema(width=facts.columns), options, notes)
     if not (facts.columns or schema.columns):
         return np.zeros((max(map(len, table.columns.values()), default=0), 0))
     if not schema.columns:
-        raise ConfigError(f"{table.place} needs an array x (m, {facts.columns}) of numbers, the features of the run.")
+        raise ConfigError(
+            f"{table.location} needs an array x (m, {facts.columns}) of numbers, the features of the run."
+        )
     for name in schema.columns:
         table.get(name, "")
     if schema.numbered and table.numbered:
-        _check_numbered(table, schema)
-    if options.former:
-        return features(
-            with_guessed_types([table], options._replace(names=(*schema.categories,)))[0], schema, options, notes
+        _check_headerless_columns(table, schema)
+    if options.has_former_rules:
+        return compute_features(
+            guess_column_types([table], options._replace(names=(*schema.categories,)))[0], schema, options, notes
         )
-    return features(with_marks(table, schema, options), schema, options, notes)
+    return compute_features(add_decimal_marks(table, schema, options), schema, options, notes)
 
 
-def _check_numbered(table: Table, schema: Schema) -> None:
+def _check_headerless_columns(table: Table, schema: Schema) -> None:
     """Raise ConfigError if the columns of a table without a header may be at other positions than in the run.
 
     Only columns after the features may be missing.
@@ -229,7 +233,7 @@ def _check_numbered(table: Table, schema: Schema) -> None:
     count = len(table.columns)
     if count != schema.numbered and any(name.isdecimal() and int(name) <= count for name in schema.targets):
         raise ConfigError(
-            f"{table.place} has {count} columns and no header, and the data of the run had {schema.numbered}. "
+            f"{table.location} has {count} columns and no header, and the data of the run had {schema.numbered}. "
             f"Give the same columns; that of the target may be empty."
         )
 
@@ -248,10 +252,10 @@ def _infer_schema(facts: Facts, table: Table) -> Schema:
     return Schema(tuple(categories), {column: tuple(kinds) for column, kinds in categories.items() if kinds})
 
 
-def frame_rows(facts: Facts, frame: Any, task: str = "") -> tuple[Any, Text | None, list[str]]:
+def encode_frame_rows(facts: Facts, frame: Any, task: str = "") -> tuple[Any, Text | None, list[str]]:
     """Return the features of a data frame, the task of each row if a column names it, and notes."""
     frame = to_pandas(frame) if hasattr(frame, "to_pandas") else frame
-    options = reading_for(facts, Reading(site=task))
+    options = build_read_options(facts, ReadOptions(site=task))
     notes = list[str]()
     has_formula = facts.schema and facts.schema.formula
     has_all_features = bool(facts.features) and {*facts.features} <= {*frame.columns} and not has_formula
@@ -266,12 +270,12 @@ def frame_rows(facts: Facts, frame: Any, task: str = "") -> tuple[Any, Text | No
     if has_all_features and (not facts.schema or facts.schema.categories or facts.schema.width):
         rows = frame[list(facts.features)]
     else:
-        rows = rows_of(facts, table, options, notes)
-    has_task_names = options.task in table.columns and "" not in table.text(options.task).values
-    return rows, names_in(table, options.task) if has_task_names else None, notes
+        rows = encode_table_rows(facts, table, options, notes)
+    has_task_names = options.task in table.columns and "" not in table.get_text_column(options.task).values
+    return rows, read_name_column(table, options.task) if has_task_names else None, notes
 
 
-def rows_by_task(tasks: Text) -> dict[str, NDArray[np.int64]]:
+def group_rows_by_task(tasks: Text) -> dict[str, NDArray[np.int64]]:
     """Return the indices of the rows of each task, which are found in one pass."""
     ends = np.cumsum(np.bincount(tasks.codes, minlength=len(tasks.values)))
     return dict(zip(tasks.values, np.split(np.argsort(tasks.codes, kind="stable"), ends)[:-1], strict=True))

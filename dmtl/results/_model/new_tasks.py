@@ -10,20 +10,20 @@ from dmtl.experiment._stored_inference import OwnPosterior, Population
 from dmtl.experiment.saved_models import Model
 from dmtl.results._model._extrapolation import use_scale_of_run
 
-__all__ = ["best_informed", "population_model", "typical_model"]
+__all__ = ["build_median_model", "build_population_model", "find_largest_population"]
 
 _MAX_DOF = 1e6
 """The substitute for infinitely many degrees of freedom, which occur if all tasks have the same residual variance."""
 
 
-def best_informed(models: Mapping[str, Model]) -> tuple[Model, Population] | None:
+def find_largest_population(models: Mapping[str, Model]) -> tuple[Model, Population] | None:
     """Return the honest model whose population rests on the most tasks, and that population, or None without any."""
     candidates = [(model, model.population) for model in models.values() if model.population]
     honest_candidates = [pair for pair in candidates if not pair[0].facts.byzantine]
     return max(honest_candidates, key=lambda pair: np.count_nonzero(pair[1].rows), default=None)
 
 
-def population_model(model: Model, population: Population) -> Model:
+def build_population_model(model: Model, population: Population) -> Model:
     """Return the population mean as the model for a task without rows, on the scale of ``model``.
 
     Its covariance is the uncertainty of the population mean plus the covariance between tasks.
@@ -43,7 +43,7 @@ def population_model(model: Model, population: Population) -> Model:
     )
 
 
-def typical_model(models: Mapping[str, Model]) -> Model | None:
+def build_median_model(models: Mapping[str, Model]) -> Model | None:
     """Return the coordinate-wise median of the honest models of a Bayesian method.
 
     The result is None unless ``models`` holds most tasks of the run, and at least two honest ones, all on one scale.

@@ -10,21 +10,21 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.data.optional import optional_module
-from dmtl.experiment.saved_models import Model, get_image_format, make_component
+from dmtl.data.optional import import_optional_module
+from dmtl.experiment.saved_models import Model, get_image_format, make_model_component
 from dmtl.results._model.onnx_dictionary import add_dictionary
 from dmtl.results._model.onnx_graph import Graph
-from dmtl.results.folder import replacing, writing
+from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.tasks._count_limit import CountLimit
 
 __all__ = ["TORCH_LOSSES", "write_onnx"]
 
-OPERATORS = 17
+OPSET_VERSION = 17
 """The version of the standard set of ONNX operators."""
-FORMAT = 9
+IR_VERSION = 9
 """A version of the ONNX file format that supports this operator set, and that older programs can read."""
 TORCH_LOSSES = ("cnn", "torch")
-LINKS = {
+INVERSE_LINK_OPERATORS = {
     "logistic": "Softmax",
     "softmax": "Softmax",
     "mlp": "Softmax",
@@ -44,13 +44,13 @@ def write_onnx(model: Model, path: Path) -> None:
     Images are flattened, and integer pixels must be divided as in training; the metadata have their shape and that
     divisor. Raises ConfigError for a loss or a map of features that the format does not know.
     """
-    onnx = optional_module("export", "onnx", "onnx", "onnx")
+    onnx = import_optional_module("export", "onnx", "onnx", "onnx")
     facts = model.facts
     output_name = "probabilities" if facts.classes else "prediction"
     if facts.task.get("name") in TORCH_LOSSES:
         from dmtl.results._model._torch_module import convert_to_onnx
 
-        onnx_model = onnx.load_from_string(convert_to_onnx(model, output_name, OPERATORS))
+        onnx_model = onnx.load_from_string(convert_to_onnx(model, output_name, OPSET_VERSION))
     else:
         onnx_model = _build_model(model, output_name)
     class_names = facts.kinds or tuple(map(str, range(facts.classes)))
@@ -59,7 +59,7 @@ def write_onnx(model: Model, path: Path) -> None:
         metadata |= {"image_shape": "x".join(map(str, image_format.shape)), "pixel_divisor": str(image_format.divisor)}
     onnx.helper.set_model_props(onnx_model, metadata)
     onnx.checker.check_model(onnx_model)
-    with writing(path), replacing(path) as file:
+    with translate_write_errors(path), open_atomically(path) as file:
         file.write(onnx_model.SerializeToString())
 
 
@@ -72,13 +72,13 @@ def _build_model(model: Model, output_name: str) -> Any:
     loss_name = str(facts.task.get("name", ""))
     dictionary = model.dictionary
     unsupported_map = None if dictionary else facts.mapping
-    if unsupported_map or loss_name not in LINKS:
+    if unsupported_map or loss_name not in INVERSE_LINK_OPERATORS:
         unsupported_part = f"features {unsupported_map['name']!r}" if unsupported_map else f"task {loss_name!r}"
         raise ConfigError(
-            f"ONNX files are written for cnn and torch, and for {', '.join(LINKS)} on plain features or those of "
-            f"'auto', not for {unsupported_part}."
+            f"ONNX files are written for cnn and torch, and for {', '.join(INVERSE_LINK_OPERATORS)} on plain features "
+            f"or those of 'auto', not for {unsupported_part}."
         )
-    settings = make_component(model, "task")
+    settings = make_model_component(model, "task")
     rows = "x"
     if model.filling is not None:
         rows = graph.node("Where", graph.node("IsNaN", rows), graph.constant(model.filling), rows)
@@ -96,14 +96,16 @@ def _build_model(model: Model, output_name: str) -> Any:
             if layer_index:
                 output = graph.node({"relu": "Relu", "tanh": "Tanh"}[settings.activation], output)
             output = graph.node("Gemm", output, graph.constant(matrix), graph.constant(bias))
-        if facts.classes and LINKS[loss_name] == "Hardmax":  # onnxruntime has that operator in single precision only.
+        if (
+            facts.classes and INVERSE_LINK_OPERATORS[loss_name] == "Hardmax"
+        ):  # onnxruntime has that operator in single precision only.
             is_top_class = graph.node(
                 "Equal", graph.node("ArgMax", output, axis=1), graph.constant(np.arange(facts.classes))
             )
             output = graph.node("Cast", is_top_class, to=TensorProto.DOUBLE)
         elif facts.classes:
-            output = graph.node(LINKS[loss_name], output, axis=1)
-        elif LINKS[loss_name] == "Exp":
+            output = graph.node(INVERSE_LINK_OPERATORS[loss_name], output, axis=1)
+        elif INVERSE_LINK_OPERATORS[loss_name] == "Exp":
             if model.count_limits is not None:
                 output = graph.node(
                     "Min", output, _add_limit(graph, rows, CountLimit.unpack(model.count_limits[index]))
@@ -123,8 +125,8 @@ def _build_model(model: Model, output_name: str) -> Any:
             [helper.make_tensor_value_info(output_name, TensorProto.DOUBLE, shape)],
             graph.constants,
         ),
-        opset_imports=[helper.make_opsetid("", OPERATORS)],
-        ir_version=FORMAT,
+        opset_imports=[helper.make_opsetid("", OPSET_VERSION)],
+        ir_version=IR_VERSION,
         producer_name="dmtl",
     )
 

@@ -9,23 +9,23 @@ from math import pi, sqrt
 import numpy as np
 from msgspec.structs import asdict, replace
 
-from dmtl._inputs.advice import entry_point, spell
+from dmtl._inputs.advice import format_stored_text, use_entry_point
 from dmtl.core._inference import Caution, Flag
 from dmtl.core._observations import COUNT_LOSSES
-from dmtl.experiment._stored_inference import Population, Verdict, verdict_at
+from dmtl.experiment._stored_inference import Population, Verdict, get_verdict
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.results._model.contrasts import (
     Contrasts,
-    centre_contrasts,
-    columns_of_features,
+    build_centre_contrasts,
+    build_effect_contrasts,
+    compute_contrast_variances,
     compute_effects,
-    effect_contrasts,
-    layout,
-    variances,
+    get_linear_layout,
+    group_features_by_column,
 )
-from dmtl.results._model.curves import compute_curves, name_features
+from dmtl.results._model.curves import compute_curves, name_mapped_features
 from dmtl.results._model.effects import estimate_effects, list_population_effects, list_task_effects
-from dmtl.results._model.feature_ranking import WIDE, rank_features
+from dmtl.results._model.feature_ranking import MIN_FEATURES_TO_RANK, rank_features
 from dmtl.results._model.fit_record import (
     FitRecord,
     TaskRecord,
@@ -35,7 +35,7 @@ from dmtl.results._model.fit_record import (
     restore_stored_effects,
 )
 from dmtl.results._model.model_choice import list_names
-from dmtl.results._model.new_tasks import best_informed, typical_model
+from dmtl.results._model.new_tasks import build_median_model, find_largest_population
 from dmtl.results._model.summary import (
     Between,
     Curve,
@@ -49,13 +49,13 @@ from dmtl.results._model.summary_display import DisplayedSummary
 from dmtl.results._model.term_tests import list_term_tests
 from dmtl.results.baseline import LINEAR_LOSSES
 
-__all__ = ["cover_all_tasks", "summarise"]
+__all__ = ["is_summary_complete", "summarise_models"]
 
-_TOO_FEW_COMPLETE = (
+_TOO_FEW_COMPLETE_ROWS_NOTE = (
     "The effects rest on filled gaps, which can bias them. Too few rows are complete; leave out the columns with the "
     "most gaps."
 )
-_REASONS = {
+_FLAG_REASONS = {
     Flag.MISSING: "its summary never arrived, or it has too few rows to send one",
     Flag.IMPOSSIBLE: "its summary was rejected, because no rows can have it",
     Flag.EQUIVOCATING: "its summary was rejected, because it signed two different ones",
@@ -67,76 +67,76 @@ _REASONS = {
     Flag.OUT_OF_RANGE: "its values of {first} lie far outside the range of the other tasks",
     Flag.COLLUDING: "it deviates in the same way as a few other tasks, more closely than chance allows",
 }
-_LIMITED = "each task follows the others only as far as its own rows confirm, because "
-_CAUTIONS: dict[float, str] = {
+_CAUTION_PREFIX = "each task follows the others only as far as its own rows confirm, because "
+_CAUTION_TEXTS: dict[float, str] = {
     Caution.NONE: "none, because nothing puts the majority of the tasks in doubt",
-    Caution.ASKED: _LIMITED + "trust_majority is false",
-    Caution.CUT: _LIMITED + "over a fifth of the summaries are missing or invalid",
-    Caution.CAMPS: _LIMITED + "no camp has three quarters of the tasks; one with over half trusts itself",
-    Caution.REJECTED: _LIMITED + "over a quarter of the summaries were rejected",
-    Caution.UNSCREENED: _LIMITED
+    Caution.ASKED: _CAUTION_PREFIX + "trust_majority is false",
+    Caution.CUT: _CAUTION_PREFIX + "over a fifth of the summaries are missing or invalid",
+    Caution.CAMPS: _CAUTION_PREFIX + "no camp has three quarters of the tasks; one with over half trusts itself",
+    Caution.REJECTED: _CAUTION_PREFIX + "over a quarter of the summaries were rejected",
+    Caution.UNSCREENED: _CAUTION_PREFIX
     + "this method cannot tell which tasks do not fit; it trusts the majority about columns "
     "that are constant in the task",
     Caution.UNSEALED: "none, because nothing was sealed; each task needs an honest majority of neighbours",
 }
 
 
-def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummary:
+def summarise_models(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummary:
     """Return the summary of the models of one folder. ``models`` maps the name of each task to its model."""
     facts = next(iter(models.values())).facts
     categories = facts.schema.categories if facts.schema else {}
     summary = FitSummary(
-        target=_target(facts),
+        target=_get_target_name(facts),
         task_column=facts.by,
         method=facts.method,
         loss=str(facts.task.get("name", "")),
-        scale=_scale(facts),
+        scale=_describe_scale(facts),
         references={column: levels[0] for column, levels in categories.items() if levels},
     )
-    model_and_population = best_informed(models)
+    model_and_population = find_largest_population(models)
     if not model_and_population:
-        return _complete(_without_population(summary, models), models, record)
+        return _finish_summary(_add_task_estimates(summary, models), models, record)
     model, population = model_and_population
-    summary = replace(summary, caution=_CAUTIONS.get(population.caution, ""))
+    summary = replace(summary, caution=_CAUTION_TEXTS.get(population.caution, ""))
     if model.complete_population:
-        summary = _from_complete_rows(summary, models, model, model.complete_population)
+        summary = _add_complete_row_population(summary, models, model, model.complete_population)
     else:
-        summary = _with_population(summary, models, model, population)
+        summary = _add_population(summary, models, model, population)
         if model.facts.has_complete_rows:
-            summary = replace(summary, notes=(*summary.notes, _TOO_FEW_COMPLETE))
+            summary = replace(summary, notes=(*summary.notes, _TOO_FEW_COMPLETE_ROWS_NOTE))
     summary = restore_stored_effects(summary, record, model.facts.label)
     if small_tasks := [task.name for task in summary.tasks if task.withheld]:
         reason = "have too few complete rows" if model.complete_population else "are too small"
         note = f"Tasks that {reason} to send a summary only learn from the others: {list_names(small_tasks, 5)}."
         summary = replace(summary, notes=(*summary.notes, note))
-    return _complete(summary, models, record)
+    return _finish_summary(summary, models, record)
 
 
-def cover_all_tasks(models: Mapping[str, Model]) -> bool:
+def is_summary_complete(models: Mapping[str, Model]) -> bool:
     """Return whether further honest models would add only the standard errors of their own effects to the summary."""
-    model_and_population = best_informed(models)
+    model_and_population = find_largest_population(models)
     if not model_and_population:
         return False
     model, population = model_and_population
     flags = (model.complete_population or population).flags
-    return len(flags) == model.facts.ranks and Flag.MISSING not in flags and model.facts.columns < WIDE
+    return len(flags) == model.facts.ranks and Flag.MISSING not in flags and model.facts.columns < MIN_FEATURES_TO_RANK
 
 
-def _complete(summary: FitSummary, models: Mapping[str, Model], record: FitRecord) -> DisplayedSummary:
+def _finish_summary(summary: FitSummary, models: Mapping[str, Model], record: FitRecord) -> DisplayedSummary:
     """Return the summary with its ranked features and cross-validated errors, as an object that prints as tables."""
     if all(map(_has_effects, models.values())):
         summary = rank_features(summary, models)
-    return DisplayedSummary(**asdict(_with_validation(summary, models, record)))
+    return DisplayedSummary(**asdict(_add_validation(summary, models, record)))
 
 
-def _from_complete_rows(
+def _add_complete_row_population(
     summary: FitSummary, models: Mapping[str, Model], model: Model, population: Population
 ) -> FitSummary:
     """Return the summary with the results of ``population``, which was fitted to the rows without missing values."""
     complete_row_models = {
         name: task_model._replace(own=task_model.complete_own or task_model.own) for name, task_model in models.items()
     }
-    summary = _with_population(summary, complete_row_models, model, population)
+    summary = _add_population(summary, complete_row_models, model, population)
     row_counts = [task.rows for task in summary.tasks if task.rows]
     note = (
         f"The effects rest on {sum(row_counts):,} complete rows of {len(row_counts):,} tasks, "
@@ -146,22 +146,22 @@ def _from_complete_rows(
     return replace(summary, complete_rows=sum(row_counts), notes=(note, *summary.notes))
 
 
-def _with_validation(summary: FitSummary, models: Mapping[str, Model], record: FitRecord) -> FitSummary:
+def _add_validation(summary: FitSummary, models: Mapping[str, Model], record: FitRecord) -> FitSummary:
     """Return the summary with the cross-validated errors, and with the notes of the ``record``.
 
     One task in other units can dominate the mean error, so it is given both with and without the flagged tasks.
     """
     scored_tasks = {name: task for name, task in record.tasks.items() if task.scores and task.weight > 0}
     # Up to format 4, tasks that were cut off counted as flagged, and a finished fit keeps its figures.
-    cut_off_names = {task.name for task in summary.tasks if task.cut_off and not record.counts_sites}
+    cut_off_names = {task.name for task in summary.tasks if task.cut_off and not record.limits_task_weights}
     flagged_names = scored_tasks.keys() & {*cut_off_names, *(task.name for task in summary.flagged)}
     honest_tasks = {
         name: task for name, task in scored_tasks.items() if name not in models or not models[name].facts.byzantine
     }
-    with entry_point("fit"):
-        notes = [*summary.notes, *map(spell, record.notes)]
+    with use_entry_point("fit"):
+        notes = [*summary.notes, *map(format_stored_text, record.notes)]
     validation = _pool_errors([task for name, task in honest_tasks.items() if name not in flagged_names], record)
-    if record.counts_sites:
+    if record.limits_task_weights:
         honest_records = [*honest_tasks.values()]
         if flagged_names & honest_tasks.keys() and (overall_validation := _pool_errors(honest_records, record)):
             validation = replace(overall_validation, unflagged=validation)
@@ -183,12 +183,12 @@ def _pool_errors(tasks: Sequence[TaskRecord], record: FitRecord) -> Validation |
     """Return the cross-validated errors of these tasks together, or None if there are no tasks."""
     if not tasks:
         return None
-    tasks = limit_weights(tasks) if record.counts_sites else tasks
+    tasks = limit_weights(tasks) if record.limits_task_weights else tasks
     rows = sum(task.rows for task in tasks)
     return Validation(record.folds, len(tasks), rows, pool_scores(tasks), pool_class_scores(tasks))
 
 
-def _without_population(summary: FitSummary, models: Mapping[str, Model]) -> FitSummary:
+def _add_task_estimates(summary: FitSummary, models: Mapping[str, Model]) -> FitSummary:
     """Return the summary of models without a population, which has only point estimates, curves and notes."""
     tasks = []
     for name, model in models.items():
@@ -207,7 +207,7 @@ def _without_population(summary: FitSummary, models: Mapping[str, Model]) -> Fit
         )
     notes = [note]
     first_model = next(iter(models.values()))
-    median_model = typical_model(models) if first_model.dictionary else None
+    median_model = build_median_model(models) if first_model.dictionary else None
     curve_model = median_model or (first_model if len(models) == 1 else None)
     curves = _list_curves(curve_model, None) if curve_model else ()
     if curves:
@@ -218,7 +218,9 @@ def _without_population(summary: FitSummary, models: Mapping[str, Model]) -> Fit
 
 def _describe_cautions(models: Mapping[str, Model]) -> str:
     """Return a text on whether and why the honest tasks limit their trust in the others, if each decided for itself."""
-    texts = _CAUTIONS | {Caution.CUT: _LIMITED + "over a fifth of the other tasks' models are missing or invalid"}
+    texts = _CAUTION_TEXTS | {
+        Caution.CUT: _CAUTION_PREFIX + "over a fifth of the other tasks' models are missing or invalid"
+    }
     cautions = [model.facts.caution for model in models.values() if not model.facts.byzantine]
     return "; ".join(
         texts[caution] if count == len(cautions) else f"at {count} of {len(cautions)} tasks, {texts[caution]}"
@@ -232,7 +234,7 @@ def _list_curves(model: Model, population: Population | None) -> tuple[Curve, ..
     return compute_curves(model, population) if model.facts.task.get("name") in LINEAR_LOSSES else ()
 
 
-def _with_population(
+def _add_population(
     summary: FitSummary, models: Mapping[str, Model], model: Model, population: Population
 ) -> FitSummary:
     """Return the summary with the results of the ``population``: flags, camps, and either effects or curves.
@@ -251,16 +253,16 @@ def _with_population(
         summary = replace(summary, dispersion=population.dispersion)
         notes += [sentence[0].upper() + sentence[1:] for sentence in describe_overdispersion(summary)]
     summary = replace(summary, camps=_name_camps(population))
-    notes += _doubt_majority(summary.camps, population)
-    tasks = _judge_tasks(model, population, models)
+    notes += _describe_weak_majority(summary.camps, population)
+    tasks = _list_task_summaries(model, population, models)
     if curves := _list_curves(model, population):
         return replace(summary, curves=curves, tasks=tuple(tasks), notes=tuple(notes))
     if not _has_effects(model):
         notes.append("The model is linear in mapped features, so a column has no single effect.")
         return replace(summary, tasks=tuple(tasks), notes=tuple(notes))
 
-    contrasts = effect_contrasts(model)
-    centre_contrast = centre_contrasts(model)
+    contrasts = build_effect_contrasts(model)
+    centre_contrast = build_centre_contrasts(model)
     effects, caveats = list_population_effects(contrasts, population, model.facts.unit)
     has_one_score = len(centre_contrast.names) == 1
     task_effects = list_task_effects(contrasts, population, models)
@@ -274,7 +276,7 @@ def _with_population(
         effects=effects,
         terms=list_term_tests(model.facts, contrasts, effects, population),
         level=estimate_effects(centre_contrast, population)[0] if has_one_score else None,
-        between=_between(model.facts, contrasts, centre_contrast, population),
+        between=_compute_between_variation(model.facts, contrasts, centre_contrast, population),
         tasks=tuple(tasks),
         notes=(*notes, *caveats),
         converged=bool(population.converged),
@@ -289,7 +291,7 @@ def _name_camps(population: Population) -> tuple[tuple[str, ...], ...]:
     return tuple(tuple(camps[camp_number]) for camp_number in sorted(camps) if camp_number)
 
 
-def _doubt_majority(camps: Sequence[Sequence[str]], population: Population) -> list[str]:
+def _describe_weak_majority(camps: Sequence[Sequence[str]], population: Population) -> list[str]:
     """Return a note if more tasks are outside the largest camp than a certified interval allows for by default."""
     task_count = int(np.count_nonzero(population.rows))
     if not camps or 5 * (task_count - len(camps[0])) <= task_count:
@@ -305,12 +307,14 @@ def _doubt_majority(camps: Sequence[Sequence[str]], population: Population) -> l
 def _has_effects(model: Model) -> bool:
     """Return whether the model is linear in the features of the data."""
     facts = model.facts
-    has_intercept, score_count = layout(model)
+    has_intercept, score_count = get_linear_layout(model)
     has_linear_shape = model.models.shape[1] == (facts.columns + has_intercept) * score_count
     return facts.task.get("name") in LINEAR_LOSSES and not facts.mapping and has_linear_shape
 
 
-def _between(facts: Facts, contrasts: Contrasts, centre: Contrasts, population: Population) -> Between:
+def _compute_between_variation(
+    facts: Facts, contrasts: Contrasts, centre: Contrasts, population: Population
+) -> Between:
     """Return the standard deviations and correlations of the effects between tasks, and the intraclass correlation.
 
     ``centre`` holds the contrasts of the score of a typical row.
@@ -324,7 +328,7 @@ def _between(facts: Facts, contrasts: Contrasts, centre: Contrasts, population: 
         )
         for row, products in enumerate(np.outer(deviations, deviations))
     )
-    level_variance = float(variances(centre.matrix, population.between).mean())
+    level_variance = float(compute_contrast_variances(centre.matrix, population.between).mean())
     residual_sd = None
     group_sd = None
     icc = None
@@ -340,21 +344,25 @@ def _between(facts: Facts, contrasts: Contrasts, centre: Contrasts, population: 
     return Between(sd, correlation, sqrt(level_variance), residual_sd, icc, group_sd)
 
 
-def _judge_tasks(population_owner: Model, population: Population, models: Mapping[str, Model]) -> list[TaskSummary]:
+def _list_task_summaries(
+    population_owner: Model, population: Population, models: Mapping[str, Model]
+) -> list[TaskSummary]:
     """Return the row count and flag of each task of the population, and then of the other tasks in ``models``.
 
     ``population_owner`` is the model that stores the population. The other tasks are new, or too far in the graph from
     its rank; in that case the verdicts of their own ranks are used.
     """
     verdicts: dict[str, Verdict | None] = {
-        name: verdict_at(population, index) for index, name in enumerate(population.names)
+        name: get_verdict(population, index) for index, name in enumerate(population.names)
     }
     verdicts |= {name: model.own.verdict for name, model in models.items() if model.own and name not in verdicts}
     facts = population_owner.facts
-    columns = {} if facts.mapping else columns_of_features(facts)
+    columns = {} if facts.mapping else group_features_by_column(facts)
     column_by_feature = {feature: repr(column) for column, features in columns.items() for feature in features}
     if population_owner.dictionary:
-        column_by_feature = {feature: repr(column) for feature, column in name_features(population_owner).items()}
+        column_by_feature = {
+            feature: repr(column) for feature, column in name_mapped_features(population_owner).items()
+        }
     tasks = []
     for name, verdict in verdicts.items():
         if verdict is None:
@@ -367,24 +375,28 @@ def _judge_tasks(population_owner: Model, population: Population, models: Mappin
         if verdict.flag == Flag.MISSING and posterior and posterior.verdict and posterior.verdict.rows:
             tasks.append(TaskSummary(name, reason="cut off: its summary never reached the largest group", cut_off=True))
             continue
-        reason = _REASONS.get(verdict.flag, "").format(
+        reason = _FLAG_REASONS.get(verdict.flag, "").format(
             first=column_by_feature.get(verdict.first_column, "some columns"),
             second=column_by_feature.get(verdict.second_column, "some columns"),
-            target=repr(_target(facts)),
+            target=repr(_get_target_name(facts)),
         )
         tasks.append(TaskSummary(name, verdict.rows or None, bool(verdict.flag), reason, verdict.weight))
     return tasks
 
 
-def _target(facts: Facts) -> str:
+def _get_target_name(facts: Facts) -> str:
     return facts.target or "y"
 
 
-def _scale(facts: Facts) -> str:
+def _describe_scale(facts: Facts) -> str:
     """Return a phrase that names the unit of the model's scores, such as log odds or the units of the target."""
     classes = facts.kinds or tuple(map(str, range(facts.classes)))
     if len(classes) == 2:
         return f"log odds of {classes[1]} against {classes[0]}"
     if classes:
         return f"log odds of each class against {classes[0]}"
-    return f"log rate of {_target(facts)}" if facts.task.get("name") in COUNT_LOSSES else f"units of {_target(facts)}"
+    return (
+        f"log rate of {_get_target_name(facts)}"
+        if facts.task.get("name") in COUNT_LOSSES
+        else f"units of {_get_target_name(facts)}"
+    )

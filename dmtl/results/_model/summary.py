@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from dmtl._inputs.text import list_some, visible
+from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.results._model.class_scores import ClassScores
 
 __all__ = [
@@ -300,7 +300,9 @@ def describe_overdispersion(summary: FitSummary | None) -> list[str]:
 def describe_cut_off(tasks: Sequence[TaskSummary]) -> list[str]:
     """Return a sentence on the honest tasks whose statistics never reached the largest group of tasks, if any."""
     names = [repr(task.name) for task in tasks if task.cut_off]
-    subject = f"task {names[0]} was" if len(names) == 1 else f"tasks {list_some(names, 6)} were"
+    subject = f"task {names[0]} was" if len(names) == 1 else f"tasks {join_first_items(names, 6)} were"
     return (
-        [visible(f"{subject} cut off from the largest group, on which the population figures rest.")] if names else []
+        [escape_controls(f"{subject} cut off from the largest group, on which the population figures rest.")]
+        if names
+        else []
     )

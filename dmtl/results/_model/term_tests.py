@@ -15,7 +15,7 @@ from dmtl.core.arrays import Mat
 from dmtl.data.tables.schema import Schema
 from dmtl.experiment._stored_inference import Population
 from dmtl.experiment.saved_models import Facts
-from dmtl.results._model.contrasts import Contrasts, columns_of_features
+from dmtl.results._model.contrasts import Contrasts, group_features_by_column
 from dmtl.results._model.summary import PopulationEffect, TermTest
 
 __all__ = ["list_term_tests"]
@@ -29,7 +29,7 @@ def list_term_tests(
     As in R, the test leaves out the effects that the data do not determine.
     """
     schema = facts.schema or Schema()
-    terms = schema.locate_terms() or columns_of_features(facts)
+    terms = schema.locate_terms() or group_features_by_column(facts)
     sizes = [len(features) - (name in schema.categories and not schema.formula) for name, features in terms.items()]
     # Each class has an intercept, and then the effects of all terms.
     term_of_effect = np.tile(np.repeat(range(-1, len(sizes)), [1, *sizes]), len(effects) // (1 + sum(sizes)))

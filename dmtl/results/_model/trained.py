@@ -13,25 +13,24 @@ import msgspec
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from dmtl._inputs.advice import entry_point
+from dmtl._inputs.advice import use_entry_point
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.core.types import Mat, Vec
-from dmtl.data.optional import optional_module
-from dmtl.experiment._stored_code import asking_for_consent
-from dmtl.experiment.config import Config
-from dmtl.experiment.config import load as load_config
-from dmtl.experiment.saved_models import Facts, Model, completed_model, mark_own_code, read_models
+from dmtl.data.optional import import_optional_module
+from dmtl.experiment._stored_code import use_consent_prompt
+from dmtl.experiment.config import Config, parse_config
+from dmtl.experiment.saved_models import Facts, Model, fill_model_defaults, mark_own_code, read_models
 from dmtl.formats._run_files import choose_files
-from dmtl.formats.numbers import checked
+from dmtl.formats.numbers import check_format_number
 from dmtl.formats.table import FORMAT
 from dmtl.results._defence_table import Defence
 from dmtl.results._model._extrapolation import describe_extrapolation
-from dmtl.results._model.evaluate import compute_outputs, design_matrix, model_inputs
+from dmtl.results._model.evaluate import build_design_matrix, compute_outputs, prepare_model_inputs
 from dmtl.results._model.fit_record import FitRecord, read_fit_record
-from dmtl.results._model.model_choice import ModelChoice, list_names, trains_one_model
+from dmtl.results._model.model_choice import ModelChoice, is_single_model_method, list_names
 from dmtl.results._model.summary import Certified
-from dmtl.results.files import list_ranks, read_config, read_events
-from dmtl.tasks.rows import weighted_sum
+from dmtl.results.files import read_config, read_events, read_rank_logs
+from dmtl.tasks.rows import compute_weighted_sum
 
 if TYPE_CHECKING:
     from dmtl.results._model.new_rows import NewRows
@@ -40,11 +39,11 @@ if TYPE_CHECKING:
 __all__ = [
     "Trained",
     "attach_record",
-    "bound_rows",
     "check_interval",
-    "choice_of",
+    "compute_linear_form",
+    "compute_prediction_intervals",
     "get_file_notes",
-    "linear_form",
+    "get_model_choice",
     "load",
     "predict_rows",
 ]
@@ -94,12 +93,12 @@ def load(source: str | Path | Mapping[str, Any], *, trust_code: bool = False) ->
     >>> dmtl.load({"rounds": 10}).rounds
     10
     """
-    return load_config(source) if isinstance(source, Mapping) else Trained(Path(source), trust_code=trust_code)
+    return parse_config(source) if isinstance(source, Mapping) else Trained(Path(source), trust_code=trust_code)
 
 
 def _unpickled(format_number: int, cls: type[Trained]) -> Trained:
     """Return an empty instance for pickle to fill. Raise ResultsError first if the pickle has a newer format."""
-    checked(format_number, "this pickle")
+    check_format_number(format_number, "this pickle")
     return cls.__new__(cls)
 
 
@@ -144,11 +143,11 @@ class Trained:
     def __init__(self, folder: Path, rank: int | None = None, *, trust_code: bool = False) -> None:
         self._folder = folder.expanduser()
         files = choose_files(self._folder)
-        with asking_for_consent(lambda *_: None) if trust_code else nullcontext():
+        with use_consent_prompt(lambda *_: None) if trust_code else nullcontext():
             models = read_models(self._folder, rank, files)
         if trust_code:
             models = {name: model._replace(origin=None) for name, model in models.items()}
-        self._tasks = _with_kind_of_method(models, self._folder)
+        self._tasks = _fill_method_facts(models, self._folder)
         self._history: list[Mapping[str, Any]] | None = None
         self._record = read_fit_record(self._folder, self._tasks, files=files)
         self._file_notes = (*files.describe_other_runs(), *files.describe_outdated_models())
@@ -190,7 +189,9 @@ class Trained:
         self._folder = state["_folder"]
         self._history = state.get("_history")
         self._file_notes = state.get("_file_notes", ())
-        self._tasks = {name: completed_model(model, state.get("format", 2)) for name, model in state["_tasks"].items()}
+        self._tasks = {
+            name: fill_model_defaults(model, state.get("format", 2)) for name, model in state["_tasks"].items()
+        }
         self._record = msgspec.json.decode(state.get("_record", b"{}"), type=FitRecord)
         self.defence = msgspec.json.decode(state.get("defence", b"null"), type=Defence | None)
 
@@ -226,10 +227,12 @@ class Trained:
             ``notes`` say which figures the method cannot give. With ``features="auto"`` it has ``curves`` in place of
             effects: each column's importance and partial dependence, which ``plot()`` then draws.
         """
-        from dmtl.results._model.summarise import summarise
+        from dmtl.results._model.summarise import summarise_models
 
         file_notes = [f"Note that {note}" for note in self._file_notes]
-        return summarise(self._tasks, msgspec.structs.replace(self._record, notes=(*file_notes, *self._record.notes)))
+        return summarise_models(
+            self._tasks, msgspec.structs.replace(self._record, notes=(*file_notes, *self._record.notes))
+        )
 
     @cached_property
     def defence(self) -> Defence | None:
@@ -241,7 +244,7 @@ class Trained:
     @property
     def effects(self) -> Any:
         """A pandas frame of the population effects: ``estimate``, ``se``, the 95 % ``low`` and ``high``, and ``p``."""
-        pandas = optional_module("effects", "pandas", "pandas")
+        pandas = import_optional_module("effects", "pandas", "pandas")
         summary = self.summary()
         if not summary.effects:
             reason = "Its summary has a curve for each column." if summary.curves else " ".join(summary.notes[:1])
@@ -256,7 +259,7 @@ class Trained:
         ``sign_survives`` is the largest number of wrong tasks for which such an interval excludes zero. An effect that
         too few tasks inform has a row of NaN, and the notes of the ``summary`` say so.
         """
-        pandas = optional_module("certified", "pandas", "pandas")
+        pandas = import_optional_module("certified", "pandas", "pandas")
         effects = self.summary().effects
         rows = [msgspec.structs.asdict(effect.certified) if effect.certified else {} for effect in effects]
         return pandas.DataFrame(rows, [effect.name for effect in effects], Certified.__struct_fields__, float)
@@ -264,12 +267,12 @@ class Trained:
     @property
     def task_effects(self) -> Any:
         """A pandas frame with a row for each task and a column for each of the ``effects``."""
-        pandas = optional_module("task_effects", "pandas", "pandas")
+        pandas = import_optional_module("task_effects", "pandas", "pandas")
         tasks = self.summary().tasks
         rows = [{effect.name: effect.estimate for effect in task.effects} for task in tasks]
         return pandas.DataFrame(rows, index=[task.name for task in tasks], dtype=float)
 
-    @entry_point("frame")
+    @use_entry_point("frame")
     def predict(
         self,
         x: ArrayLike,
@@ -318,11 +321,11 @@ class Trained:
             has fitted the linear model of their task.
         """
         check_interval(self, interval, conformal)
-        rows = self._read(x, task)
+        rows = self._read_new_rows(x, task)
         notes = [*rows.notes]
         outputs = predict_rows(self, rows)
-        bounds = None if interval is None else bound_rows(self, rows, interval, conformal, notes)
-        self._warn(rows, notes)
+        bounds = None if interval is None else compute_prediction_intervals(self, rows, interval, conformal, notes)
+        self._warn_about_rows(rows, notes)
         has_text_classes = not typed or (self.facts.schema and self.facts.schema.has_text_classes)
         classes = np.array(self.classes) if has_text_classes else _parse_classes(self.classes)
         predictions = classes[outputs.argmax(axis=1)] if self.facts.classes else outputs
@@ -330,12 +333,12 @@ class Trained:
             predictions = outputs[:, 1]
         if bounds is None:
             return predictions
-        pandas = optional_module("interval", "pandas", "pandas")
+        pandas = import_optional_module("interval", "pandas", "pandas")
         target = self.facts.target or "prediction"
         columns = {f"{target} (predicted)" if target in bounds else target: predictions, **bounds}
         return pandas.DataFrame(columns, index=x.index if isinstance(x, pandas.DataFrame) else None)
 
-    @entry_point("frame")
+    @use_entry_point("frame")
     def probabilities(self, x: ArrayLike, task: str = "") -> Mat:
         """Predict the probability of each class.
 
@@ -358,9 +361,9 @@ class Trained:
         """
         if not self.facts.classes:
             raise ConfigError("the run predicts numbers, which have no probabilities. Use predict.")
-        rows = self._read(x, task)
+        rows = self._read_new_rows(x, task)
         outputs = predict_rows(self, rows)
-        self._warn(rows, rows.notes)
+        self._warn_about_rows(rows, rows.notes)
         return outputs
 
     def adapt(self, data: Any, task: str = "") -> Trained:
@@ -410,7 +413,7 @@ class Trained:
         """
         task_outputs = [
             (row_indices, compute_outputs(model, inputs))
-            for _, row_indices, model, inputs in self._inputs(rows, tasks, place)
+            for _, row_indices, model, inputs in self._iterate_task_inputs(rows, tasks, place)
         ]
         shape = (rows.shape[0], self.facts.classes) if self.facts.classes else rows.shape[:1]
         outputs = np.full(shape, np.nan, task_outputs[0][1].dtype if task_outputs else np.float64)
@@ -500,18 +503,18 @@ class Trained:
     @property
     def models(self) -> Any:
         """A pandas frame with the parameters of each task, in the units of the data for linear models."""
-        pandas = optional_module("models", "pandas", "pandas")
-        rows = {label: _coefficients(model) for label, model in self._tasks.items()}
+        pandas = import_optional_module("models", "pandas", "pandas")
+        rows = {label: _name_coefficients(model) for label, model in self._tasks.items()}
         return pandas.DataFrame.from_dict(rows, orient="index")
 
     @property
     def history(self) -> Any:
         """A pandas frame with a row for each evaluation of each task: round, loss, errors."""
-        pandas = optional_module("history", "pandas", "pandas")
+        pandas = import_optional_module("history", "pandas", "pandas")
         if self._history is not None:
             return pandas.DataFrame(self._history)
         rows = list[dict[str, Any]]()
-        for rank, log in list_ranks(self._folder).items():
+        for rank, log in read_rank_logs(self._folder).items():
             events, _ = read_events(log)
             label = next((event["label"] for event in events if event.get("label")), f"rank {rank}")
             for event in events:
@@ -546,12 +549,12 @@ class Trained:
         model = self.model(task)
         return model._replace(origin=None) if trust_code else model
 
-    def _read(self, x: Any, task: str) -> NewRows:
-        from dmtl.results._model.new_rows import read_given  # It loads the readers of tables.
+    def _read_new_rows(self, x: Any, task: str) -> NewRows:
+        from dmtl.results._model.new_rows import read_frame_or_array  # It loads the readers of tables.
 
-        return read_given(self.facts, x, str(task), self._choice.names)
+        return read_frame_or_array(self.facts, x, str(task), self._choice.names)
 
-    def _warn(self, rows: NewRows, notes: Sequence[str]) -> None:
+    def _warn_about_rows(self, rows: NewRows, notes: Sequence[str]) -> None:
         """Issue ``notes`` as warnings, with those on the folder's files, on extrapolation and on new tasks."""
         extrapolation_notes = describe_extrapolation(self.model, rows.features, rows.tasks, rows.describe_row)
         for note in dict.fromkeys(
@@ -559,7 +562,7 @@ class Trained:
         ):
             warnings.warn(note, stacklevel=4)  # This level is the caller of predict, past its decorator.
 
-    def _inputs(
+    def _iterate_task_inputs(
         self, rows: Mat, tasks: _RowsByTask, describe_row: Callable[[int], str]
     ) -> Iterator[tuple[str, NDArray[np.int64], Model, Mat]]:
         """Yield each task with the indices of its rows, its model, and these rows as the inputs of that model."""
@@ -570,11 +573,11 @@ class Trained:
                 task,
                 indices,
                 model,
-                model_inputs(model, x, lambda row: describe_row(int(indices[row]))),  # noqa: B023
+                prepare_model_inputs(model, x, lambda row: describe_row(int(indices[row]))),  # noqa: B023
             )
 
 
-def choice_of(run: Trained) -> ModelChoice:
+def get_model_choice(run: Trained) -> ModelChoice:
     """Return the object that holds the models of a run and chooses the one that predicts for a task."""
     return run._choice
 
@@ -616,40 +619,44 @@ def check_interval(run: Trained, level: float | None, conformal: bool) -> None:
         raise ConfigError("conformal intervals are for numbers and counts, and this run predicts classes.")
 
 
-def bound_rows(run: Trained, rows: NewRows, level: float, conformal: bool, notes: list[str]) -> dict[str, Vec]:
+def compute_prediction_intervals(
+    run: Trained, rows: NewRows, level: float, conformal: bool, notes: list[str]
+) -> dict[str, Vec]:
     """Return the interval ends ``low`` and ``high`` of new rows, with NaN for a row without a task.
 
     ``level`` is the coverage probability. Remarks on the intervals are appended to ``notes``.
     """
-    from dmtl.results._model.intervals import Calibration, posterior_bounds, variance_of_gaps
+    from dmtl.results._model.intervals import Calibration, compute_imputation_variance, compute_posterior_bounds
 
     low, high = np.full((2, rows.features.shape[0]), np.nan)
     exposure = np.ones(len(low)) if rows.exposure is None else rows.exposure
     calibration = Calibration(run._tasks, run._record, level) if conformal else None
-    for task, row_indices, model, inputs in run._inputs(rows.features, rows.tasks, rows.describe_row):
+    for task, row_indices, model, inputs in run._iterate_task_inputs(rows.features, rows.tasks, rows.describe_row):
         if calibration:
             name = task or model.facts.label
-            low[row_indices], high[row_indices] = calibration.bounds(
+            low[row_indices], high[row_indices] = calibration.compute_bounds(
                 name, compute_outputs(model, inputs) * exposure[row_indices]
             )
         else:
-            design = design_matrix(model, inputs)
-            imputation_variance = variance_of_gaps(model, rows.features[row_indices], notes) if model.own else 0.0
-            low[row_indices], high[row_indices] = posterior_bounds(
+            design = build_design_matrix(model, inputs)
+            imputation_variance = (
+                compute_imputation_variance(model, rows.features[row_indices], notes) if model.own else 0.0
+            )
+            low[row_indices], high[row_indices] = compute_posterior_bounds(
                 model, design, exposure[row_indices], level, imputation_variance
             )
     notes += calibration.notes if calibration else []
     return {"low": low + rows.offset, "high": high + rows.offset}
 
 
-def _with_kind_of_method(models: dict[str, Model], folder: Path) -> dict[str, Model]:
+def _fill_method_facts(models: dict[str, Model], folder: Path) -> dict[str, Model]:
     """Return the models with the facts about their method, read from the folder's settings if their files lack them."""
     if next(iter(models.values())).facts.method:
         return models
     config = read_config(folder)
     algorithm = config.get("algorithm")
     method = str(algorithm.get("name", "")) if isinstance(algorithm, dict) else ""
-    has_one_model = trains_one_model(method, config.get("private", ""))
+    has_one_model = is_single_model_method(method, config.get("private", ""))
     method_facts = {"method": method, "one_model": has_one_model, "ranks": int(config.get("ranks", 0))}
     return {
         name: model._replace(facts=msgspec.structs.replace(model.facts, **method_facts))
@@ -657,10 +664,10 @@ def _with_kind_of_method(models: dict[str, Model], folder: Path) -> dict[str, Mo
     }
 
 
-def linear_form(model: Model) -> tuple[Mat, Vec] | None:
+def compute_linear_form(model: Model) -> tuple[Mat, Vec] | None:
     """Return a linear model's slopes (p, outputs) and intercepts (outputs,) in the units of the data, or else None."""
     facts = model.facts
-    w = weighted_sum(model.shares, list(model.models))
+    w = compute_weighted_sum(model.shares, list(model.models))
     output_count = len(w) // (facts.columns + 1)
     if facts.mapping or facts.layers or len(w) != output_count * (facts.columns + 1):
         return None
@@ -669,12 +676,14 @@ def linear_form(model: Model) -> tuple[Mat, Vec] | None:
     return slopes, facts.level + matrix[-1] - model.mean @ slopes
 
 
-def _coefficients(model: Model) -> dict[str, float]:
+def _name_coefficients(model: Model) -> dict[str, float]:
     """Return a model's parameters by name. Those of a linear model are converted to the units of the data."""
     facts = model.facts
-    slopes_and_intercepts = linear_form(model)
+    slopes_and_intercepts = compute_linear_form(model)
     if slopes_and_intercepts is None:
-        return {f"w{index}": float(value) for index, value in enumerate(weighted_sum(model.shares, [*model.models]))}
+        return {
+            f"w{index}": float(value) for index, value in enumerate(compute_weighted_sum(model.shares, [*model.models]))
+        }
     names: Sequence[str] = facts.features or [f"x{column}" for column in range(facts.columns)]
     slopes, intercepts = slopes_and_intercepts
     output_count = len(intercepts)

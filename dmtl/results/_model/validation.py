@@ -10,26 +10,26 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 from scipy.special import xlogy
 
-from dmtl._inputs.advice import store
+from dmtl._inputs.advice import to_stored_text
 from dmtl.algorithms._alone import complete_baselines
 from dmtl.algorithms._mixed_model.gossip import Gossip
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.node import Node, NodeState
-from dmtl.experiment._row_subsets import true_targets
+from dmtl.experiment._row_subsets import unscale_test_targets
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
-from dmtl.results._model._wild_counts import describe_wild_counts
+from dmtl.results._model._wild_counts import describe_excessive_counts
 from dmtl.results._model.class_scores import score_classes
 from dmtl.results._model.fit_record import FitRecord, TaskRecord, digest_model
-from dmtl.results._model.intervals import conformity_scores
-from dmtl.results._model.model_file import model_of
+from dmtl.results._model.intervals import compute_conformity_scores
+from dmtl.results._model.model_file import extract_model
 from dmtl.results._model.summary import Score
-from dmtl.tasks.rows import weighted_sum
+from dmtl.tasks.rows import compute_weighted_sum
 
-__all__ = ["Described", "HeldOut", "add_note", "add_scores", "describe_fit", "has_counts", "predict_test_rows"]
+__all__ = ["Described", "HeldOut", "add_note", "add_scores", "collect_fit_results", "has_counts", "predict_test_rows"]
 
-_SMALLEST = 1e-12
+_MIN_LOG_ARGUMENT = 1e-12
 """The smallest probability or expected count whose logarithm is taken."""
 
 
@@ -54,23 +54,23 @@ class Described(NamedTuple):
     record: FitRecord
 
 
-def describe_fit(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Described:
+def collect_fit_results(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Described:
     """Return the models and the record of a finished run, with cross-validated errors if it has fitted the folds."""
     models = {}
     tasks = {}
     states_by_task: dict[str, NodeState] = {}
     count_warnings: list[str] = []
     for node, state in zip(nodes, states, strict=True):
-        if model := model_of(plan, node, state):
+        if model := extract_model(plan, node, state):
             label = model.facts.label
             models[label] = model
-            tasks[label] = TaskRecord(digest_model(model), calibration=_calibrate(plan, node, state))
+            tasks[label] = TaskRecord(digest_model(model), calibration=_compute_calibration_scores(plan, node, state))
             states_by_task[label] = state
-            count_warnings += describe_wild_counts(model, node.task)
+            count_warnings += describe_excessive_counts(model, node.task)
     held_out = _predict_folds(plan.algorithm, states_by_task) if isinstance(plan.algorithm, Gossip) else {}
     # The methods of str would return plain text and lose the advice, which each entry point shows in its own syntax.
     sentences = (*dict.fromkeys(count_warnings), *plan.pool.notes, *plan.notes)
-    notes = (store(note if note.endswith(".") else note + ".") for note in sentences)
+    notes = (to_stored_text(note if note.endswith(".") else note + ".") for note in sentences)
     record = FitRecord(notes=tuple(notes), tasks=tasks)
     folds = plan.config.algorithm.get("validation_folds", 0) if held_out else 0
     return Described(models, add_scores(record, held_out, folds, has_counts(plan)) if folds else record)
@@ -120,15 +120,15 @@ def predict_test_rows(node: Node, state: NodeState) -> Mat:
     """Return the predictions of a rank's model for its test rows."""
     models, shares = node.algorithm.predictors(state.model)
     task: Any = node.task
-    return weighted_sum(shares, [task.predictions(model) for model in models])
+    return compute_weighted_sum(shares, [task.predictions(model) for model in models])
 
 
-def _calibrate(plan: Plan, node: Node, state: NodeState) -> tuple[float, ...]:
+def _compute_calibration_scores(plan: Plan, node: Node, state: NodeState) -> tuple[float, ...]:
     """Return the sorted conformity scores of a rank's test rows. A classifier has none."""
     if not plan.config.test or plan.pool.classes:
         return ()
-    targets = true_targets(plan.dataset(node.view.rank))
-    return tuple(np.sort(conformity_scores(targets, predict_test_rows(node, state), has_counts(plan))).tolist())
+    targets = unscale_test_targets(plan.dataset(node.view.rank))
+    return tuple(np.sort(compute_conformity_scores(targets, predict_test_rows(node, state), has_counts(plan))).tolist())
 
 
 def _score_task(record: TaskRecord, folds: Sequence[HeldOut], is_count_loss: bool) -> TaskRecord:
@@ -143,7 +143,7 @@ def _score_task(record: TaskRecord, folds: Sequence[HeldOut], is_count_loss: boo
         return record
     prediction_sets = rows.model, rows.alone, rows.pooled
     model_errors, alone_errors, pooled_errors = (
-        {} if predictions is None else _errors(rows.targets, predictions, rows.weights, is_count_loss)
+        {} if predictions is None else _compute_errors(rows.targets, predictions, rows.weights, is_count_loss)
         for predictions in prediction_sets
     )
     return replace(
@@ -158,7 +158,7 @@ def _score_task(record: TaskRecord, folds: Sequence[HeldOut], is_count_loss: boo
     )
 
 
-def _errors(targets: Vec, predictions: Mat, weights: Vec, is_count_loss: bool) -> dict[str, float]:
+def _compute_errors(targets: Vec, predictions: Mat, weights: Vec, is_count_loss: bool) -> dict[str, float]:
     """Return the weighted errors by their names: log loss and error rate, deviance and RMSE, or only the RMSE."""
 
     def mean(values: NDArray[Any]) -> float:
@@ -166,7 +166,7 @@ def _errors(targets: Vec, predictions: Mat, weights: Vec, is_count_loss: bool) -
 
     if predictions.ndim == 2:
         labels = targets.astype(np.int64)
-        true_class_probabilities = np.maximum(predictions[np.arange(len(labels)), labels], _SMALLEST)
+        true_class_probabilities = np.maximum(predictions[np.arange(len(labels)), labels], _MIN_LOG_ARGUMENT)
         return {
             "log loss": mean(-np.log(true_class_probabilities)),
             "error rate": mean(predictions.argmax(axis=1) != labels),
@@ -174,5 +174,5 @@ def _errors(targets: Vec, predictions: Mat, weights: Vec, is_count_loss: bool) -
     rmse = {"RMSE": mean((predictions - targets) ** 2) ** 0.5}
     if not is_count_loss:
         return rmse
-    expected_counts = np.maximum(predictions, _SMALLEST)
+    expected_counts = np.maximum(predictions, _MIN_LOG_ARGUMENT)
     return {"deviance": 2 * mean(xlogy(targets, targets / expected_counts) - targets + expected_counts), **rmse}

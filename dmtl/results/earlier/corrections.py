@@ -11,15 +11,15 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.algorithms.consensus.roots import averaging_roots
+from dmtl.algorithms.consensus.roots import compute_averaging_roots
 from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.core._needs import Payload
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Needs
-from dmtl.experiment._checked_run import tasks_of
-from dmtl.experiment._defence.payload import find_payload, sends_unknown_vectors
-from dmtl.experiment.config import true_format
+from dmtl.experiment._checked_run import get_tasks
+from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
+from dmtl.experiment.config import get_true_format
 from dmtl.experiment.plan import Plan
 from dmtl.formats.table import (
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
@@ -29,35 +29,35 @@ from dmtl.formats.table import (
 )
 
 __all__ = [
-    "correction",
-    "describe_stopped_fit",
-    "describe_stopped_personalising",
-    "describe_stopped_screen",
-    "describe_stopped_wrapper",
-    "frees_intercepts",
-    "starts_anew",
+    "can_restart_from_models",
+    "describe_correction",
+    "describe_fit_correction",
+    "describe_personalising_correction",
+    "describe_screen_correction",
+    "describe_wrapper_correction",
+    "has_freed_intercepts",
 ]
 
-_ON_INTERCEPTS = frozenset(
+_PENALISED_INTERCEPTS = frozenset(
     (
         *("clustered", "dirty", "dmtrl", "frank-wolfe", "hierarchical", "joint-sparse", "mean-regularised", "mocha"),
         *("pmtl", "relationship", "rmtfl", "robust-mtl", "trace-norm"),
     )
 )
 """The methods whose own penalty covered the intercepts in format 1."""
-_WITHOUT_WEIGHTS = frozenset(("amtl", "laplacian", "laplacian-diffusion", "relationship-network"))
+_IGNORED_LINK_WEIGHTS = frozenset(("amtl", "laplacian", "laplacian-diffusion", "relationship-network"))
 """The methods that ignored the weights of links in format 1."""
-_METHODS = {
+_METHOD_FAULTS = {
     "dmtrl": "'dmtrl' took one step size for features and intercepts",
     "dsml": "'dsml' selected features by a looser threshold",
     "mgda-ub": "'mgda-ub' stood still as soon as one task was solved",
     "uncertainty-weighted": "'uncertainty-weighted' depended on the units of the losses",
 }
-_LARGE = 2048
+_LARGE_GRAPH_RANKS = 2048
 """The number of ranks above which 'erdos-renyi' drew other graphs in format 1."""
 
 
-def correction(plan: Plan, node: Node | None = None) -> str:
+def describe_correction(plan: Plan, node: Node | None = None) -> str:
     """Return a warning if a resumed run will not reach the models of its release, or else an empty string.
 
     ``node`` is the node of rank 0. If it is None, it is built here, which a single rank of an MPI job must not do.
@@ -68,7 +68,7 @@ def correction(plan: Plan, node: Node | None = None) -> str:
             "the corrected estimator, so its figures may differ from those of that version."
         )
     tunes_frank_wolfe = plan.config.tune and plan.config.algorithm["name"] == "frank-wolfe"
-    if tunes_frank_wolfe and true_format(plan.config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
+    if tunes_frank_wolfe and get_true_format(plan.config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
         return (
             "an earlier release began this run, and could end the trials of 'frank-wolfe' far from the minimum. The "
             "remaining trials are longer, so it may reach other models. Repeat the run to compare all values alike."
@@ -81,7 +81,7 @@ def correction(plan: Plan, node: Node | None = None) -> str:
     )
 
 
-def describe_stopped_fit(stored_settings: Mapping[str, Any]) -> str:
+def describe_fit_correction(stored_settings: Mapping[str, Any]) -> str:
     """Return a warning if the ``stored_settings`` are those of a mixed model of releases 0.5.0 to 0.8.0."""
     method = stored_settings.get("algorithm")
     if (
@@ -95,23 +95,23 @@ def describe_stopped_fit(stored_settings: Mapping[str, Any]) -> str:
     return f"release {release} began this run. It finishes with the corrected estimator, so its figures may differ."
 
 
-def describe_stopped_personalising(plan: Plan) -> str:
+def describe_personalising_correction(plan: Plan) -> str:
     """Return a warning if the run was begun by a release that personalised two classes or wide tasks differently."""
     config = plan.config
-    if not config.personalise or true_format(config) >= FIRST_FORMAT_WITH_BOUNDED_SLOPES:
+    if not config.personalise or get_true_format(config) >= FIRST_FORMAT_WITH_BOUNDED_SLOPES:
         return ""
-    from dmtl.algorithms._alone import AUTO_PARAMETERS  # Other runs do not need this import.
+    from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS  # Other runs do not need this import.
 
     has_two_classes = config.task is not None and config.task["name"] == "logistic"
-    if not (has_two_classes or tasks_of(plan).get(plan.held[0]).dim > AUTO_PARAMETERS):
+    if not (has_two_classes or get_tasks(plan).get(plan.held[0]).dim > MAX_MIXED_PARAMETERS):
         return ""
     return "release 0.8.0 began this run. Its last step has been corrected, so the personalised models may differ."
 
 
-def describe_stopped_screen(plan: Plan) -> str:
+def describe_screen_correction(plan: Plan) -> str:
     """Return a note if a release whose screens became weaker with missing messages has begun the run."""
     is_screened = not (plan.screen.linear or Needs.UNSCREENED in plan.algorithm.needs)
-    if not is_screened or true_format(plan.config) >= FIRST_FORMAT_WITH_FILLED_PLACES:
+    if not is_screened or get_true_format(plan.config) >= FIRST_FORMAT_WITH_FILLED_PLACES:
         return ""
     return (
         "an earlier release began this run. From here on the screen is corrected for missing and invalid messages, so "
@@ -119,46 +119,46 @@ def describe_stopped_screen(plan: Plan) -> str:
     )
 
 
-def describe_stopped_wrapper(plan: Plan) -> str:
+def describe_wrapper_correction(plan: Plan) -> str:
     """Return a note if a release whose wrappers could change this method or its screen has begun the run."""
     config = plan.config
     method = plan.algorithm
     is_wrapped = config.stop or config.tune or config.personalise or config.stream or config.private
-    if not is_wrapped or true_format(config) >= FIRST_FORMAT_WITH_FULL_FORWARDING:
+    if not is_wrapped or get_true_format(config) >= FIRST_FORMAT_WITH_FULL_FORWARDING:
         return ""
     is_screened = not (plan.screen.linear or Needs.UNSCREENED in method.needs)
     changes = {
         "a screen that uses rows judges each component on its own rows": is_screened and method.divides_rows,
         "the weight of a missing message is spread over all others": method.renormalises,
         "a screen's random draws and schedules skip the tests of convergence": is_screened and config.stop,
-        "the last step ignores messages that are not models": config.personalise and _had_misread_messages(plan),
+        "the last step ignores messages that are not models": config.personalise and _has_misread_messages(plan),
     }
     clauses = ", and ".join(change for change, applies in changes.items() if applies)
     return clauses and f"an earlier release began this run. From here on {clauses}, so the models may differ."
 
 
-def _had_misread_messages(plan: Plan) -> bool:
+def _has_misread_messages(plan: Plan) -> bool:
     """Return whether personalising in format 9 could mistake other vectors of the same length for models."""
     method = plan.algorithm
     name = plan.config.algorithm["name"]
     if find_payload(method, plan.topology) is not Payload.OTHER:
         return bool(name == "gradient-tracking")  # Some of its rounds carry Lipschitz constants.
     has_gossiped_sums = name == "drom" and Needs.DOUBLY_STOCHASTIC in method.needs
-    return has_gossiped_sums or name == "laplacian-diffusion" or sends_unknown_vectors(method, plan.topology)
+    return has_gossiped_sums or name == "laplacian-diffusion" or has_unknown_payload(method, plan.topology)
 
 
-def frees_intercepts(plan: Plan, node: Node) -> bool:
+def has_freed_intercepts(plan: Plan, node: Node) -> bool:
     """Return whether format 1 penalised intercepts that are no longer penalised."""
     name = plan.config.algorithm["name"]
     penalty = getattr(plan.method, "penalty", None)
     has_changed_given_penalty = isinstance(penalty, Penalty) and not penalty.on_intercepts and name != "amtl"
-    has_changed_own_penalty = name in _ON_INTERCEPTS and plan.config.algorithm.get("form") != "factorised"
+    has_changed_own_penalty = name in _PENALISED_INTERCEPTS and plan.config.algorithm.get("form") != "factorised"
     return node.task.intercepts > 0 and (has_changed_own_penalty or has_changed_given_penalty)
 
 
-def starts_anew(plan: Plan, node: Node) -> bool:
+def can_restart_from_models(plan: Plan, node: Node) -> bool:
     """Return whether the method may restart from its stored models if the rest of its state of format 1 is unusable."""
-    return plan.config.algorithm["name"] == "dsml" or frees_intercepts(plan, node)
+    return plan.config.algorithm["name"] == "dsml" or has_freed_intercepts(plan, node)
 
 
 def _list_faults(plan: Plan, node: Node) -> list[str]:
@@ -166,17 +166,18 @@ def _list_faults(plan: Plan, node: Node) -> list[str]:
     config = plan.config
     name = plan.config.algorithm["name"]
     faults = {
-        "each rank took its own default step, which weighted the tasks unequally": _took_own_step(plan, node),
-        "the penalty shrank the intercepts": frees_intercepts(plan, node),
+        "each rank took its own default step, which weighted the tasks unequally": _has_used_own_step_size(plan, node),
+        "the penalty shrank the intercepts": has_freed_intercepts(plan, node),
         f"{name!r} ignored the weights of the links": _has_ignored_weights(plan),
-        "exact averages were unstable on this graph": _had_other_roots(plan),
-        "'erdos-renyi' drew another graph": config.topology["name"] == "erdos-renyi" and plan.topology.size > _LARGE,
-        _METHODS.get(name, ""): name in _METHODS,
+        "exact averages were unstable on this graph": _has_changed_averaging_roots(plan),
+        "'erdos-renyi' drew another graph": config.topology["name"] == "erdos-renyi"
+        and plan.topology.size > _LARGE_GRAPH_RANKS,
+        _METHOD_FAULTS.get(name, ""): name in _METHOD_FAULTS,
     }
     return [fault for fault, applies in faults.items() if applies]
 
 
-def _took_own_step(plan: Plan, node: Node) -> bool:
+def _has_used_own_step_size(plan: Plan, node: Node) -> bool:
     """Return whether each rank took its own default step size in format 1, where all now take a common one."""
     method = plan.algorithm
     has_common_step = isinstance(method, Algorithm) and method.common_step  # A central method is not an Algorithm yet.
@@ -185,11 +186,11 @@ def _took_own_step(plan: Plan, node: Node) -> bool:
 
 def _has_ignored_weights(plan: Plan) -> bool:
     name = plan.config.algorithm["name"]
-    is_affected_method = name in _WITHOUT_WEIGHTS or (name == "network-lasso" and not plan.screen.linear)
+    is_affected_method = name in _IGNORED_LINK_WEIGHTS or (name == "network-lasso" and not plan.screen.linear)
     return is_affected_method and bool((plan.info.couplings != 1).any())
 
 
-def _had_other_roots(plan: Plan) -> bool:
+def _has_changed_averaging_roots(plan: Plan) -> bool:
     """Return whether the roots of exact averaging are no longer the Laplacian's eigenvalues, as in format 1."""
     info = plan.info
     if Needs.STATIC not in plan.algorithm.needs or info.ranks < 2:
@@ -198,5 +199,5 @@ def _had_other_roots(plan: Plan) -> bool:
     laplacian = info.laplacian(weights)
     if laplacian.values is None:
         return True
-    roots = np.array(averaging_roots(laplacian, info.dtype))
+    roots = np.array(compute_averaging_roots(laplacian, info.dtype))
     return not all(np.isclose(root, laplacian.values, rtol=1e-7).any() for root in roots)

@@ -13,20 +13,20 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.files import read_text
-from dmtl.experiment.config import identity, load
+from dmtl.experiment.config import parse_config, select_result_settings
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.rough import rough_text
-from dmtl.experiment.user_code import files
+from dmtl.experiment.rough import round_decimals
+from dmtl.experiment.user_code import list_source_files
 from dmtl.network.topology import as_networkx
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results.files import read_events, read_rank_logs
 
-__all__ = ["has_data", "run_identity_as_stored"]
+__all__ = ["compute_stored_run_identity", "has_same_data"]
 
 _GENERATORS = ("synthetic", "mixture", "localisation")
 """The data sets of formats 1 and 2 whose numbers are computed, so that their last bits depend on the processor."""
 
 
-def has_data(plan: Plan, stored_digest: str, folder: Path | None = None) -> bool:
+def has_same_data(plan: Plan, stored_digest: str, folder: Path | None = None) -> bool:
     """Return whether ``stored_digest`` matches a plan's data and graph, in the plan's format or the current one.
 
     Formats 1 and 2 hash every bit, which another processor cannot repeat for generated data. Generated data are
@@ -34,23 +34,28 @@ def has_data(plan: Plan, stored_digest: str, folder: Path | None = None) -> bool
     """
     if stored_digest in (plan.data_identity, plan.exact_identity):
         return True
-    if plan.config.format == 1 and stored_digest in _digests_of_format_1(plan):
+    if plan.config.format == 1 and stored_digest in _compute_format_1_digests(plan):
         return True
-    return bool(folder and _may_differ_by_rounding(plan) and _has_graph(plan, folder) and _has_errors(plan, folder))
+    return bool(
+        folder
+        and _can_differ_by_rounding(plan)
+        and _has_same_graph(plan, folder)
+        and _has_same_initial_errors(plan, folder)
+    )
 
 
-def _may_differ_by_rounding(plan: Plan) -> bool:
+def _can_differ_by_rounding(plan: Plan) -> bool:
     """Return whether a plan's digest hashes generated targets bit by bit, and covers no file except the graph's."""
     config = plan.config
-    has_files = (config.time_varying or {}).get("path") or files(msgspec.to_builtins(config))
+    has_files = (config.time_varying or {}).get("path") or list_source_files(msgspec.to_builtins(config))
     return config.format in (1, 2) and config.data["name"] in _GENERATORS and not (plan.pool.classes or has_files)
 
 
-def _has_graph(plan: Plan, folder: Path) -> bool:
+def _has_same_graph(plan: Plan, folder: Path) -> bool:
     """Return whether a run has stored the links of this plan, with their attributes."""
 
     def format_edges(graph: Mapping[str, Any]) -> list[str]:
-        return sorted(rough_text(json.dumps(edge, sort_keys=True, default=str)) for edge in graph["edges"])
+        return sorted(round_decimals(json.dumps(edge, sort_keys=True, default=str)) for edge in graph["edges"])
 
     try:
         return format_edges(json.loads(read_text(folder / "graph.json"))) == format_edges(plan.topology.node_links)
@@ -58,9 +63,9 @@ def _has_graph(plan: Plan, folder: Path) -> bool:
         return False
 
 
-def _has_errors(plan: Plan, folder: Path) -> bool:
+def _has_same_initial_errors(plan: Plan, folder: Path) -> bool:
     """Return whether the ranks of this process begin with the loss and the test error that a run has recorded."""
-    logs = list_ranks(folder)
+    logs = read_rank_logs(folder)
     matches = []
     for rank in logs.keys() & plan.held:
         first_evaluation = next((event for event in read_events(logs[rank])[0] if event["event"] == "round"), {})
@@ -78,7 +83,7 @@ def _has_errors(plan: Plan, folder: Path) -> bool:
     return bool(matches) and all(matches)
 
 
-def _digests_of_format_1(plan: Plan) -> set[str]:
+def _compute_format_1_digests(plan: Plan) -> set[str]:
     """Return the hashes of the whole pool, with the groups numbered as they are and without gaps."""
     pool = plan.pool
     digests = set()
@@ -89,13 +94,18 @@ def _digests_of_format_1(plan: Plan) -> set[str]:
         for array in (pool.x, pool.y, pool.task, groups, pool.test):
             if array is not None:
                 digest.update(np.ascontiguousarray(array).data)
-        for file in ([schedule] if schedule else []) + files(msgspec.to_builtins(plan.config)):
+        for file in ([schedule] if schedule else []) + list_source_files(msgspec.to_builtins(plan.config)):
             digest.update(Path(file).read_bytes())
         digests.add(digest.hexdigest())
     return digests
 
 
-def run_identity_as_stored(plan: Plan, stored_settings: Mapping[str, Any], input_digest: str) -> str:
+def compute_stored_run_identity(plan: Plan, stored_settings: Mapping[str, Any], input_digest: str) -> str:
     """Return ``Plan.run_identity`` as computed from only the ``stored_settings`` and the ``input_digest``."""
-    settings = {**identity(load(stored_settings)), "rounds": 0, "eval_every": 0, "ranks": plan.topology.size}
+    settings = {
+        **select_result_settings(parse_config(stored_settings)),
+        "rounds": 0,
+        "eval_every": 0,
+        "ranks": plan.topology.size,
+    }
     return hashlib.sha256(msgspec.json.encode((settings, input_digest), order="deterministic")).hexdigest()

@@ -12,21 +12,21 @@ import numpy as np
 from dmtl.core.node import Node
 from dmtl.core.types import Vec
 from dmtl.experiment.plan import Plan
-from dmtl.formats.numbers import checked
+from dmtl.formats.numbers import check_format_number
 from dmtl.formats.table import ARRAYS, FORMAT
-from dmtl.results.earlier.corrections import frees_intercepts, starts_anew
+from dmtl.results.earlier.corrections import can_restart_from_models, has_freed_intercepts
 
-__all__ = ["fits", "upgrade_state"]
+__all__ = ["has_matching_layout", "upgrade_state"]
 
 Arrays = Mapping[str, Any]
 
-_FIRST_SHORTENED = 5
+_FIRST_FORMAT_WITH_SHORT_STATES = 5
 """The first format in which a final state may omit the inference results, which are in the model's file."""
-_DEEPEST = 5
+_MAX_PATH_SPLITS = 5
 """The largest number of dots at which a path is split, so that a damaged path has few candidate names."""
-_MOVED = {"heard": "received", "past": "channel.past", "said": "channel.sent", "copies": "channel.copies"}
+_RENAMED_HEADS = {"heard": "received", "past": "channel.past", "said": "channel.sent", "copies": "channel.copies"}
 """Maps the first part of a path in format 1 to its current name."""
-_RENAMED = {
+_RENAMED_PARTS = {
     "alone": ("local",),
     "anew": ("restart",),
     "cached": ("gradients",),
@@ -48,7 +48,10 @@ _RENAMED = {
     "z": ("rows",),
 }
 """Maps any further part to its current names, which depend on the component. A former name still in use is kept."""
-_OF_THE_PENALTY = ("*.curve", *(f"model.{name}" for name in ("mean.*", "most.*", "sampled", "held", "bound", "over")))
+_PENALTY_DEPENDENT_PATHS = (
+    "*.curve",
+    *(f"model.{name}" for name in ("mean.*", "most.*", "sampled", "held", "bound", "over")),
+)
 """The paths that are invalid once intercepts are unpenalised: a step size, and the certificate of --stop gap."""
 
 
@@ -61,14 +64,16 @@ def upgrade_state(
     model. Arrays that cannot be converted stay as they are, for the caller to refuse.
     """
     default_format = 2 if "origin.run" in stored_arrays else 1
-    format_number = checked(stored_arrays["format"].tolist(), "it") if "format" in stored_arrays else default_format
+    format_number = (
+        check_format_number(stored_arrays["format"].tolist(), "it") if "format" in stored_arrays else default_format
+    )
     if node.attack and format_number > 1 and not any(path.startswith("attack.") for path in stored_arrays):
         stored_arrays = {**stored_arrays, "attack.rows": np.zeros((0, 0))}  # 'forge' had no memory up to release 0.5.0.
     added_patterns = [
         pattern for later_format in range(format_number + 1, FORMAT + 1) for pattern in ARRAYS.get(later_format, ())
     ]
     if (
-        format_number >= _FIRST_SHORTENED
+        format_number >= _FIRST_FORMAT_WITH_SHORT_STATES
         and "model.passes" in stored_arrays
         and "model.inference.ranks" not in stored_arrays
     ):
@@ -77,20 +82,22 @@ def upgrade_state(
         return stored_arrays
     initial_state = make_initial_state(None)
     if format_number > 1:
-        return {**_select(initial_state, added_patterns), **stored_arrays}
-    state = _select(initial_state, added_patterns) | {
+        return {**_select_paths(initial_state, added_patterns), **stored_arrays}
+    state = _select_paths(initial_state, added_patterns) | {
         _rename_path(path, initial_state): array for path, array in stored_arrays.items()
     }
-    if not (plan and plan.config.format == 1 and starts_anew(plan, node)):
+    if not (plan and plan.config.format == 1 and can_restart_from_models(plan, node)):
         return state
-    if all(path in state and fits(state[path], template) for path, template in initial_state.items()):
-        return state | _select(initial_state, _OF_THE_PENALTY if frees_intercepts(plan, node) else ())
-    if "model.x" in state and fits(state["model.x"], initial_state["model.x"]):
+    if all(path in state and has_matching_layout(state[path], template) for path, template in initial_state.items()):
+        return state | _select_paths(
+            initial_state, _PENALTY_DEPENDENT_PATHS if has_freed_intercepts(plan, node) else ()
+        )
+    if "model.x" in state and has_matching_layout(state["model.x"], initial_state["model.x"]):
         return {**make_initial_state(state["model.x"]), "round": state.get("round")}
     return state
 
 
-def fits(array: Any, template: Any) -> bool:
+def has_matching_layout(array: Any, template: Any) -> bool:
     """Return whether an array has the type and shape of ``template``, whose axes of length 0 match any length."""
     lengths = zip(array.shape, template.shape, strict=False)
     return bool(
@@ -100,14 +107,14 @@ def fits(array: Any, template: Any) -> bool:
     )
 
 
-def _select(state: Arrays, patterns: Collection[str]) -> dict[str, Any]:
+def _select_paths(state: Arrays, patterns: Collection[str]) -> dict[str, Any]:
     return {path: array for path, array in state.items() if any(fnmatchcase(path, pattern) for pattern in patterns)}
 
 
 def _rename_path(path: str, current_paths: Collection[str]) -> str:
     """Return the path in ``current_paths`` that corresponds to a ``path`` of format 1, or else ``path`` itself."""
-    head, *further_parts = path.split(".", _DEEPEST)
+    head, *further_parts = path.split(".", _MAX_PATH_SPLITS)
     candidates: Iterable[tuple[str, ...]] = product(
-        [_MOVED.get(head, head)], *((part, *_RENAMED.get(part, ())) for part in further_parts)
+        [_RENAMED_HEADS.get(head, head)], *((part, *_RENAMED_PARTS.get(part, ())) for part in further_parts)
     )
     return next((name for name in map(".".join, candidates) if name in current_paths), path)

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, Literal
 import numpy as np
 from numpy.typing import ArrayLike
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.core.errors import ConfigError
-from dmtl.results.folder import replacing, writing
-from dmtl.results.report.lettering import add_fallback_fonts, literal
+from dmtl.results.folder import open_atomically, translate_write_errors
+from dmtl.results.report.lettering import add_fallback_fonts, escape_label
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -34,18 +34,18 @@ ALONE_LINE: Mapping[str, Any] = MappingProxyType(
     {"color": "black", "linestyle": "--", "linewidth": 1.1, "label": "learning alone"}
 )
 OFF_SCALE = "diverged or off the scale"
-_RINGED = "no guarantee"
-_CAPTION = b"Figure. "
+_RING_LABEL = "no guarantee"
+_CAPTION_PREFIX = b"Figure. "
 """The beginning of every caption, which distinguishes a caption file from a text file of the user."""
 
 
-def new_figure(width: float, height: float) -> Figure:
+def make_empty_figure(width: float, height: float) -> Figure:
     """Return an empty figure; width and height are in inches."""
     from matplotlib.figure import Figure
 
     figure = Figure(figsize=(width, height), layout="constrained")
     # Without this method, a notebook shows figures only after pyplot has drawn one.
-    vars(figure)["_repr_png_"] = partial(render, figure, ".png", 100, bbox_inches="tight")
+    vars(figure)["_repr_png_"] = partial(render_figure, figure, ".png", 100, bbox_inches="tight")
     return figure
 
 
@@ -55,11 +55,11 @@ def make_panels(
     """Return a figure of that ``width`` with a panel for each title; the other sizes are a panel's, in inches."""
     rows = ceil(len(titles) / int(width / min_width))
     columns = ceil(len(titles) / rows)
-    figure = new_figure(width, height * rows)
+    figure = make_empty_figure(width, height * rows)
     for axes in figure.subplots(rows, columns, squeeze=False, sharey=shares_scale).flat[len(titles) :]:
         axes.remove()
     for axes, title in zip(figure.axes, titles, strict=True):
-        axes.set_title(fill(literal(title), int(13 * width / columns)), fontsize=8)
+        axes.set_title(fill(escape_label(title), int(13 * width / columns)), fontsize=8)
     return figure, figure.axes
 
 
@@ -74,7 +74,7 @@ def draw_rings(axes: Axes, across: ArrayLike, up: ArrayLike, colour: Any = "blac
     """Draw rings around the points that no guarantee covers; ``across`` and ``up`` are their x and y values."""
     if np.size(across):
         axes.scatter(across, up, s=60, facecolors="none", edgecolors=[colour], linewidths=0.7, zorder=3, **style)
-        axes.scatter([], [], s=40, facecolors="none", edgecolors="0.3", linewidths=0.7, label=_RINGED)
+        axes.scatter([], [], s=40, facecolors="none", edgecolors="0.3", linewidths=0.7, label=_RING_LABEL)
 
 
 def add_legend(figure: Figure, title: str = "") -> None:
@@ -83,7 +83,9 @@ def add_legend(figure: Figure, title: str = "") -> None:
     for axes in figure.axes:
         for handle, label in zip(*axes.get_legend_handles_labels(), strict=True):
             handles[fill(label, int(14 * figure.get_figwidth()))] = handle
-    labels = sorted(handles, key=lambda label: (label in (OFF_SCALE, _RINGED), label.startswith(ALONE_LINE["label"])))
+    labels = sorted(
+        handles, key=lambda label: (label in (OFF_SCALE, _RING_LABEL), label.startswith(ALONE_LINE["label"]))
+    )
     style: dict[str, Any] = {"loc": "outside upper center", "title": title or None, "frameon": False}
     for columns in sorted({ceil(len(labels) / rows) for rows in range(1, len(labels) + 1)}, reverse=True):
         legend = figure.legend([handles[label] for label in labels], labels, ncols=columns, **style)
@@ -120,16 +122,16 @@ def set_log_scale(axes: Axes, span: float, direction: Literal["x", "y"] = "y") -
     axis.set_minor_formatter(StrMethodFormatter("{x:g}") if span < 100 else NullFormatter())
 
 
-def render(figure: Figure, suffix: str, dpi: int = 200, **options: Any) -> bytes:
+def render_figure(figure: Figure, suffix: str, dpi: int = 200, **options: Any) -> bytes:
     """Return a figure as the bytes of a file with that suffix."""
     stream = BytesIO()
     add_fallback_fonts(figure).savefig(stream, format=suffix[1:].lower(), dpi=dpi, **options)
     return stream.getvalue()
 
 
-def png(figure: Figure) -> bytes:
+def render_png(figure: Figure) -> bytes:
     """Return a figure as PNG bytes for an HTML page; equal figures give equal bytes."""
-    return render(figure, ".png", 160, bbox_inches="tight", facecolor="white", metadata={"Software": None})
+    return render_figure(figure, ".png", 160, bbox_inches="tight", facecolor="white", metadata={"Software": None})
 
 
 def check_suffix(path: Path) -> None:
@@ -142,8 +144,8 @@ def locate_caption(figure: Path) -> Path:
     """Return the file of a figure's caption: NAME.txt, or NAME.caption.txt if that holds another text."""
     path = figure.with_suffix(".txt")
     if path.is_file():
-        with writing(path.parent), path.open("rb") as file:
-            if file.read(len(_CAPTION)) != _CAPTION:
+        with translate_write_errors(path.parent), path.open("rb") as file:
+            if file.read(len(_CAPTION_PREFIX)) != _CAPTION_PREFIX:
                 return figure.with_suffix(".caption.txt")
     return path
 
@@ -151,8 +153,11 @@ def locate_caption(figure: Path) -> Path:
 def write_figure(files: Mapping[Path, bytes], caption: str) -> None:
     """Write the files of one figure, and its caption beside the first."""
     first_path = next(iter(files))
-    with writing(first_path.parent):
+    with translate_write_errors(first_path.parent):
         first_path.parent.mkdir(parents=True, exist_ok=True)
-        for path, content in {**files, locate_caption(first_path): _CAPTION + f"{visible(caption)}\n".encode()}.items():
-            with replacing(path) as file:
+        for path, content in {
+            **files,
+            locate_caption(first_path): _CAPTION_PREFIX + f"{escape_controls(caption)}\n".encode(),
+        }.items():
+            with open_atomically(path) as file:
                 file.write(content)

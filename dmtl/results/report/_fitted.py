@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.results._model.class_scores import ClassScores
 from dmtl.results._model.flagged import describe_flagged, read_model_summary
 from dmtl.results._model.summary import FitSummary
-from dmtl.results.report.formatting import number
+from dmtl.results.report.formatting import format_number
 from dmtl.results.report.reader import Run
-from dmtl.results.report.summary import difference
+from dmtl.results.report.summary import subtract_if_known
 
-__all__ = ["Fitted", "read_fitted"]
+__all__ = ["Fitted", "read_fit_summaries"]
 
 
 class Fitted(NamedTuple):
@@ -27,7 +27,7 @@ class Fitted(NamedTuple):
     def gains(self) -> list[tuple[str, float]]:
         """Each task's cross-validated error when it learns alone minus that of the model, in the first metric."""
         scores = [(task.name, task.scores[0]) for task in self.model.tasks if task.scores]
-        gains = [(name, difference(score.alone, score.model)) for name, score in scores]
+        gains = [(name, subtract_if_known(score.alone, score.model)) for name, score in scores]
         return [(name, gain) for name, gain in gains if gain is not None]
 
     @property
@@ -47,7 +47,7 @@ class Fitted(NamedTuple):
             f"none of the {len(checked_tasks):,} tasks is flagged as unlike the others." if checked_tasks else ""
         )
         sentences = [self._describe_validation(), *(describe_flagged(self.model) or [no_flag_sentence])]
-        return [visible(f"{self.name}: {sentence}") for sentence in sentences if sentence]
+        return [escape_controls(f"{self.name}: {sentence}") for sentence in sentences if sentence]
 
     def _describe_validation(self) -> str:
         if not (self.model.validation and self.model.validation.scores):
@@ -55,26 +55,27 @@ class Fitted(NamedTuple):
         score = self.model.validation.scores[0]
         baselines = {"for each task alone": score.alone, "for one pooled model": score.pooled}
         baseline_text = " and ".join(
-            f"{number(error)} {baseline_name}" for baseline_name, error in baselines.items() if error is not None
+            f"{format_number(error)} {baseline_name}" for baseline_name, error in baselines.items() if error is not None
         )
-        sentence = f"the cross-validated {score.metric} is {number(score.model)}"
+        sentence = f"the cross-validated {score.metric} is {format_number(score.model)}"
         if baseline_text:
             sentence += f", against {baseline_text}"
         if gains := self.gains:
             sentence += f"; it is lower than alone for {sum(gain > 0 for _, gain in gains):,} of {len(gains):,} tasks"
         if scores := self.class_scores:
             sentence += (
-                f"; the AUC is {number(scores.auc)} and the calibration error {number(scores.calibration.error)}"
+                f"; the AUC is {format_number(scores.auc)} and the calibration error "
+                f"{format_number(scores.calibration.error)}"
             )
         return f"{sentence}."
 
 
-def _methods_with_summary(run: Run) -> tuple[str, ...]:
+def _list_methods_with_summary(run: Run) -> tuple[str, ...]:
     """Return the methods whose runs have a summary: those that ``auto`` chooses from, or any that ``dmtl fit`` ran."""
     return (run.algorithm,) if run.config.get("name") == "fit" else ("mixed-model", "empirical-bayes")
 
 
-def read_fitted(runs: Sequence[Run], names: Sequence[str]) -> list[Fitted]:
+def read_fit_summaries(runs: Sequence[Run], names: Sequence[str]) -> list[Fitted]:
     """Return the summary of each run that has one."""
-    models = (read_model_summary(run.folder, run.algorithm, _methods_with_summary(run)) for run in runs)
+    models = (read_model_summary(run.folder, run.algorithm, _list_methods_with_summary(run)) for run in runs)
     return [Fitted(name, model) for name, model in zip(names, models, strict=True) if model]

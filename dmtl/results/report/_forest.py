@@ -9,9 +9,9 @@ import numpy as np
 
 from dmtl.core.errors import ResultsError
 from dmtl.results._model.summary import Effect, FitSummary, TaskSummary
-from dmtl.results.report.figures import COLOURS, RED, new_figure
-from dmtl.results.report.formatting import shorten, significant
-from dmtl.results.report.lettering import add_fallback_fonts, literal
+from dmtl.results.report.figures import COLOURS, RED, make_empty_figure
+from dmtl.results.report.formatting import format_significant, shorten_name
+from dmtl.results.report.lettering import add_fallback_fonts, escape_label
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -22,12 +22,12 @@ __all__ = ["can_draw_forest", "forest_plot"]
 _BLUE = COLOURS[0]
 _GREY = "#9aa0a6"
 _WIDTH = 9.0
-_MOST_EFFECTS = 25
-_MOST_NAMED_TASKS = 60
-_MOST_PANELS = 3
-_COMMON_SCALE = 20
+_MAX_EFFECTS = 25
+_MAX_NAMED_TASKS = 60
+_MAX_PANELS = 3
+_MAX_RATIO_ON_ONE_AXIS = 20
 """Effects share an axis if the largest is at most this many times the smallest."""
-_VARYING = 0.25
+_MIN_VARIATION = 0.25
 """An effect has a panel if its standard deviation between tasks is at least this share of its standard error."""
 
 
@@ -60,8 +60,8 @@ def forest_plot(summary: FitSummary) -> Figure:
     tasks = [task for task in summary.tasks if task.effects]
     heights = [1.0 + 0.3 * len(indices)]
     if len(tasks) > 1:
-        heights.append(1.5 + 0.17 * len(tasks) if len(tasks) <= _MOST_NAMED_TASKS else 4.5)
-    figure = new_figure(_WIDTH, sum(heights))
+        heights.append(1.5 + 0.17 * len(tasks) if len(tasks) <= _MAX_NAMED_TASKS else 4.5)
+    figure = make_empty_figure(_WIDTH, sum(heights))
     subfigures = figure.subfigures(len(heights), 1, height_ratios=heights, squeeze=False)[:, 0]
     _draw_population(subfigures[0].add_subplot(), summary, indices)
     if len(tasks) > 1:
@@ -84,7 +84,7 @@ def _choose_effects(summary: FitSummary) -> list[int]:
         effect = summary.effects[index]
         return abs(effect.estimate or 0.0) / (effect.se or np.inf)
 
-    return sorted(sorted(slopes, key=compute_z_score, reverse=True)[:_MOST_EFFECTS])
+    return sorted(sorted(slopes, key=compute_z_score, reverse=True)[:_MAX_EFFECTS])
 
 
 def _is_intercept(effect: Effect, summary: FitSummary) -> bool:
@@ -95,7 +95,7 @@ def _is_intercept(effect: Effect, summary: FitSummary) -> bool:
     return effect.name.partition(" (")[0] == summary.effects[0].name.partition(" (")[0]
 
 
-def _figures(effects: Sequence[Effect | None]) -> np.ndarray:
+def _stack_intervals(effects: Sequence[Effect | None]) -> np.ndarray:
     """Return a (3, k) array of the effects' estimates, lower bounds and upper bounds, with NaN for unknown values."""
     rows = [(effect.estimate, effect.low, effect.high) if effect else (None, None, None) for effect in effects]
     return np.array(rows, np.float64).reshape(-1, 3).T
@@ -103,9 +103,9 @@ def _figures(effects: Sequence[Effect | None]) -> np.ndarray:
 
 def _draw_population(axes: Axes, summary: FitSummary, indices: Sequence[int]) -> None:
     effects = [summary.effects[index] for index in indices]
-    intervals = _figures(effects)
+    intervals = _stack_intervals(effects)
     unflagged_tasks = [task for task in summary.tasks if task.effects and not task.flagged]
-    task_estimates = [_figures([task.effects[index] for task in unflagged_tasks])[0] for index in indices]
+    task_estimates = [_stack_intervals([task.effects[index] for task in unflagged_tasks])[0] for index in indices]
     certified_intervals = [effect.certified for effect in effects]
     certified_bounds = np.array(
         [(interval.low, interval.high) if interval else (np.nan, np.nan) for interval in certified_intervals]
@@ -113,7 +113,7 @@ def _draw_population(axes: Axes, summary: FitSummary, indices: Sequence[int]) ->
     extents = np.array(
         [np.nanmax(np.abs([*intervals[:, row], *values])) or 1.0 for row, values in enumerate(task_estimates)]
     )
-    has_common_scale = extents.max() <= _COMMON_SCALE * extents.min()
+    has_common_scale = extents.max() <= _MAX_RATIO_ON_ONE_AXIS * extents.min()
     scales = np.ones(len(effects)) if has_common_scale else extents
     estimates, lows, highs = intervals / scales
 
@@ -125,11 +125,11 @@ def _draw_population(axes: Axes, summary: FitSummary, indices: Sequence[int]) ->
     axes.hlines(rows, lows, highs, color=_BLUE, linewidth=3.0, zorder=3)
     axes.hlines(rows, *certified_bounds / scales, color=_BLUE, linewidth=0.9, zorder=3)
     axes.plot(estimates, rows, "D", color=_BLUE, markersize=6, zorder=4)
-    axes.set_yticks(rows, [literal(shorten(effect.name)) for effect in effects])
+    axes.set_yticks(rows, [escape_label(shorten_name(effect.name)) for effect in effects])
     axes.set_ylim(len(effects) - 0.4, -0.6)
     _strip_frame(axes)
     text_axis = axes.secondary_yaxis("right")
-    text_axis.set_yticks(rows, [_describe(effect) for effect in effects])
+    text_axis.set_yticks(rows, [_format_effect(effect) for effect in effects])
     text_axis.tick_params(length=0, labelsize=9)
     text_axis.spines["right"].set_visible(False)
     if not has_common_scale:
@@ -141,15 +141,17 @@ def _draw_population(axes: Axes, summary: FitSummary, indices: Sequence[int]) ->
         if byzantine_count
         else ""
     )
-    axes.set_xlabel(literal(f"{summary.scale}{scale_note}; grey marks are single tasks") + certified_note, fontsize=9)
+    axes.set_xlabel(
+        escape_label(f"{summary.scale}{scale_note}; grey marks are single tasks") + certified_note, fontsize=9
+    )
     slope_count = sum(not _is_intercept(effect, summary) for effect in summary.effects if effect.estimate is not None)
     title_suffix = f", the {len(effects)} clearest of {slope_count}" if slope_count > len(effects) else ""
     axes.set_title(f"Population effects with 95 % intervals{title_suffix}", fontsize=11, loc="left")
 
 
-def _describe(effect: Effect) -> str:
-    interval = "" if effect.low is None else f"  [{significant(effect.low)}, {significant(effect.high)}]"
-    return f"{significant(effect.estimate)}{interval}"
+def _format_effect(effect: Effect) -> str:
+    interval = "" if effect.low is None else f"  [{format_significant(effect.low)}, {format_significant(effect.high)}]"
+    return f"{format_significant(effect.estimate)}{interval}"
 
 
 def _choose_panels(summary: FitSummary, tasks: Sequence[TaskSummary]) -> list[tuple[str, Effect, np.ndarray]]:
@@ -164,14 +166,14 @@ def _choose_panels(summary: FitSummary, tasks: Sequence[TaskSummary]) -> list[tu
         if effect.se and not (summary.level and _is_intercept(effect, summary))
     }
     ranking = sorted(variation, key=variation.__getitem__, reverse=True)
-    varying_indices = [index for index in ranking if variation[index] >= _VARYING]
+    varying_indices = [index for index in ranking if variation[index] >= _MIN_VARIATION]
     panels = []
     if summary.level:
-        panels.append(("level at a typical row", summary.level, _figures([task.level for task in tasks])))
-    for index in varying_indices[: _MOST_PANELS - len(panels)] if varying_indices or panels else ranking[:1]:
+        panels.append(("level at a typical row", summary.level, _stack_intervals([task.level for task in tasks])))
+    for index in varying_indices[: _MAX_PANELS - len(panels)] if varying_indices or panels else ranking[:1]:
         effect = summary.effects[index]
         title = effect.name if _is_intercept(effect, summary) else f"effect of {effect.name}"
-        panels.append((title, effect, _figures([task.effects[index] for task in tasks])))
+        panels.append((title, effect, _stack_intervals([task.effects[index] for task in tasks])))
     return panels
 
 
@@ -182,24 +184,24 @@ def _draw_tasks(figure: SubFigure, summary: FitSummary, tasks: Sequence[TaskSumm
     panels = _choose_panels(summary, tasks)
     if not panels:
         return
-    has_names = len(tasks) <= _MOST_NAMED_TASKS
+    has_names = len(tasks) <= _MAX_NAMED_TASKS
     flag_mask = np.array([bool(task.flagged) for task in tasks])
     all_axes = figure.subplots(1, len(panels), sharey=True, squeeze=False, gridspec_kw={"wspace": 0.08})[0]
     first_order = np.argsort(panels[0][2][0], kind="stable")
     for axes, (title, population, intervals) in zip(all_axes, panels, strict=True):
         order = first_order if has_names else np.argsort(intervals[0], kind="stable")
         _draw_panel(axes, population, intervals[:, order], flag_mask[order], has_names)
-        axes.set_title(literal(shorten(title, 36)), fontsize=10)
+        axes.set_title(escape_label(shorten_name(title, 36)), fontsize=10)
 
     axes = all_axes[0]
     if has_names:
-        names = [literal(shorten(tasks[index].name), index) for index in first_order]
+        names = [escape_label(shorten_name(tasks[index].name), index) for index in first_order]
         axes.set_yticks(range(len(tasks)), names, fontsize=8.5)
         for label, is_flagged in zip(axes.get_yticklabels(), flag_mask[first_order], strict=True):
             label.set_color(RED if is_flagged else "black")
     else:
         axes.set_yticks([])
-    axes.set_ylabel(literal(summary.task_column) if has_names else f"{len(tasks):,} tasks, sorted in each panel")
+    axes.set_ylabel(escape_label(summary.task_column) if has_names else f"{len(tasks):,} tasks, sorted in each panel")
     handles = [
         Line2D([], [], color=_BLUE, marker="o", markersize=4, label="task with 95 % interval"),
         Patch(color=_GREY, alpha=0.35, label="population with 95 % interval"),
@@ -213,7 +215,7 @@ def _draw_panel(axes: Axes, population: Effect, intervals: np.ndarray, flag_mask
     """Draw a row for each task. A flagged task that lies far out is an arrow at the edge, so the rest stay legible."""
     estimates, lows, highs = intervals
     rows = np.arange(len(estimates))
-    reference = _figures([population])[:, 0]
+    reference = _stack_intervals([population])[:, 0]
     unflagged_values = np.concatenate([intervals[:, ~flag_mask | flag_mask.all()].ravel(), reference])
     minimum = np.nanmin(unflagged_values)
     maximum = np.nanmax(unflagged_values)

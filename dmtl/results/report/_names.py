@@ -7,22 +7,22 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dmtl._inputs.text import visible
-from dmtl.experiment.families import name_method
-from dmtl.results.report.reader import Run, spec_text
+from dmtl._inputs.text import escape_controls
+from dmtl.experiment.families import format_method_name
+from dmtl.results.report.reader import Run, format_spec
 
 __all__ = ["name_by_settings"]
 
-_GENERATED = re.compile(r"(run|fit)-[0-9a-f]{8}\b")
-_MAIN = ("data", "algorithm", "screen", "attack", "topology", "compressor")
+_GENERATED_FOLDER_NAME = re.compile(r"(run|fit)-[0-9a-f]{8}\b")
+_MAIN_SETTINGS = ("data", "algorithm", "screen", "attack", "topology", "compressor")
 """The settings that are named wherever they differ. Others often follow from these, and are named only if needed."""
-_IGNORED = ("name", "out", "overwrite", "format", "byzantine", "eval_every", "curve_rows", "rank_order")
+_IGNORED_SETTINGS = ("name", "out", "overwrite", "format", "byzantine", "eval_every", "curve_rows", "rank_order")
 
 
 def name_by_settings(runs: Sequence[Run], names: Sequence[str]) -> list[str]:
     """Return distinct labels for runs with the distinct ``names``; a name that the user has chosen is kept."""
     settings = [_describe_settings(run) for run in runs]
-    varied_keys = [key for key in _MAIN if len({run_settings[key] for run_settings in settings}) > 1]
+    varied_keys = [key for key in _MAIN_SETTINGS if len({run_settings[key] for run_settings in settings}) > 1]
     words_by_run = [[run_settings[key] for key in varied_keys if run_settings[key]] for run_settings in settings]
     for key in dict.fromkeys(key for run_settings in settings for key in run_settings):
         values = defaultdict[tuple[str, ...], set[str]](set)
@@ -33,9 +33,11 @@ def name_by_settings(runs: Sequence[Run], names: Sequence[str]) -> list[str]:
                 words.append(run_settings[key])
     labels = []
     for run, name, words in zip(runs, names, words_by_run, strict=True):
-        is_generated = _GENERATED.match(run.folder.name) and run.folder.name.startswith(name)
+        is_generated = _GENERATED_FOLDER_NAME.match(run.folder.name) and run.folder.name.startswith(name)
         labels.append(
-            visible(", ".join(words) or name_method(run.config.get("algorithm", {})) or name) if is_generated else name
+            escape_controls(", ".join(words) or format_method_name(run.config.get("algorithm", {})) or name)
+            if is_generated
+            else name
         )
     counts = Counter(labels)
     return [
@@ -52,17 +54,17 @@ def _describe_settings(run: Run) -> dict[str, str]:
     ]
     components: dict[str, Sequence[Mapping[str, Any]]] = {"screen": config.get("screen", ()), "attack": attack_specs}
     components |= {key: [value] for key, value in config.items() if isinstance(value, Mapping)}
-    words = dict.fromkeys(_MAIN, "")
+    words = dict.fromkeys(_MAIN_SETTINGS, "")
     words |= {key: "+".join(str(spec.get("name", "")) for spec in specs) for key, specs in components.items()}
     words["attack"] = words["attack"] or "no attack"
-    words["algorithm"] = name_method(config.get("algorithm", {}))
+    words["algorithm"] = format_method_name(config.get("algorithm", {}))
     words["ranks"] = f"{run.size} ranks"
     words["byzantine"] = f"{len(run.byzantine)} Byzantine"
-    scalar_settings = {key: value for key, value in config.items() if key not in (*words, *_IGNORED)}
+    scalar_settings = {key: value for key, value in config.items() if key not in (*words, *_IGNORED_SETTINGS)}
     texts = {key: "" if value == "" else f"{key} {value}" for key, value in scalar_settings.items()}
     words |= {key: texts.pop(key, "") for key in ("link", "stream", "tune", "test")}
     for key, specs in components.items():
         for spec in specs:
             for name, value in spec.items():
-                words[f"{key}.{name}"] = f"{name}={spec_text(value) if isinstance(value, Mapping) else value}"
+                words[f"{key}.{name}"] = f"{name}={format_spec(value) if isinstance(value, Mapping) else value}"
     return words | {"seed": ""} | texts

@@ -7,29 +7,29 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dmtl.results.report.figures import CEILING, COLOURS, RED, new_figure
-from dmtl.results.report.formatting import shorten
-from dmtl.results.report.lettering import literal
+from dmtl.results.report.figures import COLOURS, MAX_DRAWN_VALUE, RED, make_empty_figure
+from dmtl.results.report.formatting import shorten_name
+from dmtl.results.report.lettering import escape_label
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-__all__ = ["calibration_plot", "gain_plot"]
+__all__ = ["plot_calibration", "plot_gains"]
 
-_MOST_NAMES = 60
+_MAX_NAMED_TASKS = 60
 
 
-def gain_plot(gains: Sequence[tuple[str, float]], metric: str) -> Figure:
+def plot_gains(gains: Sequence[tuple[str, float]], metric: str) -> Figure:
     """Return a figure with a bar for each task's gain in ``metric`` over learning alone, the largest first."""
-    ranking = sorted((pair for pair in gains if abs(pair[1]) <= CEILING), key=lambda pair: -pair[1])
+    ranking = sorted((pair for pair in gains if abs(pair[1]) <= MAX_DRAWN_VALUE), key=lambda pair: -pair[1])
     values = np.array([gain for _, gain in ranking])
     positions = np.arange(len(values))
-    has_names = len(values) <= _MOST_NAMES
-    figure = new_figure(min(11.0, max(5.0, 2 + 0.3 * len(values))), 3.4)
+    has_names = len(values) <= _MAX_NAMED_TASKS
+    figure = make_empty_figure(min(11.0, max(5.0, 2 + 0.3 * len(values))), 3.4)
     axes = figure.add_subplot()
     if has_names:
         axes.bar(positions, values, color=[COLOURS[2] if gain > 0 else RED for gain in values])
-        names = [literal(shorten(name, 20), index) for index, (name, _) in enumerate(ranking)]
+        names = [escape_label(shorten_name(name, 20), index) for index, (name, _) in enumerate(ranking)]
         is_crowded = len(names) * (1 + max(map(len, names), default=0)) > 48
         axes.set_xticks(positions, names, fontsize=8.5, rotation=90 if is_crowded else 0)
     else:
@@ -46,15 +46,15 @@ def gain_plot(gains: Sequence[tuple[str, float]], metric: str) -> Figure:
     return figure
 
 
-def calibration_plot(curves: Mapping[str, Sequence[tuple[float, float, float]]], colours: Mapping[str, str]) -> Figure:
+def plot_calibration(curves: Mapping[str, Sequence[tuple[float, float, float]]], colours: Mapping[str, str]) -> Figure:
     """Return a reliability diagram of the runs. Each bin of a curve is (predicted share, observed share, rows)."""
-    figure = new_figure(4.6, 4.3)
+    figure = make_empty_figure(4.6, 4.3)
     axes = figure.add_subplot()
     axes.plot([0, 1], [0, 1], color="black", linestyle=":", linewidth=1, label="perfect calibration")
     for name, curve in curves.items():
         predicted_shares, observed_shares, rows = np.transpose(curve)
         colour = colours.get(name, COLOURS[0])
-        axes.plot(predicted_shares, observed_shares, color=colour, linewidth=1.4, label=literal(name))
+        axes.plot(predicted_shares, observed_shares, color=colour, linewidth=1.4, label=escape_label(name))
         axes.scatter(
             predicted_shares, observed_shares, s=8 + 400 * rows / rows.sum(), color=colour, alpha=0.7, clip_on=False
         )

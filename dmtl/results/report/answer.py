@@ -5,18 +5,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dmtl.results._defence_table import Defence
-from dmtl.results.baseline import BEST_ALONE, advise_baseline, better_baseline, choose_baseline, learns_alone
-from dmtl.results.report.formatting import MANY_RUNS, join_names, number
+from dmtl.results.baseline import (
+    BEST_ALONE,
+    advise_baseline,
+    choose_baseline,
+    is_learning_alone,
+    suggest_fairer_baseline,
+)
+from dmtl.results.report.formatting import MANY_RUNS, format_number, join_names
 from dmtl.results.report.reader import Run
-from dmtl.results.report.summary import RunReport, mean
+from dmtl.results.report.summary import RunReport, average_known
 
-__all__ = ["answers", "baseline_advice"]
+__all__ = ["advise_on_baselines", "describe_findings"]
 
-NAMED = 3
+MAX_NAMED_RANKS = 3
 """The largest number of ranks that a sentence names."""
 
 
-def answers(summaries: Sequence[RunReport]) -> list[str]:
+def describe_findings(summaries: Sequence[RunReport]) -> list[str]:
     """Return a text for each run with a baseline or attackers, one finding a line, or one sentence for many runs."""
     if len(summaries) > MANY_RUNS:
         gains = [summary.gain for summary in summaries if summary.gain is not None]
@@ -30,11 +36,11 @@ def answers(summaries: Sequence[RunReport]) -> list[str]:
     return [f"{name}: {text}." for name, text in clauses.items() if text]
 
 
-def baseline_advice(runs: Sequence[Run], summaries: Sequence[RunReport]) -> list[str]:
+def advise_on_baselines(runs: Sequence[Run], summaries: Sequence[RunReport]) -> list[str]:
     """Return a sentence of advice if there is no local baseline, or if the baseline of the gains could be stronger."""
     if not any(summary.metric for summary in summaries):  # Without test rows there are no gains.
         return []
-    if not any(learns_alone(run.config) for run in runs):
+    if not any(is_learning_alone(run.config) for run in runs):
         configs_without_baseline = [
             run.config for run, summary in zip(runs, summaries, strict=True) if not summary.baseline
         ][:1]
@@ -44,14 +50,14 @@ def baseline_advice(runs: Sequence[Run], summaries: Sequence[RunReport]) -> list
         ]
     configs = {summary.name: run.config for run, summary in zip(runs, summaries, strict=True)}
     for run, summary in zip(runs, summaries, strict=True):
-        if summary.baseline in configs and (options := better_baseline(configs[summary.baseline], run.config)):
+        if summary.baseline in configs and (options := suggest_fairer_baseline(configs[summary.baseline], run.config)):
             is_linear = choose_baseline(run.config) == BEST_ALONE
             fault = "is not the best that a rank can do alone" if is_linear else f"is not trained as {summary.name} is"
             if is_linear and configs[summary.baseline]["algorithm"].get("best"):
                 fault = "does not use all training rows on the common scale"
-            alone_error = mean(rank.alone.get(summary.metric) for rank in run.honest)
+            alone_error = average_known(rank.alone.get(summary.metric) for rank in run.honest)
             recorded_note = (
-                f" That has the error {number(alone_error)}, and counts if you leave out {summary.baseline}."
+                f" That has the error {format_number(alone_error)}, and counts if you leave out {summary.baseline}."
             )
             return [f"The baseline {fault}; a fairer one is {options}." + recorded_note * (alone_error is not None)]
     return []
@@ -61,10 +67,10 @@ def _list_findings(summary: RunReport) -> list[str]:
     """Return the clauses on the gains of a run, its defence and its backdoor; some may be empty."""
     success = summary.backdoor_success
     backdoor = "" if success is None else f"the success of the backdoor is {success:.1%}"
-    return [_describe_gains(summary), summary.following, *_divide_verdict(summary.defence), backdoor]
+    return [_describe_gains(summary), summary.following, *_split_verdict(summary.defence), backdoor]
 
 
-def _divide_verdict(defence: Defence | None) -> list[str]:
+def _split_verdict(defence: Defence | None) -> list[str]:
     """Return the outcome of an attack, its evidence, the guarantee and further remarks as separate clauses."""
     if defence is None:
         return []
@@ -78,12 +84,12 @@ def _divide_verdict(defence: Defence | None) -> list[str]:
 def _describe_gains(summary: RunReport) -> str:
     """Return a clause on how many ranks gain over the baseline, for a classifier by log loss and by error rate."""
     if summary.classes is None or summary.classes.gain is None:
-        return _count_gains(summary)
+        return _describe_gain_counts(summary)
     error_rate_clause = f"the error rate is lower for {summary.improved} and higher for {summary.worsened}"
-    return f"in log loss, {_count_gains(summary.by_log_loss())}; {error_rate_clause}"
+    return f"in log loss, {_describe_gain_counts(summary.to_log_loss_report())}; {error_rate_clause}"
 
 
-def _count_gains(summary: RunReport) -> str:
+def _describe_gain_counts(summary: RunReport) -> str:
     """Return a clause on how many ranks have a lower error than the baseline, and which have a higher one."""
     outcomes = [outcome for outcome in summary.outcomes if outcome.gain is not None]
     if not outcomes:
@@ -97,7 +103,7 @@ def _count_gains(summary: RunReport) -> str:
     ]  # A diverged rank has NaN.
     if not worse_labels:
         return text
-    if len(worse_labels) > NAMED:
+    if len(worse_labels) > MAX_NAMED_RANKS:
         return f"{text}, and {len(worse_labels)} lose"
     names = [f"task {label}" if label.isdigit() else label for label in worse_labels]  # A number would read as a count.
     return f"{text}, but not {join_names(names)}"

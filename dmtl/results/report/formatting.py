@@ -9,32 +9,32 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dmtl.experiment.families import is_variant, name_method
+from dmtl.experiment.families import format_method_name, is_screened_variant
 from dmtl.results.report.summary import RunReport
 
 if TYPE_CHECKING:
     from rich.console import Console
 
 __all__ = [
+    "DEFAULT_WIDTH",
     "MANY_RANKS",
     "MANY_RUNS",
-    "WIDTH",
-    "console",
+    "abbreviate_spec",
+    "compute_error_quartiles",
+    "describe_held_out_rows",
     "describe_test_sets",
     "divide_columns",
-    "fold_to_terminal",
-    "held_out_note",
+    "format_number",
+    "format_significant",
+    "get_terminal_width",
     "join_names",
+    "make_console",
     "name_metric",
-    "number",
-    "quartiles",
-    "short",
-    "shorten",
-    "significant",
-    "terminal_width",
+    "shorten_name",
+    "wrap_to_terminal",
 ]
 
-WIDTH = 80
+DEFAULT_WIDTH = 80
 """The width of the output in characters if it is unknown, as in a batch log or a pipe."""
 MANY_RANKS = 20
 """Above this number of ranks, quartiles replace the errors of single ranks."""
@@ -42,21 +42,21 @@ MANY_RUNS = 24
 """Above this number of runs, only the table of screens and attacks is shown, if there is one."""
 
 
-def console() -> Console:
+def make_console() -> Console:
     """Return a console for standard output, which prints plain text if the output is not a terminal."""
     from rich.console import Console
 
-    return Console(markup=False, highlight=False, emoji=False, width=terminal_width())
+    return Console(markup=False, highlight=False, emoji=False, width=get_terminal_width())
 
 
-def terminal_width() -> int:
+def get_terminal_width() -> int:
     """Return the width of the terminal in characters, or the value of the environment variable COLUMNS."""
-    return get_terminal_size((WIDTH, 0)).columns
+    return get_terminal_size((DEFAULT_WIDTH, 0)).columns
 
 
-def fold_to_terminal(text: str, indent: str = "") -> str:
+def wrap_to_terminal(text: str, indent: str = "") -> str:
     """Return a sentence in lines that fit the terminal; words are never broken, and later lines are indented."""
-    return fill(text, terminal_width(), subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
+    return fill(text, get_terminal_width(), subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
 def divide_columns(widths: Sequence[int], key_columns: int, max_width: int, gap: int) -> list[list[int]]:
@@ -76,7 +76,7 @@ def divide_columns(widths: Sequence[int], key_columns: int, max_width: int, gap:
     return tables
 
 
-def number(value: float | None, sign: bool = False) -> str:
+def format_number(value: float | None, sign: bool = False) -> str:
     """Return a number with about three digits and at most seven characters, or '-' for None."""
     if value is None:
         return "-"
@@ -98,22 +98,22 @@ def name_metric(metric: str) -> str:
     )
 
 
-def significant(value: float | None) -> str:
+def format_significant(value: float | None) -> str:
     """Return an estimate with four significant digits, whatever its units, or '-' for None."""
     if value is None:
         return "-"
     return f"{value:,.0f}" if 1e3 <= abs(value) < 1e9 else f"{value:.4g}"
 
 
-def shorten(name: str, max_length: int = 28) -> str:
+def shorten_name(name: str, max_length: int = 28) -> str:
     """Return a name cut to ``max_length`` characters for a figure. Its end, where names often differ, is kept."""
     return name if len(name) <= max_length else f"{name[: max_length // 2]}…{name[max_length // 2 + 1 - max_length :]}"
 
 
-def short(spec: str) -> str:
+def abbreviate_spec(spec: str) -> str:
     """Return the names in a spec joined by +, without their settings. User code is named by its class."""
-    if is_variant(method := {"name": spec.partition(":")[0], "screened": "screened=True" in spec}):
-        return name_method(method)
+    if is_screened_variant(method := {"name": spec.partition(":")[0], "screened": "screened=True" in spec}):
+        return format_method_name(method)
     parts = [part.split(":") for part in spec.split("+")]
     return "+".join(part[1] if "." in part[0] and part[1:] else part[0] for part in parts) or "-"
 
@@ -128,7 +128,7 @@ def join_names(names: Sequence[str], max_names: int = 4) -> str:
     return f"{', '.join(items[:-1])} and {items[-1]}" if len(items) > 1 else items[0]
 
 
-def held_out_note(summaries: Sequence[RunReport]) -> str:
+def describe_held_out_rows(summaries: Sequence[RunReport]) -> str:
     """Return a sentence on the runs that learnt from fewer rows than others, or an empty string if there are none."""
     names: dict[float, list[str]] = {}
     for summary in summaries:
@@ -149,7 +149,7 @@ def describe_test_sets(test_sets: Iterable[str]) -> str:
     return "All ranks are scored on the common test set." if kinds == {"common"} else "Test set: each rank's own."
 
 
-def quartiles(summary: RunReport) -> list[float | None]:
+def compute_error_quartiles(summary: RunReport) -> list[float | None]:
     """Return the lowest, lower quartile, median, upper quartile and highest error of the honest ranks."""
     errors = [outcome.error for outcome in summary.outcomes if not outcome.byzantine and outcome.error is not None]
     if not errors:

@@ -10,11 +10,11 @@ from math import isfinite
 from typing import Any
 
 from dmtl.experiment._defence.safeguard import BUILT_IN
-from dmtl.results.folder import json_value
-from dmtl.results.report.formatting import number, short
-from dmtl.results.report.summary import RunReport, difference, mean
+from dmtl.results.folder import to_json_value
+from dmtl.results.report.formatting import abbreviate_spec, format_number
+from dmtl.results.report.summary import RunReport, average_known, subtract_if_known
 
-__all__ = ["NO_ATTACK", "Grid", "grid"]
+__all__ = ["NO_ATTACK", "Grid", "build_grid"]
 
 NO_ATTACK = "no attack"
 """The name of the column of runs without Byzantine ranks."""
@@ -44,23 +44,23 @@ class Grid:
     def format_cell(self, row: int, column: int) -> str:
         """Return the error of a cell as text, followed in brackets by the error before personalising."""
         unpersonalised_error = self.unpersonalised[row][column] if self.unpersonalised else None
-        return number(self.errors[row][column]) + (
-            "" if unpersonalised_error is None else f" ({number(unpersonalised_error)})"
+        return format_number(self.errors[row][column]) + (
+            "" if unpersonalised_error is None else f" ({format_number(unpersonalised_error)})"
         )
 
     def explain_brackets(self) -> str:
         """Return a sentence that explains the brackets in the cells, or an empty string if there are none."""
         return "In brackets: the error of the screen alone, before personalising." if self.unpersonalised else ""
 
-    def plain(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """Return the table as a dictionary that JSON can hold."""
-        fields: dict[str, Any] = json_value(asdict(self))
+        fields: dict[str, Any] = to_json_value(asdict(self))
         return fields
 
 
-def grid(summaries: Sequence[RunReport]) -> Grid | None:
+def build_grid(summaries: Sequence[RunReport]) -> Grid | None:
     """Return the table of all runs that send messages, or None if no two of them share a screen or an attack."""
-    runs = [summary for summary in summaries if short(summary.algorithm) != "local"]
+    runs = [summary for summary in summaries if abbreviate_spec(summary.algorithm) != "local"]
     methods = _name_methods(runs)
     screens = _name_briefly([run.screen for run in runs])
     is_personalised = [run.unpersonalised_error is not None for run in runs]
@@ -76,10 +76,17 @@ def grid(summaries: Sequence[RunReport]) -> Grid | None:
         return None
     row_keys = list(dict.fromkeys(rows))
     column_names = sorted(dict.fromkeys(columns), key=lambda name: name != NO_ATTACK)
-    errors = [[mean(run.error for run in cells.get((row, column), ())) for column in column_names] for row in row_keys]
-    errors_without_attack = {row: mean(run.error for run in cells.get((row, NO_ATTACK), ())) for row in row_keys}
+    errors = [
+        [average_known(run.error for run in cells.get((row, column), ())) for column in column_names]
+        for row in row_keys
+    ]
+    errors_without_attack = {
+        row: average_known(run.error for run in cells.get((row, NO_ATTACK), ())) for row in row_keys
+    }
     unpersonalised_errors = tuple(
-        tuple(mean(run.unpersonalised_error for run in cells.get((row, column), ())) for column in column_names)
+        tuple(
+            average_known(run.unpersonalised_error for run in cells.get((row, column), ())) for column in column_names
+        )
         for row in row_keys
     )
     return Grid(
@@ -90,11 +97,11 @@ def grid(summaries: Sequence[RunReport]) -> Grid | None:
         unpersonalised=unpersonalised_errors if any(is_personalised) else (),
         runs=tuple(tuple(len(cells.get((row, column), ())) for column in column_names) for row in row_keys),
         baseline=tuple(
-            _mean_baseline([run for run, name in zip(runs, columns, strict=True) if name == column])
+            _average_baseline_errors([run for run, name in zip(runs, columns, strict=True) if name == column])
             for column in column_names
         ),
         cost_without_attack=tuple(
-            difference(
+            subtract_if_known(
                 errors_without_attack[row],
                 errors_without_attack.get((row[0], "average"), errors_without_attack.get((row[0], BUILT_IN))),
             )
@@ -125,8 +132,8 @@ def _name_briefly(specs: Sequence[str]) -> list[str]:
     """Return each spec without its settings if that name is unique, and otherwise in full."""
     specs_by_name: dict[str, set[str]] = {}
     for spec in specs:
-        specs_by_name.setdefault(short(spec), set()).add(spec)
-    return [short(spec) if len(specs_by_name[short(spec)]) == 1 else spec for spec in specs]
+        specs_by_name.setdefault(abbreviate_spec(spec), set()).add(spec)
+    return [abbreviate_spec(spec) if len(specs_by_name[abbreviate_spec(spec)]) == 1 else spec for spec in specs]
 
 
 def _name_by_differences(specs: Sequence[str]) -> list[str]:
@@ -135,16 +142,18 @@ def _name_by_differences(specs: Sequence[str]) -> list[str]:
     names = {}
     for spec, spec_settings in settings.items():
         namesakes = [
-            rival_settings for rival_spec, rival_settings in settings.items() if short(rival_spec) == short(spec)
+            rival_settings
+            for rival_spec, rival_settings in settings.items()
+            if abbreviate_spec(rival_spec) == abbreviate_spec(spec)
         ]
         differences = ",".join(
             setting for setting in spec_settings if any(setting not in rival_settings for rival_settings in namesakes)
         )
-        names[spec] = f"{short(spec)}:{differences}" if differences else short(spec)
+        names[spec] = f"{abbreviate_spec(spec)}:{differences}" if differences else abbreviate_spec(spec)
     return [names[spec] for spec in specs] if len({*names.values()}) == len(names) else _name_briefly(specs)
 
 
-def _mean_baseline(runs: Sequence[RunReport]) -> float | None:
+def _average_baseline_errors(runs: Sequence[RunReport]) -> float | None:
     """Return the mean baseline error of the runs. For one run it is error + gain, both over the same honest ranks."""
     errors = [run.error + run.gain for run in runs if run.error is not None and run.gain is not None]
-    return mean(value for value in errors if isfinite(value))
+    return average_known(value for value in errors if isfinite(value))

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.results.report.figures import BASELINE, literal, metric_text, new_figure
-from dmtl.results.report.formatting import number
+from dmtl.results.report.figures import BASELINE_LABEL, escape_label, make_empty_figure, name_metric_for_axis
+from dmtl.results.report.formatting import format_number
 from dmtl.results.report.grid import Grid
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["heat_map"]
+__all__ = ["plot_heat_map"]
 
 Errors = NDArray[np.float64]
 
@@ -24,41 +24,41 @@ SATURATION = 2.0
 """The colour of an excess error saturates at this multiple of the baseline error. Larger excesses mean divergence."""
 
 
-def heat_map(grid: Grid) -> Figure:
+def plot_heat_map(grid: Grid) -> Figure:
     """Return a figure with a cell per screen and attack. Blue is better than the local baseline, and red is worse."""
     from matplotlib import colormaps
     from matplotlib.cm import ScalarMappable
 
-    rows, values = _rows(grid)
+    rows, values = _collect_rows(grid)
     width = 2.2 + 0.075 * max(map(len, rows)) + 0.85 * len(grid.columns)
     height = 1.7 + 0.36 * len(rows)
-    figure = new_figure(min(36.0, max(5.0, width)), min(24.0, max(3.0, height)))
+    figure = make_empty_figure(min(36.0, max(5.0, width)), min(24.0, max(3.0, height)))
     axes = figure.add_subplot()
-    baseline = _baseline(grid)
-    shades, (low, high) = _shades(values, baseline)
+    baseline = _fill_baseline_errors(grid)
+    shades, (low, high) = _compute_shades(values, baseline)
     colours = colormaps["viridis" if baseline is None else "RdBu_r"].with_extremes(bad="#e4e4e4")
     image = axes.imshow(np.ma.masked_invalid(shades), cmap=colours, vmin=low, vmax=high, aspect="auto")
     _write_numbers(axes, values, (shades - low) / (high - low), dark_ends=baseline is not None)
-    axes.set_xticks(range(len(grid.columns)), [literal(name) for name in grid.columns], rotation=35, ha="right")
-    axes.set_yticks(range(len(rows)), [literal(name) for name in rows])
+    axes.set_xticks(range(len(grid.columns)), [escape_label(name) for name in grid.columns], rotation=35, ha="right")
+    axes.set_yticks(range(len(rows)), [escape_label(name) for name in rows])
     axes.tick_params(length=0)
     axes.spines[:].set_visible(False)
     if baseline is not None:
         axes.axhline(len(grid.rows) - 0.5, color="black", linewidth=1.2)
-    name = metric_text(grid.metric)
+    name = name_metric_for_axis(grid.metric)
     colour_bar = figure.colorbar(ScalarMappable(image.norm, colours), ax=axes, extend="max")
     colour_bar.set_label(name if baseline is None else f"{name} - local baseline")
     return figure
 
 
-def _rows(grid: Grid) -> tuple[list[str], Errors]:
+def _collect_rows(grid: Grid) -> tuple[list[str], Errors]:
     """Return the names of all rows and their errors, with shape (r, c); the baseline is the last row.
 
     An error is NaN if its cell has no run, and infinite if a run diverged.
     """
     named_rows = list(zip(grid.rows, grid.errors, strict=True))
-    if _baseline(grid) is not None:
-        named_rows.append((BASELINE, grid.baseline))
+    if _fill_baseline_errors(grid) is not None:
+        named_rows.append((BASELINE_LABEL, grid.baseline))
     values = [[*map(_as_number, line)] for _, line in named_rows]
     return [name for name, _ in named_rows], np.array(values, dtype=np.float64)
 
@@ -69,7 +69,7 @@ def _as_number(error: float | None) -> float:
     return error if isfinite(error) else np.inf
 
 
-def _baseline(grid: Grid) -> Errors | None:
+def _fill_baseline_errors(grid: Grid) -> Errors | None:
     """Return the baseline error of each column, (c,), or None. A column without one gets the mean of the others."""
     errors = [value for value in grid.baseline if value is not None]
     if not errors:
@@ -77,7 +77,7 @@ def _baseline(grid: Grid) -> Errors | None:
     return np.array([sum(errors) / len(errors) if value is None else value for value in grid.baseline])
 
 
-def _shades(values: Errors, baseline: Errors | None) -> tuple[Errors, tuple[float, float]]:
+def _compute_shades(values: Errors, baseline: Errors | None) -> tuple[Errors, tuple[float, float]]:
     """Return the value that colours each cell, and the range of the colours."""
     finite_values = values[np.isfinite(values)]
     if baseline is None:
@@ -98,5 +98,5 @@ def _write_numbers(axes: Axes, values: Errors, shade: Errors, dark_ends: bool) -
             continue
         level = float(shade[row, column])
         is_dark = abs(level - 0.5) > 0.33 if dark_ends else level < 0.5
-        text = number(value) if np.isfinite(value) else "diverged"
+        text = format_number(value) if np.isfinite(value) else "diverged"
         axes.text(column, row, text, ha="center", va="center", fontsize=9, color="white" if is_dark else "#1b1b1f")

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.linalg import LinAlgError
 
-from dmtl.core._newton import Function, newton
+from dmtl.core._newton import Function, minimise_by_newton
 from dmtl.core.errors import DmtlError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import is_sparse
@@ -20,26 +20,33 @@ from dmtl.results.report.limits import limit_resources
 from dmtl.results.report.reader import RankRun, Run
 from dmtl.tasks.hinge import HingeTask
 from dmtl.tasks.least_squares import LeastSquaresTask
-from dmtl.tasks.linear import top_eigenvalue
+from dmtl.tasks.linear import compute_top_eigenvalue
 from dmtl.tasks.logistic import LogisticTask
 from dmtl.tasks.rows import Part
 from dmtl.tasks.softmax import SoftmaxTask
 
-__all__ = ["Hindsight", "hindsight", "minimum_loss", "pool_tasks", "refuse_code", "rows_of"]
+__all__ = [
+    "Hindsight",
+    "compute_hindsight_losses",
+    "compute_minimum_loss",
+    "count_stream_rows",
+    "pool_tasks",
+    "refuse_code",
+]
 
-LINEAR = "hinge, least-squares, logistic and softmax"
+LINEAR_LOSS_NAMES = "hinge, least-squares, logistic and softmax"
 Linear = HingeTask | LeastSquaresTask | LogisticTask | SoftmaxTask
 
 RIDGE = 1e-6
 """The weight of |w|^2 / 2, which keeps the minimiser finite on separable classes."""
 SMOOTHINGS = (1.0, 0.1, 0.01, 0.001)
 """The decreasing widths over which the kink of the hinge loss is smoothed. Each solution warm-starts the next."""
-MOST_WORK = 2e9
+MAX_MULTIPLICATIONS = 2e9
 """With more multiplications than this in one Newton step, a report would take minutes."""
 
 
-MOST_MEMORY = 2**31
-MOST_SECONDS = 30.0
+MAX_BYTES = 2**31
+MAX_SECONDS = 30.0
 """The limits on memory and time for rebuilding the data, since the settings may be somebody else's."""
 
 
@@ -54,42 +61,44 @@ class Hindsight(NamedTuple):
     """The reason why both losses are unknown, or an empty string if they are known."""
 
 
-def hindsight(run: Run, rows: dict[int, int]) -> Hindsight:
+def compute_hindsight_losses(run: Run, rows: dict[int, int]) -> Hindsight:
     """Return the losses of the best fixed models on the first ``rows`` of each rank."""
-    from dmtl.experiment.user_code import checked
+    from dmtl.experiment.user_code import guard_imports
 
     if not run.config:
-        return _unknown("config.toml is missing or incomplete")
+        return _make_unknown_hindsight("config.toml is missing or incomplete")
     try:
-        with checked(refuse_code), limit_resources(MOST_MEMORY, MOST_SECONDS):
+        with guard_imports(refuse_code), limit_resources(MAX_BYTES, MAX_SECONDS):
             tasks = _rebuild_tasks(run, rows)
         multiplications = sum(float(task.parts.train.x.size) * task.parts.train.x.shape[1] for task in tasks)
-        if multiplications > MOST_WORK:
-            return _unknown(f"a Newton step would take {multiplications:.0e} multiplications, too many for a report")
-        local_loss = sum(minimum_loss(task) for task in tasks)
+        if multiplications > MAX_MULTIPLICATIONS:
+            return _make_unknown_hindsight(
+                f"a Newton step would take {multiplications:.0e} multiplications, too many for a report"
+            )
+        local_loss = sum(compute_minimum_loss(task) for task in tasks)
         has_one_model_shape = len({(type(task), task.dim) for task in tasks}) == 1
-        return Hindsight(minimum_loss(pool_tasks(tasks)) if has_one_model_shape else None, local_loss, "")
+        return Hindsight(compute_minimum_loss(pool_tasks(tasks)) if has_one_model_shape else None, local_loss, "")
     except NotImplementedError as error:
-        return _unknown(str(error))
+        return _make_unknown_hindsight(str(error))
     except MemoryError:
-        return _unknown("the data need too much memory for a report")
+        return _make_unknown_hindsight("the data need too much memory for a report")
     except (DmtlError, OSError, LinAlgError, ArithmeticError, LookupError, TypeError, ValueError) as error:
-        return _unknown(f"the data cannot be made again: {error}")
+        return _make_unknown_hindsight(f"the data cannot be made again: {error}")
 
 
-def _unknown(reason: str) -> Hindsight:
+def _make_unknown_hindsight(reason: str) -> Hindsight:
     return Hindsight(None, None, reason.strip().rstrip("."))
 
 
 def _rebuild_tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
     """Return each rank's task without its ridge penalty, on the rows that the rank has drawn from its stream."""
-    from dmtl.experiment.config import load
+    from dmtl.experiment.config import parse_config
     from dmtl.experiment.plan import plan as make_plan
-    from dmtl.results.earlier.digests import has_data
+    from dmtl.results.earlier.digests import has_same_data
 
-    plan = make_plan(load({**run.config, "force": True}), run.size)
+    plan = make_plan(parse_config({**run.config, "force": True}), run.size)
     digests = {str(rank.start.get("identity")) for rank in run.ranks if rank.start.get("identity")}
-    if not all(has_data(plan, digest, run.folder) for digest in digests):
+    if not all(has_same_data(plan, digest, run.folder) for digest in digests):
         raise ValueError("they differ from those of the run")
     planned_task: Any = plan.task
     names = {field.name for field in fields(planned_task)}
@@ -101,10 +110,12 @@ def _rebuild_tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
             raise NotImplementedError("the best fixed model is not known for sparse data")
         if not isinstance(task, Linear):
             name = run.config["task"]["name"]
-            raise NotImplementedError(f"the best fixed model is known for {LINEAR} only, and the task is '{name}'")
+            raise NotImplementedError(
+                f"the best fixed model is known for {LINEAR_LOSS_NAMES} only, and the task is '{name}'"
+            )
         if count > task.training_rows:
             raise ValueError(f"the file of rank {rank} counts {count} rows, and its data have {task.training_rows}")
-        tasks.append(_in_double_precision(task.window(0, count)))
+        tasks.append(_to_double_precision(task.window(0, count)))
     return tasks
 
 
@@ -113,7 +124,7 @@ def refuse_code(location: str) -> None:
     raise NotImplementedError(f"its settings need the code {location}, and a report runs no code")
 
 
-def _in_double_precision(task: Linear) -> Linear:
+def _to_double_precision(task: Linear) -> Linear:
     x, y = (part.astype(np.float64, copy=False) for part in task.parts.train)
     return replace(task, parts=task.parts._replace(train=Part(x, y)))
 
@@ -125,7 +136,7 @@ def pool_tasks(tasks: Sequence[Linear]) -> Linear:
     return replace(first_task, parts=first_task.parts._replace(train=train, half=None))
 
 
-def minimum_loss(task: Linear) -> float:
+def compute_minimum_loss(task: Linear) -> float:
     """Return the minimum of the sum of losses over the training rows; exact for least squares.
 
     For other tasks it is the loss at the minimiser with ``RIDGE``, and for the hinge loss with a smoothed kink, which
@@ -136,24 +147,24 @@ def minimum_loss(task: Linear) -> float:
     if isinstance(task, LeastSquaresTask):
         candidates = [np.linalg.lstsq(x, y)[0]]
     elif isinstance(task, HingeTask):
-        candidates = _hinge_minimisers(x, y)
+        candidates = _find_hinge_minimisers(x, y)
     else:
-        smoothness = top_eigenvalue(x) / (4 if isinstance(task, LogisticTask) else 2)
+        smoothness = compute_top_eigenvalue(x) / (4 if isinstance(task, LogisticTask) else 2)
         candidates = [start, replace(task, smoothness=smoothness).prox(start, RIDGE)]
     return min(task.surprise(w)[0] for w in candidates) * task.training_rows
 
 
-def _hinge_minimisers(x: Mat, y: Vec) -> list[Vec]:
+def _find_hinge_minimisers(x: Mat, y: Vec) -> list[Vec]:
     """Return minimisers (d,) of the mean hinge loss, smoothed less and less."""
     w: Vec = np.zeros(x.shape[1])
     minimisers: list[Vec] = []
     for tau in SMOOTHINGS:
-        w = newton(_smooth_hinge(x, y, tau), w)
+        w = minimise_by_newton(_make_smooth_hinge(x, y, tau), w)
         minimisers.append(w)
     return minimisers
 
 
-def _smooth_hinge(x: Mat, y: Vec, tau: float) -> Function:
+def _make_smooth_hinge(x: Mat, y: Vec, tau: float) -> Function:
     """Return mean tau log(1 + exp((1 - y x'w) / tau)) + RIDGE / 2 |w|^2: at most tau log 2 above the hinge loss."""
     count = len(y)
     ridge = RIDGE * np.eye(x.shape[1])
@@ -177,10 +188,10 @@ def _smooth_hinge(x: Mat, y: Vec, tau: float) -> Function:
         p = sigmoid(w)
         return np.linalg.solve((x.T * (p * (1 - p) / (tau * count))) @ x + ridge, g)
 
-    return Function(value, gradient, solve, top_eigenvalue(x) / (4 * tau) + RIDGE)
+    return Function(value, gradient, solve, compute_top_eigenvalue(x) / (4 * tau) + RIDGE)
 
 
-def rows_of(ranks: Sequence[RankRun]) -> dict[int, int]:
+def count_stream_rows(ranks: Sequence[RankRun]) -> dict[int, int]:
     """Return the number of rows that each rank has drawn from its stream; ranks that have drawn none are left out."""
-    counts = {rank.rank: rank.last("online_rows") for rank in ranks}
+    counts = {rank.rank: rank.get_last("online_rows") for rank in ranks}
     return {rank: int(count) for rank, count in counts.items() if count is not None and 1 <= count < 2**53}

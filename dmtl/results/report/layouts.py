@@ -9,62 +9,62 @@ import networkx as nx
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.experiment.specs import Spec, make
+from dmtl.experiment.specs import Spec, make_from_spec
 
-__all__ = ["Points", "layout", "sides"]
+__all__ = ["Points", "find_grid_sides", "lay_out_graph"]
 
 Points = NDArray[np.float64]
 """The position of each rank, with shape (n, 2)."""
 
 
-def layout(graph: nx.Graph | nx.DiGraph, spec: Spec) -> Points:
+def lay_out_graph(graph: nx.Graph | nx.DiGraph, spec: Spec) -> Points:
     """Return the positions of the ranks, roughly within the unit circle."""
     n = len(graph)
     name = spec["name"]
     if name in ("grid", "torus"):
-        return _lattice(sides(spec, n))
-    if name in _SHAPES:
-        return _SHAPES[name](n)
+        return _lay_out_lattice(find_grid_sides(spec, n))
+    if name in _SIMPLE_LAYOUTS:
+        return _SIMPLE_LAYOUTS[name](n)
     if name in ("dumbbell", "two-castles"):
-        return _two_circles(n // 2)
+        return _lay_out_two_circles(n // 2)
     if name == "barbell":
-        path = make("topology", spec).path
-        return _two_circles((n - path) // 2, 0.0, path)
+        path = make_from_spec("topology", spec).path
+        return _lay_out_two_circles((n - path) // 2, 0.0, path)
     if name == "hypercube":
-        return _cube(n)
+        return _lay_out_hypercube(n)
     if name == "octopus":
-        return _octopus(n, n // (1 + make("topology", spec).hands))
-    return _spring(graph)
+        return _lay_out_octopus(n, n // (1 + make_from_spec("topology", spec).hands))
+    return _lay_out_with_springs(graph)
 
 
-def _circle(n: int) -> Points:
+def _lay_out_circle(n: int) -> Points:
     """Return points on the unit circle, rank 0 on top, then clockwise."""
     angle = np.pi / 2 - 2 * np.pi * np.arange(n) / max(n, 1)
     return np.column_stack((np.cos(angle), np.sin(angle)))
 
 
-def _star(n: int) -> Points:
-    return np.vstack((np.zeros((1, 2)), _circle(n - 1)))
+def _lay_out_star(n: int) -> Points:
+    return np.vstack((np.zeros((1, 2)), _lay_out_circle(n - 1)))
 
 
-_SHAPES: Mapping[str, Callable[[int], Points]] = {
-    "ring": _circle,
-    "path": _circle,
-    "complete": _circle,
-    "exponential": _circle,
-    "small-world": _circle,
-    "star": _star,
+_SIMPLE_LAYOUTS: Mapping[str, Callable[[int], Points]] = {
+    "ring": _lay_out_circle,
+    "path": _lay_out_circle,
+    "complete": _lay_out_circle,
+    "exponential": _lay_out_circle,
+    "small-world": _lay_out_circle,
+    "star": _lay_out_star,
 }
 
 
-def sides(spec: Spec, n: int) -> list[int]:
+def find_grid_sides(spec: Spec, n: int) -> list[int]:
     """Return the side lengths of a grid or torus from its settings, or else the two most nearly equal ones."""
-    shape = make("topology", spec).shape
+    shape = make_from_spec("topology", spec).shape
     short_side = next(side for side in range(isqrt(n), 0, -1) if n % side == 0)
     return [int(side) for side in shape.split("x")] if shape else [short_side, n // short_side]
 
 
-def _lattice(sides: list[int]) -> Points:
+def _lay_out_lattice(sides: list[int]) -> Points:
     """Return the points of a lattice. Its last axis runs right, the one before it down, and any other obliquely."""
     coordinates = np.indices(sides).reshape(len(sides), -1).T.astype(np.float64)
     steps = np.zeros((len(sides), 2))
@@ -77,7 +77,7 @@ def _lattice(sides: list[int]) -> Points:
     return np.asarray(points / max(float(np.abs(points).max()), 1.0))
 
 
-def _two_circles(h: int, shift: float = 0.5, middle: int = 0) -> Points:
+def _lay_out_two_circles(h: int, shift: float = 0.5, middle: int = 0) -> Points:
     """Return two mirrored circles of ``h`` ranks; with ``shift`` 0 the last rank of one faces the first of the other.
 
     ``middle`` is the number of further ranks on the line between those two ranks.
@@ -89,7 +89,7 @@ def _two_circles(h: int, shift: float = 0.5, middle: int = 0) -> Points:
     return np.vstack((left_circle, np.linspace(left_circle[-1], right_circle[0], middle + 2)[1:-1], right_circle))
 
 
-def _cube(n: int) -> Points:
+def _lay_out_hypercube(n: int) -> Points:
     """Return a projected hypercube with a direction per binary digit. Unequal lengths keep corners from coinciding."""
     digits = max(n.bit_length() - 1, 1)
     angle = np.pi * np.arange(digits) / digits
@@ -98,9 +98,9 @@ def _cube(n: int) -> Points:
     return np.asarray((np.arange(n)[:, None] >> np.arange(digits) & 1) @ steps)
 
 
-def _octopus(n: int, head_size: int) -> Points:
+def _lay_out_octopus(n: int, head_size: int) -> Points:
     """Return the head as an inner circle and the hands around it, each next to its neighbour in the head."""
-    head_points = _circle(head_size)
+    head_points = _lay_out_circle(head_size)
     rings = (n - head_size) // head_size
     angle = np.pi / 2 - 2 * np.pi * np.arange(head_size) / head_size
     hands = []
@@ -110,7 +110,7 @@ def _octopus(n: int, head_size: int) -> Points:
     return np.vstack((0.5 * head_points, *hands))
 
 
-def _spring(graph: nx.Graph | nx.DiGraph) -> Points:
+def _lay_out_with_springs(graph: nx.Graph | nx.DiGraph) -> Points:
     """Return a spring layout; the components of a disconnected graph are side by side."""
     unweighted_graph = nx.Graph()  # It has no edge weights, which are similarities and not distances.
     unweighted_graph.add_nodes_from(graph)
@@ -122,12 +122,15 @@ def _spring(graph: nx.Graph | nx.DiGraph) -> Points:
     ):
         ranks = sorted(component)
         radius = float(np.sqrt(len(component) / len(graph)))
-        points[ranks] = radius * _component(unweighted_graph.subgraph(ranks), ranks) + (right_edge + radius, 0.0)
+        points[ranks] = radius * _lay_out_component(unweighted_graph.subgraph(ranks), ranks) + (
+            right_edge + radius,
+            0.0,
+        )
         right_edge += 2 * radius + 0.15
     return points
 
 
-def _component(graph: nx.Graph, ranks: list[int]) -> Points:
+def _lay_out_component(graph: nx.Graph, ranks: list[int]) -> Points:
     """Return a spring layout of a connected graph. A small graph starts from path lengths, to avoid crossing links."""
     is_small = 2 < len(ranks) <= 100
     initial_positions = nx.kamada_kawai_layout(graph) if is_small else None

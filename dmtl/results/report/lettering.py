@@ -8,27 +8,29 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-__all__ = ["add_fallback_fonts", "literal"]
+__all__ = ["add_fallback_fonts", "escape_label"]
 
-NO_FONT = "no installed font has the letters of some names, so figures show numbers; install one, such as Noto Sans CJK"
-_SHOWN: dict[Any, int] = {}
+NO_FONT_WARNING = (
+    "no installed font has the letters of some names, so figures show numbers; install one, such as Noto Sans CJK"
+)
+_WARNING_REGISTRY: dict[Any, int] = {}
 
 
-def literal(text: str, fallback: object = "") -> str:
+def escape_label(text: str, fallback: object = "") -> str:
     """Return a name escaped so that matplotlib draws it literally.
 
     If no font has its letters, this warns and returns ``fallback``, or else the name with code points for those
     letters.
     """
-    text = visible(text)
+    text = escape_controls(text)
     if missing_letters := {letter for letter in text if not letter.isascii() and _find_family(letter) is None}:
         warnings.warn_explicit(
-            NO_FONT, UserWarning, "dmtl", 0, registry=_SHOWN
+            NO_FONT_WARNING, UserWarning, "dmtl", 0, registry=_WARNING_REGISTRY
         )  # The warning is one line, and is shown once.
         text = str(fallback) or "".join(ascii(letter)[1:-1] if letter in missing_letters else letter for letter in text)
     # matplotlib sets a formula between dollar signs, and leaves out of a legend any label that begins with an

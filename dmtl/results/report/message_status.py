@@ -9,7 +9,7 @@ from typing import NamedTuple
 from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import RunReport, StatusCounts
 
-__all__ = ["StatusShares", "count_status", "status_shares"]
+__all__ = ["StatusShares", "count_status", "list_status_shares"]
 
 
 class StatusShares(NamedTuple):
@@ -43,16 +43,16 @@ def count_status(run: Run) -> StatusCounts | None:
                     (byzantine_counts if source in run.byzantine else honest_counts)[status] += 1
     if not (honest_counts or byzantine_counts):
         return None
-    rejected_share = _share(byzantine_counts, "rejected")
+    rejected_share = _compute_share(byzantine_counts, "rejected")
     return StatusCounts(
         dict(honest_counts.most_common()),
         dict(byzantine_counts.most_common()),
-        _share(honest_counts, "rejected"),
+        _compute_share(honest_counts, "rejected"),
         None if rejected_share is None else 1.0 - rejected_share,
     )
 
 
-def status_shares(summaries: Sequence[RunReport]) -> list[StatusShares]:
+def list_status_shares(summaries: Sequence[RunReport]) -> list[StatusShares]:
     """Return a row per run and kind of neighbour. A run without attackers that kept every message gets no row."""
     rows = []
     for summary in summaries:
@@ -63,13 +63,13 @@ def status_shares(summaries: Sequence[RunReport]) -> list[StatusShares]:
     return rows
 
 
-def _without_absent(counts: Mapping[str, int]) -> dict[str, int]:
+def _drop_absent(counts: Mapping[str, int]) -> dict[str, int]:
     return {status: count for status, count in counts.items() if not status.endswith(": absent")}
 
 
-def _share(counts: Mapping[str, int], prefix: str) -> float | None:
+def _compute_share(counts: Mapping[str, int], prefix: str) -> float | None:
     """Return the share of the received messages whose status begins with ``prefix``."""
-    received_counts = _without_absent(counts)
+    received_counts = _drop_absent(counts)
     total = sum(received_counts.values())
     return (
         sum(count for status, count in received_counts.items() if status.startswith(prefix)) / total if total else None
@@ -77,9 +77,9 @@ def _share(counts: Mapping[str, int], prefix: str) -> float | None:
 
 
 def _make_row(run: str, kind: str, counts: Mapping[str, int]) -> StatusShares:
-    received_counts = _without_absent(counts)
+    received_counts = _drop_absent(counts)
     kept_share, clipped_share, rejected_share = (
-        _share(counts, status) or 0.0 for status in ("kept", "clipped", "rejected")
+        _compute_share(counts, status) or 0.0 for status in ("kept", "clipped", "rejected")
     )
     reasons: Counter[str] = Counter()
     for status, count in received_counts.items():

@@ -11,58 +11,76 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.experiment._planner.rank_order import has_former_order
 from dmtl.experiment.config import OPEN_END, Config
-from dmtl.experiment.registry import BUILTIN, find
+from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.experiment.termination import describe_change, find_trend, measure_change
 from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._following import describe_following
-from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
+from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results._sampled_rows import SAMPLED_ROWS
-from dmtl.results._sites import site_warnings
-from dmtl.results.baseline import better_baseline, learns_alone
+from dmtl.results._sites import list_site_warnings
+from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
 from dmtl.results.report.formatting import join_names
 from dmtl.results.report.message_status import count_status
-from dmtl.results.report.reader import Column, RankRun, Run, spec_text
-from dmtl.results.report.stream import online
-from dmtl.results.report.summary import Classes, Outcome, RunReport, Series, difference, identify_tasks, mean
+from dmtl.results.report.reader import Column, RankRun, Run, format_spec
+from dmtl.results.report.stream import summarise_stream
+from dmtl.results.report.summary import (
+    Classes,
+    Outcome,
+    RunReport,
+    Series,
+    average_known,
+    identify_tasks,
+    subtract_if_known,
+)
 
-__all__ = ["METRICS", "compare", "compute_series", "describe_rise", "measure_unconverged", "metric", "summarise"]
+__all__ = [
+    "METRICS",
+    "choose_metric",
+    "compare_runs",
+    "compute_series",
+    "describe_loss_rise",
+    "measure_late_loss_change",
+    "summarise_run",
+]
 
 METRICS = ("test_deviance", "test_error", "test_rmse", "test_loss")
 """The error of a run is measured by the first of these metrics that its ranks report."""
 
-_RISEN = 2.0
+_MAX_LOSS_RATIO = 2.0
 """A run gets a warning if its mean loss grows by more than this factor. A smaller rise may be mini-batch noise."""
 TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "test_set", "seed", "ranks", "shared_rows")
 """The settings that two runs must share for their errors to be on the same tasks and test rows."""
 TRAINING_SETTINGS = ("held_out", "standardise")
 """The settings that change a rank's training data, but not its test rows."""
-_ORDER = "the order of their tasks"
+_ORDER_DIFFERENCE = "the order of their tasks"
 _READING_RULES = ("by_codes", "guessed", "labelled", "min_count", "min_groups", "named_task", "revised")
 
 
-def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunReport], list[str]]:
+def compare_runs(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunReport], list[str]]:
     """Return the results of all runs, each compared with the local baseline that fits it best, and all warnings."""
     warnings = [warning for run in runs for warning in run.warnings]
-    warnings += [f"{run.folder}: {sentence}" for run in runs for sentence in site_warnings(run.folder)]
+    warnings += [f"{run.folder}: {sentence}" for run in runs for sentence in list_site_warnings(run.folder)]
     names = names or _name_runs(runs)
-    baseline_indices = [index for index, run in enumerate(runs) if learns_alone(run.config) and not _has_failed(run)]
+    baseline_indices = [
+        index for index, run in enumerate(runs) if is_learning_alone(run.config) and not _has_failed(run)
+    ]
     summaries = []
     mismatches: dict[str, list[str]] = {}  # The runs that are tested on other rows than their baselines.
     for index, run in enumerate(runs):
         baseline_index = (
-            min((_distance(runs[candidate], run), candidate) for candidate in baseline_indices)[1]
+            min((_measure_baseline_mismatch(runs[candidate], run), candidate) for candidate in baseline_indices)[1]
             if baseline_indices
             else 0
         )
         if differences := _find_test_differences(runs[baseline_index], run):
             mismatches[names[index]] = differences
         baseline = runs[baseline_index] if baseline_indices and index not in baseline_indices else None
-        summary = summarise(run, baseline)
+        summary = summarise_run(run, baseline)
         if summary.online and summary.online.no_regret:
             warnings.append(f"{names[index]}: the regret is unknown, because {summary.online.no_regret}.")
         summaries.append(
@@ -70,17 +88,19 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
         )
     runs_by_name = dict(zip(names, runs, strict=True))
     rise_warnings = {
-        name: text for name, run in runs_by_name.items() if (text := describe_rise(run.config, _losses(run)))
+        name: text
+        for name, run in runs_by_name.items()
+        if (text := describe_loss_rise(run.config, _list_first_and_last_losses(run)))
     }
     warnings += [f"{name}: {text}" for name, text in rise_warnings.items()]
     majority_warnings = {
-        name: describe_following(rank.last for rank in run.honest)[1] for name, run in runs_by_name.items()
+        name: describe_following(rank.get_last for rank in run.honest)[1] for name, run in runs_by_name.items()
     }
     warnings += [f"{name}: {text}" for name, text in majority_warnings.items() if text]
     for name, run in runs_by_name.items():
-        if limit_warning := describe_limited_tests(rank.last(LIMITED_SHARE) for rank in run.honest):
+        if limit_warning := describe_limited_predictions(rank.get_last(LIMITED_SHARE) for rank in run.honest):
             warnings.append(f"{name}: {limit_warning}")
-        if sampled_count := sum((rank.last(SAMPLED_ROWS) or 0) > 0 for rank in run.honest):
+        if sampled_count := sum((rank.get_last(SAMPLED_ROWS) or 0) > 0 for rank in run.honest):
             warnings.append(
                 f"{name}: the errors of {sampled_count} of {len(run.honest)} honest ranks are scored on samples of the "
                 "test rows, because they have not reached the last round."
@@ -90,7 +110,7 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
         for name, run in runs_by_name.items()
         if name not in rise_warnings and run.config.get("rounds") != OPEN_END
     }
-    loss_changes = {name: share for name, run in checked_runs.items() if (share := measure_unconverged(run))}
+    loss_changes = {name: share for name, run in checked_runs.items() if (share := measure_late_loss_change(run))}
     if loss_changes:
         least_converged = max(loss_changes, key=lambda name: abs(loss_changes[name]))
         losses = f"the training losses of {least_converged}" if len(loss_changes) > 1 else "the training losses"
@@ -105,7 +125,9 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
         )
     if mismatches:
         settings = ", ".join(
-            key for key in (*TEST_SETTINGS, _ORDER) if any(key in differences for differences in mismatches.values())
+            key
+            for key in (*TEST_SETTINGS, _ORDER_DIFFERENCE)
+            if any(key in differences for differences in mismatches.values())
         )
         names_text = join_names([*mismatches, names[baseline_indices[0] if baseline_indices else 0]])
         warnings.append(
@@ -115,20 +137,20 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
     return summaries, warnings
 
 
-def summarise(run: Run, baseline: Run | None = None) -> RunReport:
+def summarise_run(run: Run, baseline: Run | None = None) -> RunReport:
     """Return the results of one run. Gains are over the run ``baseline``, or else over the recorded baseline."""
-    outcomes = _outcomes(run, baseline)
+    outcomes = _compute_outcomes(run, baseline)
     honest_outcomes = [outcome for outcome in outcomes if not outcome.byzantine]
     scored_outcomes = [outcome for outcome in honest_outcomes if outcome.error is not None]
-    worst_outcome = max(scored_outcomes, key=_badness, default=None)
+    worst_outcome = max(scored_outcomes, key=_get_sortable_error, default=None)
     gains = [outcome.gain for outcome in honest_outcomes if outcome.gain is not None]
     series = compute_series(run)
-    unpersonalised_metric = f"method_{metric(run)}"
+    unpersonalised_metric = f"method_{choose_metric(run)}"
     return RunReport(
-        name=visible(run.folder.name),
+        name=escape_controls(run.folder.name),
         folder=str(run.folder),
-        algorithm=spec_text(run.config.get("algorithm")),
-        features=spec_text(run.config.get("features")),
+        algorithm=format_spec(run.config.get("algorithm")),
+        features=format_spec(run.config.get("features")),
         screen=_name_screens(run),
         attack=_name_attacks(run),
         byzantine=len(run.byzantine),
@@ -138,51 +160,51 @@ def summarise(run: Run, baseline: Run | None = None) -> RunReport:
         held_out=run.config.get("held_out"),
         test_set=get_test_setting(run.config, "test_set"),
         reached=min(rank.round for rank in run.ranks),
-        metric=metric(run),
-        error=mean(outcome.error for outcome in scored_outcomes),
+        metric=choose_metric(run),
+        error=average_known(outcome.error for outcome in scored_outcomes),
         worst=worst_outcome.error if worst_outcome else None,
         worst_rank=worst_outcome.rank if worst_outcome else None,
-        loss=mean(outcome.loss for outcome in honest_outcomes),
+        loss=average_known(outcome.loss for outcome in honest_outcomes),
         baseline=baseline.folder.name if baseline else "learning alone" if gains else None,
-        gain=mean(gains),
+        gain=average_known(gains),
         improved=sum(gain > 0 for gain in gains) if gains else None,
         worsened=sum(not gain >= 0 for gain in gains) if gains else None,  # A diverged rank has the gain NaN.
         disagreement=next((value for value in reversed(series.disagreement) if not isnan(value)), None),
-        consensus_error=_consensus_error(run),
-        trust_honest=_mean_trust(run, byzantine=False),
-        trust_byzantine=_mean_trust(run, byzantine=True),
+        consensus_error=_compute_consensus_error(run),
+        trust_honest=_compute_mean_trust(run, byzantine=False),
+        trust_byzantine=_compute_mean_trust(run, byzantine=True),
         message_status=count_status(run),
         rejected=int(sum(np.nansum(rank.table.get("rejected", ())) for rank in run.honest)),
-        bytes_per_rank=mean(rank.last("bytes") for rank in run.honest),
-        bytes_per_link=_bytes_per_link(run),
+        bytes_per_rank=average_known(rank.get_last("bytes") for rank in run.honest),
+        bytes_per_link=_compute_bytes_per_link(run),
         seconds=max(rank.seconds for rank in run.ranks),
         outcomes=outcomes,
         series=series,
-        online=online(run),
+        online=summarise_stream(run),
         classes=_summarise_classes(run, honest_outcomes),
         defence=read_defence(run.folder),
-        following=describe_following(rank.last for rank in run.honest)[0],
-        unpersonalised_error=mean(rank.last(unpersonalised_metric) for rank in run.honest),
-        backdoor_success=mean(rank.last("backdoor_success") for rank in run.honest),
+        following=describe_following(rank.get_last for rank in run.honest)[0],
+        unpersonalised_error=average_known(rank.get_last(unpersonalised_metric) for rank in run.honest),
+        backdoor_success=average_known(rank.get_last("backdoor_success") for rank in run.honest),
     )
 
 
-def metric(run: Run) -> str:
+def choose_metric(run: Run) -> str:
     """Return the first of ``METRICS`` that an honest rank reports, or an empty string if there is none."""
     return next((name for name in METRICS if any(name in rank.table for rank in run.honest)), "")
 
 
-def describe_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, float]]) -> str:
+def describe_loss_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, float]]) -> str:
     """Return a warning if training has made the models much worse, or else an empty string.
 
     ``losses`` are the first and the last training loss of each honest rank. The first loss is no reference if the rows
     are a stream, or if the run starts from trained models, which it may have good reason to leave. The last loss is not
     that of the final models if these are personalised. Such runs get no warning.
     """
-    if not losses or any(map(config.get, ("stream", "start_from", "personalise"))) or not _minimises(config):
+    if not losses or any(map(config.get, ("stream", "start_from", "personalise"))) or not _is_minimising_loss(config):
         return ""
     first_loss, last_loss = (sum(column) / len(losses) for column in zip(*losses, strict=True))
-    if not 0 < _RISEN * first_loss < last_loss:
+    if not 0 < _MAX_LOSS_RATIO * first_loss < last_loss:
         return ""
     return (
         f"the mean training loss rose from {first_loss:.3g} to {last_loss:.3g}, so the models are worse than "
@@ -194,31 +216,31 @@ def _has_failed(run: Run) -> bool:
     return all(rank.failed for rank in run.ranks)
 
 
-def _minimises(config: Mapping[str, Any]) -> bool:
+def _is_minimising_loss(config: Mapping[str, Any]) -> bool:
     """Return whether the method of a run lowers the training loss; one that takes a posterior mean does not."""
     spec = config.get("algorithm")
     name = spec.get("name") if isinstance(spec, Mapping) else None
     if name == "laplacian" and config["algorithm"].get("strength") == "auto":
         return False
     is_builtin = isinstance(name, str) and name in BUILTIN["algorithm"]  # A report imports no user code.
-    method = find("algorithm", str(name)) if is_builtin else object
+    method = find_component("algorithm", str(name)) if is_builtin else object
     if issubclass(method, Screenable):
         return not config["algorithm"].get("screened")
     return getattr(method, "planned_rounds", 0) == 0
 
 
-def _losses(run: Run) -> list[tuple[float, float]]:
+def _list_first_and_last_losses(run: Run) -> list[tuple[float, float]]:
     """Return the first and the last training loss of the honest ranks that were evaluated before round 0."""
     tables = [rank.table for rank in run.honest if len(rank.table.get("loss", ())) and rank.round > 0]
     return [(float(table["loss"][0]), float(table["loss"][-1])) for table in tables if table["round"][0] == 0]
 
 
-def measure_unconverged(run: Run) -> float:
+def measure_late_loss_change(run: Run) -> float:
     """Return the relative change of the honest ranks' losses in the last third, or 0 if they have converged.
 
     The result is also 0 for streams, and for tuned runs, whose last third has other settings.
     """
-    if run.config.get("stream") or run.config.get("tune") or not _minimises(run.config):
+    if run.config.get("stream") or run.config.get("tune") or not _is_minimising_loss(run.config):
         return 0.0
     losses = list[list[float]]()
     for rank in run.honest:
@@ -250,7 +272,11 @@ def _name_runs(runs: Sequence[Run]) -> list[str]:
 def _find_differences(first_run: Run, second_run: Run, keys: Sequence[str]) -> list[str]:
     """Return the ``keys`` whose settings differ between two runs, or no keys if a configuration is missing."""
     has_both_configs = first_run.config and second_run.config
-    return [key for key in keys if _setting(first_run, key) != _setting(second_run, key)] if has_both_configs else []
+    return (
+        [key for key in keys if _get_comparable_setting(first_run, key) != _get_comparable_setting(second_run, key)]
+        if has_both_configs
+        else []
+    )
 
 
 def _find_test_differences(first_run: Run, second_run: Run) -> list[str]:
@@ -259,7 +285,7 @@ def _find_test_differences(first_run: Run, second_run: Run) -> list[str]:
         is_reordered = has_former_order(first_run.config) or has_former_order(second_run.config)
     else:
         is_reordered = any(rank != match for rank, match in _match_ranks(first_run, second_run).items())
-    return _find_differences(first_run, second_run, TEST_SETTINGS) or [_ORDER] * is_reordered
+    return _find_differences(first_run, second_run, TEST_SETTINGS) or [_ORDER_DIFFERENCE] * is_reordered
 
 
 def _match_ranks(first_run: Run, second_run: Run) -> dict[int, int]:
@@ -276,7 +302,7 @@ def get_test_setting(config: Mapping[str, Any], key: str) -> Any:
     return config.get(key, "own" if key == "test_set" else None)
 
 
-def _setting(run: Run, key: str) -> Any:
+def _get_comparable_setting(run: Run, key: str) -> Any:
     """Return a setting without empty values and without the parsing rules, which change no row of a clean table."""
     value = get_test_setting(run.config, key)
     if not isinstance(value, Mapping):
@@ -284,75 +310,75 @@ def _setting(run: Run, key: str) -> Any:
     return {name: item for name, item in value.items() if name not in _READING_RULES and item != ""}
 
 
-def _distance(baseline: Run, run: Run) -> tuple[bool, ...]:
+def _measure_baseline_mismatch(baseline: Run, run: Run) -> tuple[bool, ...]:
     """Return a sort key that puts the best baseline for a run first: same test rows, same features, then strongest."""
     if _find_test_differences(baseline, run):
         return (True,)
     has_other_features, has_other_training = (
         bool(_find_differences(baseline, run, keys)) for keys in (("features",), TRAINING_SETTINGS)
     )
-    return False, has_other_features, bool(better_baseline(baseline.config, run.config)), has_other_training
+    return False, has_other_features, bool(suggest_fairer_baseline(baseline.config, run.config)), has_other_training
 
 
 def _name_screens(run: Run) -> str:
     """Return the screens that have run, with their settings."""
-    specs = [spec_text(spec) for spec in run.config.get("screen", [])]
+    specs = [format_spec(spec) for spec in run.config.get("screen", [])]
     names = "+".join(spec["name"] for spec in run.config.get("screen", []))
-    used_names = visible(read_screen(run.config, run.ranks[0].start))
+    used_names = escape_controls(read_screen(run.config, run.ranks[0].start))
     return used_names.removesuffix(names) + "+".join(specs) if used_names.endswith(names) else used_names
 
 
 def _name_attacks(run: Run) -> str:
     groups = run.config.get("byzantine", [])
-    attacks = [spec_text(group.get(kind)) for group in groups for kind in ("attack", "poison")]
+    attacks = [format_spec(group.get(kind)) for group in groups for kind in ("attack", "poison")]
     return " ".join(dict.fromkeys(filter(None, attacks)))
 
 
-def _badness(outcome: Outcome) -> float:
+def _get_sortable_error(outcome: Outcome) -> float:
     """Return the error of an outcome as a sort key, in which a missing error or NaN is the highest."""
     return inf if outcome.error is None or isnan(outcome.error) else outcome.error
 
 
-def _outcomes(run: Run, baseline: Run | None) -> tuple[Outcome, ...]:
+def _compute_outcomes(run: Run, baseline: Run | None) -> tuple[Outcome, ...]:
     """Return the result of each rank, with its gain over the run ``baseline`` or else over the recorded baseline."""
-    metric_name = metric(run)
+    metric_name = choose_metric(run)
     baseline_errors = {rank.rank: rank.alone.get(metric_name) for rank in run.honest}
     baseline_log_losses = {rank.rank: rank.alone.get("test_loss") for rank in run.honest}
     if baseline:
         matches = _match_ranks(baseline, run)
         baseline_ranks = {matches[rank.rank]: rank for rank in baseline.honest if rank.rank in matches}
-        baseline_errors = {number: rank.last(metric_name) for number, rank in baseline_ranks.items()}
-        baseline_log_losses = {number: _log_loss(baseline, rank) for number, rank in baseline_ranks.items()}
+        baseline_errors = {number: rank.get_last(metric_name) for number, rank in baseline_ranks.items()}
+        baseline_log_losses = {number: _get_log_loss(baseline, rank) for number, rank in baseline_ranks.items()}
 
     def make_outcome(rank: RankRun) -> Outcome:
         is_byzantine = rank.rank in run.byzantine
         if rank.rank in run.dead:
             return Outcome(rank.rank, rank.label, is_byzantine, None, None, None, dead=True)
-        error = rank.last(metric_name)
-        log_loss = _log_loss(run, rank)
+        error = rank.get_last(metric_name)
+        log_loss = _get_log_loss(run, rank)
         return Outcome(
             rank.rank,
             rank.label,
             is_byzantine,
             error,
-            rank.last("loss"),
-            gain=None if is_byzantine else difference(baseline_errors.get(rank.rank), error),
+            rank.get_last("loss"),
+            gain=None if is_byzantine else subtract_if_known(baseline_errors.get(rank.rank), error),
             log_loss=log_loss,
-            log_loss_gain=None if is_byzantine else difference(baseline_log_losses.get(rank.rank), log_loss),
+            log_loss_gain=None if is_byzantine else subtract_if_known(baseline_log_losses.get(rank.rank), log_loss),
             auc=rank.class_scores.auc if rank.class_scores else None,
         )
 
     return tuple(make_outcome(rank) for rank in run.ranks)
 
 
-def _log_loss(run: Run, rank: RankRun) -> float | None:
+def _get_log_loss(run: Run, rank: RankRun) -> float | None:
     """Return a rank's log loss on its test rows, or None unless it predicts the probabilities of classes."""
     loss = (run.config.get("task") or {}).get("name")
-    return rank.last("test_loss") if loss in PROBABILISTIC_LOSSES and "test_error" in rank.table else None
+    return rank.get_last("test_loss") if loss in PROBABILISTIC_LOSSES and "test_error" in rank.table else None
 
 
 def _summarise_classes(run: Run, honest_outcomes: Sequence[Outcome]) -> Classes | None:
-    log_loss = mean(outcome.log_loss for outcome in honest_outcomes)
+    log_loss = average_known(outcome.log_loss for outcome in honest_outcomes)
     if log_loss is None:
         return None
     gains = [outcome.log_loss_gain for outcome in honest_outcomes if outcome.log_loss_gain is not None]
@@ -360,29 +386,29 @@ def _summarise_classes(run: Run, honest_outcomes: Sequence[Outcome]) -> Classes 
     calibration = pool_calibration(calibrations) if calibrations else None
     return Classes(
         log_loss=log_loss,
-        gain=mean(gains),
+        gain=average_known(gains),
         improved=sum(gain > 0 for gain in gains) if gains else None,
         worsened=sum(not gain >= 0 for gain in gains) if gains else None,
-        auc=mean(outcome.auc for outcome in honest_outcomes),
+        auc=average_known(outcome.auc for outcome in honest_outcomes),
         calibration_error=calibration.error if calibration else None,
         calibration=calibration.curve if calibration else (),
     )
 
 
-def _links(run: Run, rank: RankRun, byzantine: bool) -> NDArray[np.bool_]:
+def _mask_sources(run: Run, rank: RankRun, byzantine: bool) -> NDArray[np.bool_]:
     """Return a (k,) mask of a rank's Byzantine in-neighbours, or of its honest ones; dead ones are in neither."""
     mask = [(source in run.byzantine) is byzantine and source not in run.dead for source in rank.sources]
     return np.array(mask, dtype=bool)
 
 
-def _mean_trust(run: Run, byzantine: bool) -> float | None:
+def _compute_mean_trust(run: Run, byzantine: bool) -> float | None:
     """Return the mean trust of honest ranks in Byzantine or in honest neighbours, or None before any message."""
     ranks = [rank for rank in run.honest if rank.communicates and rank.round > 0]
-    trust = [value for rank in ranks for value in rank.trust[_links(run, rank, byzantine)] if np.isfinite(value)]
-    return mean(map(float, trust))
+    trust = [value for rank in ranks for value in rank.trust[_mask_sources(run, rank, byzantine)] if np.isfinite(value)]
+    return average_known(map(float, trust))
 
 
-def _consensus_error(run: Run) -> float | None:
+def _compute_consensus_error(run: Run) -> float | None:
     """Return the root mean square distance of the honest models to their mean.
 
     The result is None if the models differ in size, or if none was saved.
@@ -395,35 +421,35 @@ def _consensus_error(run: Run) -> float | None:
         return float(np.sqrt(np.mean(np.sum((matrix - matrix.mean(axis=0)) ** 2, axis=1))))
 
 
-def _bytes_per_link(run: Run) -> float | None:
+def _compute_bytes_per_link(run: Run) -> float | None:
     """Return the mean bytes that an honest rank sends per link and round, which is one message on a fixed graph."""
     messages = sum(len(rank.targets) * max(rank.round, 0) for rank in run.honest)
-    return sum(rank.last("bytes") or 0.0 for rank in run.honest) / messages if messages else None
+    return sum(rank.get_last("bytes") or 0.0 for rank in run.honest) / messages if messages else None
 
 
 def compute_series(run: Run) -> Series:
     """Return the loss, the error and the disagreement of the honest ranks by round."""
-    name = metric(run)
+    name = choose_metric(run)
     rounds = sorted({int(number) for rank in run.honest for number in rank.table.get("round", ())})
-    squares = [_square_distances(run, rank) for rank in run.honest]
-    columns = [_mean_by_round(run, rounds, [rank.table.get(key) for rank in run.honest]) for key in ("loss", name)]
-    disagreement = np.sqrt(_mean_by_round(run, rounds, squares))
+    squares = [_get_squared_distances(run, rank) for rank in run.honest]
+    columns = [_average_by_round(run, rounds, [rank.table.get(key) for rank in run.honest]) for key in ("loss", name)]
+    disagreement = np.sqrt(_average_by_round(run, rounds, squares))
     loss, error, distance = (tuple(column.tolist()) for column in (*columns, disagreement))
-    sizes = np.nan_to_num(_mean_by_round(run, rounds, [rank.table.get(SAMPLED_ROWS) for rank in run.honest]))
+    sizes = np.nan_to_num(_average_by_round(run, rounds, [rank.table.get(SAMPLED_ROWS) for rank in run.honest]))
     return Series(tuple(rounds), loss, error, distance, tuple(sizes.tolist()))
 
 
-def _square_distances(run: Run, rank: RankRun) -> Column | None:
+def _get_squared_distances(run: Run, rank: RankRun) -> Column | None:
     """Return a rank's squared distances by evaluation and honest neighbour, (e, k'), with NaN for absent messages."""
     if not {"distance", "age"} <= rank.table.keys():
         return None
     is_received = rank.table["age"] >= 0
     with np.errstate(over="ignore"):  # The means leave infinity out.
         squares = np.where(is_received, rank.table["distance"] ** 2, np.nan)
-    return squares[:, _links(run, rank, byzantine=False)]
+    return squares[:, _mask_sources(run, rank, byzantine=False)]
 
 
-def _mean_by_round(run: Run, rounds: Sequence[int], columns: Sequence[Column | None]) -> Column:
+def _average_by_round(run: Run, rounds: Sequence[int], columns: Sequence[Column | None]) -> Column:
     """Return the mean of the finite entries of all honest ranks in each round, or NaN for a round without any."""
     row_by_round = {number: row for row, number in enumerate(rounds)}
     total = np.zeros(len(rounds))

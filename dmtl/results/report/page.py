@@ -14,31 +14,31 @@ from typing import Any
 
 from dmtl._inputs.files import read_text
 from dmtl.core.errors import ConfigError
-from dmtl.results.files import LARGEST_CONFIG
-from dmtl.results.folder import replacing, writing
+from dmtl.results.files import MAX_CONFIG_BYTES
+from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.results.report._fitted import Fitted
-from dmtl.results.report.answer import answers, baseline_advice
+from dmtl.results.report.answer import advise_on_baselines, describe_findings
 from dmtl.results.report.formatting import (
     MANY_RANKS,
     MANY_RUNS,
+    abbreviate_spec,
+    compute_error_quartiles,
+    describe_held_out_rows,
     describe_test_sets,
-    held_out_note,
-    number,
-    quartiles,
-    short,
-    significant,
+    format_number,
+    format_significant,
 )
 from dmtl.results.report.grid import Grid
-from dmtl.results.report.message_status import status_shares
+from dmtl.results.report.message_status import list_status_shares
 from dmtl.results.report.reader import Run, describe_tuning
-from dmtl.results.report.summary import Outcome, RunReport, align_tasks, difference, judge_gain
-from dmtl.results.report.trust_history import trust_history, trust_varies
+from dmtl.results.report.summary import Outcome, RunReport, align_tasks, judge_gain, subtract_if_known
+from dmtl.results.report.trust_history import has_varying_trust, plot_trust_history
 
-__all__ = ["Picture", "errors_by_task", "write_page"]
+__all__ = ["Picture", "list_outcomes_by_task", "write_page"]
 
-_MOST_DETAILED = 4
+_MAX_DETAILED_RUNS = 4
 """The largest number of runs that get figures of their own effects and gains."""
-_MOST_ON_GRAPH = 200
+_MAX_GRAPH_RANKS = 200
 """With more ranks than this, the links of a drawn graph cannot be distinguished."""
 
 
@@ -86,20 +86,20 @@ def write_page(
     """
     if not (find_spec("matplotlib") and find_spec("jinja2")):
         raise ConfigError("report figures need matplotlib and jinja2: pip install 'dmtl[report]'.")
-    pictures = [*_pictures_of_models(fitted[:_MOST_DETAILED]), *_pictures(runs, summaries, table)]
-    html = _render(runs, summaries, table, warnings, [*pictures, *extra_pictures], fitted)
-    with writing(folder):
+    pictures = [*_make_model_pictures(fitted[:_MAX_DETAILED_RUNS]), *_make_run_pictures(runs, summaries, table)]
+    html = _render_page(runs, summaries, table, warnings, [*pictures, *extra_pictures], fitted)
+    with translate_write_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
         for name, content in (
             *((picture.file, picture.content) for picture in pictures),
             ("report.html", html.encode()),
         ):
-            with replacing(folder / name) as file:  # A symlink in somebody else's folder may lead to any file.
+            with open_atomically(folder / name) as file:  # A symlink in somebody else's folder may lead to any file.
                 file.write(content)
     return folder / "report.html"
 
 
-def errors_by_task(summaries: Sequence[RunReport]) -> list[tuple[str, list[Outcome | None]]]:
+def list_outcomes_by_task(summaries: Sequence[RunReport]) -> list[tuple[str, list[Outcome | None]]]:
     """Return a row per task with its label and its outcome in each run, which is None if the run lacks the task."""
     outcomes_by_rank = [{outcome.rank: outcome for outcome in summary.outcomes} for summary in align_tasks(summaries)]
     rows = []
@@ -109,7 +109,7 @@ def errors_by_task(summaries: Sequence[RunReport]) -> list[tuple[str, list[Outco
     return rows
 
 
-def _render(
+def _render_page(
     runs: Sequence[Run],
     summaries: Sequence[RunReport],
     table: Grid | None,
@@ -119,47 +119,47 @@ def _render(
 ) -> str:
     from jinja2 import Environment, PackageLoader, StrictUndefined
 
-    from dmtl.results.report.figures import metric_text
+    from dmtl.results.report.figures import name_metric_for_axis
 
     loader = PackageLoader("dmtl.results.report", ".")
     environment = Environment(
         loader=loader, autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True
     )
-    environment.filters.update(number=number, significant=significant, short=short)
-    environment.globals.update(difference=difference, judge_gain=judge_gain)
+    environment.filters.update(number=format_number, significant=format_significant, short=abbreviate_spec)
+    environment.globals.update(difference=subtract_if_known, judge_gain=judge_gain)
     template = environment.get_template("page.html.j2")
-    is_grid_only = _grid_only(summaries, table)
+    is_grid_only = _is_grid_only(summaries, table)
     detailed_runs = [] if is_grid_only else list(zip(runs, summaries, strict=True))
     return template.render(
         summaries=summaries,
         answers=[
             *(sentence for fit in fits for sentence in fit.describe()),
-            *answers(summaries),
-            *baseline_advice(runs, summaries),
+            *describe_findings(summaries),
+            *advise_on_baselines(runs, summaries),
         ],
-        fitted=fits[:_MOST_DETAILED],
+        fitted=fits[:_MAX_DETAILED_RUNS],
         tested=any(summary.metric for summary in summaries),
-        with_trust=any(map(trust_varies, runs)),
+        with_trust=any(map(has_varying_trust, runs)),
         open_ended=[bool(run.config.get("stop")) and any(rank.ended for rank in run.ranks) for run in runs],
         with_classes=any(summary.classes for summary in summaries),
         pictures=pictures,
         grid=table,
-        status_shares=status_shares(summaries),
+        status_shares=list_status_shares(summaries),
         warnings=warnings,
         grid_only=is_grid_only,
-        tasks=errors_by_task([summary for _, summary in detailed_runs]),
-        held_out=held_out_note(summaries),
+        tasks=list_outcomes_by_task([summary for _, summary in detailed_runs]),
+        held_out=describe_held_out_rows(summaries),
         test_sets=describe_test_sets(report.test_set for report in summaries)
         * any(report.metric for report in summaries),
         many_ranks=max(summary.ranks for summary in summaries) > MANY_RANKS,
-        quartiles=[quartiles(summary) for _, summary in detailed_runs],
-        metrics=", ".join(dict.fromkeys(metric_text(summary.metric) for summary in summaries)),
+        quartiles=[compute_error_quartiles(summary) for _, summary in detailed_runs],
+        metrics=", ".join(dict.fromkeys(name_metric_for_axis(summary.metric) for summary in summaries)),
         first_command=_format_command(runs[0]),
         setups=[_describe_setup(run, summary) for run, summary in detailed_runs],
     )
 
 
-def _grid_only(summaries: Sequence[RunReport], table: Grid | None) -> bool:
+def _is_grid_only(summaries: Sequence[RunReport], table: Grid | None) -> bool:
     """Return whether there are so many runs that the table of screens and attacks represents them."""
     return len(summaries) > MANY_RUNS and table is not None
 
@@ -167,10 +167,10 @@ def _grid_only(summaries: Sequence[RunReport], table: Grid | None) -> bool:
 def _describe_setup(run: Run, summary: RunReport) -> dict[str, Any]:
     """Return the settings, the command and the environment that are needed to reproduce a run."""
     try:
-        toml = read_text(run.folder / "config.toml", LARGEST_CONFIG)
+        toml = read_text(run.folder / "config.toml", MAX_CONFIG_BYTES)
     except (OSError, UnicodeDecodeError):
         toml = ""
-    facts = {"features": summary.features or "as in the data", **_describe_environment(run)}
+    facts = {"features": summary.features or "as in the data", **_summarise_environments(run)}
     return {"name": summary.name, "toml": toml, "command": _format_command(run), "facts": facts}
 
 
@@ -180,7 +180,7 @@ def _format_command(run: Run) -> str:
     return f"{launcher}dmtl run --config {shlex.quote(str(run.folder / 'config.toml'))} --out again"
 
 
-def _describe_environment(run: Run) -> Mapping[str, str]:
+def _summarise_environments(run: Run) -> Mapping[str, str]:
     """Return the hosts, versions and other facts of the ranks' environments, listing each distinct value once."""
     starts = [rank.start for rank in run.ranks]
 
@@ -204,162 +204,203 @@ def _describe_environment(run: Run) -> Mapping[str, str]:
     }
 
 
-def _file_name(kind: str, index: int, run: str) -> str:
+def _name_picture_file(kind: str, index: int, run: str) -> str:
     slug = re.sub(r"[^\w-]+", "-", run).strip("-")
     return f"{kind}-{index + 1}-{slug}.png"
 
 
-def _pictures_of_models(fits: Sequence[Fitted]) -> Iterator[Picture]:
+def _make_model_pictures(fits: Sequence[Fitted]) -> Iterator[Picture]:
     """Yield the forest plot or the curves of each run, and its cross-validated gains and calibration."""
-    from dmtl.results.report._curve_figure import curve_plot
+    from dmtl.results.report._curve_figure import plot_curves
     from dmtl.results.report._forest import can_draw_forest, forest_plot
-    from dmtl.results.report._score_figures import calibration_plot, gain_plot
-    from dmtl.results.report.figures import png
+    from dmtl.results.report._score_figures import plot_calibration, plot_gains
+    from dmtl.results.report.figures import render_png
 
     for index, fit in enumerate(fits):
         figures = []
         if can_draw_forest(fit.model):
-            figures.append(("forest", "forest", forest_plot(fit.model), _FOREST_ALT, _FOREST))
+            figures.append(("forest", "forest", forest_plot(fit.model), _FOREST_ALT, _FOREST_CAPTION))
         if fit.model.curves:
-            figures.append(("forest", "columns", curve_plot(fit.model), _COLUMNS_ALT, _COLUMNS))
+            figures.append(("forest", "columns", plot_curves(fit.model), _COLUMNS_ALT, _COLUMNS_CAPTION))
         if fit.gains:
-            figures.append(("validation", "validated-gain", gain_plot(fit.gains, fit.metric), _GAIN_ALT, _GAIN))
+            figures.append(
+                ("validation", "validated-gain", plot_gains(fit.gains, fit.metric), _GAIN_ALT, _GAIN_CAPTION)
+            )
         if fit.class_scores:
-            figure = calibration_plot({fit.name: fit.class_scores.calibration.curve}, {})
-            figures.append(("validation", "validated-calibration", figure, _CALIBRATION_ALT, _CALIBRATION))
+            figure = plot_calibration({fit.name: fit.class_scores.calibration.curve}, {})
+            figures.append(("validation", "validated-calibration", figure, _CALIBRATION_ALT, _CALIBRATION_CAPTION))
         for section, kind, figure, alt, caption in figures:
-            yield Picture(section, _file_name(kind, index, fit.name), png(figure), fit.name, alt, caption, fit.name)
+            yield Picture(
+                section, _name_picture_file(kind, index, fit.name), render_png(figure), fit.name, alt, caption, fit.name
+            )
 
 
-def _pictures(runs: Sequence[Run], summaries: Sequence[RunReport], table: Grid | None) -> list[Picture]:
+def _make_run_pictures(runs: Sequence[Run], summaries: Sequence[RunReport], table: Grid | None) -> list[Picture]:
     """Return the pictures of the runs' errors, learning curves, tuning and trust, or only the heat map of many runs."""
-    from dmtl.results.report.figures import curves, png, streams
-    from dmtl.results.report.heat_map import heat_map
+    from dmtl.results.report.figures import plot_learning_curves, plot_stream_errors, render_png
+    from dmtl.results.report.heat_map import plot_heat_map
 
-    is_grid_only = _grid_only(summaries, table)
+    is_grid_only = _is_grid_only(summaries, table)
     heat_maps = []
     if table:
         alt = f"Errors of {len(table.rows)} screens under {len(table.columns)} attacks. The numbers are in the table."
         section = "errors" if is_grid_only else "overview"
-        heat_maps.append(Picture(section, "heat.png", png(heat_map(table)), "Screens and attacks", alt, _HEAT))
+        heat_maps.append(
+            Picture(
+                section, "heat.png", render_png(plot_heat_map(table)), "Screens and attacks", alt, _HEAT_MAP_CAPTION
+            )
+        )
     if is_grid_only:
         return heat_maps
-    stream_figure = streams(summaries)
+    stream_figure = plot_stream_errors(summaries)
     alt = "Errors on new rows by round, mean and range over honest ranks. The last values are in the table."
-    caption = _CURVES + _PERSONALISED * any(run.config.get("personalise") for run in runs)
+    caption = _CURVES_CAPTION + _PERSONALISED_NOTE * any(run.config.get("personalise") for run in runs)
     return [
-        *_pictures_of_test_rows(summaries),
-        Picture("overview", "curves.png", png(curves(summaries)), "Learning curves", _curves_alt(summaries), caption),
+        *_make_test_pictures(summaries),
+        Picture(
+            "overview",
+            "curves.png",
+            render_png(plot_learning_curves(summaries)),
+            "Learning curves",
+            _make_curves_alt_text(summaries),
+            caption,
+        ),
         *(
-            [Picture("overview", "stream.png", png(stream_figure), "Errors on new rows", alt, _STREAM)]
+            [Picture("overview", "stream.png", render_png(stream_figure), "Errors on new rows", alt, _STREAM_CAPTION)]
             if stream_figure
             else []
         ),
         *heat_maps,
-        *_pictures_of_tuning(runs, summaries),
-        *_pictures_of_trust(runs, summaries),
+        *_make_tuning_pictures(runs, summaries),
+        *_make_trust_pictures(runs, summaries),
     ]
 
 
-def _pictures_of_tuning(runs: Sequence[Run], summaries: Sequence[RunReport]) -> Iterator[Picture]:
+def _make_tuning_pictures(runs: Sequence[Run], summaries: Sequence[RunReport]) -> Iterator[Picture]:
     """Yield a picture of the held-out loss at each tried value, for each tuned run."""
     from dmtl.results.report._tuning_figure import draw_searches
-    from dmtl.results.report.figures import png
+    from dmtl.results.report.figures import render_png
 
     for index, (run, summary) in enumerate(zip(runs, summaries, strict=True)):
         if rank := next((rank for rank in run.honest if rank.searches), None):
             (alt,) = describe_tuning(run, summary.name)
             caption = f"The values that were tried, by the votes that rank {rank.rank} has counted. {alt}"
-            content = png(draw_searches(rank.searches))
-            yield Picture("overview", _file_name("tuning", index, summary.name), content, "Tuning", alt, caption)
+            content = render_png(draw_searches(rank.searches))
+            yield Picture(
+                "overview", _name_picture_file("tuning", index, summary.name), content, "Tuning", alt, caption
+            )
 
 
-def _pictures_of_test_rows(summaries: Sequence[RunReport]) -> Iterator[Picture]:
+def _make_test_pictures(summaries: Sequence[RunReport]) -> Iterator[Picture]:
     """Yield pictures of the errors by task, each run's gains and the calibration. Classifiers use their log loss."""
-    from dmtl.results.report._score_figures import calibration_plot, gain_plot
-    from dmtl.results.report.figures import MOST_BARS, errors, metric_text, png, run_colour
+    from dmtl.results.report._score_figures import plot_calibration, plot_gains
+    from dmtl.results.report.figures import MAX_BARS, get_run_colour, name_metric_for_axis, plot_errors, render_png
 
-    reports = [summary.by_log_loss() for summary in summaries]
+    reports = [summary.to_log_loss_report() for summary in summaries]
     if len({summary.metric for summary in reports}) > 1:
         reports = list(summaries)
     if any(summary.metric for summary in reports):
-        caption = _DISTRIBUTIONS if max(len(summary.outcomes) for summary in reports) > MOST_BARS else _ERRORS
+        caption = (
+            _DISTRIBUTIONS_CAPTION if max(len(summary.outcomes) for summary in reports) > MAX_BARS else _ERRORS_CAPTION
+        )
         if any(summary.baseline for summary in reports):
             caption += " The black line is the local baseline, which learns without cooperation."
-        yield Picture("errors", "errors.png", png(errors(reports)), "Errors by task", _errors_alt(reports), caption)
+        yield Picture(
+            "errors",
+            "errors.png",
+            render_png(plot_errors(reports)),
+            "Errors by task",
+            _make_errors_alt_text(reports),
+            caption,
+        )
     reports_with_gain = [(index, summary) for index, summary in enumerate(reports) if summary.gain is not None]
-    for index, summary in reports_with_gain[:_MOST_DETAILED]:
+    for index, summary in reports_with_gain[:_MAX_DETAILED_RUNS]:
         gains = [(outcome.label, outcome.gain) for outcome in summary.outcomes if outcome.gain is not None]
-        content = png(gain_plot(gains, metric_text(summary.metric)))
-        caption = f"{summary.name} against {summary.baseline}. {_GAIN}"
-        yield Picture("gain", _file_name("gain", index, summary.name), content, summary.name, _GAIN_ALT, caption)
+        content = render_png(plot_gains(gains, name_metric_for_axis(summary.metric)))
+        caption = f"{summary.name} against {summary.baseline}. {_GAIN_CAPTION}"
+        yield Picture(
+            "gain", _name_picture_file("gain", index, summary.name), content, summary.name, _GAIN_ALT, caption
+        )
     if curves := {
         report.name: report.classes.calibration for report in summaries if report.classes and report.classes.calibration
     }:
-        colours = {report.name: run_colour(summaries, index) for index, report in enumerate(summaries)}
-        content = png(calibration_plot(curves, colours))
-        yield Picture("calibration", "calibration.png", content, "Calibration", _CALIBRATION_ALT, _CALIBRATION)
+        colours = {report.name: get_run_colour(summaries, index) for index, report in enumerate(summaries)}
+        content = render_png(plot_calibration(curves, colours))
+        yield Picture("calibration", "calibration.png", content, "Calibration", _CALIBRATION_ALT, _CALIBRATION_CAPTION)
 
 
-def _pictures_of_trust(runs: Sequence[Run], summaries: Sequence[RunReport]) -> Iterator[Picture]:
+def _make_trust_pictures(runs: Sequence[Run], summaries: Sequence[RunReport]) -> Iterator[Picture]:
     """Yield the graphs of runs with Byzantine ranks or varying trust, and that trust over time and as matrices."""
-    from dmtl.results.report.figures import png
-    from dmtl.results.report.trust_map import trust_map
-    from dmtl.results.report.trust_matrices import trust_matrices
+    from dmtl.results.report.figures import render_png
+    from dmtl.results.report.trust_map import plot_trust_map
+    from dmtl.results.report.trust_matrices import plot_trust_matrices
 
     for index, (run, summary) in enumerate(zip(runs, summaries, strict=True)):
         name = summary.name
-        has_varying_weights = trust_varies(run)
-        if run.size <= _MOST_ON_GRAPH and (run.byzantine or has_varying_weights):
+        has_varying_weights = has_varying_trust(run)
+        if run.size <= _MAX_GRAPH_RANKS and (run.byzantine or has_varying_weights):
             alt = f"Graph of {name}, its links coloured by trust."
-            content = png(trust_map(run, name))
-            yield Picture("graph", _file_name("trust", index, name), content, name, alt, _trust_caption(summary))
-        if has_varying_weights and (figure := trust_history(run, name)):
+            content = render_png(plot_trust_map(run, name))
+            yield Picture(
+                "graph", _name_picture_file("trust", index, name), content, name, alt, _make_trust_caption(summary)
+            )
+        if has_varying_weights and (figure := plot_trust_history(run, name)):
             alt = f"Trust over time in {name}: a row per link, honest and Byzantine neighbours in two panels."
-            caption = _status_caption(summary)
-            yield Picture("history", _file_name("history", index, name), png(figure), name, alt, caption)
-        if has_varying_weights and (figure := trust_matrices(run, name)):
+            caption = _make_status_caption(summary)
+            yield Picture("history", _name_picture_file("history", index, name), render_png(figure), name, alt, caption)
+        if has_varying_weights and (figure := plot_trust_matrices(run, name)):
             alt = f"Matrices of trust in {name} at some rounds: receivers by senders."
-            yield Picture("matrix", _file_name("matrix", index, name), png(figure), name, alt, _trust_caption(summary))
+            yield Picture(
+                "matrix",
+                _name_picture_file("matrix", index, name),
+                render_png(figure),
+                name,
+                alt,
+                _make_trust_caption(summary),
+            )
 
 
-_FOREST = (
+_FOREST_CAPTION = (
     "Above: the effect of each column in the population of tasks. An interval that crosses the vertical line is "
     "compatible with no effect. Below: each task's level, and the effects that differ most between tasks. An arrow at "
     "the edge is a task that lies far outside."
 )
 _FOREST_ALT = "Forest plot of the population effects and of the tasks. The numbers are in the tables below."
-_COLUMNS = (
+_COLUMNS_CAPTION = (
     "Above: how much the score varies with each column. The light part of a bar comes from interactions with other "
     "columns. Below: the mean change of the score when one column is set to a value and the others are drawn "
     "independently. Ticks mark the deciles. Columns that are strongly correlated share their effect."
 )
 _COLUMNS_ALT = "The importance and the curve of each column. The importances are in the table below."
-_GAIN = "Each task's error when it learns alone, less its error when it cooperates. Green is a gain, red a loss."
+_GAIN_CAPTION = (
+    "Each task's error when it learns alone, less its error when it cooperates. Green is a gain, red a loss."
+)
 _GAIN_ALT = "The gain of each task over learning alone, sorted. The numbers are in the table of tasks."
-_CALIBRATION = (
+_CALIBRATION_CAPTION = (
     "Rows that were not trained on, grouped by their predicted probability: that of the second class if there are "
     "two, and otherwise that of the predicted class. Points below the diagonal were predicted too high. Larger points "
     "have more rows."
 )
 _CALIBRATION_ALT = "Observed share against predicted probability. The calibration error is given above."
-_ERRORS = "Test error of each task, one bar per run; lower is better. Byzantine ranks, if any, have hollow bars."
-_DISTRIBUTIONS = "The cumulative distribution of the tasks' test errors in each run; further left is better."
-_CURVES = (
+_ERRORS_CAPTION = (
+    "Test error of each task, one bar per run; lower is better. Byzantine ranks, if any, have hollow bars."
+)
+_DISTRIBUTIONS_CAPTION = "The cumulative distribution of the tasks' test errors in each run; further left is better."
+_CURVES_CAPTION = (
     "Means over honest ranks by round: training loss, test error, and the root mean square distance between the "
     "messages of neighbours. A training loss that falls while the test error rises is overfitting. Disagreement that "
     "remains means that the tasks differ or that Byzantine ranks keep honest ones apart. An axis is logarithmic if its "
     "values span more than a factor of ten; values above 1e12, of diverged runs, are not drawn."
 )
-_PERSONALISED = (
+_PERSONALISED_NOTE = (
     " In a run that personalises, the last point shows the models after that step, so its curves can jump there."
 )
-_STREAM = (
+_STREAM_CAPTION = (
     "Each row is predicted before it is learned from. Left: error on all rows up to a round. Right: error on the rows "
     "of the last 50 rounds, which shows a drift of the tasks sooner. Lines are means over the honest ranks, shaded "
     "areas range from the best rank to the worst."
 )
-_HEAT = (
+_HEAT_MAP_CAPTION = (
     "Mean test error of the honest ranks, one row per screen and one column per attack; lower is better. With a local "
     "baseline, which is the last row and white, blue is better than the baseline and red is worse: there, learning "
     "without cooperation would have been better. Colours saturate at three times the baseline. Grey cells have no run, "
@@ -367,27 +408,30 @@ _HEAT = (
 )
 
 
-def _errors_alt(summaries: Sequence[RunReport]) -> str:
-    parts = [f"{run.name} {number(run.error)} (worst {number(run.worst)})" for run in summaries]
+def _make_errors_alt_text(summaries: Sequence[RunReport]) -> str:
+    parts = [f"{run.name} {format_number(run.error)} (worst {format_number(run.worst)})" for run in summaries]
     return f"Errors of each rank by run. Means: {', '.join(parts)}. The numbers are in the table by task."
 
 
-def _curves_alt(summaries: Sequence[RunReport]) -> str:
-    parts = [f"{run.name}: loss {number(run.loss)}, disagreement {number(run.disagreement)}" for run in summaries]
+def _make_curves_alt_text(summaries: Sequence[RunReport]) -> str:
+    parts = [
+        f"{run.name}: loss {format_number(run.loss)}, disagreement {format_number(run.disagreement)}"
+        for run in summaries
+    ]
     return f"Loss, test error and disagreement by round. At the end, {'; '.join(parts)}."
 
 
-def _trust_caption(summary: RunReport) -> str:
+def _make_trust_caption(summary: RunReport) -> str:
     intro = f"{summary.name}: {summary.ranks} ranks, {summary.byzantine or 'none'} of them Byzantine"
     if summary.defence and summary.error is not None:
-        intro += f"; error {number(summary.error)}; attack: {summary.defence.verdict}"
+        intro += f"; error {format_number(summary.error)}; attack: {summary.defence.verdict}"
     if summary.trust_honest is None:
         return f"{intro}; no message was judged."
     byzantine_text = "" if summary.trust_byzantine is None else f", in Byzantine ones {summary.trust_byzantine:.2f}"
     return f"{intro}. Mean trust in honest neighbours {summary.trust_honest:.2f}{byzantine_text}."
 
 
-def _status_caption(summary: RunReport) -> str:
+def _make_status_caption(summary: RunReport) -> str:
     counts = summary.message_status
     if counts is None:
         return f"{summary.name}: share of each message that was used, by round."

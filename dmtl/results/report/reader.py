@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.kinds import Kind
-from dmtl._inputs.text import list_some, visible
+from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.algorithms.wrappers._search_record import Search
 from dmtl.core.errors import ResultsError
 from dmtl.core.types import Vec
@@ -22,19 +22,19 @@ from dmtl.formats.host_files import Place
 from dmtl.results._model.class_scores import ClassScores
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
-from dmtl.results.files import Log, open_run, read_arrays, read_events, read_logs, read_settings, run_size
+from dmtl.results.files import Log, count_run_ranks, open_run, read_arrays, read_events, read_logs, read_settings
 
-__all__ = ["Column", "RankRun", "Run", "describe_tuning", "read_alone", "read_run", "spec_text"]
+__all__ = ["Column", "RankRun", "Run", "describe_tuning", "format_spec", "read_baseline_metrics", "read_run"]
 
 Column = NDArray[np.float64]
 """A number per evaluation, (e,), or one per evaluation and in-neighbour, (e, k). It is NaN where the file has none."""
 
-PER_LINK = ("trust", "distance", "age")
+PER_LINK_COLUMNS = ("trust", "distance", "age")
 """The columns that have an entry per in-neighbour, in the order of ``sources``."""
 
-LARGEST_MODEL = 2**30
+MAX_STATE_BYTES = 2**30
 """A report leaves out the model of a final state that has more bytes than this."""
-MOST_VALUES = 2**26
+MAX_LINK_VALUES = 2**26
 """The limit on a rank's evaluations times its neighbours. A file with that many values would be too large to read."""
 
 
@@ -48,13 +48,13 @@ class Start(msgspec.Struct, frozen=True):
     message: tuple[int, int]
     rank: int | None = None
 
-    def fits(self, rank: int, size: int, rows: int) -> bool:
+    def is_plausible(self, rank: int, size: int, rows: int) -> bool:
         """Return whether the event is this rank's, has distinct neighbours within the run, and not too many of them."""
         neighbours = (self.sources, self.targets)
         has_valid_neighbours = all(
             len(set(ranks)) == len(ranks) and max(ranks, default=0) < size for ranks in neighbours
         )
-        return self.rank in (None, rank) and has_valid_neighbours and rows * len(self.sources) <= MOST_VALUES
+        return self.rank in (None, rank) and has_valid_neighbours and rows * len(self.sources) <= MAX_LINK_VALUES
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,9 @@ class RankRun:
     table: Mapping[str, Column]
     """The evaluations, with one column per reported number and one row per evaluation."""
     status: tuple[tuple[str, ...], ...]
-    """For each evaluation, the status of each in-neighbour's message (``core.message_status.describe``), or ()."""
+    """For each evaluation, the status of each in-neighbour's message (``core.message_status.describe_messages``), or
+    ().
+    """
     ended: bool
     failed: str
     """The error that ended the rank, or an empty string if there was none."""
@@ -89,7 +91,7 @@ class RankRun:
     searches: tuple[Search, ...] = ()
     """The values that ``--tune`` has tried and chosen."""
 
-    def last(self, key: str) -> float | None:
+    def get_last(self, key: str) -> float | None:
         """Return the last value in the column ``key``, or None if it was never reported."""
         column = self.table.get(key)
         return float(column[-1]) if column is not None and len(column) else None
@@ -108,7 +110,7 @@ class RankRun:
     @property
     def round(self) -> int:
         """The round of the rank's last evaluation, or -1 if there is none."""
-        last_round = self.last("round")
+        last_round = self.get_last("round")
         return -1 if last_round is None else int(last_round)
 
 
@@ -144,18 +146,19 @@ def describe_tuning(run: Run, name: str) -> list[str]:
     """Return a list with one sentence on the values that ``--tune`` has chosen, or an empty list without tuning."""
     choices = Counter(", ".join(search.chosen for search in rank.searches) for rank in run.honest if rank.searches)
     return [
-        f"In {name}, --tune chose {visible(choice)}{f' on {count} of {choices.total()} ranks' * (len(choices) > 1)}."
+        f"In {name}, --tune chose "
+        f"{escape_controls(choice)}{f' on {count} of {choices.total()} ranks' * (len(choices) > 1)}."
         for choice, count in choices.most_common(1)
     ]
 
 
-def spec_text(spec: Mapping[str, Any] | None) -> str:
+def format_spec(spec: Mapping[str, Any] | None) -> str:
     """Return a component as it is written on the command line: ``name:key=value,...``."""
     if not spec:
         return ""
     arguments = {key: value for key, value in spec.items() if key != "name"}
     texts = {
-        key: f"({spec_text(value)})" if isinstance(value, Mapping) else str(value) for key, value in arguments.items()
+        key: f"({format_spec(value)})" if isinstance(value, Mapping) else str(value) for key, value in arguments.items()
     }
     settings = ",".join(f"{key}={text}" for key, text in texts.items())
     return f"{spec['name']}:{settings}" if settings else str(spec["name"])
@@ -172,7 +175,7 @@ def read_run(path: str | Path) -> Run:
     warnings = run_files.describe_other_runs()
     if not config:
         warnings.append(f"{folder}: config.toml is missing or incomplete, so the settings of the run are unknown.")
-    size = run_size(config, logs)
+    size = count_run_ranks(config, logs)
     if outdated_ranks := run_files.outdated_ranks:
         warnings.append(
             f"{folder}: the results of {_name_ranks(outdated_ranks)} are from before the run last resumed, and are "
@@ -191,11 +194,11 @@ def read_run(path: str | Path) -> Run:
     }
     unfinished_ranks = frozenset(rank.rank for rank in ranks if not rank.ended)
     dead_ranks = unfinished_ranks if len(unfinished_ranks) < len(ranks) else frozenset()
-    warnings += _warn_of_incomplete(folder, size, [*logs, *outdated_ranks], ranks, dead_ranks)
+    warnings += _list_incompleteness_warnings(folder, size, [*logs, *outdated_ranks], ranks, dead_ranks)
     return Run(folder, config, size, ranks, tuple(sorted(byzantine_ranks)), tuple(warnings), dead_ranks)
 
 
-def _warn_of_incomplete(
+def _list_incompleteness_warnings(
     folder: Path, size: int, ranks_with_files: Iterable[int], ranks: tuple[RankRun, ...], dead_ranks: frozenset[int]
 ) -> list[str]:
     """Return a warning for each kind of incomplete result, with the ranks that it concerns."""
@@ -234,7 +237,7 @@ def _warn_of_incomplete(
 
 def _name_ranks(ranks: list[int]) -> str:
     """Return ranks for a sentence, at most eight of them by number."""
-    return f"{'rank' if len(ranks) == 1 else 'ranks'} {list_some(ranks, 8)}"
+    return f"{'rank' if len(ranks) == 1 else 'ranks'} {join_first_items(ranks, 8)}"
 
 
 def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, warnings: list[str]) -> RankRun | None:
@@ -247,21 +250,21 @@ def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, war
     starts = [index for index, event in enumerate(events) if event["event"] == "start"]
     start_event: dict[str, Any] = events[starts[-1]] if starts else {}
     latest_events = events[starts[-1] :] if starts else []  # A resumed run has several starts.
-    rows = _evaluations(events)
+    rows = _list_evaluations(events)
     try:
         start = msgspec.convert(start_event, Start)
     except msgspec.ValidationError:
         start = None
-    if start is None or not start.fits(rank, size, len(rows)):
+    if start is None or not start.is_plausible(rank, size, len(rows)):
         warnings.append(f"{log.source}: the first line of rank {rank} cannot be read; it is left out.")
         return None
     end_event: dict[str, Any] = next((event for event in latest_events if event["event"] == "end"), {})
     k = len(start.sources)
-    table = _tabulate(rows, k)
+    table = _tabulate_evaluations(rows, k)
     seconds = end_event.get("seconds") or (float(table["seconds"][-1]) if "seconds" in table else 0.0)
     return RankRun(
         rank=rank,
-        label=visible(start.label),
+        label=escape_controls(start.label),
         byzantine=start.byzantine,
         sources=start.sources,
         targets=start.targets,
@@ -272,10 +275,10 @@ def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, war
         ended=bool(end_event),
         failed=next((str(event.get("error")) for event in latest_events if event["event"] == "failed"), ""),
         seconds=float(seconds),
-        model=_read_model(read_arrays(state_location, ("model.x",), LARGEST_MODEL)),
+        model=_read_model(read_arrays(state_location, ("model.x",), MAX_STATE_BYTES)),
         class_scores=_read_class_scores(end_event),
         searches=_read_searches(end_event),
-        alone=read_alone(events[starts[0]]),
+        alone=read_baseline_metrics(events[starts[0]]),
         is_beyond_guarantee=bool(
             start_event.get("beyond_guarantee")
             or (start_event.get("weakness") and not start_event.get("powerless"))
@@ -284,7 +287,7 @@ def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, war
     )
 
 
-def read_alone(start: Mapping[str, Any]) -> dict[str, float]:
+def read_baseline_metrics(start: Mapping[str, Any]) -> dict[str, float]:
     """Return a rank's test metrics when it learns alone from its 'start' event, or an empty dictionary."""
     try:
         return msgspec.convert(start.get("alone", {}), dict[str, float])
@@ -306,7 +309,7 @@ def _read_class_scores(end: Mapping[str, Any]) -> ClassScores | None:
         return None
 
 
-def _evaluations(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _list_evaluations(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the last evaluation of each round, in ascending order."""
     by_round = {event["round"]: event for event in events if event["event"] == "round"}
     return [by_round[number] for number in sorted(by_round)]
@@ -317,18 +320,21 @@ def _read_status(statuses: Any, k: int) -> tuple[str, ...]:
     return tuple(str(status) for status in statuses) if is_complete else ()
 
 
-def _tabulate(rows: list[dict[str, Any]], k: int) -> dict[str, Column]:
+def _tabulate_evaluations(rows: list[dict[str, Any]], k: int) -> dict[str, Column]:
     """Return evaluations as columns."""
     keys = dict.fromkeys(key for row in rows for key in row if key not in ("event", "status"))
-    return {key: _links(rows, key, k) if key in PER_LINK else _numbers(rows, key) for key in keys}
+    return {
+        key: _build_link_column(rows, key, k) if key in PER_LINK_COLUMNS else _build_number_column(rows, key)
+        for key in keys
+    }
 
 
-def _numbers(rows: list[dict[str, Any]], key: str) -> Column:
+def _build_number_column(rows: list[dict[str, Any]], key: str) -> Column:
     values = [row.get(key) for row in rows]
     return np.array([value if isinstance(value, int | float) else np.nan for value in values], dtype=np.float64)
 
 
-def _links(rows: list[dict[str, Any]], key: str, k: int) -> Column:
+def _build_link_column(rows: list[dict[str, Any]], key: str, k: int) -> Column:
     table = np.full((len(rows), k), np.nan)
     for index, row in enumerate(rows):
         values = row.get(key) or []

@@ -6,36 +6,36 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from dmtl.results.report.hindsight import hindsight, rows_of
+from dmtl.results.report.hindsight import compute_hindsight_losses, count_stream_rows
 from dmtl.results.report.reader import Column, RankRun, Run
-from dmtl.results.report.summary import Online, Spread, difference
+from dmtl.results.report.summary import Online, Spread, subtract_if_known
 
-__all__ = ["online"]
+__all__ = ["summarise_stream"]
 
 
-def online(run: Run) -> Online | None:
+def summarise_stream(run: Run) -> Online | None:
     """Return the results of the honest ranks on the rows of their streams, or None if no rank has drawn a row."""
-    rows = rows_of(run.honest)
+    rows = count_stream_rows(run.honest)
     ranks = [rank for rank in run.honest if rank.rank in rows]
     if not ranks:
         return None
-    losses = [rank.last("online_loss") for rank in ranks]
+    losses = [rank.get_last("online_loss") for rank in ranks]
     loss = sum(value for value in losses if value is not None) if all(map(_is_finite, losses)) else None
-    best_losses = hindsight(run, rows)
-    errors = {rank.rank: value for rank in ranks if (value := rank.last("online_error")) is not None}
+    best_losses = compute_hindsight_losses(run, rows)
+    errors = {rank.rank: value for rank in ranks if (value := rank.get_last("online_error")) is not None}
     worst_rank = max(errors, key=lambda rank: (np.isnan(errors[rank]), errors[rank]), default=None)
     return Online(
         rows=sum(rows.values()),
-        error=_mean(list(errors.values())),
+        error=_compute_mean(list(errors.values())),
         worst=None if worst_rank is None else errors[worst_rank],
         worst_rank=worst_rank,
-        recent=_mean([value for rank in ranks if (value := rank.last("recent_error")) is not None]),
+        recent=_compute_mean([value for rank in ranks if (value := rank.get_last("recent_error")) is not None]),
         loss=loss,
-        regret=difference(loss, best_losses.common),
-        regret_local=difference(loss, best_losses.local),
+        regret=subtract_if_known(loss, best_losses.common),
+        regret_local=subtract_if_known(loss, best_losses.local),
         no_regret=best_losses.unknown or ("" if loss is not None else "the loss of a rank is unknown"),
-        cumulative=_spread(ranks, "online_error"),
-        windowed=_spread(ranks, "recent_error"),
+        cumulative=_compute_spread(ranks, "online_error"),
+        windowed=_compute_spread(ranks, "recent_error"),
     )
 
 
@@ -43,15 +43,15 @@ def _is_finite(value: float | None) -> bool:
     return value is not None and bool(np.isfinite(value))
 
 
-def _mean(values: Sequence[float]) -> float | None:
+def _compute_mean(values: Sequence[float]) -> float | None:
     return float(np.mean(values)) if values else None
 
 
-def _spread(ranks: Sequence[RankRun], key: str) -> Spread:
+def _compute_spread(ranks: Sequence[RankRun], key: str) -> Spread:
     """Return the mean, the lowest and the highest finite value of the column ``key`` over the ranks, by round."""
     values_by_round: dict[int, list[float]] = {}
     for rank in ranks:
-        for round, value in zip(_column(rank, "round"), _column(rank, key), strict=False):
+        for round, value in zip(_get_column(rank, "round"), _get_column(rank, key), strict=False):
             if np.isfinite(round) and np.isfinite(value):
                 values_by_round.setdefault(int(round), []).append(float(value))
     rounds = sorted(values_by_round)
@@ -64,5 +64,5 @@ def _spread(ranks: Sequence[RankRun], key: str) -> Spread:
     )
 
 
-def _column(rank: RankRun, key: str) -> Column:
+def _get_column(rank: RankRun, key: str) -> Column:
     return rank.table.get(key, np.zeros(0))

@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from dmtl.results._defence_table import Defence
-from dmtl.results.folder import json_value
+from dmtl.results.folder import to_json_value
 
 __all__ = [
     "Classes",
@@ -24,10 +24,10 @@ __all__ = [
     "Spread",
     "StatusCounts",
     "align_tasks",
-    "difference",
+    "average_known",
     "identify_tasks",
     "judge_gain",
-    "mean",
+    "subtract_if_known",
 ]
 
 
@@ -220,7 +220,7 @@ class RunReport:
     unpersonalised_error: float | None = None
     """The ``error`` before personalising, or None in a run without that step."""
 
-    def by_log_loss(self) -> RunReport:
+    def to_log_loss_report(self) -> RunReport:
         """Return the results with the log loss as their error, if there is one.
 
         The log loss is the fairer measure of a gain: on few test rows the error rate moves in large steps, and by
@@ -241,9 +241,9 @@ class RunReport:
             outcomes=outcomes,
         )
 
-    def plain(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """Return the results as a dictionary that JSON can hold."""
-        fields: dict[str, Any] = json_value(asdict(self))
+        fields: dict[str, Any] = to_json_value(asdict(self))
         return fields
 
 
@@ -270,13 +270,13 @@ def align_tasks(summaries: Sequence[RunReport]) -> list[RunReport]:
     ]
 
 
-def mean(values: Iterable[float | None]) -> float | None:
+def average_known(values: Iterable[float | None]) -> float | None:
     """Return the mean of the values that are not None, or None if there are none. A NaN makes the mean NaN."""
     numbers = [value for value in values if value is not None]
     return sum(numbers) / len(numbers) if numbers else None
 
 
-def difference(minuend: float | None, subtrahend: float | None) -> float | None:
+def subtract_if_known(minuend: float | None, subtrahend: float | None) -> float | None:
     """Return the first value minus the second, or None if either is None."""
     return None if minuend is None or subtrahend is None else minuend - subtrahend
 

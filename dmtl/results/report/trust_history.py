@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.results.report.figures import literal, new_figure
+from dmtl.results.report.figures import escape_label, make_empty_figure
 from dmtl.results.report.reader import Run
-from dmtl.results.report.trust_map import TRUST, trust_colours
+from dmtl.results.report.trust_map import TRUST_LABEL, make_trust_colour_map
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["LinkHistory", "histories", "name_tick", "trust_history", "trust_varies"]
+__all__ = ["LinkHistory", "collect_trust_histories", "has_varying_trust", "name_tick", "plot_trust_history"]
 
-MOST_NAMES = 40
+MAX_NAMED_LINKS = 40
 """The largest number of links that are labelled one by one."""
-MOST_ROWS = 240
+MAX_ROWS = 240
 """The largest number of rows that can be distinguished. With more links, those with similar trust share a row."""
-_EQUAL_TRUST = 0.05
+_MIN_TRUST_RANGE = 0.05
 """Differences in trust up to this size are not worth a figure."""
 
 Trust = NDArray[np.float64]
@@ -38,7 +38,7 @@ class LinkHistory(NamedTuple):
     trust: Trust
 
 
-def trust_varies(run: Run) -> bool:
+def has_varying_trust(run: Run) -> bool:
     """Return whether some links were trusted clearly less than others, on average or at the end.
 
     The trust of a mixed model is the weight of each task, which its table of tasks shows already. So it counts only
@@ -54,12 +54,12 @@ def trust_varies(run: Run) -> bool:
     for parts in (means, [rank.trust for rank in receivers]):
         values = np.concatenate([np.zeros(0), *parts])
         values = values[np.isfinite(values)]
-        if len(values) and np.ptp(values) > _EQUAL_TRUST:
+        if len(values) and np.ptp(values) > _MIN_TRUST_RANGE:
             return True
     return False
 
 
-def histories(run: Run) -> tuple[list[int], LinkHistory, LinkHistory]:
+def collect_trust_histories(run: Run) -> tuple[list[int], LinkHistory, LinkHistory]:
     """Return the evaluated rounds, and the trust in honest and in Byzantine neighbours."""
     receivers = [rank for rank in run.honest if rank.communicates and "trust" in rank.table]
     rounds = sorted(
@@ -84,12 +84,12 @@ def histories(run: Run) -> tuple[list[int], LinkHistory, LinkHistory]:
     return rounds, honest_history, byzantine_history
 
 
-def trust_history(run: Run, title: str) -> Figure | None:
+def plot_trust_history(run: Run, title: str) -> Figure | None:
     """Return the figure of trust over time, with rounds from left to right, or None if no message was judged."""
     from matplotlib.cm import ScalarMappable
     from matplotlib.colors import Normalize
 
-    rounds, *link_histories = histories(run)
+    rounds, *link_histories = collect_trust_histories(run)
     named_histories = [
         (name, history)
         for name, history in zip(("honest", "Byzantine"), link_histories, strict=True)
@@ -97,14 +97,14 @@ def trust_history(run: Run, title: str) -> Figure | None:
     ]
     if not named_histories:
         return None
-    heights = [float(np.clip(len(history.links), 4, MOST_NAMES)) for _, history in named_histories]
-    figure = new_figure(6.4, min(12.0, 1.4 + 0.19 * sum(heights)))
-    figure.suptitle(literal(title), fontsize=11)
+    heights = [float(np.clip(len(history.links), 4, MAX_NAMED_LINKS)) for _, history in named_histories]
+    figure = make_empty_figure(6.4, min(12.0, 1.4 + 0.19 * sum(heights)))
+    figure.suptitle(escape_label(title), fontsize=11)
     panels = np.atleast_1d(figure.subplots(len(named_histories), 1, sharex=True, height_ratios=heights))
     for axes, (name, history) in zip(panels, named_histories, strict=True):
         _draw_panel(axes, rounds, history, name, partial(name_tick, run))
     panels[-1].set_xlabel("round")
-    figure.colorbar(ScalarMappable(Normalize(0, 1), trust_colours()), ax=list(panels), label=TRUST)
+    figure.colorbar(ScalarMappable(Normalize(0, 1), make_trust_colour_map()), ax=list(panels), label=TRUST_LABEL)
     return figure
 
 
@@ -113,7 +113,7 @@ def name_tick(run: Run, rank_number: int) -> str:
     labels = {rank.rank: rank.label.removeprefix("rank ") for rank in run.ranks}
     label = labels.get(rank_number, "")
     return (
-        literal(label, rank_number)
+        escape_label(label, rank_number)
         if 0 < len(label) <= 20 and [*labels.values()].count(label) == 1
         else str(rank_number)
     )
@@ -125,38 +125,43 @@ def _draw_panel(
     """Draw the trust on the links from honest or from Byzantine neighbours, with the first link on top."""
     count = len(history.links)
     trust = history.trust
-    if count > MOST_ROWS:
+    if count > MAX_ROWS:
         trust = _group_links(trust)
     masked_trust = np.ma.masked_invalid(trust)
     axes.pcolormesh(
-        _edges(rounds), np.arange(len(masked_trust) + 1), masked_trust, cmap=trust_colours(), vmin=0, vmax=1
+        _compute_column_edges(rounds),
+        np.arange(len(masked_trust) + 1),
+        masked_trust,
+        cmap=make_trust_colour_map(),
+        vmin=0,
+        vmax=1,
     )
     axes.invert_yaxis()
     axes.tick_params(length=0)
     axes.spines[:].set_visible(False)
-    if count <= MOST_NAMES:
+    if count <= MAX_NAMED_LINKS:
         names = [f"{name_rank(source)} \u2192 {name_rank(target)}" for source, target in history.links]
         axes.set_yticks(np.arange(count) + 0.5, names, fontsize=7)
         axes.set_title(f"{name} senders", fontsize=9, loc="left")
         return
     axes.set_yticks([])
-    title_suffix = f", grouped into {len(trust)} rows by mean trust" if count > MOST_ROWS else ""
+    title_suffix = f", grouped into {len(trust)} rows by mean trust" if count > MAX_ROWS else ""
     axes.set_title(f"{name} senders: {count} links{title_suffix}", fontsize=9, loc="left")
 
 
 def _group_links(trust: Trust) -> Trust:
-    """Return means over groups of links with similar mean trust, the least trusted first, (``MOST_ROWS``, rounds)."""
+    """Return means over groups of links with similar mean trust, the least trusted first, (``MAX_ROWS``, rounds)."""
     is_finite = np.isfinite(trust)
     finite_trust = np.where(is_finite, trust, 0.0)
     order = np.argsort(finite_trust.sum(axis=1) / np.maximum(is_finite.sum(axis=1), 1), kind="stable")
-    groups = np.array_split(order, MOST_ROWS)
+    groups = np.array_split(order, MAX_ROWS)
     counts = np.array([is_finite[group].sum(axis=0) for group in groups])
     sums = np.array([finite_trust[group].sum(axis=0) for group in groups])
     mean: Trust = np.divide(sums, counts, out=np.full(sums.shape, np.nan), where=counts > 0)
     return mean
 
 
-def _edges(rounds: Sequence[int]) -> NDArray[np.float64]:
+def _compute_column_edges(rounds: Sequence[int]) -> NDArray[np.float64]:
     """Return the borders between the columns of evaluations: halfway between two rounds."""
     centres = np.array(rounds, dtype=np.float64)
     half_gaps = np.diff(centres) / 2 if len(centres) > 1 else np.array([0.5])

@@ -8,9 +8,9 @@ import networkx as nx
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.results.report.figures import RED, literal, new_figure
+from dmtl.results.report.figures import RED, escape_label, make_empty_figure
 from dmtl.results.report.formatting import MANY_RANKS
-from dmtl.results.report.layouts import layout
+from dmtl.results.report.layouts import lay_out_graph
 from dmtl.results.report.reader import RankRun, Run
 
 if TYPE_CHECKING:
@@ -19,26 +19,33 @@ if TYPE_CHECKING:
     from matplotlib.colors import Colormap
     from matplotlib.figure import Figure
 
-__all__ = ["RELATIVE_USE", "TRUST", "compute_relative_use", "draw_trust", "trust_colours", "trust_map"]
+__all__ = [
+    "RELATIVE_USE_LABEL",
+    "TRUST_LABEL",
+    "compute_relative_use",
+    "draw_trust",
+    "make_trust_colour_map",
+    "plot_trust_map",
+]
 
 Positions = dict[int, NDArray[np.float64]]
 """The point, with shape (2,), at which each rank is drawn."""
 
-TRUST = "trust of the receiver in the sender"
+TRUST_LABEL = "trust of the receiver in the sender"
 """The label of the colour bar for the trust itself."""
-RELATIVE_USE = "use of a message / an even share"
+RELATIVE_USE_LABEL = "use of a message / an even share"
 """The label of the colour bar for ``compute_relative_use``."""
-MOST_NAMES = 60
+MAX_NAMED_RANKS = 60
 """The largest number of ranks for which the nodes are labelled."""
-_FEW = 12
+_FEW_RANKS = 12
 """With at most this many ranks, a random or given graph is drawn on a circle, where no link crosses a rank or its name.
 """
-UNJUDGED = "#bbbbbb"
-_FAINT = 0.45
+UNJUDGED_COLOUR = "#bbbbbb"
+_FAINT_OPACITY = 0.45
 """The opacity of the other links in a run that has links from Byzantine ranks."""
 
 
-def trust_colours(unjudged_colour: str = UNJUDGED) -> Colormap:
+def make_trust_colour_map(unjudged_colour: str = UNJUDGED_COLOUR) -> Colormap:
     """Return the colours of all figures of trust, from pale yellow for 0 to dark for 1."""
     from matplotlib import colormaps
 
@@ -56,10 +63,10 @@ def compute_relative_use(trust: NDArray[np.float64]) -> NDArray[np.float64]:
     return trust / even_share
 
 
-def trust_map(run: Run, title: str) -> Figure:
+def plot_trust_map(run: Run, title: str) -> Figure:
     """Return a figure of the graph, whose arrows show the relative use of each message at the last evaluation."""
     growth = float(np.clip(run.size / MANY_RANKS, 1, 2.5)) ** 0.5  # Each rank keeps its area, up to a page's width.
-    figure = new_figure(4.4, 4.0) if run.size <= _FEW else new_figure(6.4 * growth, 5.4 * growth)
+    figure = make_empty_figure(4.4, 4.0) if run.size <= _FEW_RANKS else make_empty_figure(6.4 * growth, 5.4 * growth)
     axes = figure.add_subplot()
     _add_legend(figure, axes, run, draw_trust(axes, run, title, is_relative=True))
     return figure
@@ -75,29 +82,29 @@ def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0, is_relative
 
     axes.set_axis_off()
     axes.set_aspect("equal")
-    axes.margins(0.22 if run.size <= _FEW else 0.1)
-    axes.set_title(literal(title), fontsize=11)
-    positions = _layout(run)
+    axes.margins(0.22 if run.size <= _FEW_RANKS else 0.1)
+    axes.set_title(escape_label(title), fontsize=11)
+    positions = _lay_out_run(run)
     size = scale**2 * float(np.clip(4400 / run.size, 25, 220))
-    colours = ScalarMappable(Normalize(0, 1), trust_colours())
+    colours = ScalarMappable(Normalize(0, 1), make_trust_colour_map())
     for rank in run.ranks:
         weights = compute_relative_use(rank.trust) if is_relative else rank.trust
         _draw_arrows(axes, run, rank, weights, positions, (size, colours))
     for rank_number in range(run.size):
         _draw_node(axes, run, rank_number, positions[rank_number], size)
-    if run.size <= MOST_NAMES:
+    if run.size <= MAX_NAMED_RANKS:
         _draw_names(axes, run, positions, size, scale)
     return colours
 
 
-def _layout(run: Run) -> Positions:
+def _lay_out_run(run: Run) -> Positions:
     """Return the positions of the ranks as ``dmtl topology`` draws them, or a spring layout without config.toml."""
     graph = nx.Graph()
     graph.add_nodes_from(range(run.size))
     graph.add_edges_from((source, rank.rank) for rank in run.ranks for source in rank.sources)
     spec = dict(run.config.get("topology", {"name": "unknown"}))
-    is_small_random = run.size <= _FEW and spec["name"] in ("random-regular", "erdos-renyi", "graph")
-    return dict(enumerate(layout(graph, {"name": "ring"} if is_small_random else spec)))
+    is_small_random = run.size <= _FEW_RANKS and spec["name"] in ("random-regular", "erdos-renyi", "graph")
+    return dict(enumerate(lay_out_graph(graph, {"name": "ring"} if is_small_random else spec)))
 
 
 def _draw_arrows(
@@ -112,7 +119,7 @@ def _draw_arrows(
     from matplotlib.patches import FancyArrowPatch
 
     size, colours = style
-    has_many_ranks = run.size > MOST_NAMES
+    has_many_ranks = run.size > MAX_NAMED_RANKS
     is_byzantine = rank.rank in run.byzantine
     for source, trust in zip(rank.sources, np.minimum(weights, 1.0).tolist(), strict=True):
         is_unjudged = np.isnan(trust)
@@ -124,9 +131,9 @@ def _draw_arrows(
             connectionstyle="arc3,rad=0.08",
             arrowstyle="-|>",
             mutation_scale=5 if has_many_ranks else 12 if is_attack else 8,
-            alpha=_FAINT if run.byzantine and not is_attack else 1.0,
+            alpha=_FAINT_OPACITY if run.byzantine and not is_attack else 1.0,
             linewidth=0.4 if has_many_ranks or is_byzantine else width,
-            color=UNJUDGED if is_unjudged else colours.to_rgba(np.array([trust]))[0],
+            color=UNJUDGED_COLOUR if is_unjudged else colours.to_rgba(np.array([trust]))[0],
             shrinkA=size**0.5 / 2,
             shrinkB=size**0.5 / 2 + 1,
             # Links from Byzantine ranks are on top, and then those with little trust.
@@ -148,7 +155,7 @@ def _draw_node(axes: Axes, run: Run, rank_number: int, position: NDArray[np.floa
 
 def _draw_names(axes: Axes, run: Run, positions: Positions, size: float, scale: float) -> None:
     """Write short names into their nodes, and each long name on the side where it overlaps nodes and names least."""
-    labels = {rank.rank: literal(rank.label.removeprefix("rank "), rank.rank) for rank in run.ranks}
+    labels = {rank.rank: escape_label(rank.label.removeprefix("rank "), rank.rank) for rank in run.ranks}
     font_size = 9 * scale
     axes.autoscale_view()
     axes.apply_aspect()
@@ -189,6 +196,6 @@ def _add_legend(figure: Figure, axes: Axes, run: Run, colours: ScalarMappable) -
     handles = dict(zip(*reversed(axes.get_legend_handles_labels()), strict=True))
     figure.legend(handles.values(), handles.keys(), loc="outside lower center", ncols=3, frameon=False, markerscale=0.6)
     if any(rank.communicates for rank in run.ranks):
-        figure.colorbar(colours, ax=axes, shrink=0.7, label=RELATIVE_USE, extend="max")
+        figure.colorbar(colours, ax=axes, shrink=0.7, label=RELATIVE_USE_LABEL, extend="max")
     else:
         axes.annotate("no messages", (0, 0), xycoords="axes fraction", color="#555555")

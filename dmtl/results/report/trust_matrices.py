@@ -8,26 +8,26 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.results.report.figures import RED, literal, new_figure
+from dmtl.results.report.figures import RED, escape_label, make_empty_figure
 from dmtl.results.report.reader import Run
-from dmtl.results.report.trust_history import histories, name_tick
-from dmtl.results.report.trust_map import trust_colours
+from dmtl.results.report.trust_history import collect_trust_histories, name_tick
+from dmtl.results.report.trust_map import make_trust_colour_map
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["order_ranks", "trust_at", "trust_matrices"]
+__all__ = ["order_ranks", "plot_trust_matrices", "select_trust_matrices"]
 
-MOST_RANKS = 60
+MAX_RANKS = 60
 """The largest number of ranks for which the figure is drawn."""
-MOST_NAMES = 16
+MAX_NAMED_RANKS = 16
 """The largest number of ranks for which the rows and columns are labelled."""
 PANELS = 5
-UNLINKED = "#dddddd"
+UNLINKED_COLOUR = "#dddddd"
 
 
-def trust_matrices(run: Run, title: str) -> Figure | None:
+def plot_trust_matrices(run: Run, title: str) -> Figure | None:
     """Return a figure of the trust matrices of a few rounds, with a row per honest receiver and a column per sender.
 
     The result is None if no message was judged, or if there are too many ranks.
@@ -35,13 +35,13 @@ def trust_matrices(run: Run, title: str) -> Figure | None:
     from matplotlib.cm import ScalarMappable
     from matplotlib.colors import Normalize
 
-    rounds, trust = trust_at(run)
-    if not rounds or run.size > MOST_RANKS:
+    rounds, trust = select_trust_matrices(run)
+    if not rounds or run.size > MAX_RANKS:
         return None
     order, borders = order_ranks(run)
     receivers = [rank for rank in order if rank not in run.byzantine]
-    figure = new_figure(min(14.0, 2.0 + 2.5 * len(rounds)), 3.3)
-    figure.suptitle(literal(title), fontsize=11)
+    figure = make_empty_figure(min(14.0, 2.0 + 2.5 * len(rounds)), 3.3)
+    figure.suptitle(escape_label(title), fontsize=11)
     panels = np.atleast_1d(figure.subplots(1, len(rounds), sharey=True))
     for axes, round, matrix in zip(panels, rounds, trust, strict=True):
         _draw_panel(axes, matrix[np.ix_(receivers, order)], borders, len(receivers))
@@ -49,18 +49,18 @@ def trust_matrices(run: Run, title: str) -> Figure | None:
         _draw_names(axes, run, order, receivers)
     panels[0].set_ylabel("receiver")
     figure.supxlabel("sender (red: Byzantine)" if run.byzantine else "sender", fontsize=10)
-    colours = ScalarMappable(Normalize(0, 1), trust_colours(UNLINKED))
+    colours = ScalarMappable(Normalize(0, 1), make_trust_colour_map(UNLINKED_COLOUR))
     figure.colorbar(colours, ax=list(panels), label="trust")
     return figure
 
 
-def trust_at(run: Run) -> tuple[list[int], NDArray[np.float64]]:
+def select_trust_matrices(run: Run) -> tuple[list[int], NDArray[np.float64]]:
     """Return up to five evaluated rounds, the first and the last among them, and the trust in each.
 
     The trust has the shape (rounds, n, n), indexed by round, receiver and sender. It is NaN where there is no link or
     no message was judged.
     """
-    rounds, *link_histories = histories(run)
+    rounds, *link_histories = collect_trust_histories(run)
     judged_columns = [
         index
         for index in range(len(rounds))
@@ -111,7 +111,7 @@ def _count_clusters(run: Run) -> int:
 
 def _draw_panel(axes: Axes, matrix: NDArray[np.float64], borders: Sequence[int], rows: int) -> None:
     masked_matrix = np.ma.masked_invalid(matrix)
-    axes.pcolormesh(masked_matrix, cmap=trust_colours(UNLINKED), vmin=0, vmax=1)
+    axes.pcolormesh(masked_matrix, cmap=make_trust_colour_map(UNLINKED_COLOUR), vmin=0, vmax=1)
     axes.set_aspect("equal")
     axes.invert_yaxis()
     axes.tick_params(length=0, labelsize=6)
@@ -125,7 +125,7 @@ def _draw_panel(axes: Axes, matrix: NDArray[np.float64], borders: Sequence[int],
 
 
 def _draw_names(axes: Axes, run: Run, order: Sequence[int], receivers: Sequence[int]) -> None:
-    names = {rank: name_tick(run, rank) for rank in order} if len(order) <= MOST_NAMES else {}
+    names = {rank: name_tick(run, rank) for rank in order} if len(order) <= MAX_NAMED_RANKS else {}
     rows = [names[rank] for rank in receivers if names]
     rotation = 90 if any(len(name) > 2 for name in names.values()) else 0
     axes.set_xticks(np.arange(len(names)) + 0.5, [*names.values()], rotation=rotation)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import hmac
 
-__all__ = ["Cipher", "encrypted_length"]
+__all__ = ["Cipher", "compute_encrypted_length"]
 
 RECORD_BYTES = 2**20
 """The maximum number of payload bytes that are encrypted at a time."""
@@ -38,8 +38,8 @@ class Cipher:
     def encrypt(self, kind: int, payload: bytes, output: bytearray) -> None:
         """Append the encrypted payload of the next frame to ``output``."""
         content = memoryview(payload)
-        for start in _record_starts(len(payload)):
-            nonce = self._next_nonce()
+        for start in _list_record_offsets(len(payload)):
+            nonce = self._advance_nonce()
             output += self._aes.encrypt(nonce, content[start : start + RECORD_BYTES], bytes([kind]))
 
     def decrypt(self, kind: int, ciphertext: memoryview) -> bytes | None:
@@ -49,14 +49,14 @@ class Cipher:
         stride = RECORD_BYTES + _TAG_BYTES
         records = []
         for start in range(0, len(ciphertext), stride):
-            nonce = self._next_nonce()
+            nonce = self._advance_nonce()
             try:
                 records.append(self._aes.decrypt(nonce, ciphertext[start : start + stride], bytes([kind])))
             except InvalidTag:
                 return None
         return b"".join(records)
 
-    def _next_nonce(self) -> bytes:
+    def _advance_nonce(self) -> bytes:
         """Advance the record counter and return the next nonce. Renew the key when that is due."""
         self._records += 1
         if self._records % RECORDS_PER_KEY == 0:
@@ -71,11 +71,11 @@ class Cipher:
         self._aes = AESGCM(self._key)
 
 
-def encrypted_length(length: int) -> int:
+def compute_encrypted_length(length: int) -> int:
     """Return the size in bytes of a payload of ``length`` bytes after encryption."""
-    return length + _TAG_BYTES * len(_record_starts(length))
+    return length + _TAG_BYTES * len(_list_record_offsets(length))
 
 
-def _record_starts(length: int) -> range:
+def _list_record_offsets(length: int) -> range:
     """Return the offsets of a payload's records. An empty payload has one record, to authenticate the frame's kind."""
     return range(0, max(length, 1), RECORD_BYTES)

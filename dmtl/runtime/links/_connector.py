@@ -23,12 +23,12 @@ from threading import Thread
 from time import monotonic
 from typing import NamedTuple
 
-from dmtl.runtime.links.arrivals import RETURNING, Arrivals, EarlierReleaseError, Reached, reach
+from dmtl.runtime.links.arrivals import RETURNING, Arrivals, EarlierReleaseError, Reached, connect_to_neighbour
 from dmtl.runtime.links.link import Keyed
 
 __all__ = ["Connection", "Connector"]
 
-MOST_CALLS = 64
+MAX_CALLS = 64
 """The maximum number of neighbours that a rank calls concurrently."""
 SHORTEST_PAUSE = 0.25
 LONGEST_PAUSE = 4.0
@@ -61,22 +61,22 @@ class Connector:
         self._patience = patience
         self._may_begin = may_begin or (lambda _: True)
         self._calls: dict[int, Future[Reached | None]] = {}
-        self._asked: dict[int, tuple[Reached, float]] = {}
+        self._offers: dict[int, tuple[Reached, float]] = {}
         """For each neighbour that was offered an edge, the connection and the deadline for its answer."""
-        self._next_call: dict[int, float] = {}
+        self._next_call_time: dict[int, float] = {}
 
     @property
-    def asking(self) -> bool:
+    def has_open_offers(self) -> bool:
         """Whether a neighbour has been offered an edge and has not answered yet."""
-        return bool(self._asked)
+        return bool(self._offers)
 
     def has_tried(self, neighbour: int) -> bool:
         """Return whether a call to a neighbour has got through or has failed."""
         return neighbour in self.failures or (neighbour in self._calls and self._calls[neighbour].done())
 
-    def refuse_outdated(self) -> None:
+    def check_releases(self) -> None:
         """Raise EarlierReleaseError if a neighbour does not encrypt. Call this only before the first round."""
-        if errors := self.arrivals.outdated.copy():  # The calling threads add entries.
+        if errors := self.arrivals.release_errors.copy():  # The calling threads add entries.
             raise errors[min(errors)]
 
     def call(self, neighbours: Collection[int]) -> None:
@@ -84,45 +84,45 @@ class Connector:
         now = monotonic()
         for neighbour, call in list(self._calls.items()):
             if call.done() and call.result() is None:
-                self._fail(neighbour)
+                self._record_failure(neighbour)
         active_calls = sum(not call.done() for call in self._calls.values())
         # The longest-waiting neighbours come first, or those that never answer could starve the others.
-        for neighbour in sorted(neighbours, key=lambda neighbour: self._next_call.get(neighbour, 0.0)):
-            is_busy = neighbour in self._calls or neighbour in self._asked
-            if not is_busy and active_calls < MOST_CALLS and now >= self._next_call.get(neighbour, 0.0):
+        for neighbour in sorted(neighbours, key=lambda neighbour: self._next_call_time.get(neighbour, 0.0)):
+            is_busy = neighbour in self._calls or neighbour in self._offers
+            if not is_busy and active_calls < MAX_CALLS and now >= self._next_call_time.get(neighbour, 0.0):
                 active_calls += 1
                 self._calls[neighbour] = call = Future()
-                Thread(target=self._reach, args=(neighbour, call), daemon=True).start()
+                Thread(target=self._try_contacts, args=(neighbour, call), daemon=True).start()
 
-    def call_again(self, lost_neighbours: Collection[int], round: int) -> None:
+    def call_lost_neighbours(self, lost_neighbours: Collection[int], round: int) -> None:
         """Call the lost neighbours of a running rank, and offer an edge to each that is reached, between two rounds."""
         if not self._may_begin(round):
-            self.hang_up()
+            self.cancel_calls()
             return
         contacts = self.arrivals.book.contacts
         self.call([rank for rank in lost_neighbours if rank in contacts and not contacts[rank][0].in_mpi_job])
-        self.ask(round)
+        self.offer_edges(round)
 
-    def ask(self, round: int) -> None:
+    def offer_edges(self, round: int) -> None:
         """Offer an edge from ``round`` on to each neighbour that a call has reached."""
         for neighbour, call in list(self._calls.items()):
             if call.done() and (candidate := call.result()):
                 del self._calls[neighbour]
-                self._asked[neighbour] = candidate, monotonic() + (self._patience or inf)
-                candidate.ask(round, self.arrivals.port)
+                self._offers[neighbour] = candidate, monotonic() + (self._patience or inf)
+                candidate.send_offer(round, self.arrivals.port)
 
-    def collect(self, missing_neighbours: Collection[int], round: int) -> list[Connection]:
+    def collect_connections(self, missing_neighbours: Collection[int], round: int) -> list[Connection]:
         """Return the connections to missing neighbours whose handshake has just been completed.
 
         ``round`` is the first round that this rank has not begun.
         """
         connections = self._collect_answers(round)
         expected_ranks = set(missing_neighbours) - {connection.neighbour for connection in connections}
-        expected_ranks -= {neighbour for neighbour in self._asked if neighbour < self.arrivals.book.rank}
-        for arrival in self.arrivals.proven(expected_ranks):
-            if self._fits(round, arrival.round):
-                self._forget(arrival.rank)
-                self.arrivals.welcome(arrival, round)
+        expected_ranks -= {neighbour for neighbour in self._offers if neighbour < self.arrivals.book.rank}
+        for arrival in self.arrivals.poll_callers(expected_ranks):
+            if self._can_connect(round, arrival.round):
+                self._drop_call(arrival.rank)
+                self.arrivals.accept_offer(arrival, round)
                 first_round = max(round, arrival.round)
                 connections.append(
                     Connection(arrival.rank, arrival.connection, first_round, arrival.round == RETURNING)
@@ -131,71 +131,73 @@ class Connector:
                 arrival.connection.close()
         return connections
 
-    def hang_up(self) -> None:
+    def cancel_calls(self) -> None:
         """Cancel all outgoing calls and open offers."""
-        for neighbour in {*self._calls, *self._asked}:
-            self._forget(neighbour)
+        for neighbour in {*self._calls, *self._offers}:
+            self._drop_call(neighbour)
 
     def close(self) -> None:
         """Cancel all calls and close the listening port."""
-        self.hang_up()
+        self.cancel_calls()
         self.arrivals.close()
 
     def _collect_answers(self, round: int) -> list[Connection]:
         """Return the connections whose offer was accepted, and count refused or expired offers as failures."""
         connections = []
-        for neighbour, (candidate, deadline) in list(self._asked.items()):
+        for neighbour, (candidate, deadline) in list(self._offers.items()):
             with suppress(OSError):
-                answered_round = candidate.answer()
+                answered_round = candidate.read_answer()
                 if answered_round is None and monotonic() < deadline:
                     continue
-                if answered_round is not None and self._fits(round, answered_round):
-                    del self._asked[neighbour]
-                    self._forget(neighbour)
+                if answered_round is not None and self._can_connect(round, answered_round):
+                    del self._offers[neighbour]
+                    self._drop_call(neighbour)
                     first_round = max(round, answered_round)
                     connections.append(
                         Connection(neighbour, candidate.connection, first_round, answered_round == RETURNING)
                     )
                     continue
-            self._fail(neighbour)
+            self._record_failure(neighbour)
         return connections
 
-    def _fits(self, own_round: int, other_round: int) -> bool:
+    def _can_connect(self, own_round: int, other_round: int) -> bool:
         """Return whether two ranks that are at these rounds may form an edge. Both ends get the same result."""
         if RETURNING in (own_round, other_round):
             return own_round != other_round  # A returning rank needs a neighbour that knows the round.
         return self._may_begin(max(own_round, other_round))
 
-    def _reach(self, neighbour: int, call: Future[Reached | None]) -> None:
+    def _try_contacts(self, neighbour: int, call: Future[Reached | None]) -> None:
         """Try each contact of a neighbour, and set the result of ``call`` to the connection, or to None on failure."""
         book = self.arrivals.book
         candidate = None
         try:
             for contact in book.contacts[neighbour]:
                 key = book.keys[neighbour]
-                if candidate := reach(contact, key, book.rank, neighbour, self.arrivals.identity, self._patience):
+                if candidate := connect_to_neighbour(
+                    contact, key, book.rank, neighbour, self.arrivals.identity, self._patience
+                ):
                     break
         except EarlierReleaseError as error:
-            self.arrivals.outdated[neighbour] = error
+            self.arrivals.release_errors[neighbour] = error
         finally:
             call.set_result(candidate)
 
-    def _fail(self, neighbour: int) -> None:
+    def _record_failure(self, neighbour: int) -> None:
         """Drop a failed call, and schedule the next one with exponential back-off."""
         failures = self.failures.get(neighbour, 0)
-        self._forget(neighbour)
+        self._drop_call(neighbour)
         self.failures[neighbour] = failures + 1
-        self._next_call[neighbour] = monotonic() + min(SHORTEST_PAUSE * 2 ** min(failures, 8), LONGEST_PAUSE)
+        self._next_call_time[neighbour] = monotonic() + min(SHORTEST_PAUSE * 2 ** min(failures, 8), LONGEST_PAUSE)
 
-    def _forget(self, neighbour: int) -> None:
+    def _drop_call(self, neighbour: int) -> None:
         """Cancel the call to a neighbour at whichever stage it is, and reset the neighbour's count of failures."""
         self.failures.pop(neighbour, None)
-        if neighbour in self._asked:
-            self._asked.pop(neighbour)[0].connection.close()
+        if neighbour in self._offers:
+            self._offers.pop(neighbour)[0].connection.close()
         if neighbour in self._calls:
-            self._calls.pop(neighbour).add_done_callback(_close)
+            self._calls.pop(neighbour).add_done_callback(_close_call)
 
 
-def _close(call: Future[Reached | None]) -> None:
+def _close_call(call: Future[Reached | None]) -> None:
     if candidate := call.result():
         candidate.connection.close()

@@ -17,12 +17,12 @@ __all__ = [
     "ALL",
     "AUTO",
     "RANK_ASSIGNMENT",
-    "address_of",
-    "interfaces",
+    "choose_listen_address",
+    "compute_machine_id",
+    "find_source_address",
     "is_loopback",
-    "machine",
+    "list_interfaces",
     "open_port",
-    "source_address",
 ]
 
 RANK_ASSIGNMENT = "DMTL_SEAT"
@@ -36,7 +36,7 @@ _GET_ADDRESS = 0x8915
 """The ioctl request of Linux for the IPv4 address of a network device."""
 
 
-def machine() -> str:
+def compute_machine_id() -> str:
     """Return a machine ID of 14 hexadecimal digits, which is equal for processes that share a loopback device."""
     try:
         name = f"{Path('/proc/sys/kernel/random/boot_id').read_text()} {os.stat('/proc/self/ns/net').st_ino}"
@@ -45,7 +45,7 @@ def machine() -> str:
     return hashlib.sha256(name.encode()).hexdigest()[:14]
 
 
-def interfaces() -> list[tuple[str, str]]:
+def list_interfaces() -> list[tuple[str, str]]:
     """Return a (device, address) pair for each address of this host, IPv4 addresses first."""
     addresses = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
@@ -68,7 +68,7 @@ def is_loopback(address: str) -> bool:
     return ip_address(address).is_loopback
 
 
-def address_of(interface: str, is_single_machine: bool) -> str:
+def choose_listen_address(interface: str, is_single_machine: bool) -> str:
     """Return the address to listen on for the setting ``interface``, or an empty string for all addresses.
 
     ``is_single_machine`` is true if all ranks of the job run on this machine. Raises ConfigError if no address is
@@ -76,7 +76,7 @@ def address_of(interface: str, is_single_machine: bool) -> str:
     """
     if interface in (AUTO, ALL):
         return "127.0.0.1" if interface == AUTO and is_single_machine else ""
-    host_interfaces = interfaces()
+    host_interfaces = list_interfaces()
     try:
         network = ip_network(interface, strict=False)
         matches = [address for _, address in host_interfaces if ip_address(address) in network]
@@ -96,7 +96,7 @@ def address_of(interface: str, is_single_machine: bool) -> str:
     return matches[0]
 
 
-def source_address(destination: str) -> str:
+def find_source_address(destination: str) -> str:
     """Return the local address that leads to ``destination``, or an empty string without a route. Nothing is sent."""
     family = socket.AF_INET6 if ":" in destination else socket.AF_INET
     with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
@@ -124,7 +124,7 @@ def open_port(address: str, port: int = 0) -> tuple[socket.socket, tuple[str, ..
         return listener, (address,)
     external_addresses = [
         candidate
-        for _, candidate in interfaces()
+        for _, candidate in list_interfaces()
         if not is_loopback(candidate) and (is_dual_stack or ":" not in candidate)
     ]
     return listener, ("127.0.0.1", *external_addresses)

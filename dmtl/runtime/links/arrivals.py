@@ -14,16 +14,17 @@ The last three HMACs and the keys of the two directions of the ``Link`` are made
 HMAC over both random numbers, both ranks and the experiment. So nothing that was recorded is of use on another
 connection, in the other direction or in another step.
 
-Both random numbers begin with ``ENCRYPTS``. Releases before 0.5.0 have the same handshake without that mark, and do not
-encrypt. Such a rank gets no edge, and since the HMACs cover the mark, its neighbour can report the reason.
+Both random numbers begin with ``ENCRYPTION_MARK``. Releases before 0.5.0 have the same handshake without that mark, and
+do not encrypt. Such a rank gets no edge, and since the HMACs cover the mark, its neighbour can report the reason.
 
 The edge is used from the later of the two rounds, and no other rank takes part. A rank that returns or joins has no
-round yet, and names ``RETURNING``. Only ``reach`` blocks, and no other rank waits for the caller before the caller has
-offered a round.
+round yet, and names ``RETURNING``. Only ``connect_to_neighbour`` blocks, and no other rank waits for the caller before
+the caller has offered a round.
 
-*Unauthenticated callers* are sent nothing. In a round a rank accepts at most ``MOST`` connections and reads 68 bytes of
-each. It keeps at most ``MOST`` that have not sent a hello, for ``LONGEST`` seconds. The oldest makes room for a new
-one, so silent connections keep no neighbour out. Of the connections that have sent a hello it keeps ``EACH`` per rank.
+*Unauthenticated callers* are sent nothing. In a round a rank accepts at most ``MAX_ANONYMOUS`` connections and reads 68
+bytes of each. It keeps at most ``MAX_ANONYMOUS`` that have not sent a hello, for ``HANDSHAKE_TIMEOUT`` seconds. The
+oldest makes room for a new one, so silent connections keep no neighbour out. Of the connections that have sent a hello
+it keeps ``MAX_PER_RANK`` per rank.
 
 *Not covered.* The key proves that somebody may read the files of this user. A Byzantine rank of the same user may read
 them too, and take the place of a dead rank.
@@ -47,21 +48,29 @@ from dmtl.runtime.links.addresses import RANK_ASSIGNMENT
 from dmtl.runtime.links.contacts import AddressBook, Contact
 from dmtl.runtime.links.link import Keyed
 
-__all__ = ["RANK_ASSIGNMENT", "RETURNING", "Arrival", "Arrivals", "EarlierReleaseError", "Reached", "reach"]
+__all__ = [
+    "RANK_ASSIGNMENT",
+    "RETURNING",
+    "Arrival",
+    "Arrivals",
+    "EarlierReleaseError",
+    "Reached",
+    "connect_to_neighbour",
+]
 
-MOST = 64
+MAX_ANONYMOUS = 64
 """The maximum number of open connections that have not sent a hello yet."""
-EACH = 2
+MAX_PER_RANK = 2
 """The maximum number of connections per calling rank that may be in the middle of the handshake."""
-LONGEST = 10.0
+HANDSHAKE_TIMEOUT = 10.0
 """The seconds within which a connection must send its hello, and for which an unexpected rank may wait."""
-CONNECT = 5.0
+CONNECT_TIMEOUT = 5.0
 """The seconds within which a host must accept a connection."""
 TRIES = 3
 """The number of attempts on a port that closes the connection: it may have evicted this one before the hello came."""
 RETURNING = -1
 """The round that a rank names before it has learnt the present one from its neighbours."""
-ENCRYPTS = b"AES-GCM1"
+ENCRYPTION_MARK = b"AES-GCM1"
 """The mark of a rank that encrypts its frames. It leaves 24 random bytes in each number of the handshake."""
 
 _NONCE = 32
@@ -78,7 +87,7 @@ class EarlierReleaseError(TransportError):
     """A neighbour has the key of its edge, but runs a release that does not encrypt."""
 
     @classmethod
-    def of(cls, rank: int, neighbour: int) -> EarlierReleaseError:
+    def from_ranks(cls, rank: int, neighbour: int) -> EarlierReleaseError:
         """Return the error that ``rank`` reports about an outdated ``neighbour``."""
         return cls(
             f"rank {rank} makes no edge to rank {neighbour}, which runs dmtl 0.4 or earlier and does not encrypt its "
@@ -90,21 +99,21 @@ class Reached:
     """The caller's end of a connection to an authenticated neighbour, before the two have agreed on a round."""
 
     def __init__(self, connection: socket.socket, secret: bytes) -> None:
-        self.connection = Keyed(connection, _mac(secret, "inwards"), _mac(secret, "outwards"))
+        self.connection = Keyed(connection, _compute_mac(secret, "inwards"), _compute_mac(secret, "outwards"))
         self._secret = secret
         self._records = _Records(self.connection)
 
-    def ask(self, round: int, port: int) -> None:
+    def send_offer(self, round: int, port: int) -> None:
         """Offer an edge from ``round`` on, and announce the ``port`` on which the caller listens."""
         offer = _OFFER.pack(round, port)
         with suppress(OSError):  # Reading the answer reveals the failure.
-            self.connection.sendall(offer + _mac(self._secret, "proof", offer))
+            self.connection.sendall(offer + _compute_mac(self._secret, "proof", offer))
 
-    def answer(self) -> int | None:
+    def read_answer(self) -> int | None:
         """Return the round in the neighbour's answer, or None before it arrives. Raise OSError if it never will."""
         if not (record := self._records.read(_ANSWER.size + _MAC)):
             return None
-        if not hmac.compare_digest(record[-_MAC:], _mac(self._secret, "welcome", record[:-_MAC])):
+        if not hmac.compare_digest(record[-_MAC:], _compute_mac(self._secret, "welcome", record[:-_MAC])):
             raise ConnectionError("the answer is not authentic")
         return max(int(_ANSWER.unpack(record[:-_MAC])[0]), RETURNING)
 
@@ -119,16 +128,18 @@ class Arrival(NamedTuple):
     port: int
 
 
-def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str, patience: float) -> Reached | None:
+def connect_to_neighbour(
+    contact: Contact, key: bytes, rank: int, neighbour: int, identity: str, patience: float
+) -> Reached | None:
     """Connect ``rank`` to a neighbour, and authenticate the neighbour with the ``key`` of their edge.
 
     Returns None if the neighbour is at none of the addresses of ``contact``. Raises EarlierReleaseError if the
     neighbour does not encrypt.
     """
-    for address in contact.routes():
+    for address in contact.list_routes():
         for _ in range(TRIES):
             try:
-                connection = socket.create_connection((address, contact.port), CONNECT)
+                connection = socket.create_connection((address, contact.port), CONNECT_TIMEOUT)
             except OSError:
                 break
             with connection:
@@ -136,17 +147,17 @@ def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str
                 hello = rank.to_bytes(_RANK, "little") + nonce
                 try:
                     connection.settimeout(patience or None)
-                    connection.sendall(hello + _mac(key, "hello", hello))
-                    answer = _read(connection, _NONCE + _MAC)
+                    connection.sendall(hello + _compute_mac(key, "hello", hello))
+                    answer = _receive_exactly(connection, _NONCE + _MAC)
                 except ConnectionError:
                     continue
                 except OSError:
                     break
-                secret = _secret(key, nonce + answer[:_NONCE], rank, neighbour, identity)
-                if not hmac.compare_digest(answer[_NONCE:], _mac(secret, "challenge")):
+                secret = _derive_secret(key, nonce + answer[:_NONCE], rank, neighbour, identity)
+                if not hmac.compare_digest(answer[_NONCE:], _compute_mac(secret, "challenge")):
                     break
-                if not answer.startswith(ENCRYPTS):
-                    raise EarlierReleaseError.of(rank, neighbour)
+                if not answer.startswith(ENCRYPTION_MARK):
+                    raise EarlierReleaseError.from_ranks(rank, neighbour)
                 return Reached(connection, secret)
     return None
 
@@ -160,60 +171,66 @@ class Arrivals:
         self.book = book
         self.identity = identity
         self.port: int = listener.getsockname()[1]
-        self.outdated: dict[int, EarlierReleaseError] = {}
+        self.release_errors: dict[int, EarlierReleaseError] = {}
         """The error for each neighbour that has called or answered with a release that does not encrypt."""
         self._listener = listener
-        self._open: list[_Visitor] = []
+        self._visitors: list[_Visitor] = []
         """The connections in the middle of the handshake, oldest first."""
 
-    def proven(self, expected_ranks: Container[int]) -> list[Arrival]:
+    def poll_callers(self, expected_ranks: Container[int]) -> list[Arrival]:
         """Advance all handshakes without blocking, and return the expected callers that have sent a valid offer."""
         with suppress(OSError):  # No connection is pending, or the port is closed.
-            for _ in range(MOST):
-                self._open.append(_Visitor(self._listener.accept()[0]))
-        if not self._open:
+            for _ in range(MAX_ANONYMOUS):
+                self._visitors.append(_Visitor(self._listener.accept()[0]))
+        if not self._visitors:
             return []
         arrivals = dict[int, Arrival]()
         pending_visitors = []
         counts = Counter[int | None]()
-        for visitor in reversed(self._open):
-            is_valid = self._hear(visitor)
+        for visitor in reversed(self._visitors):
+            is_valid = self._advance_handshake(visitor)
             rank = visitor.rank
             if is_valid and visitor.offer and rank is not None and rank in expected_ranks and rank not in arrivals:
                 secret = visitor.secret
-                connection = Keyed(visitor.connection, _mac(secret, "outwards"), _mac(secret, "inwards"))
+                connection = Keyed(
+                    visitor.connection, _compute_mac(secret, "outwards"), _compute_mac(secret, "inwards")
+                )
                 round, port = visitor.offer
                 arrivals[rank] = Arrival(rank, connection, secret, max(round, RETURNING), port)
             # An authenticated caller stays, because this rank may not have noticed yet that the old edge is lost.
-            elif is_valid and monotonic() < visitor.deadline and counts[rank] < (MOST if rank is None else EACH):
+            elif (
+                is_valid
+                and monotonic() < visitor.deadline
+                and counts[rank] < (MAX_ANONYMOUS if rank is None else MAX_PER_RANK)
+            ):
                 counts[rank] += 1
                 pending_visitors.append(visitor)
             else:
                 visitor.connection.close()
-        self._open = pending_visitors[::-1]
+        self._visitors = pending_visitors[::-1]
         return list(arrivals.values())
 
-    def welcome(self, arrival: Arrival, round: int) -> None:
+    def accept_offer(self, arrival: Arrival, round: int) -> None:
         """Accept a caller's offer by answering with ``round``, the first round that this rank has not begun.
 
         The new address of a returning caller is recorded in the address book.
         """
         answer = _ANSWER.pack(round)
         with suppress(OSError):  # The caller has disconnected, which its link will detect.
-            arrival.connection.sendall(answer + _mac(arrival.secret, "welcome", answer))
+            arrival.connection.sendall(answer + _compute_mac(arrival.secret, "welcome", answer))
             if arrival.round == RETURNING and arrival.port:
                 address = ip_address(arrival.connection.getpeername()[0])
                 if isinstance(address, IPv6Address):
                     address = address.ipv4_mapped or address
-                self.book.note_move(arrival.rank, str(address), arrival.port)
+                self.book.record_move(arrival.rank, str(address), arrival.port)
 
     def close(self) -> None:
         """Close the port."""
-        while self._open:
-            self._open.pop().connection.close()
+        while self._visitors:
+            self._visitors.pop().connection.close()
         self._listener.close()
 
-    def _hear(self, visitor: _Visitor) -> bool:
+    def _advance_handshake(self, visitor: _Visitor) -> bool:
         """Take the steps of the handshake that are possible now, and return whether the connection is still valid."""
         try:
             if visitor.offer:
@@ -222,21 +239,21 @@ class Arrivals:
                 rank = int.from_bytes(hello[:_RANK], "little")
                 caller_nonce = hello[_RANK:-_MAC]
                 key = self.book.keys.get(rank)
-                if not (key and hmac.compare_digest(hello[-_MAC:], _mac(key, "hello", hello[:-_MAC]))):
+                if not (key and hmac.compare_digest(hello[-_MAC:], _compute_mac(key, "hello", hello[:-_MAC]))):
                     return False
-                if not caller_nonce.startswith(ENCRYPTS):
-                    self.outdated[rank] = EarlierReleaseError.of(self.book.rank, rank)
+                if not caller_nonce.startswith(ENCRYPTION_MARK):
+                    self.release_errors[rank] = EarlierReleaseError.from_ranks(self.book.rank, rank)
                     return False
                 local_nonce = _draw_nonce()
                 visitor.rank = rank
-                visitor.secret = _secret(key, caller_nonce + local_nonce, rank, self.book.rank, self.identity)
+                visitor.secret = _derive_secret(key, caller_nonce + local_nonce, rank, self.book.rank, self.identity)
                 visitor.deadline = float("inf")  # Its offer comes between two rounds, however slow.
-                visitor.connection.sendall(local_nonce + _mac(visitor.secret, "challenge"))
+                visitor.connection.sendall(local_nonce + _compute_mac(visitor.secret, "challenge"))
             elif visitor.rank is not None and (proof := visitor.read(_OFFER.size + _MAC)):
-                if not hmac.compare_digest(proof[-_MAC:], _mac(visitor.secret, "proof", proof[:-_MAC])):
+                if not hmac.compare_digest(proof[-_MAC:], _compute_mac(visitor.secret, "proof", proof[:-_MAC])):
                     return False
                 visitor.offer = _OFFER.unpack(proof[:-_MAC])
-                visitor.deadline = monotonic() + LONGEST
+                visitor.deadline = monotonic() + HANDSHAKE_TIMEOUT
                 return not visitor.read(1)
         except OSError:
             return False
@@ -254,7 +271,7 @@ class _Records:
     def read(self, length: int) -> bytes:
         """Return the next record, or empty bytes while it is incomplete. Raise OSError if the connection has ended."""
         with suppress(BlockingIOError):
-            self._received += _part(self.connection, length - len(self._received))
+            self._received += _receive_chunk(self.connection, length - len(self._received))
         if len(self._received) < length:
             return b""
         record = self._received
@@ -267,7 +284,7 @@ class _Visitor(_Records):
 
     def __init__(self, connection: socket.socket) -> None:
         super().__init__(connection)
-        self.deadline = monotonic() + LONGEST
+        self.deadline = monotonic() + HANDSHAKE_TIMEOUT
         self.rank: int | None = None
         """The caller's rank, or None before its hello has arrived."""
         self.secret = b""
@@ -276,27 +293,27 @@ class _Visitor(_Records):
 
 
 def _draw_nonce() -> bytes:
-    return ENCRYPTS + secrets.token_bytes(_NONCE - len(ENCRYPTS))
+    return ENCRYPTION_MARK + secrets.token_bytes(_NONCE - len(ENCRYPTION_MARK))
 
 
-def _mac(key: bytes, purpose: str, content: bytes = b"") -> bytes:
+def _compute_mac(key: bytes, purpose: str, content: bytes = b"") -> bytes:
     return hmac.digest(key, f"dmtl {purpose}\0".encode() + content, "sha256")
 
 
-def _secret(key: bytes, nonces: bytes, rank: int, neighbour: int, identity: str) -> bytes:
+def _derive_secret(key: bytes, nonces: bytes, rank: int, neighbour: int, identity: str) -> bytes:
     """Return the session secret, which only the two ends of this connection can compute."""
-    return _mac(key, "secret", nonces + f"{rank} to {neighbour}: {identity}".encode())
+    return _compute_mac(key, "secret", nonces + f"{rank} to {neighbour}: {identity}".encode())
 
 
-def _read(connection: socket.socket, length: int) -> bytes:
+def _receive_exactly(connection: socket.socket, length: int) -> bytes:
     """Return exactly ``length`` bytes from a connection. Raise OSError if they do not arrive."""
     content = b""
     while len(content) < length:
-        content += _part(connection, length - len(content))
+        content += _receive_chunk(connection, length - len(content))
     return content
 
 
-def _part(connection: socket.socket, max_bytes: int) -> bytes:
+def _receive_chunk(connection: socket.socket, max_bytes: int) -> bytes:
     """Return up to ``max_bytes`` bytes from a connection. Raise ConnectionError if the other end has closed it."""
     if not (chunk := connection.recv(max_bytes)):
         raise ConnectionError("the other end has closed the connection")

@@ -21,25 +21,25 @@ from typing import Annotated
 import msgspec
 
 from dmtl._inputs.files import read_regular
-from dmtl.formats.host_files import host
-from dmtl.results.folder import CONTACTS, PRIVATE, writing
-from dmtl.runtime.links.addresses import interfaces, is_loopback, machine, open_port
+from dmtl.formats.host_files import get_host_prefix
+from dmtl.results.folder import CONTACTS_SUFFIX, PRIVATE_MODE, translate_write_errors
+from dmtl.runtime.links.addresses import compute_machine_id, is_loopback, list_interfaces, open_port
 
-__all__ = ["KEY_BYTES", "AddressBook", "Contact", "listen", "new_key"]
+__all__ = ["KEY_BYTES", "AddressBook", "Contact", "generate_edge_key", "listen"]
 
 KEY_BYTES = 32
-MOST_ADDRESSES = 32
+MAX_ADDRESSES = 32
 """The maximum number of addresses that a rank announces to its neighbours."""
 
 
 class Contact(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The addresses and the port on which a rank listens."""
 
-    hosts: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_ADDRESSES)]
+    hosts: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_ADDRESSES)]
     """The IP addresses of the rank, some of which may be unreachable from this host."""
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
     machine: str = ""
-    """The ID of the rank's machine, from ``addresses.machine``."""
+    """The ID of the rank's machine, from ``addresses.compute_machine_id``."""
     in_mpi_job: bool = False
     """Whether the rank belongs to an MPI job. Such a rank accepts calls from returning ranks only."""
 
@@ -48,15 +48,15 @@ class Contact(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for address in self.hosts:
             ip_address(address)
 
-    def routes(self) -> list[str]:
+    def list_routes(self) -> list[str]:
         """Return the addresses that may lead to the rank from here.
 
         For a rank on another machine, addresses that this host has too are left out, such as those of loopback and of
         bridges for containers.
         """
-        if self.machine == machine():
+        if self.machine == compute_machine_id():
             return list(self.hosts)
-        return [address for address in self.hosts if not _is_own(address)]
+        return [address for address in self.hosts if not _is_local_address(address)]
 
 
 class _Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -87,7 +87,7 @@ class AddressBook:
         """Read a rank's address book from a run folder. Neighbours that are known to have left get no contact."""
         book = cls(rank)
         published_contacts = dict[int, list[Contact]]()
-        for entry, has_left in _last_entries(folder):
+        for entry, has_left in _read_last_entries(folder):
             if entry.rank == rank:
                 book.own = entry.contact
                 book.keys = entry.keys | book.keys
@@ -105,36 +105,36 @@ class AddressBook:
         }
         return book
 
-    def keep_in(self, folder: Path, neighbours: Collection[int]) -> None:
+    def store_in(self, folder: Path, neighbours: Collection[int]) -> None:
         """Write the book into a run folder, with a new key for each of the ``neighbours`` that has not joined yet."""
         for neighbour in neighbours:
-            self.keys.setdefault(neighbour, new_key())
+            self.keys.setdefault(neighbour, generate_edge_key())
         self.folder = folder
-        with writing(folder):
-            self._append(_Entry(self.rank, self.own, self.keys, self.contacts))
+        with translate_write_errors(folder):
+            self._append_entry(_Entry(self.rank, self.own, self.keys, self.contacts))
 
-    def note_move(self, neighbour: int, address: str, port: int) -> None:
+    def record_move(self, neighbour: int, address: str, port: int) -> None:
         """Record that a neighbour has returned from ``address`` and now listens on ``port``."""
-        contact = Contact((address,), port, machine() if _is_own(address) else "")
+        contact = Contact((address,), port, compute_machine_id() if _is_local_address(address) else "")
         former_contacts = [
             former_contact for former_contact in self.contacts.get(neighbour, [])[:1] if not former_contact.in_mpi_job
         ]
-        if former_contacts and former_contacts[0].port == port and address in former_contacts[0].routes():
+        if former_contacts and former_contacts[0].port == port and address in former_contacts[0].list_routes():
             return
         self.contacts[neighbour] = [contact, *former_contacts]
         with suppress(OSError):  # The next evaluation reports a full disk.
-            self._append(_Entry(self.rank, self.own, self.keys, self.contacts))
+            self._append_entry(_Entry(self.rank, self.own, self.keys, self.contacts))
 
-    def note_leave(self) -> None:
+    def record_departure(self) -> None:
         """Record in the run folder that this rank no longer listens."""
         with suppress(OSError):  # Callers also see this from the closed port.
-            self._append(_Entry(self.rank, None))
+            self._append_entry(_Entry(self.rank, None))
 
-    def _append(self, entry: _Entry) -> None:
+    def _append_entry(self, entry: _Entry) -> None:
         if self.folder is None:
             return
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
-        file = os.open(self.folder / f".{host()}{CONTACTS}", flags, PRIVATE)
+        file = os.open(self.folder / f".{get_host_prefix()}{CONTACTS_SUFFIX}", flags, PRIVATE_MODE)
         try:
             if not _is_private(os.fstat(file)):
                 raise OSError("others can read the contacts")
@@ -143,7 +143,7 @@ class AddressBook:
             os.close(file)
 
 
-def new_key() -> bytes:
+def generate_edge_key() -> bytes:
     """Return a secret key for an edge."""
     return secrets.token_bytes(KEY_BYTES)
 
@@ -154,15 +154,15 @@ def listen(address: str, port: int = 0) -> tuple[socket.socket, Contact]:
     An empty ``address`` means all addresses of this host, and ``port`` 0 means any free port.
     """
     listener, hosts = open_port(address, port)
-    return listener, Contact(hosts[:MOST_ADDRESSES], listener.getsockname()[1], machine())
+    return listener, Contact(hosts[:MAX_ADDRESSES], listener.getsockname()[1], compute_machine_id())
 
 
-def _last_entries(folder: Path) -> Iterator[tuple[_Entry, bool]]:
+def _read_last_entries(folder: Path) -> Iterator[tuple[_Entry, bool]]:
     """Yield the last entry of each rank on each host, and whether the rank has left since.
 
     Files that another user could have written are not read.
     """
-    for path in sorted(folder.glob(f".*{CONTACTS}")):
+    for path in sorted(folder.glob(f".*{CONTACTS_SUFFIX}")):
         entries = dict[int, _Entry]()
         has_left = dict[int, bool]()
         with suppress(OSError):
@@ -176,8 +176,8 @@ def _last_entries(folder: Path) -> Iterator[tuple[_Entry, bool]]:
             yield entry, has_left[rank]
 
 
-def _is_own(address: str) -> bool:
-    return is_loopback(address) or any(address == local_address for _, local_address in interfaces())
+def _is_local_address(address: str) -> bool:
+    return is_loopback(address) or any(address == local_address for _, local_address in list_interfaces())
 
 
 def _is_private(status: os.stat_result) -> bool:

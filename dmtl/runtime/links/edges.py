@@ -4,8 +4,9 @@ Theory of operation
 -------------------
 A rank in an MPI job has such edges to neighbours that have returned or joined from outside the job, beside its MPI
 edges; a rank outside of any job has no others. ``send`` hands this round's messages to the sockets, ``receive`` waits
-for those of the neighbours and copies them into the mailbox. ``admit`` makes missing edges, between two rounds. A rank
-outside of any job also answers callers while it waits, for it may be waiting for a rank that waits for them.
+for those of the neighbours and copies them into the mailbox. ``admit_neighbours`` makes missing edges, between two
+rounds. A rank outside of any job also answers callers while it waits, for it may be waiting for a rank that waits for
+them.
 
 Time-outs and heartbeats work as in ``mpi.requests``: a neighbour is given up after ``patience`` seconds without any
 data from it, or after a multiple of that time if it sends only heartbeats. ``idle`` is called during a wait, so that
@@ -22,7 +23,7 @@ from time import sleep
 
 import numpy as np
 
-from dmtl._inputs.kinds import Kind, mark
+from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
 from dmtl.runtime.links._clock import read_waiting_clock
@@ -32,7 +33,7 @@ from dmtl.runtime.links.link import Link
 
 __all__ = ["LEFT", "Edges"]
 
-LEFT = mark(Kind.LEFT, "has left")
+LEFT = tag_sentence(Kind.LEFT, "has left")
 """The reason for the loss of a neighbour that has ended or stopped in an orderly way."""
 
 PATIENCE_WITH_HEARTBEATS = 8
@@ -65,7 +66,7 @@ class Edges:
         ``idle`` is called every 0.02 s during a wait, with the number of waiting ranks behind this one. ``calls`` is
         true if this rank has only TCP edges and itself calls the neighbours that it has lost.
         """
-        self.first: dict[int, int] = {}
+        self.first_rounds: dict[int, int] = {}
         """The first round in which the link to each neighbour is used."""
         self.links: dict[int, Link] = {}
         self.lost: dict[int, LostEdge] = {}
@@ -74,12 +75,12 @@ class Edges:
         self._mailbox = mailbox
         self._connector = connector
         self._neighbours = {*view.sources, *view.targets}
-        self._calls = calls
+        self._calls_lost_neighbours = calls
         self._per_edge = False
         """Whether the mailbox has a separate message for each target."""
         self._next_heartbeat = 0.0
-        self._latest_first = 0
-        self._warned: set[int] = set()
+        self._latest_first_round = 0
+        self._warned_neighbours: set[int] = set()
         """The neighbours that were already reported to run an earlier release."""
         self._patience = patience
         self.stall_warning = 0.0
@@ -93,36 +94,36 @@ class Edges:
     def add(self, rank: int, link: Link, first_round: int) -> None:
         """Register the link to a neighbour, which is used from round ``first_round`` on."""
         self.links[rank] = link
-        self.first[rank] = first_round
-        self._latest_first = max(self._latest_first, first_round)
+        self.first_rounds[rank] = first_round
+        self._latest_first_round = max(self._latest_first_round, first_round)
         self.lost.pop(rank, None)
 
-    def admit(self, absent_neighbours: Iterable[int], round: int, per_edge: bool) -> None:
+    def admit_neighbours(self, absent_neighbours: Iterable[int], round: int, per_edge: bool) -> None:
         """Establish an edge to each absent neighbour that can be reached, from ``round`` on at the earliest.
 
         This blocks only for the answer of a neighbour that a call has just reached.
         """
         self._per_edge = per_edge
         missing_neighbours = {rank for rank in absent_neighbours if rank not in self.links}
-        if missing_neighbours and self._calls:
-            self._connector.call_again(missing_neighbours, round)
-        self._collect(missing_neighbours, round)
-        while self._connector.asking:
+        if missing_neighbours and self._calls_lost_neighbours:
+            self._connector.call_lost_neighbours(missing_neighbours, round)
+        self._add_new_links(missing_neighbours, round)
+        while self._connector.has_open_offers:
             self.progress()
-            self._heartbeat_if_due(0)
+            self._send_heartbeats_if_due(0)
             if self._idle:
                 self._idle(0)
             sleep(_SHORT_PAUSE)
-            self._collect(missing_neighbours - self.links.keys(), round)
-        if round < self._latest_first:
-            self._heartbeat_if_due(0)
+            self._add_new_links(missing_neighbours - self.links.keys(), round)
+        if round < self._latest_first_round:
+            self._send_heartbeats_if_due(0)
 
     def send(self, targets: Iterable[int], round: int, per_edge: bool) -> None:
         """Send the mailbox's messages to those of ``targets`` that have a link."""
         self._per_edge = per_edge
         for rank in targets:
-            if rank in self.links and round >= self.first[rank]:
-                self.links[rank].send(self._message(rank))
+            if rank in self.links and round >= self.first_rounds[rank]:
+                self.links[rank].send(self._encode_message(rank))
 
     def receive(self, sources: Iterable[int], round: int, lagging_sources: Container[int] = ()) -> None:
         """Wait for the messages of those of ``sources`` that have a link, and copy them into the mailbox.
@@ -130,7 +131,9 @@ class Edges:
         From the ranks in ``lagging_sources``, the message of the previous round is received.
         """
         pending_sources = {
-            rank for rank in sources if rank in self.links and round >= self.first[rank] + (rank in lagging_sources)
+            rank
+            for rank in sources
+            if rank in self.links and round >= self.first_rounds[rank] + (rank in lagging_sources)
         }
         start_time = read_waiting_clock()
         stall_seconds = self.stall_warning
@@ -147,34 +150,34 @@ class Edges:
                 if rank not in self._rows:
                     link.receive()  # This neighbour sends only heartbeats and its final frame.
                 # A neighbour that has answered is not checked: if it fails now, it is silent from the next round on.
-                is_watched = rank in pending_sources or not link.flushed or (rank not in self._rows and link.failure)
-                if is_watched and (reason := self._fault(link, start_time, now, rank in pending_sources)):
+                is_watched = rank in pending_sources or not link.is_flushed or (rank not in self._rows and link.failure)
+                if is_watched and (reason := self._find_fault(link, start_time, now, rank in pending_sources)):
                     self._give_up(rank, round, reason)
                     pending_sources.discard(rank)
-            unflushed_links = [link for link in self.links.values() if not link.flushed]
+            unflushed_links = [link for link in self.links.values() if not link.is_flushed]
             if not (pending_sources or unflushed_links):
                 return
-            chain_length = 1 + max((self.links[rank].chain for rank in pending_sources), default=-1)
+            chain_length = 1 + max((self.links[rank].chain_length for rank in pending_sources), default=-1)
             if now - start_time > self._patience / 4:
-                self._heartbeat_if_due(chain_length)
-            if self._calls and len(self.links) < len(self._neighbours):
-                self._collect(self._neighbours - self.links.keys(), round + 1)
+                self._send_heartbeats_if_due(chain_length)
+            if self._calls_lost_neighbours and len(self.links) < len(self._neighbours):
+                self._add_new_links(self._neighbours - self.links.keys(), round + 1)
             if 0 < stall_seconds < now - start_time:
                 stall_seconds = 0.0
                 log_stall(self._view.rank, now - start_time, sorted(pending_sources), round)
             if self._idle:
                 self._idle(chain_length)
-            _wait_for([self.links[rank] for rank in pending_sources], unflushed_links)
+            _wait_for_links([self.links[rank] for rank in pending_sources], unflushed_links)
 
     def progress(self) -> None:
         """Send and receive pending bytes on all links without blocking. Other waits of this rank call this."""
         for link in self.links.values():
             link.progress()
 
-    def heartbeat(self, chain_length: int) -> None:
+    def send_heartbeats(self, chain_length: int) -> None:
         """Send a heartbeat to all linked neighbours, with the number of waiting ranks behind this one."""
         for link in self.links.values():
-            link.heartbeat(chain_length)
+            link.send_heartbeat(chain_length)
 
     def leave(self) -> None:
         """Send the remaining bytes, wait until the neighbours have finished too, and close all links."""
@@ -183,43 +186,45 @@ class Edges:
             link.finish()
         start_time = read_waiting_clock()
         while open_links := [
-            link for link in self.links.values() if not (link.failure or (link.finished and link.flushed))
+            link for link in self.links.values() if not (link.failure or (link.finished and link.is_flushed))
         ]:
             if self._patience and read_waiting_clock() - start_time > PATIENCE_WITH_HEARTBEATS * self._patience:
                 break
-            _wait_for(open_links, [link for link in open_links if not link.flushed])
+            _wait_for_links(open_links, [link for link in open_links if not link.is_flushed])
             for link in open_links:
                 link.receive()
         for link in self.links.values():
             link.close()
 
-    def _collect(self, missing_neighbours: set[int], round: int) -> None:
+    def _add_new_links(self, missing_neighbours: set[int], round: int) -> None:
         """Add a link for each new connection to a missing neighbour, and warn once of each outdated neighbour."""
-        for rank, connection, first_round, is_returning in self._connector.collect(missing_neighbours, round):
+        for rank, connection, first_round, is_returning in self._connector.collect_connections(
+            missing_neighbours, round
+        ):
             link = Link(connection, self._mailbox.sent.nbytes)
             if is_returning:
-                link.send(self._message(rank))
+                link.send(self._encode_message(rank))
             self.add(rank, link, first_round)
             if self._on_return:
                 self._on_return(rank, first_round)
-        for rank, error in self._connector.arrivals.outdated.copy().items():
-            if rank not in self._warned:
-                self._warned.add(rank)
+        for rank, error in self._connector.arrivals.release_errors.copy().items():
+            if rank not in self._warned_neighbours:
+                self._warned_neighbours.add(rank)
                 logging.getLogger("dmtl").warning("dmtl: %s", error)
 
-    def _heartbeat_if_due(self, chain_length: int) -> None:
+    def _send_heartbeats_if_due(self, chain_length: int) -> None:
         if self._patience and (now := read_waiting_clock()) > self._next_heartbeat:
             self._next_heartbeat = now + self._patience / 4
-            self.heartbeat(chain_length)
+            self.send_heartbeats(chain_length)
 
-    def _message(self, rank: int) -> bytes:
+    def _encode_message(self, rank: int) -> bytes:
         is_separate = self._per_edge and rank in self._target_index
         message: bytes = (
             self._mailbox.edges[self._target_index[rank]] if is_separate else self._mailbox.sent
         ).tobytes()
         return message
 
-    def _fault(self, link: Link, start_time: float, now: float, is_awaited: bool) -> str:
+    def _find_fault(self, link: Link, start_time: float, now: float, is_awaited: bool) -> str:
         """Return the reason to give up a link, or an empty string if there is none.
 
         ``start_time`` is the time at which the wait began. ``is_awaited`` is true if the link's message of this round
@@ -229,8 +234,8 @@ class Edges:
             return ""  # The neighbour has finished, and needs no further message.
         if link.failure or (link.finished and is_awaited):
             return link.failure or LEFT
-        silent_seconds = now - max(start_time, link.last_sign)
-        max_wait = (PATIENCE_WITH_HEARTBEATS + link.chain) * self._patience
+        silent_seconds = now - max(start_time, link.last_arrival_time)
+        max_wait = (PATIENCE_WITH_HEARTBEATS + link.chain_length) * self._patience
         is_late = self._patience and (silent_seconds > self._patience or now - start_time > max_wait)
         return describe_silence(now - start_time) if is_late else ""
 
@@ -241,7 +246,7 @@ class Edges:
             self._on_loss(rank, self.lost[rank])
 
 
-def _wait_for(links_to_read: list[Link], links_to_write: list[Link]) -> None:
+def _wait_for_links(links_to_read: list[Link], links_to_write: list[Link]) -> None:
     """Wait until one of the links can be read or written, for at most ``_PAUSE`` seconds."""
     poller = select.poll()  # ``select.select`` refuses descriptors above 1023
     events = dict.fromkeys(links_to_read, select.POLLIN)

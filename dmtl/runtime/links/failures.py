@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from dmtl._inputs.kinds import Kind, mark
+from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.core.types import LostEdge
 
 if TYPE_CHECKING:
@@ -20,15 +20,15 @@ __all__ = [
     "TOO_LONG",
     "OnLoss",
     "describe_silence",
-    "failed_ranks",
-    "fault_tolerant",
+    "format_ranks",
+    "get_pid_namespace",
+    "is_fault_tolerant",
+    "list_failed_ranks",
     "log_stall",
-    "name_ranks",
-    "pid_space",
 ]
 
-DIED = mark(Kind.DIED, "died")
-DROPPED = mark(Kind.SILENCE, "has given up the edge")
+DIED = tag_sentence(Kind.DIED, "died")
+DROPPED = tag_sentence(Kind.SILENCE, "has given up the edge")
 FLOODS = "sent more than it was asked for"
 TOO_LONG = "sent a message that is too long"
 
@@ -38,15 +38,15 @@ OnLoss = Callable[[int, LostEdge], None]
 
 def describe_silence(seconds: float) -> str:
     """Return the reason for giving up an edge whose other end has not answered for ``seconds``."""
-    return mark(Kind.SILENCE, f"did not answer for {seconds:.0f} s")
+    return tag_sentence(Kind.SILENCE, f"did not answer for {seconds:.0f} s")
 
 
-def fault_tolerant(environment: Mapping[str, str] = os.environ) -> bool:
+def is_fault_tolerant(environment: Mapping[str, str] = os.environ) -> bool:
     """Return whether this job was started so that it survives the death of a rank (``mpirun --with-ft ulfm``)."""
     return environment.get("OMPI_MCA_mpi_ft_enable", "0").lower() in ("1", "true", "yes")
 
 
-def failed_ranks(comm: MPI.Intracomm) -> list[int]:
+def list_failed_ranks(comm: MPI.Intracomm) -> list[int]:
     """Return the ranks of ``comm`` that this process knows to be dead. The call is not collective.
 
     The list is empty if the MPI library does not report failures. MPI learns of a death while it passes messages, so a
@@ -66,7 +66,7 @@ def failed_ranks(comm: MPI.Intracomm) -> list[int]:
     return ranks
 
 
-def pid_space() -> int:
+def get_pid_namespace() -> int:
     """Return the ID of this process's PID namespace, or 0 if there is none. Ranks in containers have one each."""
     try:
         return os.stat("/proc/self/ns/pid").st_ino
@@ -74,7 +74,7 @@ def pid_space() -> int:
         return 0
 
 
-def name_ranks(ranks: Iterable[int]) -> str:
+def format_ranks(ranks: Iterable[int]) -> str:
     """Return a text such as "rank 3" or "ranks 3, 5" for a message to the user."""
     numbers = [str(rank) for rank in ranks]
     return f"rank {numbers[0]}" if len(numbers) == 1 else f"ranks {', '.join(numbers)}"
@@ -82,7 +82,7 @@ def name_ranks(ranks: Iterable[int]) -> str:
 
 def log_stall(rank: int, seconds: float, late_ranks: Sequence[int], round: int) -> None:
     """Log the ranks that this one waits for, so that the user can see which rank hangs."""
-    awaited_text = name_ranks(late_ranks) if late_ranks else "its messages to be received"
+    awaited_text = format_ranks(late_ranks) if late_ranks else "its messages to be received"
     logging.getLogger("dmtl").warning(
         "dmtl: rank %d has waited %.0f s for %s in round %d.", rank, seconds, awaited_text, round
     )

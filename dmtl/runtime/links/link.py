@@ -20,7 +20,7 @@ import socket
 from contextlib import suppress
 from time import monotonic, sleep
 
-from dmtl.runtime.links._cipher import Cipher, encrypted_length
+from dmtl.runtime.links._cipher import Cipher, compute_encrypted_length
 from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links.failures import DIED, DROPPED
 
@@ -30,7 +30,7 @@ FORGED = "sent something that is not authentic, or the network has changed it"
 
 _MESSAGE, _HEARTBEAT, _END, _DROP = range(4)
 _CHAIN_BYTES = 2
-_READ = 2**20
+_MAX_READ_BYTES = 2**20
 _PAUSE = 1e-3
 
 
@@ -42,8 +42,8 @@ class Keyed(socket.socket):
         timeout = connection.gettimeout()
         super().__init__(fileno=connection.detach())
         self.settimeout(timeout)
-        self.sending = Cipher(send_secret)
-        self.receiving = Cipher(receive_secret)
+        self.send_cipher = Cipher(send_secret)
+        self.receive_cipher = Cipher(receive_secret)
 
 
 class Link:
@@ -56,20 +56,20 @@ class Link:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = connection
         payload_bytes = {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0, _DROP: 0}
-        self._lengths = {kind: 1 + encrypted_length(length) for kind, length in payload_bytes.items()}
+        self._frame_lengths = {kind: 1 + compute_encrypted_length(length) for kind, length in payload_bytes.items()}
         """The length in bytes of a whole frame of each kind."""
-        self._ahead = 2 * max(self._lengths.values())
+        self._read_ahead_bytes = 2 * max(self._frame_lengths.values())
         """The number of buffered bytes at which reading from the socket pauses."""
         self._outgoing = bytearray()
         self._incoming = bytearray()
-        self._closed = ""
+        self._close_reason = ""
         self.failure = ""
         """The reason why no more messages will arrive, or an empty string while the link works."""
         self.finished = False
         """Whether the other end has sent its last message."""
-        self.last_sign = read_waiting_clock()
+        self.last_arrival_time = read_waiting_clock()
         """The time at which data last arrived, on the clock of ``read_waiting_clock``."""
-        self.chain = 0
+        self.chain_length = 0
         """The number of waiting ranks behind the neighbour, according to its last heartbeat."""
 
     def fileno(self) -> int:
@@ -77,45 +77,45 @@ class Link:
         return self._socket.fileno()
 
     @property
-    def flushed(self) -> bool:
+    def is_flushed(self) -> bool:
         """Whether no bytes remain to be sent, because all have left this process or the link has failed."""
         return not self._outgoing or bool(self.failure)
 
     def send(self, message: bytes) -> None:
         """Send a message without blocking."""
-        self._send(_MESSAGE, message)
+        self._send_frame(_MESSAGE, message)
 
-    def heartbeat(self, chain_length: int) -> None:
+    def send_heartbeat(self, chain_length: int) -> None:
         """Notify the neighbour that this rank is alive and waiting, with ``chain_length`` waiting ranks behind it."""
-        self._send(_HEARTBEAT, min(chain_length, 2**15).to_bytes(_CHAIN_BYTES, "little"))
+        self._send_frame(_HEARTBEAT, min(chain_length, 2**15).to_bytes(_CHAIN_BYTES, "little"))
 
     def receive(self) -> bytes | None:
         """Return the next message, or None if it has not arrived or never will."""
         self.progress()
         while self._incoming:
             kind = self._incoming[0]
-            if kind not in self._lengths:
-                self._fail("sent something that is no message")
+            if kind not in self._frame_lengths:
+                self._mark_failed("sent something that is no message")
                 return None
-            end = self._lengths[kind]
+            end = self._frame_lengths[kind]
             if len(self._incoming) < end:
                 break
             with memoryview(self._incoming)[1:end] as ciphertext:
-                payload = self._socket.receiving.decrypt(kind, ciphertext)
+                payload = self._socket.receive_cipher.decrypt(kind, ciphertext)
             del self._incoming[:end]
             if payload is None:
-                self._fail(FORGED)
+                self._mark_failed(FORGED)
                 return None
             if kind == _MESSAGE:
                 return payload
             if kind == _HEARTBEAT:
-                self.chain = int.from_bytes(payload, "little")
+                self.chain_length = int.from_bytes(payload, "little")
             elif kind == _DROP:
-                self._fail(DROPPED)
+                self._mark_failed(DROPPED)
             else:
                 self.finished = True
-        if self._closed:
-            self._fail(self._closed)
+        if self._close_reason:
+            self._mark_failed(self._close_reason)
         return None
 
     def wait(self, seconds: float) -> bytes | None:
@@ -137,27 +137,27 @@ class Link:
         except OSError:  # Reading detects the failure too, after the neighbour's last frames.
             self._outgoing.clear()
         try:
-            while len(self._incoming) < self._ahead and not self._closed:
-                chunk = self._socket.recv(min(_READ, self._ahead))
+            while len(self._incoming) < self._read_ahead_bytes and not self._close_reason:
+                chunk = self._socket.recv(min(_MAX_READ_BYTES, self._read_ahead_bytes))
                 self._incoming += chunk
-                self.last_sign = read_waiting_clock()
+                self.last_arrival_time = read_waiting_clock()
                 if not chunk:
-                    self._closed = DIED
+                    self._close_reason = DIED
         except BlockingIOError:
             pass
         except OSError:
-            self._closed = DIED
+            self._close_reason = DIED
 
     def finish(self) -> None:
         """Notify the neighbour that no further message follows."""
-        self._send(_END, b"")
+        self._send_frame(_END, b"")
 
     def drop(self) -> None:
         """Give up the edge and close the connection.
 
         A neighbour that wakes up later learns that this rank has not died.
         """
-        self._send(_DROP, b"")
+        self._send_frame(_DROP, b"")
         self.close()
 
     def close(self) -> None:
@@ -165,13 +165,13 @@ class Link:
         self._socket.close()
         self.failure = self.failure or "was closed"
 
-    def _send(self, kind: int, payload: bytes) -> None:
+    def _send_frame(self, kind: int, payload: bytes) -> None:
         if not self.failure:
             self._outgoing.append(kind)
-            self._socket.sending.encrypt(kind, payload, self._outgoing)
+            self._socket.send_cipher.encrypt(kind, payload, self._outgoing)
             self.progress()
 
-    def _fail(self, reason: str) -> None:
+    def _mark_failed(self, reason: str) -> None:
         self.failure = self.failure or reason
         self._outgoing.clear()
         self._incoming.clear()

@@ -27,7 +27,7 @@ class Source(Protocol):
     def read(self, out: Mat) -> bool:
         """Copy the newest message to ``out`` (f, d) and return True. Without a new message, only return False."""
 
-    def failure(self) -> str:
+    def describe_failure(self) -> str:
         """Return the reason why no more messages will arrive, or an empty string while the edge works."""
 
 
@@ -69,9 +69,9 @@ class DelayedSource:
             has_new_message = True
         return has_new_message
 
-    def failure(self) -> str:
+    def describe_failure(self) -> str:
         """Return the reason why no more messages will arrive, or an empty string while one may come or is in flight."""
-        return "" if self._in_flight else self._source.failure()
+        return "" if self._in_flight else self._source.describe_failure()
 
 
 class ExchangeWrapper(Exchange):
@@ -114,21 +114,21 @@ class PacedExchange(ExchangeWrapper):
         self._view = view
         self._conditions = conditions
         self._stop = stop
-        self._factor = conditions.slow.get(view.rank, 1.0)
-        self._end = monotonic() + seconds if seconds else float("inf")
+        self._slowdown = conditions.slow.get(view.rank, 1.0)
+        self._deadline = monotonic() + seconds if seconds else float("inf")
         self._round = 0
-        self._began = monotonic()
+        self._round_start_time = monotonic()
 
     def send(self, outbox: Outbox) -> None:
         """Sleep for as long as a slower rank would still compute, then send."""
         # This rank has been computing since the last receive.
-        compute_seconds = monotonic() - self._began
-        sleep(max(0.0, self._factor * max(compute_seconds, self._conditions.pace) - compute_seconds))
+        compute_seconds = monotonic() - self._round_start_time
+        sleep(max(0.0, self._slowdown * max(compute_seconds, self._conditions.pace) - compute_seconds))
         self._exchange.send(outbox)
 
-    def exclude(self, seconds: float) -> None:
+    def exclude_time(self, seconds: float) -> None:
         """Leave time that was spent on something else out of this round's computation."""
-        self._began += seconds
+        self._round_start_time += seconds
 
     def receive(self) -> Inbox:
         """Receive the messages. On a synchronous exchange, also sleep for the delay of the slowest message."""
@@ -137,8 +137,8 @@ class PacedExchange(ExchangeWrapper):
             delays = (self._conditions.wait(self._round, source, self._view.rank) for source in self._view.sources)
             sleep(max(delays, default=0.0))
         self._round += 1
-        self._began = monotonic()
+        self._round_start_time = monotonic()
         # Asynchronous ranks stop at different rounds, and synchronous runs cannot have a time limit.
-        if self._began > self._end:
+        if self._round_start_time > self._deadline:
             self._stop.round = 0
         return inbox

@@ -13,7 +13,7 @@ from dmtl.runtime.links.pacing import ExchangeWrapper
 
 __all__ = ["TimedExchange", "Timing"]
 
-MOST = 200_000
+MAX_SPANS = 200_000
 """The maximum number of stored time spans. Later spans count only in the sums."""
 
 
@@ -21,8 +21,8 @@ class Timing:
     """Records the time spans that a rank spends in each phase of its rounds."""
 
     def __init__(self, nodes: list[Node]) -> None:
-        self._began = perf_counter()
-        self._clock = time()
+        self._start_time = perf_counter()
+        self._start_timestamp = time()
         self.round = 0
         self._spans: list[tuple[str, int, float, float]] = []
         """The phase, round, start and duration of each span. Times are in microseconds since the recording began."""
@@ -31,25 +31,25 @@ class Timing:
             node.rule.screen = self._time_screen(node.rule.screen)
 
     @contextmanager
-    def span(self, phase: str) -> Iterator[None]:
+    def measure_span(self, phase: str) -> Iterator[None]:
         """Record the duration of the enclosed block as a span of ``phase``."""
         start = perf_counter()
         try:
             yield
         finally:
-            self._add(phase, start)
+            self._add_span(phase, start)
 
-    def note(self) -> dict[str, Any]:
+    def to_event(self) -> dict[str, Any]:
         """Return all spans and the total time of each phase, as the values of a log event."""
-        total = perf_counter() - self._began
+        total = perf_counter() - self._start_time
         sums = {**self._sums, "learn": total - sum(self._sums.values())}
-        return {"began": self._clock, "sums": sums, "spans": self._spans}
+        return {"began": self._start_timestamp, "sums": sums, "spans": self._spans}
 
-    def _add(self, phase: str, start: float) -> None:
+    def _add_span(self, phase: str, start: float) -> None:
         duration = perf_counter() - start
         self._sums[phase] = self._sums.get(phase, 0.0) + duration
-        if len(self._spans) < MOST:
-            offset = round(1e6 * (start - self._began), 1)
+        if len(self._spans) < MAX_SPANS:
+            offset = round(1e6 * (start - self._start_time), 1)
             self._spans.append((phase, self.round, offset, round(1e6 * duration, 1)))
 
     def _time_screen(self, screen: Any) -> Any:
@@ -58,7 +58,7 @@ class Timing:
         def call_screen(*arguments: Any) -> Mixed:
             start = perf_counter()
             mixed: Mixed = screen(*arguments)
-            self._add("screen", start)
+            self._add_span("screen", start)
             return mixed
 
         return call_screen
@@ -73,12 +73,12 @@ class TimedExchange(ExchangeWrapper):
 
     def send(self, outbox: Outbox) -> None:
         """Send the messages of a round, and record the time."""
-        with self._timing.span("send"):
+        with self._timing.measure_span("send"):
             self._exchange.send(outbox)
 
     def receive(self) -> Inbox:
         """Wait for the messages of a round, and record the time."""
-        with self._timing.span("wait"):
+        with self._timing.measure_span("wait"):
             messages = self._exchange.receive()
         self._timing.round += 1
         return messages

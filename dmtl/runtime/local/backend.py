@@ -14,10 +14,10 @@ from dmtl.core.types import Mat
 from dmtl.experiment.config import OPEN_END
 from dmtl.experiment.plan import Plan
 from dmtl.network.conditions import Conditions
-from dmtl.runtime._node_batches import round_of
-from dmtl.runtime.abilities import ONE_PROCESS, VIRTUAL_CLOCK, Way
-from dmtl.runtime.backend import Backend, Run, States, shape_mismatch
-from dmtl.runtime.local.simulated_async import simulate_async, synchronous_times
+from dmtl.runtime._node_batches import get_round
+from dmtl.runtime.abilities import ONE_PROCESS, VIRTUAL_CLOCK, UnsupportedFeatures
+from dmtl.runtime.backend import Backend, Run, States, describe_shape_mismatch
+from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 from dmtl.runtime.simulated import run_nodes
 
 __all__ = ["Local"]
@@ -31,7 +31,7 @@ class Local(Backend):
         self.nodes = nodes
         self._now = 0.0
 
-    def ways(self, plan: Plan) -> Sequence[Way]:
+    def list_unsupported_features(self, plan: Plan) -> Sequence[UnsupportedFeatures]:
         """Return the features that a run in a single process does not support."""
         return (ONE_PROCESS, VIRTUAL_CLOCK) if plan.config.asynchronous else (ONE_PROCESS,)
 
@@ -39,50 +39,57 @@ class Local(Backend):
         """Build the nodes of all ranks. Raise CompatibilityError if their messages differ in shape."""
         super().open(plan)
         self.nodes = self.nodes or [plan.node(rank) for rank in range(plan.topology.size)]
-        if message := shape_mismatch([node.message_shape for node in self.nodes]):
+        if message := describe_shape_mismatch([node.message_shape for node in self.nodes]):
             raise CompatibilityError(message)
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Begin the run, and notify the user if several ranks share this process."""
         super().connect(run, states, stack)
         if len(states) > 1:
-            run.tell(f"{len(states)} ranks in this one process; mpirun gives each its own")
+            run.notify(f"{len(states)} ranks in this one process; mpirun gives each its own")
 
-    def play(self, states: States) -> States:
+    def run_rounds(self, states: States) -> States:
         """Run the rounds of all ranks, and return their last states."""
         config = self.plan.config
         if config.asynchronous:
             timing = self.plan.conditions
             time_limit = config.seconds or inf
             return simulate_async(
-                self.nodes, config.rounds, timing, config.max_age, self._at, config.every, time_limit, self.stop
+                self.nodes,
+                config.rounds,
+                timing,
+                config.max_age,
+                self._evaluate_rank,
+                config.every,
+                time_limit,
+                self.stop,
             )
         evaluate = self.run.evaluate
         return run_nodes(self.nodes, config.rounds, None, config.every, states, self.stop, evaluate, self.watch)
 
-    def _at(self, rank: int, state: NodeState, now: float) -> None:
+    def _evaluate_rank(self, rank: int, state: NodeState, now: float) -> None:
         """Set the virtual time to ``now``, and evaluate the state of one asynchronous rank."""
         self._now = now
         if state.view.round:  # The runner has already evaluated the initial state.
             self.run.evaluate([state])
 
-    def clocks(self, states: States) -> Sequence[float]:
+    def get_virtual_times(self, states: States) -> Sequence[float]:
         """Return the virtual time of each state, or nothing unless ranks are asynchronous or delays are emulated."""
         if self.plan.config.asynchronous:
             return [self._now] * len(states)
         if not self.plan.conditions.timed or self.plan.config.rounds == OPEN_END:
             return ()
-        times: list[float] = self._times[round_of(states)].tolist()
+        times: list[float] = self._round_end_times[get_round(states)].tolist()
         return times
 
     @cached_property
-    def _times(self) -> Mat:
+    def _round_end_times(self) -> Mat:
         """The virtual times (rounds + 1, n) at which each synchronous rank has completed each number of rounds.
 
         A rank whose method sends no messages waits for no neighbour.
         """
         views = [node.view if node.message_shape[0] else node.view._replace(sources=()) for node in self.nodes]
-        return synchronous_times(views, self.plan.config.rounds, SynchronousTiming(self.plan.conditions))
+        return compute_synchronous_times(views, self.plan.config.rounds, SynchronousTiming(self.plan.conditions))
 
 
 class SynchronousTiming(NamedTuple):

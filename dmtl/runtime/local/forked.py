@@ -36,41 +36,48 @@ from dmtl.core.errors import TransportError
 from dmtl.core.loop import Stop
 from dmtl.core.node import Node
 from dmtl.core.types import Block, Inbox, Outbox
-from dmtl.data.sparse import arrays
-from dmtl.experiment._defence.twin_plan import needs_twin
+from dmtl.data.sparse import get_storage_arrays
+from dmtl.experiment._defence.twin_plan import is_twin_needed
 from dmtl.experiment.plan import Plan
 from dmtl.runtime._frames import measure_frame, trim_message
 from dmtl.runtime._resources import count_cores, count_threads, limit_processes, measure_resident_memory
-from dmtl.runtime.abilities import ONE_PROCESS, Way
+from dmtl.runtime.abilities import ONE_PROCESS, UnsupportedFeatures
 from dmtl.runtime.backend import Backend, Run, States
-from dmtl.runtime.groups import Group, Places, TwinExchange, places_of
+from dmtl.runtime.groups import Group, Places, TwinExchange, place_ranks
 from dmtl.runtime.signals import SIGNALS
 
-__all__ = ["Fork", "Forked", "SharedExchange", "SharedStop", "fork", "processes_for"]
+__all__ = ["Fork", "Forked", "SharedExchange", "SharedStop", "choose_process_count", "run_in_processes"]
 
 T = TypeVar("T")
-MANY = 256
+MIN_RANKS_TO_FORK = 256
 """The smallest number of simulated ranks for which several cores are used."""
-_FEWEST_RANKS = 16
+_MIN_RANKS_PER_PROCESS = 16
 """The fewest ranks of a process, so that they can still take their steps as a batch."""
-_FILES = 5
+_FILES_PER_PROCESS = 5
 """The parent opens a pipe for each process, and a pair of sockets each for the run and its silent twin."""
 _LINK_BYTES = 200
 """The memory per link of the graph: each process sorts all links to find its own."""
 
 
-def processes_for(plan: Plan) -> int:
+def choose_process_count(plan: Plan) -> int:
     """Return the number of processes for a simulation: 1, or with many ranks as many as cores and memory allow."""
-    if plan.topology.size < MANY or plan.config.asynchronous or plan.conditions.timed or plan.task.uses_device:
+    if (
+        plan.topology.size < MIN_RANKS_TO_FORK
+        or plan.config.asynchronous
+        or plan.conditions.timed
+        or plan.task.uses_device
+    ):
         return 1
     if plan.setup:  # Ranks share the work of the set-up within a process, and each process would repeat it.
         return 1
     if not (hasattr(os, "sched_getaffinity") and hasattr(os, "fork")):
         return 1
-    max_processes = min(count_cores() // count_threads(), plan.topology.size // _FEWEST_RANKS)
+    max_processes = min(count_cores() // count_threads(), plan.topology.size // _MIN_RANKS_PER_PROCESS)
     # A process may come to copy all pages of its parent except the rows, which it only reads.
-    copied_bytes = measure_resident_memory() - sum(array.nbytes for array in arrays(plan.pool.x))
-    return limit_processes(max_processes, _FILES, copied_bytes + _LINK_BYTES * len(plan.topology.mixing.links.source))
+    copied_bytes = measure_resident_memory() - sum(array.nbytes for array in get_storage_arrays(plan.pool.x))
+    return limit_processes(
+        max_processes, _FILES_PER_PROCESS, copied_bytes + _LINK_BYTES * len(plan.topology.mixing.links.source)
+    )
 
 
 class Forked(Backend):
@@ -84,54 +91,54 @@ class Forked(Backend):
     def __init__(self, processes: int) -> None:
         self._processes = processes
 
-    def ways(self, plan: Plan) -> Sequence[Way]:
+    def list_unsupported_features(self, plan: Plan) -> Sequence[UnsupportedFeatures]:
         """Return the features that a simulation does not support."""
         return (ONE_PROCESS,)
 
-    def _stop(self, rounds: int) -> Stop:
+    def _make_stop(self, rounds: int) -> Stop:
         return SharedStop(rounds)
 
     def launch(self, run: Run, work: Callable[[], T]) -> T:
         """Claim the run folder, fork, and call ``work`` in each process after building that process's nodes."""
         self.plan.settle()
-        placement = places_of(self.plan, self._processes)
+        placement = place_ranks(self.plan, self._processes)
         message_format = self.plan.node(0).message_format
         self._fork = Fork(placement, self._processes, *message_format)
-        self._twin_places = placement._replace(edgewise={*placement.edgewise, *self.plan.byzantine}, rushing=())
-        twin_fork = Fork(self._twin_places, self._processes, *message_format) if needs_twin(self.plan) else None
-        run.claim()
+        self._twin_placement = placement._replace(edgewise={*placement.edgewise, *self.plan.byzantine}, rushing=())
+        twin_fork = Fork(self._twin_placement, self._processes, *message_format) if is_twin_needed(self.plan) else None
+        run.claim_folder()
 
         def run_process(process: int) -> T:
             self.first = self.handles_signals = not process
-            self.nodes = self.plan.nodes(placement.ranks(process))
+            self.nodes = self.plan.nodes(placement.list_ranks(process))
             self._group = Group(self.nodes, placement, process)
             self._exchange = SharedExchange(self._fork, self._group)
             if twin_fork:  # Opened now, so that even a twin whose planning fails can leave the exchange.
-                self.twin_exchange = SharedExchange(twin_fork, self.group_twin(self.plan, self.nodes))
+                self.twin_exchange = SharedExchange(twin_fork, self.make_twin_group(self.plan, self.nodes))
             try:
                 return work()
             finally:
                 for exchange in filter(None, (self._exchange, self.twin_exchange)):
                     exchange.close()
 
-        return fork(self._processes, run_process)
+        return run_in_processes(self._processes, run_process)
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Begin the run, and notify the user of the numbers of ranks and processes."""
         super().connect(run, states, stack)
-        run.tell(f"{self.plan.topology.size} ranks in {self._processes} processes; mpirun gives each its own")
+        run.notify(f"{self.plan.topology.size} ranks in {self._processes} processes; mpirun gives each its own")
 
-    def group_twin(self, twin: Plan, nodes: Sequence[Node]) -> Group:
+    def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
         """Return the group of the silent twin's nodes in this process."""
-        return Group(nodes, self._twin_places, self._group.view.rank)
+        return Group(nodes, self._twin_placement, self._group.view.rank)
 
-    def play(self, states: States) -> States:
+    def run_rounds(self, states: States) -> States:
         """Run the rounds of this process's ranks, and return their last states."""
         config = self.plan.config
         evaluate = self.run.evaluate
         return self._group.run(self._exchange, config.rounds, evaluate, config.every, states, self.stop, self.watch)
 
-    def reached_by_all(self, round: int) -> int:
+    def find_common_round(self, round: int) -> int:
         """Return a round that all processes must have reached when this one has reached ``round``."""
         return round - self._processes
 
@@ -140,18 +147,18 @@ class Forked(Backend):
         """The number of the signal that the parent has received, or 0."""
         return self.stop.signal
 
-    def earliest_stop(self) -> int:
+    def find_earliest_stop(self) -> int:
         """Return a round that no process can have passed."""
-        return (self.stop.state.view.round if self.stop.state else self.begin) + self._processes + 1
+        return (self.stop.state.view.round if self.stop.state else self.start_round) + self._processes + 1
 
     def on_signal(self, round: int, number: int) -> None:
         """Make all processes stop before ``round``, because of the signal ``number``."""
         self.stop.stop_all(round, number)
 
-    def stop_together(self, states: States) -> States:
+    def run_to_common_stop(self, states: States) -> States:
         """Run on to the stop round that the parent has chosen."""
         self.stop.round = self.plan.config.rounds
-        return self.play(states)
+        return self.run_rounds(states)
 
 
 class SharedStop(Stop):
@@ -190,8 +197,8 @@ class Fork:
         """``shape`` (f, d) and ``dtype`` are those of a rank's message."""
         self.places = places
         self.processes = processes
-        self.parts = [places.ranks(process) for process in range(processes)]
-        slots = places.slots()
+        self.parts = [places.list_ranks(process) for process in range(processes)]
+        slots = places.list_slots()
         pairs, counts = np.unique(slots[:, :2], axis=0, return_counts=True)
         # This equals ``Group.message_shape``.
         size = measure_frame(int(counts.max(initial=0)) * prod(shape) * dtype.itemsize, dtype)[1] if prod(shape) else 0
@@ -199,11 +206,11 @@ class Fork:
         # All pairs share one mapping, because Linux limits the number of mappings.
         memory = mmap(-1, max(1, element_count * dtype.itemsize))
         buffers = np.frombuffer(memory, dtype, element_count).reshape(len(pairs), 2, 1, size)
-        self.rooms: dict[tuple[int, int], Block] = {
+        self.buffers: dict[tuple[int, int], Block] = {
             (source, target): buffer for (source, target), buffer in zip(pairs.tolist(), buffers, strict=True)
         }
         """The two message buffers, of shape (2, 1, size), of each (source, target) pair of processes."""
-        hubs = _find_hubs(processes, self.rooms)
+        hubs = _find_hubs(processes, self.buffers)
         self.sockets = {(hub, process): socketpair() for process, hub in enumerate(hubs) if hub != process}
 
 
@@ -225,8 +232,8 @@ class SharedExchange(TwinExchange):
 
     def __init__(self, fork: Fork, group: Group) -> None:
         """Keep this process's sockets and close all others, so that the death of a process is noticed."""
-        self._turn = 0
-        self._rooms = fork.rooms
+        self._buffer_index = 0
+        self._buffers = fork.buffers
         self._view = group.view
         self._mailbox = group.mailbox()
         self._sockets: dict[int, socket] = {}
@@ -242,7 +249,7 @@ class SharedExchange(TwinExchange):
         assert outbox.edges is not None
         for message, target in zip(outbox.edges, self._view.targets, strict=True):
             content = trim_message(message)
-            self._rooms[self._view.rank, target][self._turn, 0, : len(content)] = content
+            self._buffers[self._view.rank, target][self._buffer_index, 0, : len(content)] = content
 
     def receive(self) -> Inbox:
         """Wait for all neighbours, and return their messages."""
@@ -253,9 +260,9 @@ class SharedExchange(TwinExchange):
         self._wait_for(partners[-1:])
         self._notify(partners[:-1])
         for row, source in enumerate(self._view.sources):
-            content = trim_message(self._rooms[source, self._view.rank][self._turn])
+            content = trim_message(self._buffers[source, self._view.rank][self._buffer_index])
             self._mailbox.received[row, 0, : len(content)] = content
-        self._turn ^= 1
+        self._buffer_index ^= 1
         return self._mailbox.open()
 
     def _notify(self, processes: Iterable[int]) -> None:
@@ -284,7 +291,7 @@ class SharedExchange(TwinExchange):
         self.close()
 
 
-def fork(processes: int, work: Callable[[int], T]) -> T:
+def run_in_processes(processes: int, work: Callable[[int], T]) -> T:
     """Fork, call ``work`` with the index of each process, and return its result in this process, whose index is 0.
 
     Raises the error of the process that has failed first.
@@ -299,35 +306,35 @@ def fork(processes: int, work: Callable[[int], T]) -> T:
                 warnings.simplefilter("ignore", DeprecationWarning)
                 pid = os.fork()
         except OSError as error:
-            _kill(children)
+            _kill_children(children)
             raise TransportError(
                 f"the system allows only {process} of the simulation's {processes} processes: {error.strerror}. "
                 "Raise its limit, or restrict dmtl to fewer cores with taskset."
             ) from error
         if not pid:
-            _child(process, work, child_end)
+            _run_child(process, work, child_end)
         child_end.close()
         children[pid] = parent_end
     try:
         result = work(0)
     except TransportError:  # Another process has failed.
-        _collect(children)
+        _join_children(children)
         raise
     except BaseException:
-        _kill(children)
+        _kill_children(children)
         raise
-    _collect(children)
+    _join_children(children)
     return result
 
 
-def _kill(children: Collection[int]) -> None:
+def _kill_children(children: Collection[int]) -> None:
     for child in children:
         os.kill(child, signal.SIGKILL)
     for child in children:
         os.waitpid(child, 0)
 
 
-def _child(process: int, work: Callable[[int], object], parent: Connection) -> None:
+def _run_child(process: int, work: Callable[[int], object], parent: Connection) -> None:
     """Call ``work`` in a forked process, send its error or None to the parent, and exit."""
     error: BaseException | None = None
     try:
@@ -342,7 +349,7 @@ def _child(process: int, work: Callable[[int], object], parent: Connection) -> N
     os._exit(0)
 
 
-def _collect(children: Mapping[int, Connection]) -> None:
+def _join_children(children: Mapping[int, Connection]) -> None:
     """Wait for all child processes, and raise the error of one that has failed, preferring an original cause."""
     errors: list[BaseException] = []
     for pid, pipe in children.items():

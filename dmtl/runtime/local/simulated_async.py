@@ -16,12 +16,12 @@ from typing import NamedTuple, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.loop import Stop, due, run
-from dmtl.core.mailbox import silence
+from dmtl.core.loop import Stop, is_record_due, run
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, Inbox, Mat, Outbox, View
 
-__all__ = ["RecordAt", "Timing", "simulate_async", "synchronous_times"]
+__all__ = ["RecordAt", "Timing", "compute_synchronous_times", "simulate_async"]
 
 RecordAt = Callable[[int, NodeState, float], None]
 """A callback that takes a rank, its state after a round and the virtual time."""
@@ -80,7 +80,7 @@ def simulate_async(
         end_time = now + timing.cost(rank, completed_rounds) if completed_rounds < rounds else math.inf
         if end_time <= time_limit:
             heappush(events, (end_time, rank))
-        if record and (end_time > time_limit or due(completed_rounds, every, rounds)):
+        if record and (end_time > time_limit or is_record_due(completed_rounds, every, rounds)):
             record(rank, states[rank], now)
     return states
 
@@ -131,17 +131,17 @@ class _VirtualExchange(Exchange):
         """``last_round`` is the number of the last round, the same for all ranks."""
         self.rank = node.view.rank
         self.timing = timing
-        self.last = last_round
+        self.last_round = last_round
         self.max_age = max_age
         self.mailbox = node.mailbox()
         self.mailbox.clear()
         self.now = 0.0
         self.round = 0
-        self.incoming = [links[source, self.rank] for source in node.view.sources]
-        self.outgoing = [(target, links[self.rank, target]) for target in node.view.targets]
-        self.since = np.zeros(len(self.incoming), dtype=np.int64)
+        self.incoming_links = [links[source, self.rank] for source in node.view.sources]
+        self.outgoing_links = [(target, links[self.rank, target]) for target in node.view.targets]
+        self.arrival_rounds = np.zeros(len(self.incoming_links), dtype=np.int64)
         """The round in which each row of the mailbox last received a new message."""
-        self.final = np.zeros(len(self.incoming), dtype=np.bool_)
+        self.is_final = np.zeros(len(self.incoming_links), dtype=np.bool_)
         """Whether each row holds the last message of a rank that has finished."""
 
     def send(self, outbox: Outbox) -> None:
@@ -150,29 +150,29 @@ class _VirtualExchange(Exchange):
         # All targets share one copy, unless each gets a message of its own.
         per_edge = mailbox.post(outbox)
         messages = mailbox.edges.copy() if per_edge else np.broadcast_to(mailbox.sent.copy(), mailbox.edges.shape)
-        for (target, link), vectors in zip(self.outgoing, messages, strict=True):
+        for (target, link), vectors in zip(self.outgoing_links, messages, strict=True):
             arrival_time = self.now + self.timing.delay(self.round, self.rank, target)
             if arrival_time < math.inf:
                 link.send(_Message(arrival_time, self.round, vectors), self.now)
 
     def receive(self) -> Inbox:
         """Return the newest messages that have arrived."""
-        for row, link in enumerate(self.incoming):
+        for row, link in enumerate(self.incoming_links):
             message = link.receive(self.now)
             if message:
                 self.mailbox.received[row] = message.vectors
-                self.since[row] = self.round
-                self.final[row] = message.round == self.last
-        age = np.where(self.final, 0, self.round - self.since)
+                self.arrival_rounds[row] = self.round
+                self.is_final[row] = message.round == self.last_round
+        age = np.where(self.is_final, 0, self.round - self.arrival_rounds)
         if self.max_age:
-            self.mailbox.received[age > self.max_age] = silence(self.mailbox.received.dtype)
+            self.mailbox.received[age > self.max_age] = make_silence_marker(self.mailbox.received.dtype)
         return self.mailbox.open(age if age.any() else None)
 
     def close(self) -> None:
         """Do nothing: there is nothing to free."""
 
 
-def synchronous_times(views: Sequence[View], rounds: int, timing: Timing) -> NDArray[np.float64]:
+def compute_synchronous_times(views: Sequence[View], rounds: int, timing: Timing) -> NDArray[np.float64]:
     """Return the times (rounds + 1, n) at which each rank completes each round if it waits for all in-neighbours.
 
     T_r(t+1) = max(E_r(t), max over sources s of E_s(t) + delay(t, s, r)) with E_r(t) = T_r(t) + cost(r, t), T_r(0) = 0.

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 from mpi4py import MPI
 
-from dmtl.runtime.mpi.shutdown import collective_setup
+from dmtl.runtime.mpi.shutdown import guard_collective_calls
 
 __all__ = ["exchange_messages"]
 
@@ -21,17 +21,17 @@ def exchange_messages(comm: MPI.Intracomm, messages: Sequence[bytes]) -> list[by
     lengths = np.empty(comm.size, np.uint64)
     buffers: list[bytes | bytearray] = [*messages]
     requests = []
-    with collective_setup(comm):
+    with guard_collective_calls(comm):
         comm.Alltoall(np.array([*map(len, messages)], np.uint64), lengths)
         for step in range(1, comm.size):
             source = (comm.rank - step) % comm.size
             target = (comm.rank + step) % comm.size
             buffers[source] = bytearray(int(lengths[source]))
-            requests += [comm.Irecv(block, source, _TAG) for block in _split(buffers[source])]
-            requests += [comm.Isend(block, target, _TAG) for block in _split(messages[target])]
+            requests += [comm.Irecv(block, source, _TAG) for block in _split_into_blocks(buffers[source])]
+            requests += [comm.Isend(block, target, _TAG) for block in _split_into_blocks(messages[target])]
         MPI.Request.Waitall(requests)
     return buffers
 
 
-def _split(message: bytes | bytearray) -> list[memoryview]:
+def _split_into_blocks(message: bytes | bytearray) -> list[memoryview]:
     return [memoryview(message)[start : start + _BLOCK_BYTES] for start in range(0, len(message), _BLOCK_BYTES)]

@@ -16,7 +16,7 @@ from dmtl.core.errors import ConfigError
 if TYPE_CHECKING:
     from mpi4py import MPI
 
-__all__ = ["count_processes", "duplicate", "is_in_pool"]
+__all__ = ["count_processes", "get_private_comm", "is_in_pool"]
 
 
 def count_processes(comm: Any) -> int:
@@ -44,16 +44,16 @@ def is_in_pool() -> bool:
     return True
 
 
-def duplicate(comm: MPI.Intracomm) -> MPI.Intracomm:
+def get_private_comm(comm: MPI.Intracomm) -> MPI.Intracomm:
     """Return dmtl's private duplicate of a communicator. The first call creates it and is collective."""
-    from dmtl.runtime.mpi.shutdown import collective_setup, revocable
+    from dmtl.runtime.mpi.shutdown import guard_collective_calls, register_revocable
 
     private_comm: MPI.Intracomm | None = comm.Get_attr(_create_key())  # type: ignore[assignment]
     if private_comm is None:
-        with collective_setup(comm):
+        with guard_collective_calls(comm):
             private_comm = comm.Dup()
             comm.Barrier()  # A communicator may be revoked only once all ranks have it.
-        revocable(private_comm, begins=False)
+        register_revocable(private_comm, begins=False)
         comm.Set_attr(_create_key(), private_comm)
     return private_comm
 

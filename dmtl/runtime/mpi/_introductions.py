@@ -8,12 +8,12 @@ from contextlib import suppress
 import msgspec
 from mpi4py import MPI
 
-from dmtl.runtime.links.contacts import AddressBook, Contact, new_key
-from dmtl.runtime.mpi.shutdown import collective_setup
+from dmtl.runtime.links.contacts import AddressBook, Contact, generate_edge_key
+from dmtl.runtime.mpi.shutdown import guard_collective_calls
 
 __all__ = ["exchange_contacts"]
 
-_RECORD = 2048
+_RECORD_BYTES = 2048
 """The fixed size in bytes of a message that holds a key and a contact."""
 _TAG = 7001
 
@@ -23,12 +23,12 @@ def exchange_contacts(comm: MPI.Intracomm, local_contact: Contact, neighbours: S
 
     The lower rank of each edge chooses the key of that edge.
     """
-    book = AddressBook(comm.rank, local_contact, {neighbour: new_key() for neighbour in neighbours})
+    book = AddressBook(comm.rank, local_contact, {neighbour: generate_edge_key() for neighbour in neighbours})
     outgoing_records = {
-        rank: msgspec.json.encode((key, local_contact)).ljust(_RECORD) for rank, key in book.keys.items()
+        rank: msgspec.json.encode((key, local_contact)).ljust(_RECORD_BYTES) for rank, key in book.keys.items()
     }
-    incoming_records = {neighbour: bytearray(_RECORD) for neighbour in neighbours}
-    with collective_setup(comm):
+    incoming_records = {neighbour: bytearray(_RECORD_BYTES) for neighbour in neighbours}
+    with guard_collective_calls(comm):
         requests = [comm.Irecv(record, rank, _TAG) for rank, record in incoming_records.items()]
         requests += [comm.Isend(record, rank, _TAG) for rank, record in outgoing_records.items()]
         for request in requests:

@@ -14,7 +14,7 @@ from mpi4py import MPI
 from dmtl.core.types import View
 from dmtl.experiment.config import Config
 from dmtl.runtime.links.failures import DIED
-from dmtl.runtime.mpi.collective import LONGEST
+from dmtl.runtime.mpi.collective import MAX_TOTAL_BYTES
 from dmtl.runtime.mpi.wire import MpiWire
 
 __all__ = ["ResultsExchange"]
@@ -25,25 +25,27 @@ class ResultsExchange:
 
     def __init__(self, comm: MPI.Intracomm, view: View, config: Config, list_gone: Callable[[], Iterable[int]]) -> None:
         """``list_gone`` returns the processes that will send nothing."""
-        self._others = tuple(process for process in range(comm.size) if process != comm.rank)
+        self._other_processes = tuple(process for process in range(comm.size) if process != comm.rank)
 
         def poll() -> None:
             for process in list_gone():
                 self._wire.give_up(process, DIED)
 
-        view = view._replace(sources=self._others, targets=self._others, round=config.rounds)
+        view = view._replace(sources=self._other_processes, targets=self._other_processes, round=config.rounds)
         self._wire = MpiWire(comm, view, config.patience, config.stall_warn, lambda *_: None, poll)
 
-    def swap(self, content: bytes) -> dict[int, bytes]:
+    def swap_results(self, content: bytes) -> dict[int, bytes]:
         """Send ``content`` to all other processes, and return the content of each that answers. Call this only once."""
         wire = self._wire
-        lengths = {process: np.zeros(1, np.uint32) for process in self._others}
-        wire.post(self._others, np.array([len(content)], np.uint32))
-        buffers = {process: np.zeros(min(lengths[process][0], LONGEST), np.uint8) for process in wire.collect(lengths)}
-        wire.post(self._others, np.frombuffer(content, np.uint8))
+        lengths = {process: np.zeros(1, np.uint32) for process in self._other_processes}
+        wire.post(self._other_processes, np.array([len(content)], np.uint32))
+        buffers = {
+            process: np.zeros(min(lengths[process][0], MAX_TOTAL_BYTES), np.uint8) for process in wire.collect(lengths)
+        }
+        wire.post(self._other_processes, np.frombuffer(content, np.uint8))
         contents = {process: buffers[process][:length].tobytes() for process, length in wire.collect(buffers).items()}
         # MPI may drop the messages of a process that ends, so each waits for the acknowledgements of the others.
-        wire.post(self._others, np.zeros(0))
+        wire.post(self._other_processes, np.zeros(0))
         wire.collect(lengths)
         if not wire.lost:
             wire.close()

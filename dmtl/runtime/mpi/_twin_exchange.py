@@ -38,32 +38,32 @@ class MpiTwinExchange(TwinExchange):
         self._view = group.view._replace(round=run.round)
         self._mailbox = group.mailbox()
         self._is_framed = not isinstance(group, SingleRank)
-        self._run = run
+        self._run_connections = run
         self._poll_run = poll
         self._heartbeat_delay = config.patience / 4
-        self._waits_since = read_waiting_clock()
+        self._wait_start_time = read_waiting_clock()
         self._wire = MpiWire(
             comm, self._view, config.patience, config.stall_warn, lambda *_: None, self._poll, run.first_rank
         )
-        self._heard = {process: np.zeros(1, np.uint8) for process in (*self._view.sources, *self._view.targets)}
+        self._status_bytes = {process: np.zeros(1, np.uint8) for process in (*self._view.sources, *self._view.targets)}
 
     def send(self, outbox: Outbox) -> None:
         """Swap the messages of a round. Raise TransportError if the run or its twin has lost a neighbour."""
-        self._waits_since = read_waiting_clock()
-        if not self._run.lost:
-            self._wire.play(lambda: self._swap(outbox))
-        if self._run.lost or self._wire.lost or not all(map(self._agrees, self._heard)):
+        self._wait_start_time = read_waiting_clock()
+        if not self._run_connections.lost:
+            self._wire.run_round(lambda: self._swap_messages(outbox))
+        if self._run_connections.lost or self._wire.lost or not all(map(self._has_same_status, self._status_bytes)):
             raise TransportError("the silent twin has lost a neighbour.")
 
-    def _swap(self, outbox: Outbox) -> None:
+    def _swap_messages(self, outbox: Outbox) -> None:
         """Swap status bytes with all neighbours, and then messages with each neighbour whose status is the same."""
-        self._wire.post([*self._heard], np.array([self.has_run_ended], np.uint8))
-        self._wire.collect(self._heard, flush=False)
+        self._wire.post([*self._status_bytes], np.array([self.has_run_ended], np.uint8))
+        self._wire.collect(self._status_bytes, flush=False)
         for target, message in zip(self._view.targets, self._list_messages(outbox), strict=True):
-            if self._agrees(target):
+            if self._has_same_status(target):
                 self._wire.post([target], message)
         buffers = zip(self._view.sources, self._mailbox.received, strict=True)
-        self._wire.collect({source: buffer for source, buffer in buffers if self._agrees(source)})
+        self._wire.collect({source: buffer for source, buffer in buffers if self._has_same_status(source)})
 
     def _list_messages(self, outbox: Outbox) -> Sequence[Block]:
         """Return the message for each target."""
@@ -74,8 +74,8 @@ class MpiTwinExchange(TwinExchange):
         self._mailbox.clear()
         return [*self._mailbox.edges] if per_edge else [self._mailbox.sent] * len(self._view.targets)
 
-    def _agrees(self, process: int) -> bool:
-        return bool(self._heard[process][0] == self.has_run_ended)
+    def _has_same_status(self, process: int) -> bool:
+        return bool(self._status_bytes[process][0] == self.has_run_ended)
 
     def receive(self) -> Inbox:
         """Return the messages that have been swapped."""
@@ -83,22 +83,22 @@ class MpiTwinExchange(TwinExchange):
 
     def _poll(self) -> None:
         """Keep the real run alive during a wait, so that its neighbours do not take this process for one that hangs."""
-        if read_waiting_clock() - self._waits_since > self._heartbeat_delay:
-            self._run.idle(0)
+        if read_waiting_clock() - self._wait_start_time > self._heartbeat_delay:
+            self._run_connections.keep_alive(0)
         else:
             self._poll_run()
-        for process, loss in self._run.lost.items():
+        for process, loss in self._run_connections.lost.items():
             self._wire.give_up(process, loss.why)
 
     def leave(self) -> None:
         """Notify all neighbours that no more rounds follow, including those that were given up for being late."""
-        self._wire.post([*self._heard], np.array([_LEAVES], np.uint8), with_lost=True)
+        self._wire.post([*self._status_bytes], np.array([_LEAVES], np.uint8), with_lost=True)
 
     def close(self) -> None:
         """Receive the last status bytes, and free the communicator. All processes must have called ``leave``."""
-        self._waits_since = read_waiting_clock()
+        self._wait_start_time = read_waiting_clock()
         while not self._wire.lost:
-            pending_buffers = {process: byte for process, byte in self._heard.items() if byte[0] != _LEAVES}
+            pending_buffers = {process: byte for process, byte in self._status_bytes.items() if byte[0] != _LEAVES}
             self._wire.collect(pending_buffers)
             if not pending_buffers:
                 self._wire.close()

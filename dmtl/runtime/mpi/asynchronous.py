@@ -44,9 +44,9 @@ from dmtl.runtime.links.failures import FLOODS, OnLoss, describe_silence
 from dmtl.runtime.links.pacing import Delay, DelayedSource, Source
 from dmtl.runtime.mpi.remote import Incoming, Outgoing
 from dmtl.runtime.mpi.requests import CHECK_ROUNDS, Discard
-from dmtl.runtime.mpi.seqlock import Reader, SharedMemory, Writer, segment_size
-from dmtl.runtime.mpi.shutdown import collective_setup, revocable
-from dmtl.runtime.mpi.world import guard
+from dmtl.runtime.mpi.seqlock import Reader, SharedMemory, Writer, compute_segment_size
+from dmtl.runtime.mpi.shutdown import guard_collective_calls, register_revocable
+from dmtl.runtime.mpi.world import install_abort_hook
 
 __all__ = ["AsynchronousExchange", "connect_async"]
 
@@ -86,13 +86,13 @@ def connect_async(
     for ``patience`` seconds is given up, and 0 means no limit. ``poll`` is called every 64 rounds, and repeatedly at
     the end. Raises TransportError if the ranks of one machine cannot allocate enough shared memory.
     """
-    guard()
-    with collective_setup(comm):
+    install_abort_hook()
+    with guard_collective_calls(comm):
         private_comm = comm.Dup()
         private_comm.Set_errhandler(MPI.ERRORS_RETURN)  # Otherwise the death of a neighbour would end this rank too.
         f, d = node.message_format[0]
-        endpoints = _endpoints(private_comm, node, network) if f * d else Endpoints()
-    revocable(private_comm)
+        endpoints = _open_endpoints(private_comm, node, network) if f * d else Endpoints()
+    register_revocable(private_comm)
     sources = endpoints.sources
     if delay and sources:  # A method without messages has no sources.
         sources = tuple(
@@ -101,7 +101,7 @@ def connect_async(
     return AsynchronousExchange(private_comm, node, endpoints, sources, max_age, on_loss, patience, poll)
 
 
-def _endpoints(comm: MPI.Intracomm, node: Node, network: bool) -> Endpoints:
+def _open_endpoints(comm: MPI.Intracomm, node: Node, network: bool) -> Endpoints:
     """Return this rank's endpoints, which use shared memory on this machine unless ``network`` is true."""
     sources = node.view.sources
     targets = node.view.targets
@@ -113,14 +113,16 @@ def _endpoints(comm: MPI.Intracomm, node: Node, network: bool) -> Endpoints:
     writer = None
     local_readers = dict[int, Reader]()
     if not network:
-        rows = _rows(node)
-        memory = SharedMemory(comm, segment_size(rows, *message_format))
+        rows = _count_messages(node)
+        memory = SharedMemory(comm, compute_segment_size(rows, *message_format))
         if any(rank in memory.local_rank for rank in targets):
-            writer = Writer(memory.segment(comm.rank), rows, *message_format, memory.fence)
+            writer = Writer(memory.view_segment(comm.rank), rows, *message_format, memory.fence)
         memory.barrier()  # A reader needs the layout that the writer has stored in its segment.
         for rank in sources:
             if rank in memory.local_rank:
-                local_readers[rank] = Reader(memory.segment(rank), int(indices[rank]), *message_format, memory.fence)
+                local_readers[rank] = Reader(
+                    memory.view_segment(rank), int(indices[rank]), *message_format, memory.fence
+                )
     remote_sources = {rank: Incoming(comm, rank, *message_format) for rank in sources if rank not in local_readers}
     remote_targets = (
         (index, rank) for index, rank in enumerate(targets) if memory is None or rank not in memory.local_rank
@@ -134,7 +136,7 @@ def _endpoints(comm: MPI.Intracomm, node: Node, network: bool) -> Endpoints:
     )
 
 
-def _rows(node: Node) -> int:
+def _count_messages(node: Node) -> int:
     """Return the number of messages that a node sends in a round.
 
     That is one per target for an attacker or a method with a separate message for each edge, and otherwise 1.
@@ -166,9 +168,9 @@ class AsynchronousExchange(Exchange):
         self.lost: dict[int, LostEdge] = {}
         """The neighbours that were given up, each with the round in which this rank noticed the loss."""
         self._comm = comm
-        self._ends = endpoints
+        self._endpoints = endpoints
         self._sources = sources
-        self._ranks = node.view.sources
+        self._source_ranks = node.view.sources
         self._targets = node.view.targets
         self._max_age = max_age or float("inf")
         self._patience = patience or float("inf")
@@ -176,15 +178,15 @@ class AsynchronousExchange(Exchange):
         self._poll = poll
         self._age = [-1] * len(sources)
         self._discard = Discard(comm)
-        self._left = False
+        self._has_left = False
 
     def send(self, outbox: Outbox) -> None:
         """Publish this round's messages in place of the last round's."""
         mailbox = self.mailbox
         per_edge = mailbox.post(outbox)
-        if self._ends.writer:
-            self._ends.writer.send(mailbox.edges if per_edge else mailbox.sent)
-        for index, target in self._ends.outgoing:
+        if self._endpoints.writer:
+            self._endpoints.writer.send(mailbox.edges if per_edge else mailbox.sent)
+        for index, target in self._endpoints.outgoing:
             target.send(mailbox.edges[index] if per_edge else mailbox.sent)
 
     def receive(self) -> Inbox:
@@ -192,10 +194,10 @@ class AsynchronousExchange(Exchange):
         age = self._age
         # Messages are read straight into the mailbox, so a row without a new message keeps its old one.
         for row, source in enumerate(self._sources):
-            if self._ranks[row] not in self.lost:
+            if self._source_ranks[row] not in self.lost:
                 has_new_message = source.read(self.mailbox.received[row])
-                age[row] = 0 if has_new_message or source.finished else self._age_without_news(row, source)
-        for _, target in self._ends.outgoing:  # A message that had to wait may leave now.
+                age[row] = 0 if has_new_message or source.finished else self._advance_age(row, source)
+        for _, target in self._endpoints.outgoing:  # A message that had to wait may leave now.
             target.progress()
         if age and 0 not in age:
             sched_yield()  # Where ranks share a core, let a neighbour run that may have something new.
@@ -206,27 +208,29 @@ class AsynchronousExchange(Exchange):
 
     def give_up(self, rank: int, why: str) -> None:
         """Give up the edge to a neighbour."""
-        if rank in self._ranks and rank not in self.lost:
+        if rank in self._source_ranks and rank not in self.lost:
             self._give_up(rank, why)
 
     def drain(self) -> None:
         """Discard unexpected MPI messages, which are all those from ranks that share memory or were given up."""
         if self._poll:
             self._poll()
-        for rank in self._ranks:
-            is_expected = rank in self._ends.remote and rank not in self.lost
+        for rank in self._source_ranks:
+            is_expected = rank in self._endpoints.remote and rank not in self.lost
             if not is_expected and self._discard(rank)[0] and rank not in self.lost:
                 self._give_up(rank, FLOODS)
 
     def leave(self) -> None:
         """Mark the newest message as the last, and wait until all neighbours have finished. Nothing is freed."""
-        if self._left:
+        if self._has_left:
             return
-        self._left = True
-        if self._ends.writer:
-            self._ends.writer.finish()
-        senders = {self._targets[index]: target for index, target in self._ends.outgoing}
-        sources = dict(zip(self._ranks, self._ends.sources, strict=False))  # A method without messages has none.
+        self._has_left = True
+        if self._endpoints.writer:
+            self._endpoints.writer.finish()
+        senders = {self._targets[index]: target for index, target in self._endpoints.outgoing}
+        sources = dict(
+            zip(self._source_ranks, self._endpoints.sources, strict=False)
+        )  # A method without messages has none.
         for target in senders.values():
             target.finish()
         last_progress_time = dict.fromkeys((*sources, *senders), read_waiting_clock())
@@ -249,22 +253,22 @@ class AsynchronousExchange(Exchange):
     def close(self) -> None:
         """Leave and free all resources. The call is collective, so all ranks must be alive."""
         self.leave()
-        for _, target in self._ends.outgoing:
+        for _, target in self._endpoints.outgoing:
             target.close()
-        if self._ends.memory:
-            self._ends.memory.close()
+        if self._endpoints.memory:
+            self._endpoints.memory.close()
         self._comm.Free()
 
-    def _age_without_news(self, row: int, source: Source) -> int:
+    def _advance_age(self, row: int, source: Source) -> int:
         """Return the new age of a row whose sender has sent nothing new.
 
         If the row is too old or its sender has failed, the row is marked as missing and its age is -1.
         """
-        failure = source.failure()
+        failure = source.describe_failure()
         if failure:
             if source.read(self.mailbox.received[row]):  # It may have sent a message just before its death.
                 return 0
-            self._give_up(self._ranks[row], failure)
+            self._give_up(self._source_ranks[row], failure)
         # The age -1 stays -1, because a row without a message does not grow older.
         elif self._age[row] < self._max_age:
             return self._age[row] + (self._age[row] >= 0)
@@ -278,6 +282,8 @@ class AsynchronousExchange(Exchange):
 
     def _find_unfinished(self, sources: dict[int, Source], senders: dict[int, Outgoing]) -> set[int]:
         """Return the neighbours that have not sent their last message, or not received this rank's."""
-        pending_ranks = {rank for rank, target in senders.items() if not target.done}
-        pending_ranks |= {rank for rank, source in sources.items() if not (source.finished or source.failure())}
+        pending_ranks = {rank for rank, target in senders.items() if not target.is_done}
+        pending_ranks |= {
+            rank for rank, source in sources.items() if not (source.finished or source.describe_failure())
+        }
         return pending_ranks.difference(self.lost)

@@ -10,8 +10,8 @@ from which all can resume. A rank that got no signal joins where most ranks have
 go on.
 
 *Time to save.* After SIGTERM or SIGINT mpirun kills its ranks within a quarter of a second. Where the vote takes longer
-than ``SOON``, because a rank is slow or dead, each rank therefore saves the state before its present round at once and
-goes on waiting for the vote. After SIGUSR1 there is time, and only the state at the stop round is saved.
+than ``SAVE_DELAY``, because a rank is slow or dead, each rank therefore saves the state before its present round at
+once and goes on waiting for the vote. After SIGUSR1 there is time, and only the state at the stop round is saved.
 
 *Asynchronous ranks* need no common round: each stops at once and resumes from its own state. They vote all the same,
 because the exit code says whether the run has stopped or one rank has left it.
@@ -38,25 +38,25 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
-from dmtl._inputs.kinds import Kind, mark
-from dmtl.attacks.omniscient import parts
+from dmtl._inputs.kinds import Kind, tag_sentence
+from dmtl.attacks.omniscient import walk_attacks
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange, LostEdge, Needs, ProtocolAttack
 from dmtl.experiment.plan import Plan
 from dmtl.formats._run_files import choose_files
 from dmtl.results._sites import describe_deaths, name_sites
-from dmtl.results.folder import is_first
-from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, Way
+from dmtl.results.folder import is_first_to_claim
+from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, UnsupportedFeatures
 from dmtl.runtime.backend import AgreedError, Run, States
 from dmtl.runtime.connected import Connected
-from dmtl.runtime.groups import Group, SingleRank, places_of
-from dmtl.runtime.links.failures import DIED, FLOODS, fault_tolerant
+from dmtl.runtime.groups import Group, SingleRank, place_ranks
+from dmtl.runtime.links.failures import DIED, FLOODS, is_fault_tolerant
 from dmtl.runtime.mpi import departure, stalls, watchdog
-from dmtl.runtime.mpi._guest import duplicate
+from dmtl.runtime.mpi._guest import get_private_comm
 from dmtl.runtime.mpi.collective import ElsewhereError, MpiCollective
-from dmtl.runtime.mpi.handshake import agree, gather_rounds
-from dmtl.runtime.mpi.world import local_rank, world
+from dmtl.runtime.mpi.handshake import compare_ranks, gather_rounds
+from dmtl.runtime.mpi.world import get_local_rank, start_mpi
 
 if TYPE_CHECKING:
     from mpi4py.MPI import Intracomm
@@ -68,7 +68,7 @@ __all__ = ["MpiBackend"]
 
 T = TypeVar("T")
 
-SOON = 0.1
+SAVE_DELAY = 0.1
 """The seconds from a signal until the state is saved without waiting for the vote."""
 
 
@@ -90,35 +90,35 @@ class MpiBackend(Connected):
         ``owns_job`` is true only for the command line, which ends the job by ``exit``. Any other caller is a program
         that may use MPI itself. The ``settings`` of the run, which need not be checked, bound the waits before round 0.
         """
-        departure.announce()  # An earlier run may have left a notice pending.
+        departure.send_pending_notices()  # An earlier run may have left a notice pending.
         stalls.set_limits(settings or {})
-        stalls.ask_on(None)
+        stalls.set_roll_call_comm(None)
         if comm is not None:
             watchdog.disarm()  # Processes outside it may end at any time.
-        world_comm = world(owns_job or not fault_tolerant())
-        self.comm = world_comm if owns_job else duplicate(comm or world_comm)
-        stalls.ask_on(self.comm)
-        super().__init__(MpiCollective(self.comm), local_rank())
+        world_comm = start_mpi(owns_job or not is_fault_tolerant())
+        self.comm = world_comm if owns_job else get_private_comm(comm or world_comm)
+        stalls.set_roll_call_comm(self.comm)
+        super().__init__(MpiCollective(self.comm), get_local_rank())
         self.launcher = f"mpirun -n {self.comm.size} "
-        self.alone = False
+        self.stops_alone = False
         """Whether this rank stops while the others go on."""
-        self.threads = stalls.many_threads()
+        self.allows_threads = stalls.is_thread_safe()
         """Whether threads other than the main one may call the exchange."""
-        self._awaited = True
+        self._is_awaited = True
         """Whether the other ranks will next wait for this one in ``gather``."""
         self.can_finalise = True
         self._have_all_begun = False
-        self._save_at = inf
+        self._save_time = inf
         """The monotonic time at which the state is saved without waiting for the vote."""
 
-    def ways(self, plan: Plan) -> Sequence[Way]:
+    def list_unsupported_features(self, plan: Plan) -> Sequence[UnsupportedFeatures]:
         """Return the features that this MPI job does not support."""
         restrictions = [MPI, SEVERAL_TASKS] if self.has_groups(plan) else [MPI]
-        return restrictions if fault_tolerant() else [*restrictions, WITHOUT_ULFM]
+        return restrictions if is_fault_tolerant() else [*restrictions, WITHOUT_ULFM]
 
-    def end_questions(self, identity: str) -> bool:
+    def finish_planning(self, identity: str) -> bool:
         """Make the last collective query of the planning, and return whether all processes have this ``identity``."""
-        self._awaited = False
+        self._is_awaited = False
         return self.collective.compare_and_close(identity.encode())
 
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
@@ -126,9 +126,11 @@ class MpiBackend(Connected):
 
         The collective is closed first, so that no process waits for the answers of one that has failed.
         """
-        self._awaited = False
+        self._is_awaited = False
         self.collective.close(failed=True)
-        code, text, reason = agree(self.comm, identity, None if isinstance(error, ElsewhereError) else error, shape)
+        code, text, reason = compare_ranks(
+            self.comm, identity, None if isinstance(error, ElsewhereError) else error, shape
+        )
         if code:
             raise AgreedError(text.removeprefix("error: "), code, reason) from error
 
@@ -148,28 +150,28 @@ class MpiBackend(Connected):
 
     def gather(self, numbers: Sequence[int]) -> list[list[int]]:
         """Return the ``numbers`` of each process."""
-        was_awaited = self._awaited
-        self._awaited = False  # After an error all ranks know of it.
+        was_awaited = self._is_awaited
+        self._is_awaited = False  # After an error all ranks know of it.
         numbers_by_process = gather_rounds(self.comm, numbers)
-        self._awaited = was_awaited
+        self._is_awaited = was_awaited
         return numbers_by_process
 
     def open(self, plan: Plan) -> None:
         """Adopt the plan that ``plan_together`` has returned, and decide which optional features the job can use."""
         super().open(plan)
         unit = self.unit
-        self.admits = fault_tolerant() and isinstance(unit, Node) and not (unit.channel and unit.channel.feedback)
+        self.admits = is_fault_tolerant() and isinstance(unit, Node) and not (unit.channel and unit.channel.feedback)
         self.says_stop = False
         self._neighbours = {rank for rank in (*unit.view.sources, *unit.view.targets) if rank < self.comm.size}
         """The neighbours that belong to this MPI job."""
-        attacks = [part for faults in plan.byzantine.values() for part in parts(faults.attack)]
+        attacks = [part for faults in plan.byzantine.values() for part in walk_attacks(faults.attack)]
         breaks_edges = plan.conditions.later or any(isinstance(attack, ProtocolAttack) for attack in attacks)
         # The messages of a twin would spend the privacy budget of a private method a second time.
         self.plays_twin = not (breaks_edges or Needs.CLIPPING in plan.algorithm.needs)
         self.shares_results &= not (breaks_edges or plan.config.asynchronous)
 
     @contextmanager
-    def ask_anew(self) -> Iterator[MpiCollective]:
+    def open_collective(self) -> Iterator[MpiCollective]:
         """Yield a new collective, and close it so that no process waits for one that has failed."""
         collective = MpiCollective(self.comm)
         try:
@@ -179,11 +181,11 @@ class MpiBackend(Connected):
             raise
         collective.close()
 
-    def group_twin(self, twin: Plan, nodes: Sequence[Node]) -> Group:
+    def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
         """Return the group of the silent twin's nodes in this process. The call is collective."""
         if isinstance(self.unit, Node):
             return SingleRank(nodes[0])
-        return Group(nodes, places_of(twin, self.comm.size, twin.seat), self.comm.rank)
+        return Group(nodes, place_ranks(twin, self.comm.size, twin.seat), self.comm.rank)
 
     def connect_twin(self, group: Group) -> None:
         """Open the ``twin_exchange``. The call is collective."""
@@ -204,15 +206,15 @@ class MpiBackend(Connected):
         """
         from dmtl.runtime.mpi.shutdown import confirm_start
 
-        self._have_all_begun = fault_tolerant() and confirm_start(self.comm)
+        self._have_all_begun = is_fault_tolerant() and confirm_start(self.comm)
 
-    def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
+    def open_transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
         """Open the channel for status notices, and return the exchange of this process. The call is collective."""
         from dmtl.runtime.mpi.notices import Notices
-        from dmtl.runtime.mpi.shutdown import collective_setup
+        from dmtl.runtime.mpi.shutdown import guard_collective_calls
         from dmtl.runtime.mpi.sync import connect
 
-        with collective_setup(self.comm):
+        with guard_collective_calls(self.comm):
             self.notices = Notices(self.comm)  # This precedes the exchange, which calls ``_poll``.
         comm = self.comm
         if trace:
@@ -237,27 +239,29 @@ class MpiBackend(Connected):
             is_framed=isinstance(self.unit, Group) and self.unit.message_bytes > 0,
         )
         self._connections = exchange.connections
-        self._connections.first_rank = lambda process: self._ranks(process)[0]
+        self._connections.first_rank = lambda process: self._get_ranks(process)[0]
         if self.shares_results:
             from dmtl.runtime.mpi._results_exchange import ResultsExchange
 
-            self._results = ResultsExchange(self.comm, node.view, config, self._list_gone)
+            self._results = ResultsExchange(self.comm, node.view, config, self._list_lost_processes)
         return exchange
 
     def share_results(self, content: bytes) -> Mapping[int, bytes]:
         """Send ``content`` to the other processes, and return the content of each one that has finished."""
-        return self._results.swap(content)
+        return self._results.swap_results(content)
 
-    def _list_gone(self) -> set[int]:
+    def _list_lost_processes(self) -> set[int]:
         """Return the processes that have failed or were given up.
 
         Without fault tolerance, ``leave`` has already received all notices.
         """
         from dmtl.runtime.mpi.notices import Status
 
-        if fault_tolerant():
+        if is_fault_tolerant():
             self.notices.read()
-        failed_processes = {process for process, notice in self.notices.heard.items() if notice.status == Status.FAILED}
+        failed_processes = {
+            process for process, notice in self.notices.peer_notices.items() if notice.status == Status.FAILED
+        }
         return failed_processes.union(self.exchange.lost)
 
     def _open_port(self, stack: ExitStack) -> Arrivals | None:
@@ -265,7 +269,7 @@ class MpiBackend(Connected):
 
         ``stack`` closes the port.
         """
-        if self.address is None or not (self.admits and self.run.writes):
+        if self.address is None or not (self.admits and self.run.has_folder):
             return None
         from dmtl.runtime.links.arrivals import Arrivals
         from dmtl.runtime.links.contacts import listen
@@ -275,95 +279,95 @@ class MpiBackend(Connected):
         stack.enter_context(listener)
         book = exchange_contacts(self.comm, replace(contact, in_mpi_job=True), sorted(self._neighbours))
         arrivals = Arrivals(listener, book, self.plan.run_identity)
-        self.publish(arrivals, stack)
+        self.publish_address(arrivals, stack)
         return arrivals
 
     def on_signal(self, round: int, number: int) -> None:
         """Set the time for an emergency checkpoint if the launcher will soon kill this process."""
-        if self._killed_soon:
-            self._save_at = monotonic() + SOON
+        if self._is_killed_soon:
+            self._save_time = monotonic() + SAVE_DELAY
 
-    def stop_together(self, states: States) -> States:
+    def run_to_common_stop(self, states: States) -> States:
         """Run to the latest round that any rank has voted for, if all vote in time."""
-        from dmtl.runtime.mpi.shutdown import stop_round
+        from dmtl.runtime.mpi.shutdown import agree_on_stop_round
 
         config = self.plan.config
-        first_timeout = min(SOON, max(0.0, self._save_at - monotonic()))
-        self._save_at = inf
-        self._vote()
+        first_timeout = min(SAVE_DELAY, max(0.0, self._save_time - monotonic()))
+        self._save_time = inf
+        self._send_vote()
         # The votes usually arrive at once, and no extra checkpoint is then needed.
-        agreement = stop_round(self.notices, self.reach, first_timeout)
+        agreement = agree_on_stop_round(self.notices, self.max_lead, first_timeout)
         if agreement is None:
-            if self._killed_soon:
+            if self._is_killed_soon:
                 self._save_now(states)
-            agreement = stop_round(self.notices, self.reach, config.patience or inf)
+            agreement = agree_on_stop_round(self.notices, self.max_lead, config.patience or inf)
         if agreement is not None:
             final_round, do_all_stop = agreement
-            self.alone = not do_all_stop
+            self.stops_alone = not do_all_stop
             if not config.asynchronous:
                 self.stop.round = min(final_round, config.rounds)
-                states = self.play(states)
+                states = self.run_rounds(states)
             if states[0].view.round < config.rounds:
-                self._tell_stop(states[0].view.round)
+                self._report_stop(states[0].view.round)
         return states
 
-    def speaks(self) -> bool:
+    def is_reporter(self) -> bool:
         """Return whether this process reports the result: rank 0, or after its death the first rank to take over."""
-        if self.first or not fault_tolerant():
+        if self.first or not is_fault_tolerant():
             return self.first
         loss = self.exchange.lost.get(0)
-        is_dead = loss.why == DIED if loss else 0 in self.notices.dead()
-        return is_dead and is_first(self.folder, ".rank-0000.replaced")
+        is_dead = loss.why == DIED if loss else 0 in self.notices.find_dead_ranks()
+        return is_dead and is_first_to_claim(self.folder, ".rank-0000.replaced")
 
-    def fail(self, error: BaseException) -> None:
+    def exit_after_error(self, error: BaseException) -> None:
         """Leave the run because of an exception, at any time. No rank waits for this one, even if it is caught.
 
         With ``--on-failure continue`` log the error and kill this process, so that the others see a dead rank.
         """
         if not hasattr(self, "exchange"):
-            if self._awaited:
-                departure.plan(lambda: gather_rounds(self.comm, None))
-            self._awaited = False
+            if self._is_awaited:
+                departure.schedule_notice(lambda: gather_rounds(self.comm, None))
+            self._is_awaited = False
         else:
-            self._depart()
+            self._schedule_departure()
         if hasattr(self, "plan") and self.plan.config.on_failure == "continue" and isinstance(error, Exception):
             details = f" {error}" if isinstance(error, DmtlError) else f"\n{''.join(traceback.format_exception(error))}"
-            logging.getLogger("dmtl").error("dmtl: %s gives up:%s", self._name(self.comm.rank), details)
+            logging.getLogger("dmtl").error("dmtl: %s gives up:%s", self._describe_process(self.comm.rank), details)
             os.kill(os.getpid(), signal.SIGKILL)  # An orderly exit without MPI_Finalize would end the whole job.
 
-    def _depart(self) -> None:
+    def _schedule_departure(self) -> None:
         """Schedule a notice of failure, so that the others go on without this rank, which has failed inside a round."""
         from dmtl.runtime.mpi.notices import Notice, Status
-        from dmtl.runtime.mpi.shutdown import farewell
+        from dmtl.runtime.mpi.shutdown import wait_for_finish
 
         notices = self.notices
-        notice = Notice(Status.FAILED, self.stop.state.view.round if self.stop.state else self.begin)
-        if notices.mine.status < Status.FINISHED:
+        notice = Notice(Status.FAILED, self.stop.state.view.round if self.stop.state else self.start_round)
+        if notices.own_notice.status < Status.FINISHED:
             # Without fault tolerance MPI_Finalize waits for the others; with it they may not have the notice yet.
-            ranks = self._neighbours if fault_tolerant() else ()
-            departure.plan(
-                lambda: notices.say(notice, notices.others),
-                lambda: farewell(notices, ranks, self.plan.config.patience, self.exchange),
+            ranks = self._neighbours if is_fault_tolerant() else ()
+            departure.schedule_notice(
+                lambda: notices.publish_notice(notice, notices.other_ranks),
+                lambda: wait_for_finish(notices, ranks, self.plan.config.patience, self.exchange),
             )
 
     def exit(self, code: int) -> None:
         """Finalise MPI with all ranks, or exit at once if MPI_Finalize would wait for ranks that have gone."""
-        from dmtl.runtime.mpi.shutdown import LONGEST, die_of, finalize, leave_at_once
+        from dmtl.runtime.mpi.shutdown import FINALIZE_TIMEOUT, die_by_signal, exit_at_once, finalize
 
-        if self.alone:
-            die_of(self.signals.number)
+        if self.stops_alone:
+            die_by_signal(self.signals.number)
         # For ``run_mpi.sh``: a fault-tolerant mpirun returns 0 if all ranks were killed, too.
         if (file := os.environ.get("DMTL_ALL_KILLED")) and (not code or hasattr(self, "notices")):
             Path(file).unlink(missing_ok=True)
         if code == TransportError.exit_code and self._would_end_others():
             code = 0
         if not self.can_finalise:
-            leave_at_once(code)
+            exit_at_once(code)
         elif self.first or not hasattr(self, "exchange"):
             finalize(code)
         else:
             # The first process still summarises the run, and the launcher would kill it if this one left.
-            limit = max(LONGEST, self.plan.config.patience or inf)
+            limit = max(FINALIZE_TIMEOUT, self.plan.config.patience or inf)
             warning = f"rank 0 has not ended within {limit:.0f} s of the others. For a slow summary, raise --patience."
             finalize(code, limit, warning if self.comm.rank == 1 else "")
 
@@ -373,40 +377,44 @@ class MpiBackend(Connected):
         A fault-tolerant mpirun kills them at the first exit code above 0. So only the ranks that end later return such
         a code.
         """
-        from dmtl.runtime.mpi.shutdown import farewell
+        from dmtl.runtime.mpi.shutdown import wait_for_finish
 
-        if not (fault_tolerant() and hasattr(self, "exchange")) or self.run.halted:
+        if not (is_fault_tolerant() and hasattr(self, "exchange")) or self.run.is_halted:
             return False
-        return not farewell(self.notices, self.notices.others, self.plan.config.patience, self.exchange, with_lost=True)
+        return not wait_for_finish(
+            self.notices, self.notices.other_ranks, self.plan.config.patience, self.exchange, with_lost=True
+        )
 
     def leave(self, states: States) -> None:
         """Wait for the ranks that still need this one, and free the MPI resources that can be freed."""
-        self.can_finalise = self._farewell(states[0].view.round)
+        self.can_finalise = self._finish_with_peers(states[0].view.round)
 
-    def _farewell(self, round: int) -> bool:
+    def _finish_with_peers(self, round: int) -> bool:
         """Announce that this rank has finished, wait for the others, and return whether MPI can be finalised."""
-        from dmtl.runtime.mpi.malformed import protocol_attack
+        from dmtl.runtime.mpi.malformed import find_protocol_attack
         from dmtl.runtime.mpi.notices import Notice, Status
-        from dmtl.runtime.mpi.shutdown import LONGEST, farewell, finish_together
+        from dmtl.runtime.mpi.shutdown import FINALIZE_TIMEOUT, finish_together, wait_for_finish
 
-        if self.alone:  # The others may not finish for long.
+        if self.stops_alone:  # The others may not finish for long.
             return False
         exchange = self.exchange
         notices = self.notices
         exchange.leave()  # This comes first, because neighbours may wait for this rank's last message.
         lost_neighbours = self._neighbours & exchange.lost.keys()
-        notices.say(Notice(Status.FINISHED_WITH_LOSS if lost_neighbours else Status.FINISHED, round), self._neighbours)
+        notices.publish_notice(
+            Notice(Status.FINISHED_WITH_LOSS if lost_neighbours else Status.FINISHED, round), self._neighbours
+        )
         # An attacker without edges is here long before the others, and must neither end the job nor look dead to them.
-        is_attacker = isinstance(self.unit, Node) and protocol_attack(self.unit) is not None
+        is_attacker = isinstance(self.unit, Node) and find_protocol_attack(self.unit) is not None
         patience = 0.0 if is_attacker else self.plan.config.patience
-        if fault_tolerant():
+        if is_fault_tolerant():
             # A rank that has not begun yet would take this one's end for a death before round 0.
-            have_begun = self._have_all_begun or (not self.plan.config.asynchronous and self.reached_by_all(round))
-            unconfirmed_ranks = () if have_begun else notices.others
+            have_begun = self._have_all_begun or (not self.plan.config.asynchronous and self.find_common_round(round))
+            unconfirmed_ranks = () if have_begun else notices.other_ranks
             # The verdict, which the first process reports, needs the last events of all processes.
-            awaited_ranks = notices.others if self.first and self.twin_exchange else self._neighbours
-            farewell(notices, awaited_ranks, patience, exchange, with_lost=is_attacker, begun=unconfirmed_ranks)
-            self._report_dead()
+            awaited_ranks = notices.other_ranks if self.first and self.twin_exchange else self._neighbours
+            wait_for_finish(notices, awaited_ranks, patience, exchange, with_lost=is_attacker, begun=unconfirmed_ranks)
+            self._report_deaths()
             return False
         if self.plan.config.asynchronous and not lost_neighbours:
             patience = 0.0  # Others may finish long after this rank.
@@ -416,55 +424,59 @@ class MpiBackend(Connected):
             exchange.close()
             notices.close()
             return True
-        has_failed = any(notice.status == Status.FAILED for notice in notices.heard.values())
-        return has_failed or notices.meet(LONGEST, exchange.drain)  # A failed rank never enters the barrier.
+        has_failed = any(notice.status == Status.FAILED for notice in notices.peer_notices.values())
+        return has_failed or notices.wait_at_barrier(
+            FINALIZE_TIMEOUT, exchange.drain
+        )  # A failed rank never enters the barrier.
 
-    def _report_dead(self) -> None:
+    def _report_deaths(self) -> None:
         """Warn the user of neighbours that have died, unless another rank has already done so."""
-        silent_neighbours = self.notices.dead() & self._neighbours
+        silent_neighbours = self.notices.find_dead_ranks() & self._neighbours
         # A rank that has been stopped for a while may miss the last notices of others.
-        result_files = choose_files(self.folder).results if silent_neighbours and self.run.writes else {}
+        result_files = choose_files(self.folder).results if silent_neighbours and self.run.has_folder else {}
         death_rounds = {
-            rank: -1 for rank in silent_neighbours if f"rank-{self._ranks(rank)[0]:04d}.npz" not in result_files
+            rank: -1 for rank in silent_neighbours if f"rank-{self._get_ranks(rank)[0]:04d}.npz" not in result_files
         }
         death_rounds |= {rank: loss.round for rank, loss in self.exchange.lost.items() if loss.why == DIED}
-        departed_processes = {rank for rank, notice in self.notices.heard.items() if notice.status}
+        departed_processes = {rank for rank, notice in self.notices.peer_notices.items() if notice.status}
         # The reporter must be the first on all machines, by a marker file. It must also be the first on its own
         # machine, because a rank that returns clears its marker files.
         unreported_deaths = {
             rank: death_rounds[process]
             for process in death_rounds.keys() - departed_processes
-            if watchdog.is_first(f"died-{process}")
-            for rank in self._ranks(process)
-            if not self.run.writes or is_first(self.folder, f".rank-{rank:04d}.died")
+            if watchdog.is_first_on_machine(f"died-{process}")
+            for rank in self._get_ranks(process)
+            if not self.run.has_folder or is_first_to_claim(self.folder, f".rank-{rank:04d}.died")
         }
         if unreported_deaths:
-            self.run.tell(describe_deaths(unreported_deaths, not self.run.halted), warning=True, urgent=True)
+            self.run.notify(describe_deaths(unreported_deaths, not self.run.is_halted), warning=True, urgent=True)
 
-    def _vote(self) -> None:
+    def _send_vote(self) -> None:
         """Send all ranks the round before which this rank can stop, unless it has already sent a status."""
         from dmtl.runtime.mpi.notices import Notice, Status
 
-        if not self.notices.mine.status:
+        if not self.notices.own_notice.status:
             notice = Notice(Status.STOPS, self.signals.round, self.signals.number)
-            self.notices.say(notice, self.notices.others)
+            self.notices.publish_notice(notice, self.notices.other_ranks)
 
     def _poll(self) -> None:
         """Process the notices of other ranks, stop too if most have got a signal, and save if the vote is too slow."""
-        from dmtl.runtime.mpi.shutdown import majority_signal
+        from dmtl.runtime.mpi.shutdown import find_majority_signal
 
         senders = self.notices.read()
-        for rank in self.notices.flooding:  # It may neither slow this rank down nor be waited for.
+        for rank in self.notices.flooding_ranks:  # It may neither slow this rank down nor be waited for.
             self.exchange.give_up(rank, FLOODS)
         for rank in self._find_finished():
-            self.exchange.give_up(rank, mark(Kind.LEFT, f"has left after {self.notices.heard[rank].round} rounds"))
-        if senders and not self.signals.number and (signal_number := majority_signal(self.notices)):
+            self.exchange.give_up(
+                rank, tag_sentence(Kind.LEFT, f"has left after {self.notices.peer_notices[rank].round} rounds")
+            )
+        if senders and not self.signals.number and (signal_number := find_majority_signal(self.notices)):
             signal.raise_signal(signal_number)  # It is handled like a signal from outside.
         if self.signals.number:
-            self._vote()
-        if monotonic() > self._save_at:
-            self._save_at = inf
-            self._save_now(self.before(self.stop))
+            self._send_vote()
+        if monotonic() > self._save_time:
+            self._save_time = inf
+            self._save_now(self.get_round_start_states(self.stop))
 
     def _find_finished(self) -> list[int]:
         """Return the neighbours that have finished before the present round: they send nothing more."""
@@ -473,7 +485,7 @@ class MpiBackend(Connected):
         if self.stop.state is None:
             return []
         round = self.stop.state.view.round
-        notices = self.notices.heard.items()
+        notices = self.notices.peer_notices.items()
         if self.plan.config.asynchronous:  # A rank marks its last message, unless it has left by an error.
             return [rank for rank, notice in notices if notice.status == Status.FAILED]
         finished_ranks = [
@@ -482,45 +494,45 @@ class MpiBackend(Connected):
         return [rank for rank in finished_ranks if rank in self._neighbours and rank not in self.exchange.lost]
 
     @property
-    def _killed_soon(self) -> bool:
+    def _is_killed_soon(self) -> bool:
         """Whether the launcher will kill this process soon, as it does after any stop signal but SIGUSR1."""
         return self.signals.number != signal.SIGUSR1
 
     def _save_now(self, states: States) -> None:
         """Save the state before the present round. The first rank to do so tells the user how to resume."""
-        from dmtl.runtime.mpi.shutdown import majority_signal
+        from dmtl.runtime.mpi.shutdown import find_majority_signal
 
         if states:
             self.run.save(states)
-            if majority_signal(self.notices) or not fault_tolerant():  # Otherwise the others may go on.
-                self._tell_stop(states[0].view.round)
+            if find_majority_signal(self.notices) or not is_fault_tolerant():  # Otherwise the others may go on.
+                self._report_stop(states[0].view.round)
 
-    def _tell_stop(self, round: int) -> None:
+    def _report_stop(self, round: int) -> None:
         """Tell the user how to resume, unless another rank has done so, or warn that this rank stops alone."""
-        if not self.alone:
-            if is_first(self.folder, ".stopped"):
-                self.run.tell(self.describe_stop(round), urgent=True)
+        if not self.stops_alone:
+            if is_first_to_claim(self.folder, ".stopped"):
+                self.run.notify(self.describe_stop(round), urgent=True)
             return
-        name = self._name(self.comm.rank)
+        name = self._describe_process(self.comm.rank)
         text = f"{name} leaves after {round} rounds: it got {self.signals.name} and most others did not"
-        self.run.tell(text, warning=True, urgent=True)
+        self.run.notify(text, warning=True, urgent=True)
 
-    def _ranks(self, process: int) -> list[int]:
+    def _get_ranks(self, process: int) -> list[int]:
         """Return the ranks of a process."""
-        return self.unit.places.ranks(process) if isinstance(self.unit, Group) else [process]
+        return self.unit.places.list_ranks(process) if isinstance(self.unit, Group) else [process]
 
-    def _name(self, process: int) -> str:
+    def _describe_process(self, process: int) -> str:
         """Return the name of a process for messages to the user."""
-        ranks = self._ranks(process)
+        ranks = self._get_ranks(process)
         return f"{'the process of ' if len(ranks) > 1 else ''}{name_sites(ranks, {})}"
 
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
         """Log an edge that was given up. Dead ranks are reported to the user only at the end, by one rank."""
         if isinstance(self.unit, Group):  # The exchange counts messages, and a round may have several.
-            loss = loss._replace(round=self.stop.state.view.round if self.stop.state else self.begin)
+            loss = loss._replace(round=self.stop.state.view.round if self.stop.state else self.start_round)
             cast(dict[int, LostEdge], self.exchange.lost)[neighbour] = loss
-        self.run.note("lost", self._ranks(neighbour), round=loss.round, why=loss.why)
-        if loss.why != DIED and not self.run.halted:
-            prefix = f"{self._name(self.comm.rank)} goes on without {self._name(neighbour)}"
+        self.run.note("lost", self._get_ranks(neighbour), round=loss.round, why=loss.why)
+        if loss.why != DIED and not self.run.is_halted:
+            prefix = f"{self._describe_process(self.comm.rank)} goes on without {self._describe_process(neighbour)}"
             text = f"{prefix} from round {loss.round} on: it {loss.why}."
-            self.run.tell(text, warning=True, urgent=True)
+            self.run.notify(text, warning=True, urgent=True)

@@ -4,12 +4,12 @@ Theory of operation
 -------------------
 A rank whose file is missing must not leave the others waiting for its answer. So each answer is preceded by a record of
 fixed size: whether the rank has failed, a digest of the query, and how long its answer is. From the same table all
-ranks conclude the same: to go on, or to leave and compare their errors (``handshake.agree``). A rank that fails takes
-part in one more query, to signal its failure. For all other ranks, ``close`` is the last query.
+ranks conclude the same: to go on, or to leave and compare their errors (``handshake.compare_ranks``). A rank that fails
+takes part in one more query, to signal its failure. For all other ranks, ``close`` is the last query.
 
 The answers follow in a second call, at their true lengths, once all ranks have checked the claimed lengths against
-``LONGEST``. The record has the same size in every release, so that ranks of different releases can tell each other
-apart.
+``MAX_TOTAL_BYTES``. The record has the same size in every release, so that ranks of different releases can tell each
+other apart.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 __all__ = ["ElsewhereError", "MpiCollective", "gather_contents", "gather_records"]
 
-LONGEST = 2**28
+MAX_TOTAL_BYTES = 2**28
 """The maximum total size in bytes of the answers of all ranks to one query."""
 _LARGEST_COPY = 2**13
 """Answers of more bytes than this are views of one buffer, because copies would double the memory that a large job
@@ -54,28 +54,28 @@ class MpiCollective(Collective):
         """All ranks of ``comm`` take part."""
         super().__init__(comm.rank, comm.size)
         self._comm = comm
-        self._open = True
+        self._is_open = True
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
         """Send ``fact`` to all ranks, and return the answer of each. Raise ElsewhereError if a rank has failed."""
-        assert self._open, f"{topic} is asked after the ranks have agreed"
+        assert self._is_open, f"{topic} is asked after the ranks have agreed"
         digest = int.from_bytes(hashlib.sha256(f"{topic} {_PROTOCOL}".encode()).digest()[:7], "little")
         digests, lengths = gather_records(self._comm, digest, len(fact))
         if min(lengths) < 0:
-            self._open = False
+            self._is_open = False
             raise ElsewhereError("another rank has failed")
         if set(digests) != {digest}:
-            self._open = False
+            self._is_open = False
             raise ConfigError(
                 "the ranks run different things: other settings, or another version of dmtl. "
                 "Start all ranks with the same command."
             )
-        if sum(lengths) > LONGEST:
-            self._open = False
+        if sum(lengths) > MAX_TOTAL_BYTES:
+            self._is_open = False
             raise ConfigError(
                 f"the processes would exchange {ceil(sum(lengths) / 2**20):,} MiB before round 0, for "
-                f"{topic.partition(',')[0]!r}, and the limit is {LONGEST // 2**20} MiB. Lower the number of features, "
-                f"classes or tasks, or run without mpirun, in one process."
+                f"{topic.partition(',')[0]!r}, and the limit is {MAX_TOTAL_BYTES // 2**20} MiB. Lower the number of "
+                f"features, classes or tasks, or run without mpirun, in one process."
             )
         answers = gather_contents(self._comm, fact, lengths)
         return cast("list[bytes]", answers) if min(lengths) > _LARGEST_COPY else [*map(bytes, answers)]
@@ -92,16 +92,16 @@ class MpiCollective(Collective):
 
     def close(self, failed: bool = False) -> None:
         """Make the last query. With ``failed``, notify the other ranks that they must not wait for this one."""
-        if self._open and failed:
-            self._open = False
+        if self._is_open and failed:
+            self._is_open = False
             gather_records(self._comm, 0, _FAILED)
-        elif self._open:
+        elif self._is_open:
             self.compare_and_close(b"")
 
     def compare_and_close(self, identity: bytes) -> bool:
         """Make the last query, and return whether all ranks have this ``identity``."""
         identities = self.exchange("end", identity)
-        self._open = False
+        self._is_open = False
         return len(set(identities)) == 1
 
 
@@ -110,22 +110,22 @@ def gather_records(comm: MPI.Intracomm, first: int, second: int) -> tuple[list[i
 
     The lists hold Python integers, whose sums cannot overflow.
     """
-    from dmtl.runtime.mpi.shutdown import collective_setup  # This loads MPI.
+    from dmtl.runtime.mpi.shutdown import guard_collective_calls  # This loads MPI.
 
     table = np.empty((comm.size, 2), np.int64)
-    with collective_setup(comm):
+    with guard_collective_calls(comm):
         comm.Allgather(np.array([first, second], np.int64), table)
     return table[:, 0].tolist(), table[:, 1].tolist()
 
 
 def gather_contents(comm: MPI.Intracomm, content: bytes, lengths: Sequence[int]) -> list[memoryview]:
     """Gather the ``content`` of every rank as read-only views. All ranks pass the same, validated ``lengths``."""
-    from dmtl.runtime.mpi.shutdown import collective_setup
+    from dmtl.runtime.mpi.shutdown import guard_collective_calls
 
     *starts, total = accumulate(lengths, initial=0)
     buffer = np.zeros(total, np.uint8)  # A rank that sends less than it claims must not expose stale memory.
     if total:
-        with collective_setup(comm):
+        with guard_collective_calls(comm):
             comm.Allgatherv(np.frombuffer(content, np.uint8), (buffer, (lengths, starts)))
     view = buffer.data.toreadonly()
     return [view[start : start + length] for start, length in zip(starts, lengths, strict=True)]

@@ -14,7 +14,7 @@ _FRONT = 0
 _LAST = 1
 _CHECKSUM = -2
 _BACK = -1
-_AROUND = 2
+_MARGIN_WORDS = 2
 """The number of 64-bit words before the payload, and also after it."""
 
 
@@ -28,9 +28,11 @@ class Frame:
         size = shape[0] * shape[1] * np.dtype(dtype).itemsize
         # The payload takes whole words, so that counters are aligned and all bytes have one type.
         payload_words = -(-size // 8)
-        self.buffer = np.zeros(payload_words + 2 * _AROUND, np.int64)
+        self.buffer = np.zeros(payload_words + 2 * _MARGIN_WORDS, np.int64)
         """The array that is transmitted."""
-        self.payload: NDArray[Any] = self.buffer[_AROUND:-_AROUND].view(np.uint8)[:size].view(dtype).reshape(shape)
+        self.payload: NDArray[Any] = (
+            self.buffer[_MARGIN_WORDS:-_MARGIN_WORDS].view(np.uint8)[:size].view(dtype).reshape(shape)
+        )
         """A view of the payload within the buffer, of shape (f, d)."""
 
     def seal(self, count: int, is_last: bool) -> None:
@@ -38,19 +40,19 @@ class Frame:
         # The counter is at both ends, since a message may be cut or arrive in chunks.
         self.buffer[_FRONT] = self.buffer[_BACK] = count
         self.buffer[_LAST] = is_last
-        self.buffer[_CHECKSUM] = self._checksum()
+        self.buffer[_CHECKSUM] = self._compute_checksum()
 
     def count(self) -> int:
         """Return the counter of a received message, or 0 if the message is corrupt."""
         count = int(self.buffer[_FRONT])
-        is_intact = count == self.buffer[_BACK] and self.buffer[_CHECKSUM] == self._checksum()
+        is_intact = count == self.buffer[_BACK] and self.buffer[_CHECKSUM] == self._compute_checksum()
         return count if is_intact else 0
 
     @property
-    def last(self) -> bool:
+    def is_last(self) -> bool:
         """Whether this is the last message of its sender."""
         return bool(self.buffer[_LAST])
 
-    def _checksum(self) -> int:
+    def _compute_checksum(self) -> int:
         # The counters alone would not show damage between them.
         return zlib.crc32(self.buffer[:_CHECKSUM].data)

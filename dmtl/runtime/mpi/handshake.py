@@ -5,12 +5,13 @@ Theory of operation
 Before round 0 each rank catches its own errors and passes them to this module instead of exiting: a rank that left
 alone would let the others wait for ever. All ranks exchange records of a fixed size with one Allgather, each decides
 from the same table, and so all continue or all leave with the same exit code. One rank prints for all that have the
-same error. These records are long, so ranks call ``agree`` only when a shorter exchange has shown an error or a
+same error. These records are long, so ranks call ``compare_ranks`` only when a shorter exchange has shown an error or a
 difference.
 
-``agree`` and ``gather_rounds`` are collective: every rank calls them in the same order, whether it has an error or not.
-They wait for the slowest rank; one that dies or hangs meanwhile is reported by ``shutdown.collective_setup``. Once the
-loop has begun no such comparison takes place, and a rank knows of its neighbours only.
+``compare_ranks`` and ``gather_rounds`` are collective: every rank calls them in the same order, whether it has an error
+or not. They wait for the slowest rank; one that dies or hangs meanwhile is reported by
+``shutdown.guard_collective_calls``. Once the loop has begun no such comparison takes place, and a rank knows of its
+neighbours only.
 """
 
 from __future__ import annotations
@@ -21,22 +22,22 @@ from typing import TYPE_CHECKING, NamedTuple
 import numpy as np
 
 from dmtl.core.errors import DmtlError, TransportError
-from dmtl.runtime._site_log import text_for_others
-from dmtl.runtime.backend import disagreement
-from dmtl.runtime.links.failures import name_ranks
+from dmtl.runtime._site_log import redact_error
+from dmtl.runtime.backend import describe_run_mismatch
+from dmtl.runtime.links.failures import format_ranks
 from dmtl.runtime.mpi import departure
 from dmtl.runtime.mpi.collective import gather_contents, gather_records
 
 if TYPE_CHECKING:
     from mpi4py import MPI
 
-__all__ = ["Agreement", "agree", "gather_rounds"]
+__all__ = ["Agreement", "compare_ranks", "gather_rounds"]
 
-_DIGEST = 64
-_RECORD = 1024
-_ROUNDS = 256
+_DIGEST_BYTES = 64
+_RECORD_BYTES = 1024
+_MAX_NUMBERS = 256
 _LEFT = -2
-_SAME = "Start all ranks with the same command and the same version of dmtl."
+_SAME_COMMAND_ADVICE = "Start all ranks with the same command and the same version of dmtl."
 
 
 class Agreement(NamedTuple):
@@ -50,13 +51,15 @@ class Agreement(NamedTuple):
     """The cause of the failure, set on every rank: the rank's own error, or else that of the first rank with one."""
 
 
-def agree(comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tuple[int, int] = (0, 0)) -> Agreement:
+def compare_ranks(
+    comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tuple[int, int] = (0, 0)
+) -> Agreement:
     """Compare the errors and experiments of all ranks, and return whether and why they must exit.
 
     ``digest`` is a hash, in 64 hexadecimal digits, of everything that must be equal on all ranks. ``error`` is this
     rank's error, if any, and ``shape`` is the shape (f, d) of its messages. The call is collective over ``comm``.
     """
-    records = _gather(comm, digest, error, shape)
+    records = _gather_reports(comm, digest, error, shape)
     errors = [(code, text) for code, _, text in records]
     if any(code for code, _ in errors):
         # All leave with one exit code, or the launcher would report an arbitrary one.
@@ -68,7 +71,7 @@ def agree(comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tupl
         is_reporter = errors.index(errors[source]) == comm.rank
         return Agreement(errors[first_failed_rank][0], f"error: {reason}" if is_reporter else "", reason)
     shapes = [(int(f), int(d)) for f, d in (text.split() for _, _, text in records)]
-    message = disagreement([digest for _, digest, _ in records], shapes)
+    message = describe_run_mismatch([digest for _, digest, _ in records], shapes)
     return Agreement(2 * bool(message), f"error: {message}" if message and comm.rank == 0 else "", message)
 
 
@@ -83,22 +86,26 @@ def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int] | None) -> list[lis
     if rounds is None:
         gather_records(comm, _LEFT, 0)
         return []
-    own_rounds = np.array(rounds[:_ROUNDS], np.int64)
+    own_rounds = np.array(rounds[:_MAX_NUMBERS], np.int64)
     try:
         counts, first_rounds = gather_records(comm, len(own_rounds), own_rounds[0] if len(own_rounds) else 0)
     except MPI.Exception as error:  # This is the first call of a user's own loop, and earlier releases pad it.
         if error.Get_error_class() != MPI.ERR_TRUNCATE:
             raise
-        raise TransportError(f"another rank sends a longer record than rank {comm.rank} expects. {_SAME}") from None
-    if departed_ranks := [rank for rank, count in enumerate(counts) if count == _LEFT]:
-        departure.seen.set()
         raise TransportError(
-            f"{name_ranks(departed_ranks[:8])} left before round 0, by an exception or sys.exit. "
+            f"another rank sends a longer record than rank {comm.rank} expects. {_SAME_COMMAND_ADVICE}"
+        ) from None
+    if departed_ranks := [rank for rank, count in enumerate(counts) if count == _LEFT]:
+        departure.has_peer_left.set()
+        raise TransportError(
+            f"{format_ranks(departed_ranks[:8])} left before round 0, by an exception or sys.exit. "
             "A network begins with all its ranks."
         )
     for rank, count in enumerate(counts):
-        if not 0 <= count <= _ROUNDS:
-            raise TransportError(f"rank {rank} announces {count} numbers, and 0 to {_ROUNDS} are allowed. {_SAME}")
+        if not 0 <= count <= _MAX_NUMBERS:
+            raise TransportError(
+                f"rank {rank} announces {count} numbers, and 0 to {_MAX_NUMBERS} are allowed. {_SAME_COMMAND_ADVICE}"
+            )
     lengths = [max(count - 1, 0) * own_rounds.itemsize for count in counts]
     remainders = gather_contents(comm, own_rounds[1:].tobytes(), lengths)
     rows = (
@@ -108,21 +115,21 @@ def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int] | None) -> list[lis
     return [[number for number in row if number >= 0] for row in rows]
 
 
-def _gather(
+def _gather_reports(
     comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tuple[int, int]
 ) -> list[tuple[int, str, str]]:
     """Return the exit code, the digest and a text from every rank. The text is its error or its message shape."""
-    from dmtl.runtime.mpi.shutdown import collective_setup  # This loads MPI.
+    from dmtl.runtime.mpi.shutdown import guard_collective_calls  # This loads MPI.
 
     # The record is plain bytes and no pickle, because a rank with another version of dmtl must be able to read them.
-    message = text_for_others(error, comm.rank) if error else f"{shape[0]} {shape[1]}"
-    text = message.encode(errors="replace")[: _RECORD - _DIGEST - 1]
-    record = bytes([error.exit_code if error else 0]) + digest.encode().ljust(_DIGEST) + text
-    send_buffer = np.frombuffer(record.ljust(_RECORD, b"\0"), dtype=np.uint8)
-    receive_buffer = np.empty((comm.size, _RECORD), dtype=np.uint8)
-    with collective_setup(comm):
+    message = redact_error(error, comm.rank) if error else f"{shape[0]} {shape[1]}"
+    text = message.encode(errors="replace")[: _RECORD_BYTES - _DIGEST_BYTES - 1]
+    record = bytes([error.exit_code if error else 0]) + digest.encode().ljust(_DIGEST_BYTES) + text
+    send_buffer = np.frombuffer(record.ljust(_RECORD_BYTES, b"\0"), dtype=np.uint8)
+    receive_buffer = np.empty((comm.size, _RECORD_BYTES), dtype=np.uint8)
+    with guard_collective_calls(comm):
         comm.Allgather(send_buffer, receive_buffer)
     rows = [row.tobytes() for row in receive_buffer]
-    end = 1 + _DIGEST
+    end = 1 + _DIGEST_BYTES
     # A message that was cut may end inside a character.
     return [(row[0], row[1:end].decode().strip(), row[end:].rstrip(b"\0").decode(errors="replace")) for row in rows]

@@ -22,7 +22,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-__all__ = ["Launch", "is_child", "launcher", "local_rank", "mark_rank", "parent_of", "program_of", "variables_of"]
+__all__ = [
+    "Launch",
+    "detect_launcher",
+    "get_local_rank",
+    "is_child_of_rank",
+    "mark_rank",
+    "read_parent_pid",
+    "read_process_environment",
+    "read_program_path",
+]
 
 _LAUNCHERS = (  # Each has a name, the variable of the rank, and that of the size if there is one.
     ("Open MPI", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE"),
@@ -44,7 +53,7 @@ _PROGRAMS = ("hydra_pmi_proxy", "mpiexec", "mpirun", "orted", "orterun", "prte",
 _MARK = "DMTL_RANK"
 """The environment variable that holds the ID of the process that has started MPI, and a digest of its job."""
 
-_LOCAL = (
+_LOCAL_RANK_VARIABLES = (
     "OMPI_COMM_WORLD_LOCAL_RANK",
     "MPI_LOCALRANKID",
     "PMI_LOCAL_RANK",
@@ -65,18 +74,18 @@ class Launch(NamedTuple):
     """The number of ranks, or 0 if only MPI knows it."""
 
     @property
-    def parallel(self) -> bool:
+    def is_parallel(self) -> bool:
         """Whether this may be a job of MPI ranks. The single step of a batch script itself is not such a job."""
         return self.size != 1 or self.name not in ("", *_SCHEDULERS)
 
 
-_NONE = Launch("", 0, 1)
+_NO_LAUNCHER = Launch("", 0, 1)
 
 
-def launcher(environment: Mapping[str, str] = os.environ) -> Launch:
+def detect_launcher(environment: Mapping[str, str] = os.environ) -> Launch:
     """Return the launch that the environment shows. A child process of a rank counts as having no launcher."""
     launch = _read_launch(environment)
-    return _NONE if launch.name and environment is os.environ and is_child() else launch
+    return _NO_LAUNCHER if launch.name and environment is os.environ and is_child_of_rank() else launch
 
 
 def _read_launch(environment: Mapping[str, str]) -> Launch:
@@ -90,21 +99,21 @@ def _read_launch(environment: Mapping[str, str]) -> Launch:
             if name not in _SCHEDULERS:
                 return Launch(name, int(rank_text), 0)
     hint = next((name for name in _HINTS if environment.get(name)), "")
-    return Launch(f"the launcher that sets {hint}", 0, 0) if hint else _NONE
+    return Launch(f"the launcher that sets {hint}", 0, 0) if hint else _NO_LAUNCHER
 
 
-def local_rank(environment: Mapping[str, str] = os.environ) -> int:
+def get_local_rank(environment: Mapping[str, str] = os.environ) -> int:
     """Return the index of this process among the ranks of its machine, or its rank if the launcher sets no index."""
-    number = next((environment[name] for name in _LOCAL if name in environment), "")
+    number = next((environment[name] for name in _LOCAL_RANK_VARIABLES if name in environment), "")
     return int(number) if number.isdecimal() else _read_launch(environment).rank
 
 
 def mark_rank() -> None:
     """Mark this process as a rank in the environment, so that its child processes know that they are not ranks."""
-    os.environ[_MARK] = f"{os.getpid()} {_job(os.environ)}"
+    os.environ[_MARK] = f"{os.getpid()} {_hash_job(os.environ)}"
 
 
-def is_child() -> bool:
+def is_child_of_rank() -> bool:
     """Return whether a rank has started this process, with no launcher in between."""
     marked_pid, _, marked_job = os.environ.get(_MARK, "").partition(" ")
     if marked_pid == str(os.getpid()):
@@ -118,13 +127,13 @@ def is_child() -> bool:
     ):
         return True
     ancestor = os.getpid()
-    current_job = _job(os.environ)
-    while ancestor := parent_of(ancestor):
-        variables = variables_of(ancestor)
-        if Path(program_of(ancestor)).name.startswith(_PROGRAMS):
+    current_job = _hash_job(os.environ)
+    while ancestor := read_parent_pid(ancestor):
+        variables = read_process_environment(ancestor)
+        if Path(read_program_path(ancestor)).name.startswith(_PROGRAMS):
             # MPICH has no name for a job: one that a rank has started may have the same variables.
             return marked_job == current_job and _MARK not in variables
-        if _job(variables) != current_job:
+        if _hash_job(variables) != current_job:
             break
         with suppress(OSError):
             if b"/mpi4py/MPI." in Path(f"/proc/{ancestor}/maps").read_bytes():
@@ -132,20 +141,20 @@ def is_child() -> bool:
     return marked_job == current_job
 
 
-def _job(variables: Mapping[str, str]) -> str:
+def _hash_job(variables: Mapping[str, str]) -> str:
     """Return a digest of the variables that make a process a certain rank of a certain job."""
     names = (*(rank for _, rank, _ in _LAUNCHERS), *_HINTS, "SLURM_JOB_ID", "SLURM_STEP_ID")
     return hashlib.sha256(repr([variables.get(name) for name in names]).encode()).hexdigest()[:16]
 
 
-def program_of(pid: int) -> str:
+def read_program_path(pid: int) -> str:
     """Return the path of the executable that a process runs, or an empty string if it cannot be read."""
     with suppress(OSError):
         return os.readlink(f"/proc/{pid}/exe")
     return ""
 
 
-def parent_of(pid: int) -> int:
+def read_parent_pid(pid: int) -> int:
     """Return the ID of a process's parent, or 0 if there is none."""
     with suppress(OSError):
         # The name of the program comes first and may contain any character.
@@ -153,7 +162,7 @@ def parent_of(pid: int) -> int:
     return 0
 
 
-def variables_of(pid: int) -> dict[str, str]:
+def read_process_environment(pid: int) -> dict[str, str]:
     """Return the environment that a process was started with. It is empty if it is unreadable or not set up yet."""
     with suppress(OSError):
         lines = os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0")

@@ -13,12 +13,14 @@ from dmtl.core.errors import TransportError
 from dmtl.runtime._resources import count_cores
 from dmtl.runtime.mpi.world import find_mpirun
 
-__all__ = ["command", "environment", "share_cores"]
+__all__ = ["build_job_environment", "build_mpirun_command", "share_cores"]
 
-_ROOT = {f"{prefix}_ALLOW_RUN_AS_ROOT{suffix}": "1" for prefix in ("OMPI", "PRTE") for suffix in ("", "_CONFIRM")}
+_ALLOW_ROOT_VARIABLES = {
+    f"{prefix}_ALLOW_RUN_AS_ROOT{suffix}": "1" for prefix in ("OMPI", "PRTE") for suffix in ("", "_CONFIRM")
+}
 
 
-def command(ranks: int, arguments: Sequence[str]) -> list[str]:
+def build_mpirun_command(ranks: int, arguments: Sequence[str]) -> list[str]:
     """Return the command that starts this Python with ``arguments`` on that many ranks of this machine.
 
     Raises TransportError if there is no mpirun.
@@ -26,13 +28,13 @@ def command(ranks: int, arguments: Sequence[str]) -> list[str]:
     program = find_mpirun()
     if not program:
         raise TransportError("there is no mpirun. Install one: pip install 'dmtl[mpi]'.")
-    return [program, *_flags(program), "-n", str(ranks), sys.executable, *arguments]
+    return [program, *_choose_mpirun_flags(program), "-n", str(ranks), sys.executable, *arguments]
 
 
-def environment() -> dict[str, str]:
+def build_job_environment() -> dict[str, str]:
     """Return the environment for a local MPI job, in which the ranks can import the same modules as this process."""
     paths = os.pathsep.join(path for path in sys.path if path)
-    return {**os.environ, **(_ROOT if os.getuid() == 0 else {}), "PYTHONPATH": paths}
+    return {**os.environ, **(_ALLOW_ROOT_VARIABLES if os.getuid() == 0 else {}), "PYTHONPATH": paths}
 
 
 def share_cores(ranks: int) -> dict[str, str]:
@@ -42,7 +44,7 @@ def share_cores(ranks: int) -> dict[str, str]:
 
 
 @cache
-def _flags(program: str) -> tuple[str, ...]:
+def _choose_mpirun_flags(program: str) -> tuple[str, ...]:
     """Return the flags that Open MPI needs to run more ranks than cores and to survive the death of a rank."""
     version = subprocess.run([program, "--version"], capture_output=True, text=True, timeout=60, check=False).stdout
     if "Open MPI" not in version:

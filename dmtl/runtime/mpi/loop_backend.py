@@ -33,46 +33,46 @@ class LoopBackend(MpiBackend):
         super().open(plan)
         self.admits = False
 
-    def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
+    def open_transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
         """Open the channel for status notices, and return the wire or an asynchronous exchange.
 
         The call is collective.
         """
         from dmtl.runtime.mpi.notices import Notices
-        from dmtl.runtime.mpi.shutdown import collective_setup
+        from dmtl.runtime.mpi.shutdown import guard_collective_calls
         from dmtl.runtime.mpi.wire import MpiWire
 
         config = self.plan.config
         if config.asynchronous:
-            return super().transport(states, stack, trace)
-        with collective_setup(self.comm):
+            return super().open_transport(states, stack, trace)
+        with guard_collective_calls(self.comm):
             self.notices = Notices(self.comm)
         comm = cast("Intracomm", TracedComm(self.comm, trace)) if trace else self.comm
-        self._start = states[0]
-        self.wire = MpiWire(comm, self.unit.view, config.patience, config.stall_warn, self._on_loss, self._look)
+        self._initial_state = states[0]
+        self.wire = MpiWire(comm, self.unit.view, config.patience, config.stall_warn, self._on_loss, self._poll_wire)
         return self.wire
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Connect, and route the wire's rounds through the wrappers that pace, trace and time them."""
         super().connect(run, states, stack)
         if not self.plan.config.asynchronous:
-            self.wire.outer = self.exchange
+            self.wire.outer_exchange = self.exchange
 
     def leave(self, states: States) -> None:
         """Leave the run. A synchronous rank reports its number of rounds on the wire, as neighbours count those."""
-        super().leave(states if self.plan.config.asynchronous else self._now())
+        super().leave(states if self.plan.config.asynchronous else self._build_current_states())
 
-    def _now(self) -> States:
+    def _build_current_states(self) -> States:
         """Return the initial state with its round set to that of the wire, as a list of one state."""
-        return [self._start._replace(view=self._start.view._replace(round=self.wire.round))]
+        return [self._initial_state._replace(view=self._initial_state.view._replace(round=self.wire.round))]
 
-    def _look(self) -> None:
+    def _poll_wire(self) -> None:
         """Process notices during a wait on the wire, and give up ranks that have finished without this rank."""
         from dmtl.runtime.mpi.notices import Status
 
-        (self.stop.state,) = self._now()
+        (self.stop.state,) = self._build_current_states()
         self._poll()
         # A neighbour that has finished in a later round did so without this rank's messages, so it receives none.
-        for rank, notice in self.notices.heard.items():
+        for rank, notice in self.notices.peer_notices.items():
             if notice.status >= Status.FINISHED and notice.round > self.wire.round + 1:
                 self.wire.give_up(rank, "has ended without this rank's messages")

@@ -16,27 +16,27 @@ from typing import Any
 from mpi4py import MPI
 from numpy.typing import NDArray
 
-from dmtl.attacks.omniscient import parts
-from dmtl.core.mailbox import Mailbox, silent_rows
+from dmtl.attacks.omniscient import walk_attacks
+from dmtl.core.mailbox import Mailbox, list_silent_rows
 from dmtl.core.node import Node
 from dmtl.core.types import Inbox, LostEdge, Outbox, ProtocolAttack
 from dmtl.runtime.mpi.neighbours import NeighbourExchange
 from dmtl.runtime.mpi.notices import side_channels
-from dmtl.runtime.mpi.requests import Connections, batch_of
+from dmtl.runtime.mpi.requests import Connections, make_batch
 
-__all__ = ["MalformedExchange", "protocol_attack"]
+__all__ = ["MalformedExchange", "find_protocol_attack"]
 
-MOST_SENDS = 64
+MAX_MALFORMED_SENDS = 64
 """The maximum number of malformed messages in flight at a time."""
-MOST_ASIDE = 500
+MAX_SIDE_CHANNEL_SENDS = 500
 """The maximum number of malformed messages in flight on the side channels, where no rank waits for them."""
-LONGEST = 1.0
+FLUSH_TIMEOUT = 1.0
 """The seconds after which no more is sent to a target that does not receive its messages."""
 
 
-def protocol_attack(node: Node) -> ProtocolAttack | None:
+def find_protocol_attack(node: Node) -> ProtocolAttack | None:
     """Return the part of a node's attack that violates the protocol, if there is one."""
-    return next((part for part in parts(node.attack) if isinstance(part, ProtocolAttack)), None)
+    return next((part for part in walk_attacks(node.attack) if isinstance(part, ProtocolAttack)), None)
 
 
 class MalformedExchange(NeighbourExchange):
@@ -45,7 +45,7 @@ class MalformedExchange(NeighbourExchange):
     def __init__(self, connections: Connections, mailbox: Mailbox, node: Node, attack: ProtocolAttack) -> None:
         super().__init__(connections, mailbox, node)
         self._attack = attack
-        self._batch = batch_of()
+        self._batch = make_batch()
         self._in_flight: list[tuple[MPI.Request, NDArray[Any]]] = []
         """The request of each malformed message in flight, with the buffer from which it is sent."""
 
@@ -54,11 +54,11 @@ class MalformedExchange(NeighbourExchange):
         connections = self.connections
         self.mailbox.post(outbox)  # An attack always gives a message per target.
         self.mailbox.clear()
-        sources, active_targets = self._active(connections.round)
-        silent_targets = [self._view.targets[index] for index in silent_rows(self.mailbox.edges)]
+        sources, active_targets = self._get_active_neighbours(connections.round)
+        silent_targets = [self._view.targets[index] for index in list_silent_rows(self.mailbox.edges)]
         if self._attack.aside:
             if silent_targets:
-                self._send_aside()
+                self._send_on_side_channels()
             silent_targets = []
         victims = [target for target in silent_targets if target in active_targets and target not in self.lost]
         if self._attack.breaks_off:
@@ -78,27 +78,27 @@ class MalformedExchange(NeighbourExchange):
 
     def close(self) -> None:
         """Free requests and communicator."""
-        self._flush(LONGEST)
+        self._flush(FLUSH_TIMEOUT)
         super().close()
 
     def _send_malformed(self, target: int) -> None:
-        tag = self.connections.requests.skip(target)
+        tag = self.connections.requests.take_send_tag(target)
         # The message is copied, because it may still be in flight when the next round writes the mailbox.
         message = self.mailbox.edges[self._view.targets.index(target)].copy()
         for number, buffer in enumerate(self._attack.transmit(message)):
-            if len(self._in_flight) >= MOST_SENDS and not self._flush(LONGEST):
+            if len(self._in_flight) >= MAX_MALFORMED_SENDS and not self._flush(FLUSH_TIMEOUT):
                 return
             # Tags alternate as those of an honest rank do, so that the tag alone does not reveal the attacker.
             request = self.connections.send_raw(buffer, target, (tag + number) & 1)
             self._in_flight.append((request, buffer))
 
-    def _send_aside(self) -> None:
+    def _send_on_side_channels(self) -> None:
         """Send malformed messages to every other rank, on all communicators except that of the models."""
         self._flush(0.0)
         other_ranks = [rank for rank in range(side_channels[0].size) if rank != self._view.rank]
         for buffer in self._attack.transmit(self.mailbox.sent):
             for comm, rank in product(side_channels, other_ranks):
-                if len(self._in_flight) < MOST_ASIDE:
+                if len(self._in_flight) < MAX_SIDE_CHANNEL_SENDS:
                     with suppress(MPI.Exception):  # That rank is dead.
                         self._in_flight.append((comm.Isend(buffer, rank), buffer))
 

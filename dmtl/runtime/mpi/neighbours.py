@@ -20,7 +20,7 @@ class NeighbourExchange(Exchange):
         self.mailbox = mailbox
         self.lost: dict[int, LostEdge] = connections.lost
         self._view = node.view
-        self._active = node.active
+        self._get_active_neighbours = node.active
 
     def give_up(self, rank: int, why: str) -> None:
         """Give up the edge to a neighbour."""
@@ -43,9 +43,9 @@ class NeighbourExchange(Exchange):
         """Send this round's messages to the neighbours that have returned or joined over TCP."""
         connections = self.connections
         if connections.tcp:
-            connections.tcp.send(self._active(connections.round)[1], connections.round, per_edge)
+            connections.tcp.send(self._get_active_neighbours(connections.round)[1], connections.round, per_edge)
 
-    def _complete(self, per_edge: bool, lagging_sources: Container[int] = ()) -> None:
+    def _finish_round(self, per_edge: bool, lagging_sources: Container[int] = ()) -> None:
         """Mark the messages of lost neighbours as missing, receive over TCP, and admit returning neighbours.
 
         From the ranks in ``lagging_sources``, the message of the previous round is received.
@@ -54,5 +54,5 @@ class NeighbourExchange(Exchange):
         connections.check()
         if connections.tcp and self.lost:
             round = connections.round
-            connections.tcp.receive(self._active(round - 1)[0], round - 1, lagging_sources)
-            connections.tcp.admit(self.lost, round, per_edge)
+            connections.tcp.receive(self._get_active_neighbours(round - 1)[0], round - 1, lagging_sources)
+            connections.tcp.admit_neighbours(self.lost, round, per_edge)

@@ -2,21 +2,21 @@
 
 Theory of operation
 -------------------
-A notice is one message of ``SIZE`` bytes on a communicator of its own, and holds the whole state of its sender. So only
-the last one of each rank counts, and none is needed twice. Nothing is sent while all ranks simply run.
+A notice is one message of ``NOTICE_BYTES`` bytes on a communicator of its own, and holds the whole state of its sender.
+So only the last one of each rank counts, and none is needed twice. Nothing is sent while all ranks simply run.
 
-* ``say`` changes this rank's state and sends it to all or some ranks. A rank that learns that another one stops or has
-  finished answers with its own state, unless it has already sent that state there. A rank that runs always answers, and
-  after a signal ``GRACE`` seconds later, because it may get the same signal. A notice with the status ``RUNS`` is never
-  answered.
+* ``publish_notice`` changes this rank's state and sends it to all or some ranks. A rank that learns that another one
+  stops or has finished answers with its own state, unless it has already sent that state there. A rank that runs always
+  answers, and after a signal ``GRACE`` seconds later, because it may get the same signal. A notice with the status
+  ``RUNS`` is never answered.
 * ``wait`` repeats this rank's state until all others have sent the required status, or are dead. Each answer shows that
   a rank is alive. One that has been quiet for ``patience`` seconds is not waited for, and the whole wait ends after
   ``longest`` seconds, for a Byzantine rank may answer for ever.
 
 Everything that arrives is matched before it is received, into a buffer of its full size, and bounded in number
-(``Discard``). Messages that are not notices are dropped. Nothing is collective but ``meet``, which has no buffer: a
-Byzantine rank could call a collective operation with more data than the others expect, and MPI might write that over
-their memory.
+(``Discard``). Messages that are not notices are dropped. Nothing is collective but ``wait_at_barrier``, which has no
+buffer: a Byzantine rank could call a collective operation with more data than the others expect, and MPI might write
+that over their memory.
 
 Notices are sent in synchronous mode, so their sender knows whether they have been received. MPI may refuse to deliver
 the messages of a process that has ended since.
@@ -35,19 +35,19 @@ from typing import NamedTuple
 from mpi4py import MPI
 
 from dmtl.runtime.links._clock import read_waiting_clock
-from dmtl.runtime.links.failures import failed_ranks, fault_tolerant
+from dmtl.runtime.links.failures import is_fault_tolerant, list_failed_ranks
 from dmtl.runtime.mpi.requests import Discard, has_ended
 
-__all__ = ["SIZE", "Notice", "Notices", "Status", "side_channels"]
+__all__ = ["NOTICE_BYTES", "Notice", "Notices", "Status", "side_channels"]
 
 side_channels: list[MPI.Intracomm] = []
 """The communicators that this rank polls besides that of the models. A protocol attack sends malformed data on them."""
 
-SIZE = 8
+NOTICE_BYTES = 8
 """The size of a notice in bytes."""
 GRACE = 1.0
 """The seconds that a running rank waits before it answers a notice that another rank stops."""
-MOST = 1000
+MAX_NOTICES = 1000
 """More messages than this from one rank are a flood. An honest rank that stops sends a few per patience period."""
 PAUSE = 1e-3
 """The seconds between two polls during a wait."""
@@ -76,12 +76,12 @@ class Notice(NamedTuple):
 
     def encode(self) -> bytes:
         """Return the bytes to send."""
-        return bytes([self.status, self.signal]) + self.round.to_bytes(SIZE - 2, "little")
+        return bytes([self.status, self.signal]) + self.round.to_bytes(NOTICE_BYTES - 2, "little")
 
     @classmethod
     def decode(cls, content: bytes) -> Notice | None:
         """Return the notice that ``content`` encodes, or None if it is not a valid notice."""
-        if len(content) != SIZE or content[0] not in list(Status):
+        if len(content) != NOTICE_BYTES or content[0] not in list(Status):
             return None
         return cls(Status(content[0]), int.from_bytes(content[2:], "little"), content[1])
 
@@ -94,54 +94,54 @@ class Notices:
         self._comm = comm.Dup()
         self._discard = Discard(self._comm)
         self._discard_strays = Discard(comm)
-        self._strays = comm
+        self._stray_comm = comm
         side_channels.extend((self._comm, comm))
-        self.others = frozenset(range(comm.size)) - {comm.rank}
-        self.mine = Notice(Status.RUNS)
-        self.heard: dict[int, Notice] = {}
+        self.other_ranks = frozenset(range(comm.size)) - {comm.rank}
+        self.own_notice = Notice(Status.RUNS)
+        self.peer_notices: dict[int, Notice] = {}
         """The latest notice from each other rank."""
-        self.flooding: set[int] = set()
-        """The ranks that have sent more than ``MOST`` messages."""
-        self._received = Counter[int]()
+        self.flooding_ranks: set[int] = set()
+        """The ranks that have sent more than ``MAX_NOTICES`` messages."""
+        self._message_counts = Counter[int]()
         self._last_sent: dict[int, Notice] = {}
-        self._questions: dict[int, float] = {}
+        self._answer_times: dict[int, float] = {}
         """The time at which to answer each rank that awaits an answer."""
-        self._last: dict[int, MPI.Request] = {}
+        self._last_requests: dict[int, MPI.Request] = {}
         """The request of the newest notice to each rank."""
-        self._open: list[MPI.Request] = []
+        self._pending_requests: list[MPI.Request] = []
         """The requests whose memory MPI may still read."""
         self._barrier: MPI.Request | None = None
-        self._met_at = inf
+        self._barrier_time = inf
 
-    def say(self, notice: Notice, ranks: Iterable[int]) -> None:
+    def publish_notice(self, notice: Notice, ranks: Iterable[int]) -> None:
         """Set this rank's notice, and send it to ``ranks``."""
-        self.mine = notice
-        self._tell(ranks)
+        self.own_notice = notice
+        self._send_notice(ranks)
 
     def read(self) -> set[int]:
         """Receive and answer the notices that have arrived, without blocking, and return the ranks that sent them."""
         senders = set[int]()
         if _has_messages(self._comm):
-            for rank in self.others:
+            for rank in self.other_ranks:
                 count, content = self._discard(rank)
-                self._count(rank, count)
+                self._count_messages(rank, count)
                 if notice := Notice.decode(content) if count else None:
-                    self.heard[rank] = notice
+                    self.peer_notices[rank] = notice
                     senders.add(rank)
                     if notice.status:  # After a stop, the answer waits in case the signal comes here too.
-                        self._questions[rank] = monotonic() + GRACE * (notice.status == Status.STOPS)
-        if _has_messages(self._strays):
-            for rank in self.others:
-                self._count(rank, self._discard_strays(rank)[0])
-        if self._questions:
+                        self._answer_times[rank] = monotonic() + GRACE * (notice.status == Status.STOPS)
+        if _has_messages(self._stray_comm):
+            for rank in self.other_ranks:
+                self._count_messages(rank, self._discard_strays(rank)[0])
+        if self._answer_times:
             now = monotonic()
-            sent_notices = self._last_sent if self.mine.status else {}
+            sent_notices = self._last_sent if self.own_notice.status else {}
             due_ranks = [
-                rank for rank, answer_time in self._questions.items() if self.mine.status or answer_time <= now
+                rank for rank, answer_time in self._answer_times.items() if self.own_notice.status or answer_time <= now
             ]
             for rank in due_ranks:
-                del self._questions[rank]
-            self._tell([rank for rank in due_ranks if sent_notices.get(rank) != self.mine])
+                del self._answer_times[rank]
+            self._send_notice([rank for rank in due_ranks if sent_notices.get(rank) != self.own_notice])
         return senders
 
     def wait(
@@ -161,33 +161,35 @@ class Notices:
         start_time = last_send_time = read_waiting_clock()
         last_seen_times = dict.fromkeys(ranks, start_time)
         agreement_times: dict[int, float] = {}
-        self._tell([rank for rank in last_seen_times if self._last_sent.get(rank) != self.mine])
+        self._send_notice([rank for rank in last_seen_times if self._last_sent.get(rank) != self.own_notice])
         while True:
             now = read_waiting_clock()
             last_seen_times.update(dict.fromkeys(self.read() & last_seen_times.keys(), now))
-            dead_ranks = failed_ranks(self._comm) if fault_tolerant() else ()
-            agreeing_ranks = [rank for rank in last_seen_times if rank in self.heard and has_agreed(rank)]
+            dead_ranks = list_failed_ranks(self._comm) if is_fault_tolerant() else ()
+            agreeing_ranks = [rank for rank in last_seen_times if rank in self.peer_notices and has_agreed(rank)]
             agreement_times = {rank: agreement_times.get(rank, now) for rank in agreeing_ranks}
             # If a rank has left since, it may remain unknown whether it has received the notice.
             settled_ranks = {
                 rank
                 for rank, agreement_time in agreement_times.items()
-                if self._is_taken(rank) or now - agreement_time > GRACE
+                if self._is_delivered(rank) or now - agreement_time > GRACE
             }
             pending_ranks = [rank for rank in last_seen_times if rank not in settled_ranks and rank not in dead_ranks]
             # Ranks past the barrier no longer answer, and a Byzantine rank may have made only this one ask them.
-            if not pending_ranks or now - start_time > longest or now - self._test_meeting() > GRACE:
+            if not pending_ranks or now - start_time > longest or now - self._test_barrier() > GRACE:
                 return set(pending_ranks)
             if all(now - last_seen_times[rank] > patience for rank in pending_ranks):
                 return set(pending_ranks)
             if now - last_send_time > patience / 4:
                 last_send_time = now
-                self._tell(pending_ranks)
+                self._send_notice(pending_ranks)
             if progress:
                 progress()
             sleep(PAUSE if now - start_time > PAUSE else 0.0)  # The others may still need this core.
 
-    def meet(self, timeout: float, progress: Callable[[], None], until: Callable[[], bool] = lambda: False) -> bool:
+    def wait_at_barrier(
+        self, timeout: float, progress: Callable[[], None], until: Callable[[], bool] = lambda: False
+    ) -> bool:
         """Wait up to ``timeout`` seconds at a barrier while receiving messages, and return whether all ranks arrived.
 
         A rank may have announced that it has finished and go on sending, and MPICH cannot finalise with such a backlog.
@@ -196,7 +198,7 @@ class Notices:
         start_time = read_waiting_clock()
         if self._barrier is None:
             self._barrier = self._comm.Ibarrier()
-        while self._test_meeting() == inf:
+        while self._test_barrier() == inf:
             self.read()
             if until() or read_waiting_clock() - start_time > timeout:
                 return False
@@ -204,42 +206,46 @@ class Notices:
             sleep(PAUSE)
         return True
 
-    def _test_meeting(self) -> float:
+    def _test_barrier(self) -> float:
         """Test the barrier, and return the time at which it was first seen complete, or infinity if it is not."""
-        if self._met_at == inf and self._barrier is not None and has_ended(self._barrier):
-            self._met_at = read_waiting_clock()
-        return self._met_at
+        if self._barrier_time == inf and self._barrier is not None and has_ended(self._barrier):
+            self._barrier_time = read_waiting_clock()
+        return self._barrier_time
 
-    def has_heard_of_loss(self) -> bool:
+    def has_reported_loss(self) -> bool:
         """Return whether any rank, this one included, has reported that it has lost a neighbour or has failed."""
-        return any(notice.status > Status.FINISHED for notice in (self.mine, *self.heard.values()))
+        return any(notice.status > Status.FINISHED for notice in (self.own_notice, *self.peer_notices.values()))
 
-    def dead(self) -> set[int]:
+    def find_dead_ranks(self) -> set[int]:
         """Return the ranks that have died without a notice that they stop, have finished or have failed."""
-        return {rank for rank in failed_ranks(self._comm) if rank not in self.heard or not self.heard[rank].status}
+        return {
+            rank
+            for rank in list_failed_ranks(self._comm)
+            if rank not in self.peer_notices or not self.peer_notices[rank].status
+        }
 
     def close(self) -> None:
         """Free the communicator. The call is collective, so all ranks must be alive."""
         side_channels.remove(self._comm)  # Once it is freed, it equals no other.
-        side_channels.remove(self._strays)
+        side_channels.remove(self._stray_comm)
         self._comm.Free()
 
-    def _tell(self, ranks: Iterable[int]) -> None:
-        self._open = [request for request in self._open if not has_ended(request)]
+    def _send_notice(self, ranks: Iterable[int]) -> None:
+        self._pending_requests = [request for request in self._pending_requests if not has_ended(request)]
         for rank in ranks:
             with suppress(MPI.Exception):  # That rank is dead.
-                self._last_sent[rank] = self.mine
-                self._last[rank] = self._comm.Issend(self.mine.encode(), rank)
-                self._open.append(self._last[rank])
+                self._last_sent[rank] = self.own_notice
+                self._last_requests[rank] = self._comm.Issend(self.own_notice.encode(), rank)
+                self._pending_requests.append(self._last_requests[rank])
 
-    def _count(self, rank: int, messages: int) -> None:
-        self._received[rank] += messages
-        if self._received[rank] > MOST:
-            self.flooding.add(rank)
+    def _count_messages(self, rank: int, messages: int) -> None:
+        self._message_counts[rank] += messages
+        if self._message_counts[rank] > MAX_NOTICES:
+            self.flooding_ranks.add(rank)
 
-    def _is_taken(self, rank: int) -> bool:
+    def _is_delivered(self, rank: int) -> bool:
         """Return whether a rank has received the newest notice that was sent to it."""
-        return rank not in self._last or has_ended(self._last[rank])
+        return rank not in self._last_requests or has_ended(self._last_requests[rank])
 
 
 def _has_messages(comm: MPI.Intracomm) -> bool:

@@ -21,14 +21,14 @@ from typing import cast
 from mpi4py import MPI
 from numpy.typing import DTypeLike
 
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.types import Mat
-from dmtl.runtime.links.failures import DIED, FLOODS, failed_ranks
+from dmtl.runtime.links.failures import DIED, FLOODS, list_failed_ranks
 from dmtl.runtime.mpi.framing import Frame
 
 __all__ = ["Incoming", "Outgoing"]
 
-MOST_READS = 4
+MAX_READS = 4
 """The maximum number of messages read from one neighbour per round, so that it cannot keep this rank busy for ever."""
 
 
@@ -37,25 +37,25 @@ class Outgoing:
 
     def __init__(self, comm: MPI.Intracomm, target: int, shape: tuple[int, int], dtype: DTypeLike) -> None:
         self._frame = Frame(shape, dtype)
-        self._frame.payload[-1, -1] = silence(dtype)  # ``finish`` repeats this if nothing was ever sent.
-        self._newest: Mat = self._frame.payload
+        self._frame.payload[-1, -1] = make_silence_marker(dtype)  # ``finish`` repeats this if nothing was ever sent.
+        self._newest_message: Mat = self._frame.payload
         # A standard send may complete as soon as MPI has buffered the message, which reveals nothing about the
         # receiver.
         self._request = cast(MPI.Prequest, comm.Ssend_init(self._frame.buffer, target))
-        self._count = self._sent = 0
-        self._finished = False
-        self.done = False
+        self._count = self._sent_count = 0
+        self._is_finishing = False
+        self.is_done = False
         """Whether the last message has been received, or never will be."""
 
     def send(self, message: Mat) -> None:
         """Send ``message`` (f, d) as soon as possible. The array must remain valid until the next call."""
-        self._newest = message
+        self._newest_message = message
         self._count += 1
         self.progress()
 
     def finish(self) -> None:
         """Repeat the newest message and mark it as the last."""
-        self._finished = True
+        self._is_finishing = True
         self._count += 1
         self.progress()
 
@@ -65,18 +65,18 @@ class Outgoing:
         Returns False if a message is still in flight or if the edge was already done, and otherwise True.
         """
         try:
-            if self.done or not self._request.Test():
+            if self.is_done or not self._request.Test():
                 return False
-            if self._sent < self._count:
-                self._sent = self._count
+            if self._sent_count < self._count:
+                self._sent_count = self._count
                 # The message is copied, so that the caller may change its message while this one is in flight.
-                self._frame.payload[...] = self._newest
-                self._frame.seal(self._count, self._finished)
+                self._frame.payload[...] = self._newest_message
+                self._frame.seal(self._count, self._is_finishing)
                 self._request.Start()
             else:
-                self.done = self._finished
+                self.is_done = self._is_finishing
         except MPI.Exception:  # The receiver is dead.
-            self.done = True
+            self.is_done = True
         return True
 
     def close(self) -> None:
@@ -91,7 +91,7 @@ class Incoming:
         self._comm = comm
         self._source = source
         self._frame = Frame(shape, dtype)
-        self._seen = 0
+        self._last_counter = 0
         self._violation = ""
         self._request: MPI.Request | None = None
         """The request of the message that is being received, if any."""
@@ -101,20 +101,20 @@ class Incoming:
     def read(self, out: Mat) -> bool:
         """Copy the newest message to ``out`` (f, d) and return True. Without a new message, only return False."""
         has_new_message = False
-        for _ in range(MOST_READS):
+        for _ in range(MAX_READS):
             if not self._poll_frame():
                 break
             count = self._frame.count()
-            if count > self._seen:  # A frame with a wrong checksum has the count 0.
-                self._seen = count
-                self.finished = self._frame.last
+            if count > self._last_counter:  # A frame with a wrong checksum has the count 0.
+                self._last_counter = count
+                self.finished = self._frame.is_last
                 has_new_message = True
                 out[...] = self._frame.payload
         return has_new_message
 
-    def failure(self) -> str:
+    def describe_failure(self) -> str:
         """Return the reason why no more messages will arrive, or an empty string while the edge works."""
-        return self._violation or (DIED if self._source in failed_ranks(self._comm) else "")
+        return self._violation or (DIED if self._source in list_failed_ranks(self._comm) else "")
 
     def _poll_frame(self) -> bool:
         """Advance the receipt of the next message, and return whether the frame now holds a complete one."""
@@ -122,7 +122,7 @@ class Incoming:
             return False
         try:
             if self._request is None:
-                self._request = self._begin()
+                self._request = self._start_receive()
             if self._request is None or not self._request.Test():
                 return False
         except MPI.Exception:
@@ -131,7 +131,7 @@ class Incoming:
         self._request = None
         return True
 
-    def _begin(self) -> MPI.Request | None:
+    def _start_receive(self) -> MPI.Request | None:
         """Start to receive the next message and return its request, or None if none has come or it is malformed."""
         status = MPI.Status()
         message = self._comm.Improbe(self._source, MPI.ANY_TAG, status)

@@ -7,7 +7,7 @@ a message or stops answering costs this rank that edge and nothing else: the edg
 mailbox stays silent, and the round goes on. Nothing here is collective.
 
 *Ownership.* A ``Connections`` belongs to one exchange and one thread. Each batch that ``Connections.start`` or
-``Requests.all_links`` returns has to be passed to ``wait`` before its buffers are used again.
+``Requests.prepare_all_links`` returns has to be passed to ``wait`` before its buffers are used again.
 
 *Waits.* ``Connections.wait`` is the only one. It tests the requests in a loop: MPI_Waitall costs as much, and between
 two tests this rank can check the clock, signals and unexpected messages. Its wait for a neighbour ends
@@ -58,8 +58,8 @@ from dmtl.runtime.links.failures import (
     TOO_LONG,
     OnLoss,
     describe_silence,
-    failed_ranks,
-    fault_tolerant,
+    is_fault_tolerant,
+    list_failed_ranks,
     log_stall,
 )
 
@@ -68,21 +68,21 @@ if TYPE_CHECKING:
 
 __all__ = [
     "CHECK_ROUNDS",
-    "LONG",
+    "LONG_MESSAGE_BYTES",
     "Batch",
     "Connections",
     "Discard",
     "Requests",
-    "batch_of",
-    "bounded_receive",
     "has_ended",
-    "start",
+    "make_batch",
+    "make_bounded_receive",
+    "start_requests",
 ]
 
-LONG = 2**16
+LONG_MESSAGE_BYTES = 2**16
 """A message of more bytes than this is matched before it is received, which costs no extra time at this size."""
 
-HEARTBEAT = 2
+HEARTBEAT_TAG = 2
 """The tag of a heartbeat. Messages have the tags 0 and 1."""
 _HEARTBEAT_BYTES = 2
 
@@ -100,14 +100,14 @@ PATIENCE_WITH_HEARTBEATS = 8
 Each waiting rank behind that neighbour adds one.
 """
 
-MOST_DISCARDED = 100_000
+MAX_DISCARDED = 100_000
 """The maximum number of messages that are discarded in one call."""
-LARGEST_DISCARDED = 2**20
+MAX_DISCARDED_BYTES = 2**20
 """The size in bytes up to which an unwanted message is received. Of a longer one, MPI holds only the beginning."""
 OPEN_DISCARDS = 16
 """The maximum number of unwanted messages that may be partly received at a time."""
 
-start: Callable[[list[MPI.Request]], None] = MPI.Prequest.Startall  # type: ignore[assignment]
+start_requests: Callable[[list[MPI.Request]], None] = MPI.Prequest.Startall  # type: ignore[assignment]
 """Start a list of persistent requests."""
 
 
@@ -123,10 +123,10 @@ def _test_statuses(requests: Sequence[MPI.Request], statuses: list[MPI.Status]) 
 
 
 _vendor, _version = MPI.get_vendor()
-_test = _test_statuses if _vendor == "Open MPI" and _version < (5, 0, 11) else MPI.Request.Testall
+_test_all = _test_statuses if _vendor == "Open MPI" and _version < (5, 0, 11) else MPI.Request.Testall
 _Pair = tuple[MPI.Prequest, MPI.Prequest]
 """Two versions of the same request, with the tags 0 and 1."""
-_spare = np.zeros(1, np.uint8)
+_spare_byte = np.zeros(1, np.uint8)
 
 
 class Batch(NamedTuple):
@@ -142,12 +142,12 @@ class Batch(NamedTuple):
     unmatched: dict[int, int]
     """The expected tag of each source whose long message has not arrived, and so has no request yet."""
 
-    def receives(self) -> list[tuple[int, MPI.Request]]:
+    def list_receives(self) -> list[tuple[int, MPI.Request]]:
         """Return a (source, request) pair for each receive request."""
         receive_count = len(self.requests) - self.sends
         return list(zip(self.peers[:receive_count], self.requests[:receive_count], strict=True))
 
-    def without(self, lost_peers: Container[int]) -> Batch:
+    def drop_peers(self, lost_peers: Container[int]) -> Batch:
         """Return a copy of the batch without the requests of the neighbours in ``lost_peers``."""
         pairs = list(zip(self.peers, self.requests, strict=True))
         receive_count = len(pairs) - self.sends
@@ -156,7 +156,7 @@ class Batch(NamedTuple):
             [(peer, request) for peer, request in half if peer not in lost_peers]
             for half in (pairs[:receive_count], pairs[receive_count:])
         )
-        return batch_of(receives, sends, unmatched)
+        return make_batch(receives, sends, unmatched)
 
     def add(self, source: int, request: MPI.Request) -> None:
         """Add the receive request of a long message that has arrived."""
@@ -165,7 +165,7 @@ class Batch(NamedTuple):
         self.statuses.append(MPI.Status())
 
 
-def batch_of(
+def make_batch(
     receives: Sequence[tuple[int, MPI.Request]] = (),
     sends: Sequence[tuple[int, MPI.Request]] = (),
     unmatched: dict[int, int] | None = None,
@@ -183,23 +183,25 @@ class Requests:
         # Neighbours beyond the ranks of this job have not joined yet: they get an edge over TCP when they join.
         sources = [rank for rank in view.sources if rank < comm.size and mailbox.sent.size]
         targets = {rank: row for row, rank in enumerate(view.targets) if rank < comm.size and mailbox.sent.size}
-        self._long = mailbox.sent.nbytes > LONG
+        self._has_long_messages = mailbox.sent.nbytes > LONG_MESSAGE_BYTES
         # A long message gets its receive when it has arrived and its length is known.
         self._receives = {
-            source: _pair(bounded_receive, comm, mailbox.received[view.sources.index(source)], source)
-            for source in (() if self._long else sources)
+            source: _make_request_pair(make_bounded_receive, comm, mailbox.received[view.sources.index(source)], source)
+            for source in (() if self._has_long_messages else sources)
         }
-        self._common = {target: _pair(_send, comm, mailbox.sent, target) for target in targets}
-        self._per_edge = {target: _pair(_send, comm, mailbox.edges[row], target) for target, row in targets.items()}
+        self._common_sends = {target: _make_request_pair(_make_send, comm, mailbox.sent, target) for target in targets}
+        self._per_edge_sends = {
+            target: _make_request_pair(_make_send, comm, mailbox.edges[row], target) for target, row in targets.items()
+        }
         self._sources = sources
         self._rounds = 0
         """The number of rounds in which all links were active, which is the same on both ends of an edge."""
-        self._received = dict.fromkeys(sources, 0)
+        self._receive_counts = dict.fromkeys(sources, 0)
         """The number of messages received on each edge in rounds in which only some links were active."""
-        self._sent = dict.fromkeys(targets, 0)
+        self._send_counts = dict.fromkeys(targets, 0)
         self._cache: list[Batch | None] = [None] * 4
 
-    def all_links(self, per_edge: bool, lost_peers: Container[int]) -> Batch:
+    def prepare_all_links(self, per_edge: bool, lost_peers: Container[int]) -> Batch:
         """Return the batch of a round in which all links are active. The caller starts its requests.
 
         With ``per_edge``, every target gets a separate message. The batch is cached, because this is called in every
@@ -209,49 +211,53 @@ class Requests:
         tag = self._rounds & 1
         self._rounds += 1
         batch = self._cache[2 * per_edge + tag]
-        if batch is None or self._long:  # ``wait`` adds requests to the batch of a long message.
+        if batch is None or self._has_long_messages:  # ``wait`` adds requests to the batch of a long message.
             receives = [(peer, pair[tag]) for peer, pair in self._receives.items() if peer not in lost_peers]
-            requests = self._per_edge if per_edge else self._common
+            requests = self._per_edge_sends if per_edge else self._common_sends
             sends = [(peer, pair[tag]) for peer, pair in requests.items() if peer not in lost_peers]
-            unmatched_sources = [source for source in self._sources if source not in lost_peers] if self._long else ()
-            self._cache[2 * per_edge + tag] = batch = batch_of(receives, sends, dict.fromkeys(unmatched_sources, tag))
+            unmatched_sources = (
+                [source for source in self._sources if source not in lost_peers] if self._has_long_messages else ()
+            )
+            self._cache[2 * per_edge + tag] = batch = make_batch(receives, sends, dict.fromkeys(unmatched_sources, tag))
         return batch
 
-    def some_links(
+    def prepare_some_links(
         self, sources: Iterable[int], targets: Iterable[int], per_edge: bool, lost_peers: Container[int]
     ) -> Batch:
         """Return the batch that receives from ``sources`` and sends to ``targets``. The caller starts its requests.
 
         Tags alternate on each edge by itself, since links may be active in different rounds.
         """
-        requests = self._per_edge if per_edge else self._common
+        requests = self._per_edge_sends if per_edge else self._common_sends
         tags = [
-            (peer, _next_tag(self._received, peer))
+            (peer, _take_tag(self._receive_counts, peer))
             for peer in sources
             if peer in self._sources and peer not in lost_peers
         ]
         sends = [
-            (peer, requests[peer][self.skip(peer)]) for peer in targets if peer in requests and peer not in lost_peers
+            (peer, requests[peer][self.take_send_tag(peer)])
+            for peer in targets
+            if peer in requests and peer not in lost_peers
         ]
-        if self._long:
-            return batch_of([], sends, dict(tags))
-        return batch_of([(peer, self._receives[peer][tag]) for peer, tag in tags], sends)
+        if self._has_long_messages:
+            return make_batch([], sends, dict(tags))
+        return make_batch([(peer, self._receives[peer][tag]) for peer, tag in tags], sends)
 
-    def skip(self, target: int) -> int:
+    def take_send_tag(self, target: int) -> int:
         """Count one more message to ``target``, and return the tag that this message must have."""
-        return _next_tag(self._sent, target)
+        return _take_tag(self._send_counts, target)
 
-    def next_tag(self, source: int) -> int:
+    def get_next_tag(self, source: int) -> int:
         """Return the tag that the next message of ``source`` will have."""
-        return (self._rounds + self._received.get(source, 0)) & 1
+        return (self._rounds + self._receive_counts.get(source, 0)) & 1
 
-    def forget_batches(self) -> None:
+    def clear_batch_cache(self) -> None:
         """Drop the cached batches, because an edge was given up."""
         self._cache = [None] * 4
 
     def close(self) -> None:
         """Free all requests."""
-        for pairs in (self._receives, self._common, self._per_edge):
+        for pairs in (self._receives, self._common_sends, self._per_edge_sends):
             for pair in pairs.values():
                 for request in pair:
                     request.Free()
@@ -299,24 +305,26 @@ class Connections:
         self._on_loss = on_loss
         self._poll = poll
         self._rows = dict(zip(view.sources, mailbox.received, strict=True))
-        self._alternating = set(view.sources) & set(view.targets) if alternating and mailbox.sent.size else set[int]()
+        self._two_way_neighbours = (
+            set(view.sources) & set(view.targets) if alternating and mailbox.sent.size else set[int]()
+        )
         """The neighbours that can be at most one message ahead."""
         self._discard = Discard(comm)
         self._heartbeats: list[MPI.Request] = []
         self._last_heartbeat: dict[int, float] = {}
         """The time at which the last heartbeat of each neighbour was received."""
         # The remaining attributes describe the present wait.
-        self._since = 0.0
+        self._wait_start_time = 0.0
         self._next_poll = self._next_heartbeat = self._next_warning = 0.0
-        self._chain: dict[int, int] = {}
+        self._chain_lengths: dict[int, int] = {}
         """The length of the chain of waiting ranks in the last heartbeat of each neighbour."""
-        self._ahead: dict[int, float] = {}
+        self._skip_times: dict[int, float] = {}
         """For each neighbour whose present message is missing, the time at which its next message was first seen."""
 
     def start(self, sources: Iterable[int], targets: Iterable[int], per_edge: bool) -> Batch:
         """Start to receive from ``sources`` and to send to ``targets``, and return the batch to wait for."""
-        batch = self.requests.some_links(sources, targets, per_edge, self.lost)
-        start(batch.requests)
+        batch = self.requests.prepare_some_links(sources, targets, per_edge, self.lost)
+        start_requests(batch.requests)
         return batch
 
     def wait(self, batch: Batch) -> None:
@@ -327,10 +335,10 @@ class Connections:
         try:
             # Nearly all rounds end in here, without reading the clock.
             for _ in range(POLLS):
-                if (not unmatched_tags or self._match_arrivals(batch)) and _test(requests, statuses):
+                if (not unmatched_tags or self._match_arrivals(batch)) and _test_all(requests, statuses):
                     return
         except MPI.Exception as error:
-            batch = self._without_failed(batch, error)
+            batch = self._drop_failed_edges(batch, error)
         self._wait_long(batch)
 
     def check(self) -> None:
@@ -353,7 +361,7 @@ class Connections:
         if rank in self._view.sources or rank in self._view.targets:
             self._give_up(rank, reason)
 
-    def idle(self, chain_length: int) -> None:
+    def keep_alive(self, chain_length: int) -> None:
         """Call ``poll`` and send heartbeats if they are due, while this rank waits for something other than these
         edges.
 
@@ -383,22 +391,22 @@ class Connections:
     def _wait_long(self, batch: Batch) -> None:
         """Continue a wait that has not ended quickly, and check the clock and the neighbours between tests."""
         # Four heartbeats are sent per patience period, so that one late heartbeat costs no edge.
-        self._since = now = read_waiting_clock()
+        self._wait_start_time = now = read_waiting_clock()
         self._next_poll = now + POLL_SECONDS
         self._next_heartbeat = now + self._patience / 4
         self._next_warning = now + self._stall_warning if self._stall_warning else float("inf")
-        self._chain.clear()
-        self._ahead.clear()
+        self._chain_lengths.clear()
+        self._skip_times.clear()
         while True:
             try:
-                if self._match_arrivals(batch) and _test(batch.requests, batch.statuses):
+                if self._match_arrivals(batch) and _test_all(batch.requests, batch.statuses):
                     return
             except MPI.Exception as error:
-                batch = self._without_failed(batch, error)
+                batch = self._drop_failed_edges(batch, error)
             now = read_waiting_clock()
             if now >= self._next_poll:
                 self._next_poll = now + POLL_SECONDS
-                batch = self._without_faulty(batch, now)
+                batch = self._drop_faulty_neighbours(batch, now)
 
     def _match_arrivals(self, batch: Batch) -> bool:
         """Begin to receive the long messages that have arrived; return whether all have."""
@@ -413,24 +421,24 @@ class Connections:
                     batch.add(source, message.Irecv(self._rows[source]))
         return not batch.unmatched
 
-    def _without_failed(self, batch: Batch, error: MPI.Exception) -> Batch:
+    def _drop_failed_edges(self, batch: Batch, error: MPI.Exception) -> Batch:
         """Give up the edges on which MPI has reported an error, and return the rest of the batch."""
         # This comes first, because a revoked communicator fails on every edge and no neighbour is to blame.
-        if fault_tolerant() and self._comm.Is_revoked():
+        if is_fault_tolerant() and self._comm.Is_revoked():
             raise RevokedError("another rank has failed and ended the job.") from None
         codes = [MPI.Get_error_class(status.Get_error()) for status in batch.statuses]
-        codes_by_peer = {peer: code for peer, code in zip(batch.peers, codes, strict=True) if code in _REASONS}
+        codes_by_peer = {peer: code for peer, code in zip(batch.peers, codes, strict=True) if code in _REASONS_BY_ERROR}
         # The error may say that a process is dead, and not on which request.
-        if not codes_by_peer and fault_tolerant():
+        if not codes_by_peer and is_fault_tolerant():
             batch_peers = {*batch.peers, *batch.unmatched}
-            codes_by_peer = {peer: MPI.ERR_PROC_FAILED for peer in failed_ranks(self._comm) if peer in batch_peers}
+            codes_by_peer = {peer: MPI.ERR_PROC_FAILED for peer in list_failed_ranks(self._comm) if peer in batch_peers}
         if not codes_by_peer:
             raise TransportError(f"MPI failed in round {self.round}: {error}, {codes}.") from error
         for peer, code in codes_by_peer.items():
-            self._give_up(peer, _REASONS[code])
-        return batch.without(self.lost)
+            self._give_up(peer, _REASONS_BY_ERROR[code])
+        return batch.drop_peers(self.lost)
 
-    def _without_faulty(self, batch: Batch, now: float) -> Batch:
+    def _drop_faulty_neighbours(self, batch: Batch, now: float) -> Batch:
         """Give up neighbours that flood or do not answer, and return the rest of the batch."""
         earlier_losses = set(self.lost)
         if self._poll:
@@ -438,79 +446,83 @@ class Connections:
         if self.tcp:
             self.tcp.progress()
         self._check_floods(now, batch.unmatched)
-        receives = batch.receives()
-        silent_peers = [*batch.unmatched, *(peer for peer, request in receives if not _complete(request))]
+        receives = batch.list_receives()
+        silent_peers = [*batch.unmatched, *(peer for peer, request in receives if not _is_complete(request))]
         for peer in silent_peers:
-            if peer in self._alternating and peer not in self.lost and self._has_skipped(peer, now):
+            if peer in self._two_way_neighbours and peer not in self.lost and self._has_skipped(peer, now):
                 self._give_up(peer, FLOODS)
         if now > self._next_warning:
-            self._next_warning += now - self._since  # Each warning comes after twice the time of the one before.
-            self._warn(silent_peers, now)
+            self._next_warning += (
+                now - self._wait_start_time
+            )  # Each warning comes after twice the time of the one before.
+            self._warn_of_stall(silent_peers, now)
         if self._patience:
             self._check_patience(batch, now)
         for source, request in receives:
-            if source in self.lost and source not in earlier_losses and not _complete(request):
+            if source in self.lost and source not in earlier_losses and not _is_complete(request):
                 request.Cancel()  # Otherwise a late message would still be written into its row.
-        return batch.without(self.lost)
+        return batch.drop_peers(self.lost)
 
     def _check_patience(self, batch: Batch, now: float) -> None:
         """Give up neighbours that keep this rank waiting for too long, and send heartbeats to the others."""
         requests = zip(batch.peers, batch.requests, strict=True)
-        late_peers = {peer for peer, request in requests if not _complete(request)}.union(
+        late_peers = {peer for peer, request in requests if not _is_complete(request)}.union(
             batch.unmatched
         ) - self.lost.keys()
         if now > self._next_heartbeat:
             self._next_heartbeat = now + self._patience / 4
-            self._send_heartbeats(1 + max((self._chain[peer] for peer in late_peers & self._chain.keys()), default=-1))
+            self._send_heartbeats(
+                1 + max((self._chain_lengths[peer] for peer in late_peers & self._chain_lengths.keys()), default=-1)
+            )
         for peer in late_peers:
             # Silence counts from the beginning of this wait, because no answer was due before.
-            silent_seconds = now - max(self._since, self._last_heartbeat.get(peer, 0.0))
-            max_wait = (PATIENCE_WITH_HEARTBEATS + self._chain.get(peer, 0)) * self._patience
-            if silent_seconds > self._patience or now - self._since > max_wait:
-                self._give_up(peer, describe_silence(now - self._since))
+            silent_seconds = now - max(self._wait_start_time, self._last_heartbeat.get(peer, 0.0))
+            max_wait = (PATIENCE_WITH_HEARTBEATS + self._chain_lengths.get(peer, 0)) * self._patience
+            if silent_seconds > self._patience or now - self._wait_start_time > max_wait:
+                self._give_up(peer, describe_silence(now - self._wait_start_time))
 
     def _give_up(self, peer: int, reason: str) -> None:
         if peer not in self.lost:  # The first reason counts.
             self.lost[peer] = LostEdge(self.round, reason)
-            self.requests.forget_batches()
+            self.requests.clear_batch_cache()
             if self._on_loss:
                 self._on_loss(peer, self.lost[peer])
 
-    def _warn(self, silent_peers: Sequence[int], now: float) -> None:
+    def _warn_of_stall(self, silent_peers: Sequence[int], now: float) -> None:
         late_ranks = sorted(map(self.first_rank, set(silent_peers) - self.lost.keys()))
-        log_stall(self.first_rank(self._view.rank), now - self._since, late_ranks, self.round)
+        log_stall(self.first_rank(self._view.rank), now - self._wait_start_time, late_ranks, self.round)
 
     def _send_heartbeats(self, chain_length: int) -> None:
         """Notify all targets that this rank is alive and waiting, with ``chain_length`` waiting ranks behind it."""
         content = min(chain_length, self._comm.size).to_bytes(_HEARTBEAT_BYTES, "little")
         if self.tcp:
-            self.tcp.heartbeat(chain_length)
+            self.tcp.send_heartbeats(chain_length)
         self._heartbeats = []
         for target in self._view.targets:
             if target not in self.lost:
                 with suppress(MPI.Exception):  # The peer is dead, which the requests will report.
-                    self._heartbeats.append(self._comm.Isend(content, target, HEARTBEAT))
+                    self._heartbeats.append(self._comm.Isend(content, target, HEARTBEAT_TAG))
 
     def _check_floods(self, now: float, unmatched_sources: Container[int] = ()) -> None:
         """Give up neighbours that send unexpected messages, and discard those messages."""
         for source in self._view.sources:
             if source not in self.lost and (
-                self._floods_heartbeats(source, now) or self._floods(source, source in unmatched_sources)
+                self._receive_heartbeats(source, now) or self._is_flooding(source, source in unmatched_sources)
             ):
                 self._give_up(source, FLOODS)
             if source in self.lost:
                 self._discard(source)
 
-    def _floods_heartbeats(self, source: int, now: float) -> bool:
+    def _receive_heartbeats(self, source: int, now: float) -> bool:
         """Receive the heartbeats of a neighbour, and return whether they are so many as to be a flood."""
-        count, content = self._discard(source, HEARTBEAT)
+        count, content = self._discard(source, HEARTBEAT_TAG)
         if count:
             self._last_heartbeat[source] = now
             # The length is capped at the number of ranks, or an attacker could claim an endless chain.
-            self._chain[source] = min(int.from_bytes(content, "little"), self._comm.size)
-        return count == MOST_DISCARDED
+            self._chain_lengths[source] = min(int.from_bytes(content, "little"), self._comm.size)
+        return count == MAX_DISCARDED
 
-    def _floods(self, source: int, is_unmatched: bool) -> bool:
+    def _is_flooding(self, source: int, is_unmatched: bool) -> bool:
         """Return whether a message has arrived that an honest neighbour would not have sent yet.
 
         On an edge that is used both ways, an honest neighbour is at most one message ahead, and that message's tag
@@ -521,9 +533,11 @@ class Connections:
         try:
             if not self._comm.Iprobe(source, MPI.ANY_TAG, status):
                 return False
-            if status.Get_tag() > HEARTBEAT or is_unmatched or source not in self._alternating:
-                return status.Get_tag() > HEARTBEAT
-            return status.Get_tag() < HEARTBEAT and bool(self._comm.Iprobe(source, 1 - self.requests.next_tag(source)))
+            if status.Get_tag() > HEARTBEAT_TAG or is_unmatched or source not in self._two_way_neighbours:
+                return status.Get_tag() > HEARTBEAT_TAG
+            return status.Get_tag() < HEARTBEAT_TAG and bool(
+                self._comm.Iprobe(source, 1 - self.requests.get_next_tag(source))
+            )
         except MPI.Exception:  # The peer is dead, which the requests will report.
             return False
 
@@ -531,8 +545,8 @@ class Connections:
         """Return whether a neighbour's next message has been there for a while, and the present one has not arrived."""
         # This happens if two messages had the same tag: the second one then waits for the next round.
         with suppress(MPI.Exception):
-            if self._comm.Iprobe(peer, self.requests.next_tag(peer)):
-                return now - self._ahead.setdefault(peer, now) > GRACE
+            if self._comm.Iprobe(peer, self.requests.get_next_tag(peer)):
+                return now - self._skip_times.setdefault(peer, now) > GRACE
         return False
 
 
@@ -546,54 +560,56 @@ class Discard:
 
     def __init__(self, comm: MPI.Intracomm) -> None:
         self._comm = comm
-        self._open: list[tuple[MPI.Request, bytearray]] = []
+        self._pending_receives: list[tuple[MPI.Request, bytearray]] = []
 
     def __call__(self, source: int, tag: int = MPI.ANY_TAG) -> tuple[int, bytes]:
         """Discard the messages that have arrived from a rank. Return their number and the first 8 bytes of the last."""
         status = MPI.Status()
         prefix = b""
-        self._open = [(request, buffer) for request, buffer in self._open if not has_ended(request)]
+        self._pending_receives = [
+            (request, buffer) for request, buffer in self._pending_receives if not has_ended(request)
+        ]
         try:
-            for count in range(MOST_DISCARDED):
+            for count in range(MAX_DISCARDED):
                 message = self._comm.Improbe(source, tag, status)
                 if message is None:
                     return count, prefix
                 size = status.Get_elements(MPI.BYTE)
-                if size <= LARGEST_DISCARDED and len(self._open) < OPEN_DISCARDS:
+                if size <= MAX_DISCARDED_BYTES and len(self._pending_receives) < OPEN_DISCARDS:
                     buffer = bytearray(size)
                     request = message.Irecv(buffer)
                     if not has_ended(request):  # Its sender may have stopped in the middle of it.
-                        self._open.append((request, buffer))
+                        self._pending_receives.append((request, buffer))
                     prefix = bytes(buffer[:8])
         except MPI.Exception:  # The peer is dead, which the requests will report.
             return 0, b""
-        return MOST_DISCARDED, prefix
+        return MAX_DISCARDED, prefix
 
 
-def bounded_receive(comm: MPI.Intracomm, row: NDArray[Any], source: int, tag: int) -> MPI.Prequest:
+def make_bounded_receive(comm: MPI.Intracomm, row: NDArray[Any], source: int, tag: int) -> MPI.Prequest:
     """Return a persistent receive that writes to ``row`` and nowhere else, however long the message is."""
-    addresses = [MPI.Get_address(row), MPI.Get_address(_spare)]
+    addresses = [MPI.Get_address(row), MPI.Get_address(_spare_byte)]
     gapped_type = MPI.BYTE.Create_hindexed([row.nbytes, 1], addresses).Commit()
     request = comm.Recv_init([MPI.BOTTOM, 1, gapped_type], source, tag)
     gapped_type.Free()  # MPI keeps the type for as long as the request uses it.
     return request
 
 
-def _send(comm: MPI.Intracomm, row: NDArray[Any], target: int, tag: int) -> MPI.Prequest:
+def _make_send(comm: MPI.Intracomm, row: NDArray[Any], target: int, tag: int) -> MPI.Prequest:
     return comm.Send_init(row, target, tag)
 
 
-def _pair(make_request: Any, comm: MPI.Intracomm, row: NDArray[Any], peer: int) -> _Pair:
+def _make_request_pair(make_request: Any, comm: MPI.Intracomm, row: NDArray[Any], peer: int) -> _Pair:
     return make_request(comm, row, peer, 0), make_request(comm, row, peer, 1)
 
 
-def _next_tag(counts: dict[int, int], peer: int) -> int:
+def _take_tag(counts: dict[int, int], peer: int) -> int:
     """Count one more message for ``peer``, and return the tag of that message, which alternates between 0 and 1."""
     counts[peer] += 1
     return (counts[peer] - 1) & 1
 
 
-def _complete(request: MPI.Request) -> bool:
+def _is_complete(request: MPI.Request) -> bool:
     """Return whether a request is complete, with or without an error. The request is not freed."""
     try:
         return request.Get_status()
@@ -609,7 +625,7 @@ def has_ended(request: MPI.Request) -> bool:
         return True
 
 
-_REASONS = {
+_REASONS_BY_ERROR = {
     MPI.ERR_PROC_FAILED: DIED,
     MPI.ERR_PROC_ABORTED: DIED,
     MPI.ERR_TRUNCATE: TOO_LONG,

@@ -29,20 +29,20 @@ import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from dmtl.core.errors import TransportError
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.types import Block, Mat
 from dmtl.runtime.links._processes import watch_process
-from dmtl.runtime.links.failures import DIED, pid_space
+from dmtl.runtime.links.failures import DIED, get_pid_namespace
 
 if TYPE_CHECKING:
     from mpi4py import MPI
 
-__all__ = ["Reader", "SharedMemory", "Writer", "segment_size"]
+__all__ = ["Reader", "SharedMemory", "Writer", "compute_segment_size"]
 
 Fence = Callable[[], object]
 """A full memory barrier: no load and no store crosses it, on any processor."""
 
-HEADER = 64
+HEADER_BYTES = 64
 """The size in bytes of the header in front of the slots, which is one cache line of counters."""
 _BEGUN, _WHOLE, _LAST, _ROWS, _PID, _PID_SPACE = range(6)
 
@@ -50,17 +50,17 @@ TRIES = 8
 """The number of torn copies after which a reader leaves a message for its next round."""
 
 
-def segment_size(rows: int, shape: tuple[int, int], dtype: DTypeLike) -> int:
+def compute_segment_size(rows: int, shape: tuple[int, int], dtype: DTypeLike) -> int:
     """Return the bytes of a header and two slots of ``rows`` messages of ``shape`` (f, d), in whole cache lines."""
-    size = HEADER + 2 * rows * shape[0] * shape[1] * np.dtype(dtype).itemsize
-    return -(-size // HEADER) * HEADER
+    size = HEADER_BYTES + 2 * rows * shape[0] * shape[1] * np.dtype(dtype).itemsize
+    return -(-size // HEADER_BYTES) * HEADER_BYTES
 
 
-def _slots(segment: NDArray[np.uint8], rows: int, shape: tuple[int, int], dtype: DTypeLike) -> NDArray[Any]:
+def _view_slots(segment: NDArray[np.uint8], rows: int, shape: tuple[int, int], dtype: DTypeLike) -> NDArray[Any]:
     """Return a view (2, rows, f, d) of the two slots of a segment."""
-    size = segment_size(rows, shape, dtype) - HEADER
+    size = compute_segment_size(rows, shape, dtype) - HEADER_BYTES
     element_count = 2 * rows * shape[0] * shape[1]
-    return segment[HEADER : HEADER + size].view(dtype)[:element_count].reshape(2, rows, *shape)
+    return segment[HEADER_BYTES : HEADER_BYTES + size].view(dtype)[:element_count].reshape(2, rows, *shape)
 
 
 class Writer:
@@ -69,14 +69,16 @@ class Writer:
     def __init__(
         self, segment: NDArray[np.uint8], rows: int, shape: tuple[int, int], dtype: DTypeLike, fence: Fence
     ) -> None:
-        """``segment`` has ``segment_size(rows, shape, dtype)`` bytes. ``rows`` is 1, or the number of targets."""
+        """``segment`` has ``compute_segment_size(rows, shape, dtype)`` bytes. ``rows`` is 1 or the target count."""
         self.count = 0
         """The number of messages sent."""
-        self._header = segment[:HEADER].view(np.int64).data  # A memoryview reads one number quicker than an array.
-        self._slots = _slots(segment, rows, shape, dtype)
+        self._header = (
+            segment[:HEADER_BYTES].view(np.int64).data
+        )  # A memoryview reads one number quicker than an array.
+        self._slots = _view_slots(segment, rows, shape, dtype)
         self._fence = fence
-        self._slots[0, :, -1, -1] = silence(dtype)  # ``finish`` repeats this if nothing was ever sent.
-        for index, number in enumerate((0, 0, 0, rows, os.getpid(), pid_space())):
+        self._slots[0, :, -1, -1] = make_silence_marker(dtype)  # ``finish`` repeats this if nothing was ever sent.
+        for index, number in enumerate((0, 0, 0, rows, os.getpid(), get_pid_namespace())):
             self._header[index] = number
 
     def send(self, messages: Mat | Block) -> None:
@@ -101,21 +103,21 @@ class Reader:
         self, segment: NDArray[np.uint8], index: int, shape: tuple[int, int], dtype: DTypeLike, fence: Fence
     ) -> None:
         """``index`` is the row that is meant for this reader, if the writer has one row per target."""
-        self._header = segment[:HEADER].view(np.int64).data
-        is_same_namespace = self._header[_PID_SPACE] == pid_space()  # Otherwise the PID means another process.
+        self._header = segment[:HEADER_BYTES].view(np.int64).data
+        is_same_namespace = self._header[_PID_SPACE] == get_pid_namespace()  # Otherwise the PID means another process.
         self._process = watch_process(self._header[_PID]) if is_same_namespace else None
-        self.seen = 0
+        self.last_counter = 0
         """The number of the message that was read last."""
         self.finished = False
         """Whether the message that was read last was the writer's last."""
         rows = self._header[_ROWS]
-        self._malformed = not (rows == 1 or rows > index) or segment_size(rows, shape, dtype) > len(segment)
+        self._is_malformed = not (rows == 1 or rows > index) or compute_segment_size(rows, shape, dtype) > len(segment)
         """Whether the layout of the segment differs from that of an honest writer."""
-        if self._malformed:  # An empty segment is read instead, so that no method needs a special case.
-            segment = np.zeros(segment_size(1, shape, dtype), np.uint8)
+        if self._is_malformed:  # An empty segment is read instead, so that no method needs a special case.
+            segment = np.zeros(compute_segment_size(1, shape, dtype), np.uint8)
             rows = 1
-            self._header = segment[:HEADER].view(np.int64).data
-        self._slots = _slots(segment, rows, shape, dtype)[:, index if rows > 1 else 0]
+            self._header = segment[:HEADER_BYTES].view(np.int64).data
+        self._slots = _view_slots(segment, rows, shape, dtype)[:, index if rows > 1 else 0]
         self._copy = np.empty(shape, dtype)
         self._fence = fence
 
@@ -123,7 +125,7 @@ class Reader:
         """Copy the newest message to ``out`` (f, d) and return True. Without a new message, only return False."""
         for _ in range(TRIES):
             counter = self._header[_WHOLE]
-            if counter == self.seen:
+            if counter == self.last_counter:
                 return False
             self._fence()
             self._copy[...] = self._slots[counter & 1]  # The copy may be torn, so it does not go to ``out``.
@@ -131,14 +133,14 @@ class Reader:
             # Message counter + 1 goes to the other slot, so only message counter + 2 overwrites the copied one.
             if self._header[_BEGUN] < counter + 2:
                 out[...] = self._copy
-                self.seen = counter
+                self.last_counter = counter
                 self.finished = self._header[_LAST] == counter
                 return True
         return False
 
-    def failure(self) -> str:
+    def describe_failure(self) -> str:
         """Return the reason why no more messages will arrive, or an empty string if no failure is known."""
-        if self._malformed:
+        if self._is_malformed:
             return "laid out its memory in another way"
         return DIED if self._process and self._process.has_ended() else ""
 
@@ -170,7 +172,7 @@ class SharedMemory:
         self.fence = self._window.Sync
         """A full memory barrier, which is not collective."""
 
-    def segment(self, rank: int) -> NDArray[np.uint8]:
+    def view_segment(self, rank: int) -> NDArray[np.uint8]:
         """Return a view of the segment of a rank on this machine. The view shows every later write."""
         memory: NDArray[np.uint8] = np.asarray(self._window.Shared_query(self.local_rank[rank])[0])
         return memory

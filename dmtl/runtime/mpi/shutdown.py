@@ -5,16 +5,16 @@ Theory of operation
 Inside the loop no rank needs the others' consent for anything, and after round 0 has begun no data travel collectively:
 ranks send each other their status through ``notices``, and every wait has a time-out.
 
-* *A signal.* Each rank that has got one votes for the round before which it can stop (``stop_round``). If all living
-  ranks vote, or more than half of all, the rest join them, and all run to the latest vote. So no rank decides for the
-  others. If only a minority has got the signal, these ranks save their states and leave, and the others lose them as
-  they lose dead ranks. A vote counts only if its sender can have got so far. A Byzantine rank that sends its neighbours
-  different votes prevents the common checkpoint of that round: a resume then starts from an older one. A rank that does
-  not vote delays the stop by the patience.
+* *A signal.* Each rank that has got one votes for the round before which it can stop (``agree_on_stop_round``). If all
+  living ranks vote, or more than half of all, the rest join them, and all run to the latest vote. So no rank decides
+  for the others. If only a minority has got the signal, these ranks save their states and leave, and the others lose
+  them as they lose dead ranks. A vote counts only if its sender can have got so far. A Byzantine rank that sends its
+  neighbours different votes prevents the common checkpoint of that round: a resume then starts from an older one. A
+  rank that does not vote delays the stop by the patience.
 * *The end with fault tolerance.* A process that leaves without MPI_Finalize looks like a dead one, and a message that
   it has sent may not be delivered any more. So a rank leaves once each of its neighbours has finished too, or is dead,
-  or has been quiet for too long (``farewell``). Ranks further away do not matter to it, and nobody calls MPI_Finalize,
-  which might wait for a dead rank.
+  or has been quiet for too long (``wait_for_finish``). Ranks further away do not matter to it, and nobody calls
+  MPI_Finalize, which might wait for a dead rank.
 * *The end without fault tolerance.* The launcher takes a process that ends without MPI_Finalize for a failed one and
   kills the others. So all ranks meet in a barrier, and finalise together (``finish_together``). Only after a loss does
   each rank ask all others, because a barrier does not say whether it waits for a slow rank or for one that hangs. A
@@ -25,7 +25,7 @@ process where MPI waits for too long. The process must then end in the ordinary 
 from its launcher.
 
 *Failure of one rank.* MPI_Abort ends the job, but with fault tolerance it ends the calling rank only and leaves the
-others waiting. There ``bring_down`` revokes the communicators, and every other rank finds out at its next call.
+others waiting. There ``terminate_job`` revokes the communicators, and every other rank finds out at its next call.
 """
 
 from __future__ import annotations
@@ -48,66 +48,66 @@ from mpi4py import MPI
 from dmtl.core.errors import RevokedError
 from dmtl.core.types import Exchange
 from dmtl.runtime.links._clock import LONGEST_GAP, read_waiting_clock
-from dmtl.runtime.links.failures import failed_ranks, fault_tolerant
+from dmtl.runtime.links.failures import is_fault_tolerant, list_failed_ranks
 from dmtl.runtime.mpi import departure, stalls, watchdog
 from dmtl.runtime.mpi._abort import abort_job
 from dmtl.runtime.mpi.notices import Notices, Status
 from dmtl.runtime.signals import SIGNALS
 
 __all__ = [
-    "bring_down",
-    "collective_setup",
+    "agree_on_stop_round",
     "confirm_start",
-    "die_of",
-    "farewell",
+    "die_by_signal",
+    "exit_at_once",
     "finalize",
+    "find_majority_signal",
     "finish_together",
-    "leave_at_once",
-    "majority_signal",
-    "revocable",
-    "stop_round",
+    "guard_collective_calls",
+    "register_revocable",
+    "terminate_job",
+    "wait_for_finish",
 ]
 
-LONGEST = 30.0
+FINALIZE_TIMEOUT = 30.0
 """The seconds that MPI_Finalize may take when all ranks are about to call it."""
 WAIT_FACTOR = 8
 """The longest wait for ranks that still answer, in multiples of the patience."""
 _DEATH_POLLS = 50
-_revocable: list[MPI.Intracomm] = []
+_revocable_comms: list[MPI.Intracomm] = []
 
 
-def revocable(comm: MPI.Intracomm, begins: bool = True) -> None:
-    """Register a communicator, which all ranks must have by now, so that ``bring_down`` revokes it.
+def register_revocable(comm: MPI.Intracomm, begins: bool = True) -> None:
+    """Register a communicator, which all ranks must have by now, so that ``terminate_job`` revokes it.
 
     ``begins`` is true if round 0 comes next, and the start-up watchdog then stops.
     """
-    _revocable.append(comm)
+    _revocable_comms.append(comm)
     if begins:
         watchdog.disarm()
 
 
-def bring_down(code: int) -> None:
+def terminate_job(code: int) -> None:
     """End the job for all ranks, and exit with ``code``. The caller has already printed the reason."""
-    departure.cancel()
-    watchdog.is_first("end")  # Otherwise ranks that wait for this one would print that it died.
-    if not fault_tolerant():
+    departure.cancel_notices()
+    watchdog.is_first_on_machine("end")  # Otherwise ranks that wait for this one would print that it died.
+    if not is_fault_tolerant():
         abort_job(code)
     # All communicators are revoked, because each rank notices only on the communicator that it uses.
-    for comm in filter(None, (*_revocable, MPI.COMM_WORLD)):  # Some may have been freed.
+    for comm in filter(None, (*_revocable_comms, MPI.COMM_WORLD)):  # Some may have been freed.
         comm.Revoke()
-    if departure.seen.is_set() or failed_ranks(MPI.COMM_WORLD):
-        leave_at_once(code)
+    if departure.has_peer_left.is_set() or list_failed_ranks(MPI.COMM_WORLD):
+        exit_at_once(code)
     finalize(code)
 
 
 @contextmanager
-def collective_setup(comm: MPI.Intracomm) -> Iterator[None]:
+def guard_collective_calls(comm: MPI.Intracomm) -> Iterator[None]:
     """Guard collective calls before round 0: if a rank dies or hangs in them, all exit with one error message."""
     try:
-        with stalls.waiting():
+        with stalls.watch_for_stall():
             yield
     except MPI.Exception:
-        if not fault_tolerant():
+        if not is_fault_tolerant():
             raise
         dead_ranks = _wait_for_deaths(comm)
         if not dead_ranks:
@@ -115,16 +115,16 @@ def collective_setup(comm: MPI.Intracomm) -> Iterator[None]:
                 raise RevokedError("another rank has failed and ended the job.") from None
             raise
         comm.Revoke()  # Otherwise ranks that have not seen the error would wait in the collective call.
-        watchdog.give_up(dead_ranks)
+        watchdog.exit_after_deaths(dead_ranks)
 
 
 def confirm_start(comm: MPI.Intracomm) -> bool:
-    """Wait at a barrier, and return whether all ranks are known to have left ``collective_setup``.
+    """Wait at a barrier, and return whether all ranks are known to have left ``guard_collective_calls``.
 
     That context takes the end of any process for a death.
     """
     try:
-        with stalls.waiting():
+        with stalls.watch_for_stall():
             comm.Barrier()
     except MPI.Exception:  # A rank has died or has finished already, and its neighbours will notice either.
         return False
@@ -137,44 +137,44 @@ def _wait_for_deaths(comm: MPI.Intracomm) -> list[int]:
     A rank that missed the report would call MPI_Finalize, and wait there for the dead ranks.
     """
     for _ in range(_DEATH_POLLS):
-        if dead_ranks := failed_ranks(comm):
+        if dead_ranks := list_failed_ranks(comm):
             return dead_ranks
         time.sleep(0.02)
         MPI.COMM_SELF.Iprobe()  # MPI learns of failures only during a call that communicates.
     return []
 
 
-def majority_signal(notices: Notices) -> int:
+def find_majority_signal(notices: Notices) -> int:
     """Return the number of the signal that more than half of all ranks have reported, or 0 if there is none."""
-    latest_notices = (notices.mine, *notices.heard.values())
+    latest_notices = (notices.own_notice, *notices.peer_notices.values())
     votes = Counter(
         notice.signal for notice in latest_notices if notice.status == Status.STOPS and notice.signal in SIGNALS
     )
-    return next((number for number, count in votes.items() if 2 * count > len(notices.others) + 1), 0)
+    return next((number for number, count in votes.items() if 2 * count > len(notices.other_ranks) + 1), 0)
 
 
-def stop_round(notices: Notices, max_lead: float, timeout: float) -> tuple[int, bool] | None:
+def agree_on_stop_round(notices: Notices, max_lead: float, timeout: float) -> tuple[int, bool] | None:
     """Wait for the votes, and return the round before which this rank stops and whether all others stop too.
 
     Returns None if not all ranks have voted within ``timeout`` seconds. This rank must have sent its vote. No honest
     rank can be more than ``max_lead`` rounds ahead of it, so later votes are ignored.
     """
-    peer_notices = notices.heard
-    own_notice = notices.mine
+    peer_notices = notices.peer_notices
+    own_notice = notices.own_notice
 
     def has_voted(rank: int) -> bool:
         # Where most ranks stop, the others will.
-        return bool(peer_notices[rank].status) or not majority_signal(notices)
+        return bool(peer_notices[rank].status) or not find_majority_signal(notices)
 
-    if notices.wait(notices.others, has_voted, longest=timeout):
+    if notices.wait(notices.other_ranks, has_voted, longest=timeout):
         return None
-    if not majority_signal(notices) and any(not notice.status for notice in peer_notices.values()):
+    if not find_majority_signal(notices) and any(not notice.status for notice in peer_notices.values()):
         return own_notice.round, False
     votes = [notice.round for notice in peer_notices.values() if notice.status]
     return max([own_notice.round, *(vote for vote in votes if vote <= own_notice.round + max_lead)]), True
 
 
-def farewell(
+def wait_for_finish(
     notices: Notices,
     ranks: Iterable[int],
     patience: float,
@@ -193,7 +193,7 @@ def farewell(
     timeout = patience or inf
     return not notices.wait(
         required_ranks.union(begun),
-        lambda rank: rank not in required_ranks or notices.heard[rank].status >= Status.FINISHED,
+        lambda rank: rank not in required_ranks or notices.peer_notices[rank].status >= Status.FINISHED,
         patience=timeout,
         longest=WAIT_FACTOR * timeout,
         progress=exchange.drain if exchange.lost else None,
@@ -205,19 +205,19 @@ def finish_together(notices: Notices, neighbours: Iterable[int], patience: float
 
     A rank with a loss notifies all others before it enters the barrier, so all that leave the barrier know of it.
     """
-    if not notices.has_heard_of_loss() and not farewell(notices, neighbours, patience, exchange, with_lost=True):
-        notices.say(notices.mine._replace(status=Status.FINISHED_WITH_LOSS), ())
-    if not notices.has_heard_of_loss():
-        have_all_arrived = notices.meet(
-            WAIT_FACTOR * (patience or inf), exchange.drain, until=notices.has_heard_of_loss
+    if not notices.has_reported_loss() and not wait_for_finish(notices, neighbours, patience, exchange, with_lost=True):
+        notices.publish_notice(notices.own_notice._replace(status=Status.FINISHED_WITH_LOSS), ())
+    if not notices.has_reported_loss():
+        have_all_arrived = notices.wait_at_barrier(
+            WAIT_FACTOR * (patience or inf), exchange.drain, until=notices.has_reported_loss
         )
-        if not notices.has_heard_of_loss():
+        if not notices.has_reported_loss():
             return have_all_arrived
-    farewell(notices, notices.others, patience, exchange, with_lost=True)
+    wait_for_finish(notices, notices.other_ranks, patience, exchange, with_lost=True)
     return False
 
 
-def die_of(number: int) -> NoReturn:
+def die_by_signal(number: int) -> NoReturn:
     """End this process by the signal ``number``.
 
     Fault-tolerant MPI overlooks an exit code above 0, so after a normal exit the other ranks would wait.
@@ -229,14 +229,14 @@ def die_of(number: int) -> NoReturn:
     raise AssertionError("the signal is blocked")
 
 
-def leave_at_once(code: int) -> None:
+def exit_at_once(code: int) -> None:
     """End this process without MPI_Finalize, which might wait for a dead rank."""
-    sys.stdout.flush()  # ``os._exit`` flushes nothing.
+    sys.stdout.flush()  # ``os._on_step_exit`` flushes nothing.
     sys.stderr.flush()
     os._exit(code)
 
 
-def finalize(code: int, limit: float = LONGEST, warning: str = "") -> None:
+def finalize(code: int, limit: float = FINALIZE_TIMEOUT, warning: str = "") -> None:
     """Finalise MPI with all other ranks. If that takes ``limit`` seconds, log ``warning`` and exit with ``code``."""
 
     def enforce_limit() -> None:
@@ -245,7 +245,7 @@ def finalize(code: int, limit: float = LONGEST, warning: str = "") -> None:
             if read_waiting_clock() - start_time >= limit:
                 if warning:
                     logging.getLogger("dmtl").warning("dmtl: warning: %s", warning)
-                leave_at_once(code)
+                exit_at_once(code)
 
     watchdog.disarm()
     finish_event = Event()

@@ -2,9 +2,9 @@
 
 Theory of operation
 -------------------
-The main thread cannot leave a collective call, so another thread watches the clock during the call (``waiting``). When
-a warning is due or the patience is over, that thread finds out which ranks are missing (``roll_call``). A network
-cannot begin without one of its ranks, so after the patience the job ends.
+The main thread cannot leave a collective call, so another thread watches the clock during the call
+(``watch_for_stall``). When a warning is due or the patience is over, that thread finds out which ranks are missing
+(``roll_call``). A network cannot begin without one of its ranks, so after the patience the job ends.
 
 No rank can be asked while MPI starts, while the communicator of the user's program is duplicated, or where the user has
 started MPI for one thread only. The warnings then name no rank.
@@ -23,29 +23,29 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from dmtl.core.errors import TransportError
 from dmtl.runtime.links._clock import read_waiting_clock
-from dmtl.runtime.links.failures import name_ranks
+from dmtl.runtime.links.failures import format_ranks
 from dmtl.runtime.mpi import watchdog
-from dmtl.runtime.mpi.launchers import launcher, local_rank
+from dmtl.runtime.mpi.launchers import detect_launcher, get_local_rank
 
 if TYPE_CHECKING:
     from mpi4py import MPI
 
-__all__ = ["ask_on", "many_threads", "set_limits", "waiting"]
+__all__ = ["is_thread_safe", "set_limits", "set_roll_call_comm", "watch_for_stall"]
 
 PAUSE = 0.25
 """The seconds between two polls."""
-ANSWERS = 4
+ANSWER_POLLS = 4
 """The number of polls within which a rank answers if it is waiting too."""
-LEAST_PATIENCE = 20.0
+MIN_PATIENCE = 20.0
 """The minimum time-out in seconds before round 0, where loading modules and data takes longer than any round."""
-START = 600.0
+START_TIMEOUT = 600.0
 """The minimum time-out in seconds while MPI starts. The environment variable DMTL_START_LIMIT overrides it."""
 
 _limits = {"stall_warn": 0.0, "patience": 0.0}
 _comm: MPI.Intracomm | None = None
 
 
-def ask_on(comm: MPI.Intracomm | None) -> None:
+def set_roll_call_comm(comm: MPI.Intracomm | None) -> None:
     """Set the communicator on which missing ranks are sought, or None while dmtl has no communicator of its own."""
     global _comm
     _comm = comm
@@ -61,7 +61,7 @@ def set_limits(settings: Mapping[str, Any]) -> None:
             _limits[key] = max(0.0, float(settings[key]))
 
 
-def many_threads() -> bool:
+def is_thread_safe() -> bool:
     """Return whether MPI has started, and any thread may call it at any time."""
     module = sys.modules.get("mpi4py.MPI")
     is_running = module and module.Is_initialized() and not module.Is_finalized()
@@ -69,13 +69,13 @@ def many_threads() -> bool:
 
 
 @contextmanager
-def waiting(starts: bool = False) -> Iterator[None]:
+def watch_for_stall(is_mpi_init: bool = False) -> Iterator[None]:
     """Warn if the enclosed wait for all other ranks is long, and end the job if it exceeds the time-out.
 
-    ``starts`` is true if the wait is that in MPI_Init.
+    ``is_mpi_init`` is true if the wait is that in MPI_Init.
     """
     end_event = Event()
-    watcher = Thread(target=_watch, args=(end_event, starts), daemon=True)
+    watcher = Thread(target=_watch_wait, args=(end_event, is_mpi_init), daemon=True)
     watcher.start()
     try:
         yield
@@ -84,28 +84,28 @@ def waiting(starts: bool = False) -> Iterator[None]:
         watcher.join()
 
 
-def _watch(end_event: Event, is_mpi_init: bool) -> None:
+def _watch_wait(end_event: Event, is_mpi_init: bool) -> None:
     """Log stall warnings until ``end_event`` is set, and end the job after the time-out. This runs in a thread."""
     start_time = read_waiting_clock()
     warning_seconds = _limits["stall_warn"] or inf
-    timeout = max(_limits["patience"] or inf, START if is_mpi_init else LEAST_PATIENCE)
+    timeout = max(_limits["patience"] or inf, START_TIMEOUT if is_mpi_init else MIN_PATIENCE)
     if is_mpi_init:
         timeout = float(os.environ.get("DMTL_START_LIMIT", timeout))
     if end_event.wait(PAUSE):  # This is the usual case.
         return
     roll_call = None
-    rank = launcher().rank
+    rank = detect_launcher().rank
     if not is_mpi_init:
         from dmtl.runtime.mpi.roll_call import RollCall
 
-        if _comm and many_threads():
+        if _comm and is_thread_safe():
             roll_call = RollCall(_comm)
             rank = _comm.rank
 
     def is_still_waiting(polls: int) -> bool:
         for _ in range(polls):
             if roll_call:
-                roll_call.listen()
+                roll_call.handle_messages()
             if end_event.wait(PAUSE):
                 return False
         return True
@@ -116,25 +116,27 @@ def _watch(end_event: Event, is_mpi_init: bool) -> None:
             continue
         awaited_text = "other ranks to start MPI" if is_mpi_init else "other ranks"
         if roll_call:
-            roll_call.ask()
-            if not is_still_waiting(ANSWERS):
+            roll_call.ask_predecessors()
+            if not is_still_waiting(ANSWER_POLLS):
                 return
-            awaited_text = name_ranks(missing_ranks) if (missing_ranks := roll_call.missing()) else ""
+            awaited_text = format_ranks(missing_ranks) if (missing_ranks := roll_call.list_missing_ranks()) else ""
         elapsed_seconds = read_waiting_clock() - start_time
         text = f"rank {rank} has waited {elapsed_seconds:.0f} s for {awaited_text or 'other ranks'} before round 0"
         # The rank that can name the missing one may have begun to wait later, or never.
         if has_timed_out and (awaited_text or elapsed_seconds > 2 * timeout):
             advice = "DMTL_START_LIMIT=SECONDS" if is_mpi_init else "a larger --patience"
-            _end(f"{text}, and the job ends. If nothing hangs, give {advice}.", not is_mpi_init and many_threads())
+            _end_job(
+                f"{text}, and the job ends. If nothing hangs, give {advice}.", not is_mpi_init and is_thread_safe()
+            )
         # Without a roll call two ranks per machine warn, because one of them may be the missing rank.
-        if awaited_text and (roll_call or local_rank() < 2):
+        if awaited_text and (roll_call or get_local_rank() < 2):
             logging.getLogger("dmtl").warning("dmtl: %s.", text)
         warning_seconds *= 2
 
 
-def _end(reason: str, can_abort: bool) -> NoReturn:
+def _end_job(reason: str, can_abort: bool) -> NoReturn:
     """Log ``reason`` and end the job, even if a rank is frozen. With ``can_abort``, MPI_Abort is called."""
-    if watchdog.is_first("end"):
+    if watchdog.is_first_on_machine("end"):
         logging.getLogger("dmtl").error("dmtl: error: %s", reason)
     if can_abort:
         from dmtl.runtime.mpi._abort import abort_job

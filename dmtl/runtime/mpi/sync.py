@@ -36,18 +36,18 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Outbox
 from dmtl.runtime._frames import trim_message
 from dmtl.runtime.links.failures import OnLoss
-from dmtl.runtime.mpi.malformed import MalformedExchange, protocol_attack
+from dmtl.runtime.mpi.malformed import MalformedExchange, find_protocol_attack
 from dmtl.runtime.mpi.neighbours import NeighbourExchange
-from dmtl.runtime.mpi.requests import CHECK_ROUNDS, Connections, batch_of, start
-from dmtl.runtime.mpi.shutdown import collective_setup, revocable
-from dmtl.runtime.mpi.world import guard
+from dmtl.runtime.mpi.requests import CHECK_ROUNDS, Connections, make_batch, start_requests
+from dmtl.runtime.mpi.shutdown import guard_collective_calls, register_revocable
+from dmtl.runtime.mpi.world import install_abort_hook
 
 if TYPE_CHECKING:
     from dmtl.runtime.links.arrivals import Arrivals
 
 __all__ = ["NeighbourExchange", "RushingExchange", "SynchronousExchange", "connect"]
 
-LARGEST = 2**31 - 1
+MAX_ELEMENTS = 2**31 - 1
 """The maximum number of elements in one message, because MPI counts them in a C int."""
 
 
@@ -76,13 +76,13 @@ def connect(
     Raises TransportError for a message that MPI cannot carry.
     """
     f, d = node.message_format[0]
-    if f * d > LARGEST:
-        raise TransportError(f"a message of {f} x {d} numbers is too long: MPI carries {LARGEST}. Share less.")
-    guard()
-    with collective_setup(comm):
+    if f * d > MAX_ELEMENTS:
+        raise TransportError(f"a message of {f} x {d} numbers is too long: MPI carries {MAX_ELEMENTS}. Share less.")
+    install_abort_hook()
+    with guard_collective_calls(comm):
         private_comm = comm.Dup()  # No tag may collide with those of another exchange.
         comm.Barrier()  # A communicator may be revoked only once all ranks have it.
-    revocable(private_comm)
+    register_revocable(private_comm)
     mailbox = node.mailbox()
     schedule = node.channel.schedule if node.channel else None
     connections = Connections(
@@ -101,10 +101,10 @@ def connect(
         from dmtl.runtime.links.edges import Edges
 
         connector = Connector(arrivals, patience)
-        connections.tcp = Edges(node.view, mailbox, connector, patience, on_loss, on_return, connections.idle)
+        connections.tcp = Edges(node.view, mailbox, connector, patience, on_loss, on_return, connections.keep_alive)
     if is_framed:
         return _TrimmedExchange(connections, mailbox, node)
-    attack = protocol_attack(node)
+    attack = find_protocol_attack(node)
     if attack:
         return MalformedExchange(connections, mailbox, node, attack)
     return (
@@ -119,20 +119,22 @@ class SynchronousExchange(NeighbourExchange):
 
     def __init__(self, connections: Connections, mailbox: Mailbox, node: Node) -> None:
         super().__init__(connections, mailbox, node)
-        self._all_links = connections.requests.all_links  # It is looked up once, because it is called in every round.
-        self._static = node.channel is None or node.channel.schedule is None
-        self._batch = batch_of()
+        self._prepare_all_links = (
+            connections.requests.prepare_all_links
+        )  # It is looked up once, because it is called in every round.
+        self._is_static = node.channel is None or node.channel.schedule is None
+        self._batch = make_batch()
         self._per_edge = False
 
     def send(self, outbox: Outbox) -> None:
         """Start this round's sends and receives."""
         per_edge = self.mailbox.post(outbox)
         self.mailbox.clear()  # This precedes the receives, or it would silence a message that has arrived.
-        if self._static:
-            self._batch = self._all_links(per_edge, self.lost)
-            start(self._batch.requests)
+        if self._is_static:
+            self._batch = self._prepare_all_links(per_edge, self.lost)
+            start_requests(self._batch.requests)
         else:
-            self._batch = self.connections.start(*self._active(self.connections.round), per_edge)
+            self._batch = self.connections.start(*self._get_active_neighbours(self.connections.round), per_edge)
         self._per_edge = per_edge
         if self.lost:
             self._send_over_tcp(per_edge)
@@ -143,7 +145,7 @@ class SynchronousExchange(NeighbourExchange):
         connections.wait(self._batch)
         connections.round += 1
         if self.lost or connections.round % CHECK_ROUNDS == 0:
-            self._complete(self._per_edge)
+            self._finish_round(self._per_edge)
         return self.mailbox.open()
 
 
@@ -158,10 +160,10 @@ class _TrimmedExchange(SynchronousExchange):
         sends = []
         for target, message in zip(self._view.targets, outbox.edges, strict=True):
             if target not in self.lost:
-                tag = connections.requests.skip(target)
+                tag = connections.requests.take_send_tag(target)
                 with suppress(MPI.Exception):  # The target is dead, which the receive from it will report.
                     sends.append((target, connections.send_raw(trim_message(message), target, tag)))
-        self._batch = batch_of(receive_batch.receives(), sends, receive_batch.unmatched)
+        self._batch = make_batch(receive_batch.list_receives(), sends, receive_batch.unmatched)
 
 
 class RushingExchange(NeighbourExchange):
@@ -170,46 +172,50 @@ class RushingExchange(NeighbourExchange):
     def __init__(self, connections: Connections, mailbox: Mailbox, node: Node, state: NodeState | None) -> None:
         super().__init__(connections, mailbox, node)
         assert node.channel is not None  # A rushing node has one.
-        self._rushing = node.channel.rushing
-        self._age = np.array([source in self._rushing for source in node.view.sources], dtype=np.int64)
+        self._rushing_ranks = node.channel.rushing
+        self._age = np.array([source in self._rushing_ranks for source in node.view.sources], dtype=np.int64)
         self._per_edge = False
-        self._sends = batch_of()
+        self._sends = make_batch()
         if state is not None and state.channel.sent is not None and connections.round:
             # The other rushing ranks had not received these messages when the run was stopped.
             self._per_edge = mailbox.post(Outbox((), state.channel.sent))
-            self._start_sends([target for target in node.view.targets if target in self._rushing])
+            self._start_sends([target for target in node.view.targets if target in self._rushing_ranks])
 
     def receive(self) -> Inbox:
         """Wait for this round's messages, and for the last round's of other rushing ranks."""
         connections = self.connections
         self.mailbox.clear()
-        non_rushing_sources = [source for source in self._active(connections.round)[0] if source not in self._rushing]
-        connections.wait(connections.start([*non_rushing_sources, *self._find_rushing()], (), self._per_edge))
+        non_rushing_sources = [
+            source for source in self._get_active_neighbours(connections.round)[0] if source not in self._rushing_ranks
+        ]
+        connections.wait(connections.start([*non_rushing_sources, *self._list_rushing_sources()], (), self._per_edge))
         connections.round += 1
-        self._complete(self._per_edge, self._rushing)
+        self._finish_round(self._per_edge, self._rushing_ranks)
         return self.mailbox.open(self._age)
 
     def send(self, outbox: Outbox) -> None:
         """Start this round's sends, once the last round's are complete."""
         self.connections.wait(self._sends)  # They are sent from the mailbox.
         self._per_edge = self.mailbox.post(outbox)
-        active_targets = self._active(self.connections.round - 1)[1]
+        active_targets = self._get_active_neighbours(self.connections.round - 1)[1]
         if self.connections.tcp:
             self.connections.tcp.send(active_targets, self.connections.round - 1, self._per_edge)
         # A rushing rank always gets the message, because it arrives in the next round, when the link may be active.
         self._start_sends(
-            [target for target in self._view.targets if target in active_targets or target in self._rushing]
+            [target for target in self._view.targets if target in active_targets or target in self._rushing_ranks]
         )
 
     def close(self) -> None:
         """Receive the last messages of other rushing ranks, so that none is left over, and free everything."""
-        self.connections.wait(self.connections.start(self._find_rushing(), (), self._per_edge))
+        self.connections.wait(self.connections.start(self._list_rushing_sources(), (), self._per_edge))
         self.connections.wait(self._sends)
         super().close()
 
     def _start_sends(self, targets: list[int]) -> None:
         self._sends = self.connections.start((), targets, self._per_edge)
 
-    def _find_rushing(self) -> list[int]:
+    def _list_rushing_sources(self) -> list[int]:
         """Return the rushing neighbours, whose messages of the last round are still to be received."""
-        return [source for source in self._view.sources if source in self._rushing] if self.connections.round else []
+        return (
+            [source for source in self._view.sources if source in self._rushing_ranks] if self.connections.round else []
+        )

@@ -21,11 +21,11 @@ from numpy.typing import NDArray
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import Exchange, Inbox, LostEdge, Outbox, ProtocolAttack, View
 from dmtl.runtime.links.failures import DIED, TOO_LONG, OnLoss
-from dmtl.runtime.mpi.malformed import MOST_ASIDE, MOST_SENDS
+from dmtl.runtime.mpi.malformed import MAX_MALFORMED_SENDS, MAX_SIDE_CHANNEL_SENDS
 from dmtl.runtime.mpi.notices import side_channels
-from dmtl.runtime.mpi.requests import Batch, Connections, batch_of, has_ended
-from dmtl.runtime.mpi.shutdown import collective_setup, revocable
-from dmtl.runtime.mpi.world import guard
+from dmtl.runtime.mpi.requests import Batch, Connections, has_ended, make_batch
+from dmtl.runtime.mpi.shutdown import guard_collective_calls, register_revocable
+from dmtl.runtime.mpi.world import install_abort_hook
 
 __all__ = ["MpiWire"]
 
@@ -69,7 +69,7 @@ class _Rooms(Connections):
 class MpiWire(Exchange):
     """The edges of one rank, for messages of any length.
 
-    The wire is also an exchange, so that wrappers can pace, trace and time it. Each call of ``play`` is one round.
+    The wire is also an exchange, so that wrappers can pace, trace and time it. Each call of ``run_round`` is one round.
     """
 
     def __init__(
@@ -86,11 +86,11 @@ class MpiWire(Exchange):
 
         ``first_rank`` maps a process to the rank by which warnings name it.
         """
-        guard()
-        with collective_setup(comm):
+        install_abort_hook()
+        with guard_collective_calls(comm):
             self._comm = comm.Dup()
             comm.Barrier()  # A communicator may be revoked only once all ranks have it.
-        revocable(self._comm)
+        register_revocable(self._comm)
         neighbours = tuple(sorted({*view.sources, *view.targets}))
         two_way_view = view._replace(sources=neighbours, targets=neighbours)
         empty_mailbox = Mailbox(two_way_view, (0, 0))
@@ -103,12 +103,12 @@ class MpiWire(Exchange):
         )
         self._connections.first_rank = first_rank
         self.lost: dict[int, LostEdge] = self._connections.lost
-        self.outer: Exchange = self
+        self.outer_exchange: Exchange = self
         """The outermost exchange that wraps this one."""
         self._inbox = Mailbox(view, (0, 0)).open()
         self._work: Callable[[], None] = lambda: None
         self._sends: list[tuple[int, MPI.Request]] = []
-        self._adrift: list[tuple[MPI.Request, Any]] = []
+        self._abandoned_requests: list[tuple[MPI.Request, Any]] = []
         """The requests that are no longer awaited, each with the memory that MPI may still use for it."""
 
     @property
@@ -137,40 +137,44 @@ class MpiWire(Exchange):
         connections.lengths = {}
         sends, self._sends = (self._sends, []) if flush else ([], self._sends)
         awaited_sends = [(target, request) for target, request in sends if target not in losses] if losses else sends
-        connections.wait(batch_of((), awaited_sends, {source: _TAG for source in buffers if source not in losses}))
+        connections.wait(make_batch((), awaited_sends, {source: _TAG for source in buffers if source not in losses}))
         if not losses:
             return connections.lengths
-        self._adrift += [(request, None) for target, request in sends if target in losses and request]
+        self._abandoned_requests += [(request, None) for target, request in sends if target in losses and request]
         if len(losses) > earlier_loss_count:
-            self._adrift.append((MPI.REQUEST_NULL, buffers))
+            self._abandoned_requests.append((MPI.REQUEST_NULL, buffers))
         return {source: length for source, length in connections.lengths.items() if source not in losses}
 
-    def violate(self, target: int, message: NDArray[Any], attack: ProtocolAttack) -> None:
+    def send_malformed(self, target: int, message: NDArray[Any], attack: ProtocolAttack) -> None:
         """Send the malformed buffers that a protocol attack makes of a message, without waiting for their delivery."""
         if target in self.lost:
             return
-        self._adrift = [(request, memory) for request, memory in self._adrift if not (request and has_ended(request))]
+        self._abandoned_requests = [
+            (request, memory) for request, memory in self._abandoned_requests if not (request and has_ended(request))
+        ]
         destinations = [(self._comm, target)]
         if attack.aside:
             self.post([target], np.zeros(0))
-            destinations = list(product(side_channels, [target])) if len(self._adrift) < MOST_ASIDE else []
-        for buffer, (comm, rank) in product(islice(attack.transmit(message.copy()), MOST_SENDS), destinations):
+            destinations = (
+                list(product(side_channels, [target])) if len(self._abandoned_requests) < MAX_SIDE_CHANNEL_SENDS else []
+            )
+        for buffer, (comm, rank) in product(islice(attack.transmit(message.copy()), MAX_MALFORMED_SENDS), destinations):
             with suppress(MPI.Exception):  # That rank is dead.
-                self._adrift.append((comm.Isend(buffer, rank, _TAG), buffer))
+                self._abandoned_requests.append((comm.Isend(buffer, rank, _TAG), buffer))
         if attack.breaks_off:  # It is not reported as a loss, because the attacker wants it.
             self.lost[target] = LostEdge(self.round, "is no longer received from")
 
-    def play(self, work: Callable[[], None]) -> None:
+    def run_round(self, work: Callable[[], None]) -> None:
         """Run ``work``, which sends and receives, as one round of the outermost exchange."""
         self._work = work
-        self.outer.send(Outbox(()))
-        self.outer.receive()
+        self.outer_exchange.send(Outbox(()))
+        self.outer_exchange.receive()
 
     def send(self, outbox: Outbox) -> None:
-        """Do nothing, because the function that was given to ``play`` sends the messages."""
+        """Do nothing, because the function that was given to ``run_round`` sends the messages."""
 
     def receive(self) -> Inbox:
-        """Call the function that was given to ``play``, finish the round, and return an empty inbox."""
+        """Call the function that was given to ``run_round``, finish the round, and return an empty inbox."""
         self._work()
         if self._sends:
             self.collect({})

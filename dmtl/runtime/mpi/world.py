@@ -17,27 +17,27 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from dmtl.core.errors import DmtlError, RevokedError, TransportError
-from dmtl.runtime.links.failures import fault_tolerant
+from dmtl.runtime.links.failures import is_fault_tolerant
 from dmtl.runtime.mpi import stalls, watchdog
-from dmtl.runtime.mpi.launchers import Launch, is_child, launcher, local_rank, mark_rank
+from dmtl.runtime.mpi.launchers import Launch, detect_launcher, get_local_rank, is_child_of_rank, mark_rank
 
 if TYPE_CHECKING:
     from mpi4py import MPI
 
 __all__ = [
     "Launch",
+    "count_local_ranks_and_cores",
+    "describe_launcher_mismatch",
+    "detect_launcher",
+    "disable_fabrics",
     "find_mpirun",
-    "guard",
+    "find_simulator_transport",
+    "get_local_rank",
     "has_started",
+    "install_abort_hook",
     "is_awaited",
     "is_rank",
-    "launcher",
-    "local_rank",
-    "machine",
-    "mismatch",
-    "simulator_named",
-    "without_fabrics",
-    "world",
+    "start_mpi",
 ]
 
 _SHARED_MEMORY = "/dev/shm"
@@ -53,10 +53,10 @@ def is_rank(transport: object = "auto") -> bool:
 
     A process is a rank if MPI has connected it to others, or a launcher has started it. Where the environment only
     hints at a launcher, MPI is started and asked. With a ``transport`` of the simulator, and in a child of a rank, the
-    process is not a rank, and MPI is not started. Raises TransportError as ``world`` does.
+    process is not a rank, and MPI is not started. Raises TransportError as ``start_mpi`` does.
     """
     global _never
-    launch = launcher()
+    launch = detect_launcher()
     _never = str(transport).startswith("simulated")
     if _never:
         if launch.rank == 1:  # This is the first rank that shows that there are several.
@@ -67,10 +67,10 @@ def is_rank(transport: object = "auto") -> bool:
         return False
     if has_started():
         return True
-    return launch.parallel if launch.size else world(not fault_tolerant()).size > 1
+    return launch.is_parallel if launch.size else start_mpi(not is_fault_tolerant()).size > 1
 
 
-def simulator_named(arguments: Sequence[str]) -> str:
+def find_simulator_transport(arguments: Sequence[str]) -> str:
     """Return the simulated transport that a command line names, or an empty string. The rest may be invalid."""
     match = re.search(r"transport[ =](simulated\S*)", " ".join(arguments))
     return match[1] if match else ""
@@ -79,10 +79,10 @@ def simulator_named(arguments: Sequence[str]) -> str:
 def is_awaited(arguments: Sequence[str]) -> bool:
     """Return whether other processes may wait for this one to start MPI, given the ``arguments`` of ``dmtl``."""
     starts_run = list(arguments[:1]) in (["run"], ["fit"]) and "--print-config" not in arguments
-    return starts_run and not (_never or simulator_named(arguments)) and launcher().parallel
+    return starts_run and not (_never or find_simulator_transport(arguments)) and detect_launcher().is_parallel
 
 
-def without_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
+def disable_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the environment variable that stops Open MPI's search for fast networks, if all ranks share a machine.
 
     Such ranks use shared memory, the search takes a second where it finds nothing, and TCP would open a port on every
@@ -116,7 +116,7 @@ def has_started() -> bool:
     module = sys.modules.get("mpi4py.MPI")
     if not (module and module.Is_initialized()) or module.Is_finalized():
         return False
-    return module.COMM_WORLD.size > 1 and not is_child()  # A child may have a copy of its parent's memory.
+    return module.COMM_WORLD.size > 1 and not is_child_of_rank()  # A child may have a copy of its parent's memory.
 
 
 def find_mpirun() -> str:
@@ -124,21 +124,21 @@ def find_mpirun() -> str:
     return shutil.which("mpirun") or shutil.which("mpirun", path=str(Path(sys.executable).parent)) or ""
 
 
-def world(finalize: bool = True) -> MPI.Intracomm:
+def start_mpi(finalize: bool = True) -> MPI.Intracomm:
     """Start MPI if necessary, and return the communicator of all ranks. An uncaught exception then ends the job.
 
     With ``finalize``, MPI is finalised at the end of the process, which is never needed with fault tolerance.
     Raises TransportError where MPI cannot be loaded, or where the launcher is of another MPI than the one loaded,
     and in a child of a rank.
     """
-    if is_child():
+    if is_child_of_rank():
         raise TransportError(
             "an MPI rank has started this process, which cannot be a rank too. Use --transport simulated, "
             "or start it with an mpirun of its own."
         )
     watchdog.arm()
     try:
-        _load(finalize)
+        _load_mpi(finalize)
     except (ImportError, RuntimeError) as error:
         raise TransportError(
             f"MPI cannot be loaded: {str(error).splitlines()[0]}. "
@@ -147,19 +147,19 @@ def world(finalize: bool = True) -> MPI.Intracomm:
     from mpi4py import MPI
 
     comm = MPI.COMM_WORLD
-    launch = launcher()
+    launch = detect_launcher()
     # Each process would run the whole network by itself, and all would write the same files.
     if (launch.size > 1 or launch.rank) and comm.size == 1:
-        raise TransportError(mismatch(launch, MPI.Get_library_version()))
-    guard()
+        raise TransportError(describe_launcher_mismatch(launch, MPI.Get_library_version()))
+    install_abort_hook()
     return comm
 
 
-def _load(finalize: bool) -> None:
+def _load_mpi(finalize: bool) -> None:
     """Load and initialise MPI, unless that has been done, without blocking the other threads of this process."""
     import mpi4py
 
-    os.environ.update(without_fabrics() | _relocate_segments())
+    os.environ.update(disable_fabrics() | _relocate_segments())
     # mpi4py would start MPI while holding the global interpreter lock, and then no thread could enforce a time-out.
     if "mpi4py.MPI" not in sys.modules and mpi4py.rc.initialize:
         mpi4py.rc.initialize = False
@@ -169,13 +169,13 @@ def _load(finalize: bool) -> None:
     if not MPI.Is_initialized():
         library = ctypes.CDLL(MPI.__file__)
         level = getattr(MPI, f"THREAD_{_choose_thread_level(mpi4py.rc).upper()}")
-        with stalls.waiting(starts=True):
-            # MPI may grant a lower level, so ``stalls.many_threads`` checks it before another thread calls MPI.
+        with stalls.watch_for_stall(is_mpi_init=True):
+            # MPI may grant a lower level, so ``stalls.is_thread_safe`` checks it before another thread calls MPI.
             if library.MPI_Init_thread(None, None, level, ctypes.byref(ctypes.c_int())):
                 raise RuntimeError("MPI_Init_thread failed")
         for comm in (MPI.COMM_SELF, MPI.COMM_WORLD):  # mpi4py does the same.
             comm.Set_errhandler(MPI.ERRORS_RETURN)
-    if launcher().parallel:
+    if detect_launcher().is_parallel:
         mark_rank()
 
 
@@ -189,24 +189,24 @@ def _choose_thread_level(rc: Any) -> str:
     return level
 
 
-def machine() -> tuple[int, int]:
+def count_local_ranks_and_cores() -> tuple[int, int]:
     """Return the number of ranks on this machine, and of the cores that any of them may use. The call is collective."""
     from mpi4py import MPI
 
-    machine_comm = world().Split_type(MPI.COMM_TYPE_SHARED)
+    machine_comm = start_mpi().Split_type(MPI.COMM_TYPE_SHARED)
     usable_cores = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else set(range(os.cpu_count() or 1))
     counts = machine_comm.size, len(set().union(*machine_comm.allgather(usable_cores)))
     machine_comm.Free()
     return counts
 
 
-def guard() -> None:
+def install_abort_hook() -> None:
     """Make an uncaught exception on this rank end the whole job, since the other ranks would wait for ever."""
     if has_started():
         sys.excepthook = _abort_job
 
 
-def mismatch(launch: Launch, library: str) -> str:
+def describe_launcher_mismatch(launch: Launch, library: str) -> str:
     """Return the error message for a launcher of another MPI, under which every process sees itself as rank 0 of 1."""
     library_name = library.split(",")[0].strip().splitlines()[0]
     return (
@@ -221,7 +221,7 @@ def _abort_job(kind: type[BaseException], error: BaseException, trace: Traceback
     from mpi4py import MPI
 
     from dmtl.runtime.backend import AgreedError
-    from dmtl.runtime.mpi.shutdown import bring_down, finalize
+    from dmtl.runtime.mpi.shutdown import finalize, terminate_job
 
     if not has_started():
         sys.__excepthook__(kind, error, trace)
@@ -241,4 +241,4 @@ def _abort_job(kind: type[BaseException], error: BaseException, trace: Traceback
     else:
         text = "".join(traceback.format_exception(kind, error, trace))
         logging.getLogger("dmtl").error("dmtl: rank %d on %s failed:\n%s", rank, socket.gethostname(), text)
-    bring_down(code)
+    terminate_job(code)

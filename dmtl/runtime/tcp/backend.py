@@ -35,17 +35,17 @@ from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, LostEdge, Vec
 from dmtl.data.collective import Recalled
-from dmtl.experiment._defence.safeguard import screens_itself
+from dmtl.experiment._defence.safeguard import has_built_in_screen
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.plan import plan as make_plan
-from dmtl.experiment.recovery import handling, rounds_needed
+from dmtl.experiment.recovery import choose_failure_handling, count_rounds_for_rejoin
 from dmtl.results._sites import Site, describe_deaths
 from dmtl.results.checkpoints import Saved
-from dmtl.results.files import list_ranks
-from dmtl.results.folder import is_first, read_answers, run_folder
-from dmtl.runtime.abilities import TCP, Way
-from dmtl.runtime.backend import States, disagreement, minimises
+from dmtl.results.files import read_rank_logs
+from dmtl.results.folder import is_first_to_claim, locate_run_folder, read_answers
+from dmtl.runtime.abilities import TCP, UnsupportedFeatures
+from dmtl.runtime.backend import States, describe_run_mismatch, is_minimising_loss
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.arrivals import Arrivals
@@ -55,13 +55,20 @@ from dmtl.runtime.links.failures import DIED
 from dmtl.runtime.links.link import Link
 from dmtl.runtime.links.trace import Write
 from dmtl.runtime.tcp.exchange import AllLeftError, TcpExchange
-from dmtl.runtime.tcp.meeting import START, Edge, RankAssignment, find_running, meet, reopen_port
+from dmtl.runtime.tcp.meeting import (
+    START_TIMEOUT,
+    Edge,
+    RankAssignment,
+    connect_all_neighbours,
+    connect_running_neighbours,
+    reopen_port,
+)
 from dmtl.runtime.tcp.relay import Relay
 
 __all__ = ["Closing", "Launched", "Rejoining"]
 
 T = TypeVar("T")
-LAST_MESSAGE = 10.0
+LAST_MESSAGE_TIMEOUT = 10.0
 """The seconds within which the last message of a neighbour must arrive after its answer."""
 SILENT = "does not answer"
 """The reason that is recorded when a returning rank cannot connect to a neighbour."""
@@ -93,36 +100,36 @@ class _Tcp(Connected):
         super().open(plan)
         channel = self.nodes[0].channel
         self.admits = plan.config.returns and not (channel and channel.feedback)
-        self._handling = handling(plan, self.nodes[0])
+        self._handling = choose_failure_handling(plan, self.nodes[0])
 
-    def ways(self, plan: Plan) -> Sequence[Way]:
+    def list_unsupported_features(self, plan: Plan) -> Sequence[UnsupportedFeatures]:
         return (TCP,)
 
     @abstractmethod
-    def _meet(self) -> tuple[Arrivals, Mapping[int, Edge]]:
+    def _connect_neighbours(self) -> tuple[Arrivals, Mapping[int, Edge]]:
         """Connect to the neighbours, and return the listening port and the edge to each neighbour that answers."""
 
-    def _show_life(self) -> None:
+    def _report_progress(self) -> None:
         """Report that this rank has ended a round or is waiting for its neighbours. By default this does nothing."""
 
-    def _may_heal(self, round: int) -> bool:
+    def _can_reconnect(self, round: int) -> bool:
         """Return whether a lost edge may be used again from ``round`` on. All ranks get the same result."""
         if self._handling.obstacle or round >= self.plan.config.rounds:
             return False
-        return not self._handling.regroups or rounds_needed(self.plan, round) <= self.plan.config.rounds
+        return not self._handling.regroups or count_rounds_for_rejoin(self.plan, round) <= self.plan.config.rounds
 
-    def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
+    def open_transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
         (node,) = self.nodes
         config = self.plan.config
-        arrivals, initial_edges = self._meet()
+        arrivals, initial_edges = self._connect_neighbours()
         mailbox = node.mailbox()
-        connector = Connector(arrivals, config.patience, self._may_heal)
+        connector = Connector(arrivals, config.patience, self._can_reconnect)
         stack.callback(connector.close)
         edges = Edges(
             *(node.view, mailbox, connector, config.patience),
             on_loss=self._on_loss,
             on_return=self.on_return,
-            idle=lambda _: self._show_life(),
+            idle=lambda _: self._report_progress(),
             calls=self.admits,
         )
         edges.stall_warning = config.stall_warn
@@ -130,28 +137,30 @@ class _Tcp(Connected):
             if neighbour in initial_edges:
                 edges.add(neighbour, *initial_edges[neighbour])
             elif neighbour not in self.plan.conditions.later:
-                self._on_loss(neighbour, LostEdge(self.begin, SILENT))
+                self._on_loss(neighbour, LostEdge(self.start_round, SILENT))
         if self.admits:
-            self.publish(arrivals, stack)
+            self.publish_address(arrivals, stack)
         else:
             arrivals.close()
-        return TcpExchange(node, mailbox, edges, self.begin, self._show_life)
+        return TcpExchange(node, mailbox, edges, self.start_round, self._report_progress)
 
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
         self.run.note("lost", neighbour=neighbour, round=loss.round, why=loss.why)
-        if loss.why == DIED and is_first(self.folder, f".rank-{neighbour:04d}.died"):
-            self.run.tell(describe_deaths({neighbour: loss.round}, not self._handling.stops), warning=True, urgent=True)
+        if loss.why == DIED and is_first_to_claim(self.folder, f".rank-{neighbour:04d}.died"):
+            self.run.notify(
+                describe_deaths({neighbour: loss.round}, not self._handling.stops), warning=True, urgent=True
+            )
         elif loss.why not in (DIED, LEFT, SILENT):
             rank = self.unit.view.rank
             text = f"rank {rank} goes on without rank {neighbour} from round {loss.round} on: it {loss.why}."
-            self.run.tell(text, warning=True, urgent=True)
+            self.run.notify(text, warning=True, urgent=True)
 
-    def play(self, states: States) -> States:
+    def run_rounds(self, states: States) -> States:
         try:
-            return super().play(states)
+            return super().run_rounds(states)
         except AllLeftError:
             self.abandoned = True
-            return self.before(self.stop)  # The others have stopped in the round without messages.
+            return self.get_round_start_states(self.stop)  # The others have stopped in the round without messages.
 
     def leave(self, states: States) -> None:
         self.exchange.leave()
@@ -167,11 +176,11 @@ class Launched(_Tcp):
         self._port = assignment.port
         super().__init__(self._relay, assignment.place)
 
-    def listens(self, plan: Plan, ways: Sequence[Way]) -> bool:
+    def can_listen(self, plan: Plan, ways: Sequence[UnsupportedFeatures]) -> bool:
         """Return True: the ranks connect to each other at the start."""
         return True
 
-    def take(self, plan: Plan, ways: Sequence[Way] = ()) -> Plan:
+    def take(self, plan: Plan, ways: Sequence[UnsupportedFeatures] = ()) -> Plan:
         """Check and return the plan as the base class does, and also refuse more ranks than processes."""
         ranks = plan.topology.size - len(plan.conditions.later)
         plan = super().take(plan, ways)
@@ -184,38 +193,38 @@ class Launched(_Tcp):
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
         """Raise AgreedError if this rank has an ``error`` or the ranks differ. The launcher reports the first error."""
         if error is None:
-            runs = self._ask("run", (identity, shape), tuple[str, tuple[int, int]])
-            if not (text := disagreement([digest for digest, _ in runs], [shape for _, shape in runs])):
+            runs = self._allgather("run", (identity, shape), tuple[str, tuple[int, int]])
+            if not (text := describe_run_mismatch([digest for digest, _ in runs], [shape for _, shape in runs])):
                 return
             error = ConfigError(text)
-        raise self._relay.fail(error)
+        raise self._relay.report_error(error)
 
     def gather(self, numbers: Sequence[int]) -> list[list[int]]:
         """Return the ``numbers`` of each rank."""
-        return self._ask("numbers", list(numbers), list[int])
+        return self._allgather("numbers", list(numbers), list[int])
 
-    def _ask(self, topic: str, value: T, kind: type[T]) -> list[T]:
+    def _allgather(self, topic: str, value: T, kind: type[T]) -> list[T]:
         """Send ``value`` to all ranks through the launcher, and return the value of each rank, decoded as ``kind``."""
         return [
             msgspec.json.decode(answer, type=kind) for answer in self._relay.exchange(topic, msgspec.json.encode(value))
         ]
 
-    def _meet(self) -> tuple[Arrivals, Mapping[int, Edge]]:
+    def _connect_neighbours(self) -> tuple[Arrivals, Mapping[int, Edge]]:
         (node,) = self.nodes
         relay = self._relay
         neighbours = sorted(rank for rank in {*node.view.sources, *node.view.targets} if rank < relay.size)
-        keys = relay.keys(neighbours)
+        keys = relay.request_keys(neighbours)
         try:
             listener, local_contact = listen(self.address, self._port)
             contacts = relay.exchange("ports", msgspec.json.encode(local_contact))
             book = AddressBook(
-                relay.rank, local_contact, keys, {rank: [_contact(rank, contacts[rank])] for rank in neighbours}
+                relay.rank, local_contact, keys, {rank: [_decode_contact(rank, contacts[rank])] for rank in neighbours}
             )
             arrivals = Arrivals(listener, book, self.plan.run_identity)
-            edges = meet(node, Connector(arrivals, START), self.begin)
+            edges = connect_all_neighbours(node, Connector(arrivals, START_TIMEOUT), self.start_round)
         except DmtlError as error:
-            raise relay.fail(error) from error
-        relay.begin(msgspec.json.encode(self._make_closing()) if self.first else b"")
+            raise relay.report_error(error) from error
+        relay.confirm_start(msgspec.json.encode(self._make_closing()) if self.first else b"")
         return arrivals, edges
 
     def _make_closing(self) -> Closing:
@@ -225,13 +234,13 @@ class Launched(_Tcp):
             ranks=plan.topology.size,
             byzantine=[*plan.byzantine],
             last_third=plan.last_third,
-            judged=minimises(plan),
+            judged=is_minimising_loss(plan),
             labels=[plan.label(rank) for rank in range(self._relay.size)],
             method=plan.config.algorithm["name"],
         )
 
-    def _show_life(self) -> None:
-        self._relay.show_life()
+    def _report_progress(self) -> None:
+        self._relay.send_heartbeat()
 
     def report(self, site: Site) -> None:
         """Send this rank's outcome to the launcher, which writes the summary of the run."""
@@ -239,19 +248,21 @@ class Launched(_Tcp):
 
     def on_signal(self, round: int, number: int) -> None:
         """Vote at once: this rank may be waiting for a neighbour that waits for the votes."""
-        self._relay.vote(round)
+        self._relay.send_vote(round)
 
-    def stop_together(self, states: States) -> States:
+    def run_to_common_stop(self, states: States) -> States:
         """Run to the latest round that any rank has voted for, if all vote in time."""
         own_vote = self.signals.round
-        latest_vote = max([own_vote, *(vote for vote in self._relay.votes() if vote <= own_vote + self.reach)])
+        latest_vote = max(
+            [own_vote, *(vote for vote in self._relay.receive_votes() if vote <= own_vote + self.max_lead)]
+        )
         self.stop.round = min(latest_vote, self.plan.config.rounds)
-        return states if self.abandoned else self.play(states)
+        return states if self.abandoned else self.run_rounds(states)
 
     def exit(self, code: int) -> None:
         """Notify the launcher that a successful exit before round 0 is no failure, as when there was nothing to run."""
         if not code:
-            self._relay.begin(b"")
+            self._relay.confirm_start(b"")
 
 
 class Rejoining(_Tcp):
@@ -262,7 +273,7 @@ class Rejoining(_Tcp):
 
         This sets ``plan`` and ``state``.
         """
-        folder = run_folder(config)
+        folder = locate_run_folder(config)
         if not 0 <= rank < config.ranks:
             raise ConfigError(f"rank is {rank}. The run in {folder} has ranks 0 .. {config.ranks - 1}.")
         if not config.returns:
@@ -278,8 +289,8 @@ class Rejoining(_Tcp):
                 "a compressor with feedback needs the same copies on both ends of a link, and a rank that joins has "
                 "none. Resume the run as a whole."
             )
-        recovery = handling(plan, node)
-        if recovery.obstacle and (rank not in plan.conditions.later or rank in list_ranks(folder)):
+        recovery = choose_failure_handling(plan, node)
+        if recovery.obstacle and (rank not in plan.conditions.later or rank in read_rank_logs(folder)):
             raise CompatibilityError(
                 f"rank {rank} cannot return: {recovery.obstacle}. Once the run has ended, resume it as a whole from "
                 f"the last checkpoint of all ranks, or start a new one."
@@ -287,60 +298,60 @@ class Rejoining(_Tcp):
         self._arrivals = reopen_port(folder, node, plan.run_identity)
         connector = Connector(self._arrivals, config.patience)
         try:
-            self._neighbours = find_running(folder, node, connector)
+            self._edges = connect_running_neighbours(folder, node, connector)
         finally:
-            connector.hang_up()
-        join_round = max(edge.first for edge in self._neighbours.values())
-        if recovery.regroups and rounds_needed(plan, join_round) > config.rounds:
+            connector.cancel_calls()
+        join_round = max(edge.first for edge in self._edges.values())
+        if recovery.regroups and count_rounds_for_rejoin(plan, join_round) > config.rounds:
             # This rank ends before its first message, so the others have seen no change.
-            for edge in self._neighbours.values():
+            for edge in self._edges.values():
                 edge.link.close()
             raise CompatibilityError(
                 f"rank {rank} is too late: all ranks would start again, and round {join_round} of {config.rounds} "
                 f"has come. Once they have ended: dmtl run --resume {folder} "
-                f"--rounds {rounds_needed(plan, config.rounds)}"
+                f"--rounds {count_rounds_for_rejoin(plan, config.rounds)}"
             )
-        self._saved = Saved(folder)
-        self.state = self._state(node, min(edge.first for edge in self._neighbours.values()))
+        self._checkpoints = Saved(folder)
+        self.state = self._build_initial_state(node, min(edge.first for edge in self._edges.values()))
 
-    def _state(self, node: Node, first_round: int) -> NodeState:
+    def _build_initial_state(self, node: Node, first_round: int) -> NodeState:
         """Return this rank's state for round ``first_round``, from its newest checkpoint if it has one.
 
         Otherwise the state has the median of the neighbours' models, or the rank's initial model in a defended run.
         """
-        models = [_model(node, edge.link) for edge in self._neighbours.values()]
-        if self._saved.rounds(node.view.rank):
-            return self._saved.load(node, first_round, self.plan)
+        models = [_receive_model(node, edge.link) for edge in self._edges.values()]
+        if self._checkpoints.list_rounds(node.view.rank):
+            return self._checkpoints.load(node, first_round, self.plan)
         finite_models = [model for model in models if model is not None and np.isfinite(model).all()]
         # These models have passed no screen, and the few neighbours that answer may be mostly Byzantine.
         is_threatened = self.plan.guarantee or self.plan.weakness
-        is_defended = (is_threatened and screens_itself(self.plan)) or not node.screen.linear
+        is_defended = (is_threatened and has_built_in_screen(self.plan)) or not node.screen.linear
         state = node.start(np.median(finite_models, axis=0) if finite_models and not is_defended else None)
         return state._replace(view=node.at_round(state.view._replace(round=first_round)))
 
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
         """Do nothing: this rank begins alone, and raises its own errors."""
 
-    def _meet(self) -> tuple[Arrivals, Mapping[int, Edge]]:
+    def _connect_neighbours(self) -> tuple[Arrivals, Mapping[int, Edge]]:
         rank = self.unit.view.rank
-        self.run.tell(f"rank {rank} takes part from round {self.begin} on")
-        checkpoint_rounds = [round for round in self._saved.rounds(rank) if round <= self.begin]
-        self.run.note("joined", round=self.begin, saved=max(checkpoint_rounds, default=None))
-        for neighbour, edge in sorted(self._neighbours.items()):
+        self.run.notify(f"rank {rank} takes part from round {self.start_round} on")
+        checkpoint_rounds = [round for round in self._checkpoints.list_rounds(rank) if round <= self.start_round]
+        self.run.note("joined", round=self.start_round, saved=max(checkpoint_rounds, default=None))
+        for neighbour, edge in sorted(self._edges.items()):
             self.on_return(neighbour, edge.first)
-        return self._arrivals, self._neighbours
+        return self._arrivals, self._edges
 
 
-def _contact(rank: int, content: bytes) -> Contact:
+def _decode_contact(rank: int, content: bytes) -> Contact:
     try:
         return msgspec.json.decode(content, type=Contact)
     except msgspec.DecodeError as error:
         raise ConfigError(f"rank {rank} says nothing intelligible about its port: {error}.") from None
 
 
-def _model(node: Node, link: Link) -> Vec | None:
+def _receive_model(node: Node, link: Link) -> Vec | None:
     """Receive a neighbour's last message and return its model, or None unless an uncompressed model arrives."""
-    message = link.wait(LAST_MESSAGE)
+    message = link.wait(LAST_MESSAGE_TIMEOUT)
     is_uncompressed = node.channel is None or node.channel.compressor is None
     if message is None or not is_uncompressed or node.message_shape != (1, node.task.dim):
         return None

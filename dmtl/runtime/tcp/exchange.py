@@ -33,9 +33,9 @@ class TcpExchange(Exchange):
         self.mailbox = mailbox
         self.round = round
         self._view = node.view
-        self._active = node.active
-        self._rushing = node.channel.rushing if node.channel and node.rushing else ()
-        self._age = np.array([source in self._rushing for source in node.view.sources], dtype=np.int64)
+        self._get_active_neighbours = node.active
+        self._rushing_ranks = node.channel.rushing if node.channel and node.rushing else ()
+        self._age = np.array([source in self._rushing_ranks for source in node.view.sources], dtype=np.int64)
         self._per_edge = False
         self._has_messages = bool(node.message_shape[0])
         """Whether the method sends messages. Without them, ranks may terminate in different rounds."""
@@ -48,21 +48,21 @@ class TcpExchange(Exchange):
     def send(self, outbox: Outbox) -> None:
         """Send this round's messages."""
         self._per_edge = self.mailbox.post(outbox)
-        round = self.round - bool(self._rushing)  # A rushing attacker has received already.
-        targets = self._active(round)[1]
-        self.edges.send({*targets, *self._always(self._view.targets)}, round, self._per_edge)
+        round = self.round - bool(self._rushing_ranks)  # A rushing attacker has received already.
+        targets = self._get_active_neighbours(round)[1]
+        self.edges.send({*targets, *self._select_rushing(self._view.targets)}, round, self._per_edge)
 
     def receive(self) -> Inbox:
         """Wait until all messages of the round are received. Raise AllLeftError if all neighbours have left."""
         self.mailbox.clear()
-        sources = self._active(self.round)[0]
-        self.edges.receive({*sources, *self._always(self._view.sources)}, self.round, self._rushing)
+        sources = self._get_active_neighbours(self.round)[0]
+        self.edges.receive({*sources, *self._select_rushing(self._view.sources)}, self.round, self._rushing_ranks)
         if self._has_messages and not self.edges.links and LEFT in {loss.why for loss in self.edges.lost.values()}:
             raise AllLeftError("all neighbours have left.")
         self.round += 1
         self._on_round()
-        self.edges.admit({*self._view.sources, *self._view.targets}, self.round, self._per_edge)
-        return self.mailbox.open(self._age if self._rushing else None)
+        self.edges.admit_neighbours({*self._view.sources, *self._view.targets}, self.round, self._per_edge)
+        return self.mailbox.open(self._age if self._rushing_ranks else None)
 
     def leave(self) -> None:
         """Finish together with the neighbours."""
@@ -71,10 +71,10 @@ class TcpExchange(Exchange):
     def close(self) -> None:
         """Do nothing, because ``leave`` has closed all links."""
 
-    def _always(self, ranks: tuple[int, ...]) -> set[int]:
+    def _select_rushing(self, ranks: tuple[int, ...]) -> set[int]:
         """Return the rushing attackers among ``ranks``, or none if this rank is not rushing itself.
 
         Edges between rushing attackers are used in every round: their messages arrive a round later, when the link may
         be active.
         """
-        return {rank for rank in ranks if rank in self._rushing}
+        return {rank for rank in ranks if rank in self._rushing_ranks}

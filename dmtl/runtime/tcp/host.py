@@ -26,7 +26,19 @@ import msgspec
 from dmtl.core.errors import ConfigError
 from dmtl.runtime.links.arrivals import RANK_ASSIGNMENT
 
-__all__ = ["ALIVE", "BEGIN", "KEYS", "PULSE", "SITE", "STOP", "Answers", "Orders", "Question", "Report", "main"]
+__all__ = [
+    "ALIVE",
+    "BEGIN",
+    "HEARTBEAT_SECONDS",
+    "KEYS",
+    "SITE",
+    "STOP",
+    "Answers",
+    "Orders",
+    "Question",
+    "Report",
+    "main",
+]
 
 BEGIN = "begin"
 STOP = "stop"
@@ -36,11 +48,11 @@ KEYS = "keys"
 ALIVE = "alive"
 SITE = "site"
 """The topics that need no answer: ``ALIVE`` reports a rank's progress, and ``SITE`` its outcome at the end."""
-PULSE = 1.0
+HEARTBEAT_SECONDS = 1.0
 """The seconds between two heartbeats."""
-LAST_WORDS = 2.0
+OUTPUT_TIMEOUT = 2.0
 """The seconds to wait for the output of a rank that has ended. A child process of the rank may keep the pipe open."""
-_SAYING = Lock()
+_OUTPUT_LOCK = Lock()
 
 
 class Orders(msgspec.Struct):
@@ -94,12 +106,12 @@ def main() -> None:
         os.chdir(os.path.expanduser(orders.folder))
     except OSError as error:
         text = f"cannot work in {orders.folder}: {error.strerror}. Give its folder as --workdir HOST=DIR."
-        _say(Report(orders.ranks[0], Question("", text.encode(errors="replace"), ConfigError.exit_code)))
+        _send_report(Report(orders.ranks[0], Question("", text.encode(errors="replace"), ConfigError.exit_code)))
         return
     os.environ.update(orders.environment)
     ranks: dict[int, tuple[subprocess.Popen[bytes], socket]] = {}
     active_ranks: set[int] = set()
-    Thread(target=_show_life, args=(active_ranks,), daemon=True).start()
+    Thread(target=_send_heartbeats, args=(active_ranks,), daemon=True).start()
     for local_rank, rank in enumerate(orders.ranks):
         host_end, rank_end = socketpair()
         port = orders.port + local_rank if orders.port else 0
@@ -115,9 +127,10 @@ def main() -> None:
         )
         rank_end.close()
         ranks[rank] = process, host_end
-    Thread(target=_obey, args=(ranks,), daemon=True).start()
+    Thread(target=_forward_answers, args=(ranks,), daemon=True).start()
     supervisors = [
-        Thread(target=_attend, args=(rank, process, relay, active_ranks)) for rank, (process, relay) in ranks.items()
+        Thread(target=_supervise_rank, args=(rank, process, relay, active_ranks))
+        for rank, (process, relay) in ranks.items()
     ]
     for thread in supervisors:
         thread.start()
@@ -126,34 +139,34 @@ def main() -> None:
     os._exit(0)  # A thread still reads standard input.
 
 
-def _say(report: Report) -> None:
-    with _SAYING, suppress(OSError):  # The launcher is gone.
+def _send_report(report: Report) -> None:
+    with _OUTPUT_LOCK, suppress(OSError):  # The launcher is gone.
         sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
         sys.stdout.buffer.flush()
 
 
-def _show_life(active_ranks: set[int]) -> None:
+def _send_heartbeats(active_ranks: set[int]) -> None:
     """Send the launcher a heartbeat every second, with the ranks that have made progress since the last one."""
     while True:
-        _say(Report(active=[active_ranks.pop() for _ in range(len(active_ranks))]))
-        sleep(PULSE)
+        _send_report(Report(active=[active_ranks.pop() for _ in range(len(active_ranks))]))
+        sleep(HEARTBEAT_SECONDS)
 
 
-def _attend(rank: int, process: subprocess.Popen[bytes], relay: socket, active_ranks: set[int]) -> None:
+def _supervise_rank(rank: int, process: subprocess.Popen[bytes], relay: socket, active_ranks: set[int]) -> None:
     """Pass on the questions and the output of a rank, and then its exit code."""
     threads = [
-        Thread(target=_ask, args=(rank, relay, active_ranks), daemon=True),
-        Thread(target=_pass_on, args=(process.stderr,), daemon=True),
+        Thread(target=_forward_questions, args=(rank, relay, active_ranks), daemon=True),
+        Thread(target=_forward_output, args=(process.stderr,), daemon=True),
     ]
     for thread in threads:
         thread.start()
     code = process.wait()
     for thread in threads:
-        thread.join(LAST_WORDS)
-    _say(Report(rank, exit_code=code))
+        thread.join(OUTPUT_TIMEOUT)
+    _send_report(Report(rank, exit_code=code))
 
 
-def _ask(rank: int, relay: socket, active_ranks: set[int]) -> None:
+def _forward_questions(rank: int, relay: socket, active_ranks: set[int]) -> None:
     """Forward a rank's questions to the launcher, and record its heartbeats in ``active_ranks``."""
     with suppress(OSError, msgspec.DecodeError):
         for line in relay.makefile("rb"):
@@ -161,10 +174,10 @@ def _ask(rank: int, relay: socket, active_ranks: set[int]) -> None:
             if question.topic == ALIVE:
                 active_ranks.add(rank)
             else:
-                _say(Report(rank, question))
+                _send_report(Report(rank, question))
 
 
-def _pass_on(output: IO[bytes]) -> None:
+def _forward_output(output: IO[bytes]) -> None:
     """Copy a rank's output to standard error, and discard it once that can no longer be written."""
     for line in output:
         with suppress(OSError):
@@ -172,7 +185,7 @@ def _pass_on(output: IO[bytes]) -> None:
             sys.stderr.buffer.flush()
 
 
-def _obey(ranks: Mapping[int, tuple[subprocess.Popen[bytes], socket]]) -> None:
+def _forward_answers(ranks: Mapping[int, tuple[subprocess.Popen[bytes], socket]]) -> None:
     """Forward the launcher's answers and signals to this host's ranks, and disconnect them when the launcher does."""
     with suppress(OSError, msgspec.DecodeError):
         for line in sys.stdin:

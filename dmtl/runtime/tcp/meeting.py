@@ -13,15 +13,15 @@ from dmtl.core.errors import TransportError
 from dmtl.core.node import Node
 from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links._connector import LONGEST_PAUSE, Connector
-from dmtl.runtime.links.addresses import is_loopback, machine, source_address
-from dmtl.runtime.links.arrivals import CONNECT, RETURNING, Arrivals
+from dmtl.runtime.links.addresses import compute_machine_id, find_source_address, is_loopback
+from dmtl.runtime.links.arrivals import CONNECT_TIMEOUT, RETURNING, Arrivals
 from dmtl.runtime.links.contacts import AddressBook, listen
-from dmtl.runtime.links.failures import name_ranks
+from dmtl.runtime.links.failures import format_ranks
 from dmtl.runtime.links.link import Link
 
-__all__ = ["Edge", "RankAssignment", "find_running", "meet", "reopen_port"]
+__all__ = ["Edge", "RankAssignment", "connect_all_neighbours", "connect_running_neighbours", "reopen_port"]
 
-START = 120.0
+START_TIMEOUT = 120.0
 """The seconds within which all ranks of a network must start."""
 HEAD_START = 1.0
 """The seconds for which only the higher rank of each edge calls, so that most edges need one connection."""
@@ -50,7 +50,7 @@ class RankAssignment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The port on which the rank is to listen, or 0 for any free port."""
 
 
-def meet(node: Node, connector: Connector, first_round: int) -> dict[int, Edge]:
+def connect_all_neighbours(node: Node, connector: Connector, first_round: int) -> dict[int, Edge]:
     """Connect to every neighbour in the address book, and return the edges, which are used from round ``first_round``
     on.
 
@@ -61,11 +61,11 @@ def meet(node: Node, connector: Connector, first_round: int) -> dict[int, Edge]:
     edges: dict[int, Edge] = {}
     start_time = last_success = read_waiting_clock()
     # A neighbour that this rank cannot reach tries the addresses of this host one after the other.
-    grace_seconds = CONNECT * (1 + len(book.own.hosts))
+    grace_seconds = CONNECT_TIMEOUT * (1 + len(book.own.hosts))
     while missing_ranks := book.contacts.keys() - edges.keys():
-        connector.refuse_outdated()
+        connector.check_releases()
         now = read_waiting_clock()
-        if now - last_success > (grace_seconds if missing_ranks <= connector.failures.keys() else START):
+        if now - last_success > (grace_seconds if missing_ranks <= connector.failures.keys() else START_TIMEOUT):
             contact = book.contacts[min(missing_ranks)][0]
             raise TransportError(
                 f"ranks {book.rank} and {min(missing_ranks)} cannot connect in either direction: they listen on port "
@@ -76,8 +76,8 @@ def meet(node: Node, connector: Connector, first_round: int) -> dict[int, Edge]:
         connector.call(
             [neighbour for neighbour in missing_ranks if neighbour < book.rank or now - start_time > HEAD_START]
         )
-        connector.ask(first_round)
-        for connection in connector.collect(missing_ranks, first_round):
+        connector.offer_edges(first_round)
+        for connection in connector.collect_connections(missing_ranks, first_round):
             edges[connection.neighbour] = Edge(Link(connection.socket, node.message_bytes), first_round)
             last_success = now
         sleep(PAUSE)
@@ -99,15 +99,17 @@ def reopen_port(folder: Path, node: Node, identity: str) -> Arrivals:
             f"ended: dmtl run --resume {folder}"
         )
     neighbour_contacts = [contact for contacts in book.contacts.values() for contact in contacts]
-    if all(not contact.routes() and all(map(is_loopback, contact.hosts)) for contact in neighbour_contacts):
+    if all(not contact.list_routes() and all(map(is_loopback, contact.hosts)) for contact in neighbour_contacts):
         raise TransportError(
-            f"rank {rank} cannot reach {name_ranks(sorted(book.contacts))}: the job in {folder} is on another "
+            f"rank {rank} cannot reach {format_ranks(sorted(book.contacts))}: the job in {folder} is on another "
             "machine, and listens on its loopback only. Start the rank there, or start or resume the job with "
             "--interface all."
         )
     address = ""
     if all(len(contact.hosts) == 1 for contact in neighbour_contacts):
-        source_addresses = [source_address(route) for contact in neighbour_contacts for route in contact.routes()]
+        source_addresses = [
+            find_source_address(route) for contact in neighbour_contacts for route in contact.list_routes()
+        ]
         address = min(filter(None, source_addresses), key=is_loopback, default="")
     listener = None
     if book.own:
@@ -118,7 +120,7 @@ def reopen_port(folder: Path, node: Node, identity: str) -> Arrivals:
     return Arrivals(listener, book, identity)
 
 
-def find_running(folder: Path, node: Node, connector: Connector) -> dict[int, Edge]:
+def connect_running_neighbours(folder: Path, node: Node, connector: Connector) -> dict[int, Edge]:
     """Return the edge to each running neighbour that admits this rank. Raise TransportError if there is none.
 
     Neighbours that this rank cannot reach call it themselves. This rank waits for such calls only if it has no other
@@ -128,15 +130,15 @@ def find_running(folder: Path, node: Node, connector: Connector) -> dict[int, Ed
     # All neighbours get the offer at the same time, because from then on each of them waits for this rank.
     while untried_neighbours := [neighbour for neighbour in book.contacts if not connector.has_tried(neighbour)]:
         connector.call(untried_neighbours)
-        connector.collect((), RETURNING)
+        connector.collect_connections((), RETURNING)
         sleep(PAUSE)
-    connector.refuse_outdated()
-    connector.ask(RETURNING)
+    connector.check_releases()
+    connector.offer_edges(RETURNING)
     edges = _collect_edges(node, connector, 0.0)
-    if not edges and _may_be_called(book):
-        edges = _collect_edges(node, connector, 2 * (CONNECT + LONGEST_PAUSE))
+    if not edges and _can_expect_call(book):
+        edges = _collect_edges(node, connector, 2 * (CONNECT_TIMEOUT + LONGEST_PAUSE))
     if not edges:
-        connector.refuse_outdated()
+        connector.check_releases()
         raise TransportError(
             f"no neighbour takes rank {book.rank} in, of the {len(book.contacts)} that have a contact in {folder}. "
             f"The run has ended or cannot be reached, rank {book.rank} still runs, or it was started with other data."
@@ -152,14 +154,14 @@ def _collect_edges(node: Node, connector: Connector, seconds: float) -> dict[int
     edges: dict[int, Edge] = {}
     deadline = read_waiting_clock() + seconds
     neighbours = set(connector.arrivals.book.keys)
-    while connector.asking or (not edges and read_waiting_clock() < deadline):
-        for connection in connector.collect(neighbours - edges.keys(), RETURNING):
+    while connector.has_open_offers or (not edges and read_waiting_clock() < deadline):
+        for connection in connector.collect_connections(neighbours - edges.keys(), RETURNING):
             edges[connection.neighbour] = Edge(Link(connection.socket, node.message_bytes), connection.first)
         sleep(PAUSE)
     return edges
 
 
-def _may_be_called(book: AddressBook) -> bool:
+def _can_expect_call(book: AddressBook) -> bool:
     """Return whether a neighbour that does not answer may be running behind a firewall."""
     contacts = [contacts[0] for contacts in book.contacts.values()]
-    return any(contact.machine != machine() and not contact.in_mpi_job for contact in contacts)
+    return any(contact.machine != compute_machine_id() and not contact.in_mpi_job for contact in contacts)

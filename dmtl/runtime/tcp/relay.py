@@ -7,8 +7,8 @@ of them the ``Answers``. The launcher reads no data and plans nothing.
 
 Before round 0 a rank that has an error, or has ended, makes the launcher report that once and disconnect, and the other
 ranks exit without a message. The last such question is ``BEGIN``. From then on ranks need no launcher: they ask it only
-for a common round after a signal, and wait ``VOTING`` seconds at most. They also send it heartbeats, and at their end
-the final status of their edges and their model.
+for a common round after a signal, and wait ``VOTE_TIMEOUT`` seconds at most. They also send it heartbeats, and at their
+end the final status of their edges and their model.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ import msgspec
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.data.collective import Collective
 from dmtl.results._sites import Site
-from dmtl.runtime._site_log import text_for_others
+from dmtl.runtime._site_log import redact_error
 from dmtl.runtime.backend import AgreedError
-from dmtl.runtime.tcp.host import ALIVE, BEGIN, KEYS, PULSE, SITE, STOP, Answers, Question
+from dmtl.runtime.tcp.host import ALIVE, BEGIN, HEARTBEAT_SECONDS, KEYS, SITE, STOP, Answers, Question
 
 __all__ = ["Relay"]
 
-VOTING = 3.0
+VOTE_TIMEOUT = 3.0
 
 
 class Relay(Collective):
@@ -41,60 +41,60 @@ class Relay(Collective):
         self._socket = socket(fileno=descriptor)
         self._socket.set_inheritable(False)
         self._lines = self._socket.makefile("rb")
-        self._begun = False
-        self._next_pulse = 0.0
+        self._has_begun = False
+        self._next_heartbeat = 0.0
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
         """Send ``fact`` to all ranks, and return the fact of each. Raise AgreedError if the launcher is gone."""
-        self._say(Question(topic, fact))
-        if len(facts := self._answers()) != self.size:
+        self._send_question(Question(topic, fact))
+        if len(facts := self._receive_answers()) != self.size:
             raise AgreedError("", TransportError.exit_code)
         return facts
 
-    def keys(self, neighbours: Sequence[int]) -> dict[int, bytes]:
+    def request_keys(self, neighbours: Sequence[int]) -> dict[int, bytes]:
         """Return the key of the edge to each neighbour. Raise AgreedError if the launcher has disconnected."""
-        self._say(Question(KEYS, msgspec.json.encode(neighbours)))
-        if len(keys := self._answers()) != len(neighbours):
+        self._send_question(Question(KEYS, msgspec.json.encode(neighbours)))
+        if len(keys := self._receive_answers()) != len(neighbours):
             raise AgreedError("", TransportError.exit_code)
         return dict(zip(neighbours, keys, strict=True))
 
-    def fail(self, error: DmtlError) -> AgreedError:
+    def report_error(self, error: DmtlError) -> AgreedError:
         """Send an error to the launcher, which prints it, and return the exception that this rank is to raise."""
         if not isinstance(error, AgreedError):
-            self._say(Question("", text_for_others(error, self.rank).encode(errors="replace"), error.exit_code))
+            self._send_question(Question("", redact_error(error, self.rank).encode(errors="replace"), error.exit_code))
         return AgreedError("", error.exit_code)
 
-    def begin(self, fact: bytes) -> None:
+    def confirm_start(self, fact: bytes) -> None:
         """Take part in the last all-gather before round 0, unless this rank has already done so."""
-        if not self._begun:
-            self._begun = True
+        if not self._has_begun:
+            self._has_begun = True
             self.exchange(BEGIN, fact)
 
-    def show_life(self) -> None:
+    def send_heartbeat(self) -> None:
         """Send the launcher a heartbeat, at most once a second and without blocking."""
-        if (now := monotonic()) > self._next_pulse:
-            self._next_pulse = now + PULSE
+        if (now := monotonic()) > self._next_heartbeat:
+            self._next_heartbeat = now + HEARTBEAT_SECONDS
             with suppress(OSError):
                 self._socket.send(msgspec.json.encode(Question(ALIVE, b"")) + b"\n", MSG_DONTWAIT)
 
     def report(self, site: Site) -> None:
         """Send the final status of this rank to the launcher."""
-        self._say(Question(SITE, msgspec.json.encode(site)))
+        self._send_question(Question(SITE, msgspec.json.encode(site)))
 
-    def vote(self, round: int) -> None:
+    def send_vote(self, round: int) -> None:
         """Send the round before which this rank can stop. A signal handler may call this."""
-        self._say(Question(STOP, str(round).encode()))
+        self._send_question(Question(STOP, str(round).encode()))
 
-    def votes(self) -> list[int]:
+    def receive_votes(self) -> list[int]:
         """Return the stop rounds that all living ranks have voted for, or an empty list if they do not come in time."""
-        self._socket.settimeout(VOTING)
-        return [int(fact) for fact in self._answers() if fact.isdigit() and len(fact) < 19]
+        self._socket.settimeout(VOTE_TIMEOUT)
+        return [int(fact) for fact in self._receive_answers() if fact.isdigit() and len(fact) < 19]
 
-    def _say(self, question: Question) -> None:
+    def _send_question(self, question: Question) -> None:
         with suppress(OSError):  # Reading the answer reveals the failure.
             self._socket.sendall(msgspec.json.encode(question) + b"\n")
 
-    def _answers(self) -> list[bytes]:
+    def _receive_answers(self) -> list[bytes]:
         """Return the facts in the launcher's next message, or an empty list if none can be read."""
         try:
             return msgspec.json.decode(self._lines.readline(), type=Answers).facts

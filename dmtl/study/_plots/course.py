@@ -13,26 +13,26 @@ import numpy as np
 
 from dmtl._inputs.files import read_text
 from dmtl.core.errors import DmtlError
-from dmtl.core.message_status import WORDS
+from dmtl.core.message_status import DESCRIPTIONS
 from dmtl.core.types import Mat, Vec
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
-from dmtl.experiment.user_code import checked
-from dmtl.results.folder import json_value, replacing, writing
-from dmtl.results.recorder import observe
+from dmtl.experiment.user_code import guard_imports
+from dmtl.results.folder import open_atomically, to_json_value, translate_write_errors
+from dmtl.results.recorder import collect_diagnostics
 from dmtl.results.report.hindsight import refuse_code
 from dmtl.results.report.metrics import compute_series
 from dmtl.results.report.reader import Run
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer, TrustLog
 
-CURVES = "curves"
+CURVES_FOLDER = "curves"
 """The folder in which a study has a file for each run."""
-MOST_RANKS = 200
+MAX_DRAWN_RANKS = 200
 """The largest number of ranks for which a drawn graph or matrix is still legible."""
-MOST_FEATURES = 30
-_LINEAR = ("hinge", "least-squares", "logistic", "negative-binomial", "poisson", "softmax")
-_LARGEST_FILE = 2**28
+MAX_DRAWN_FEATURES = 30
+_LINEAR_LOSSES = ("hinge", "least-squares", "logistic", "negative-binomial", "poisson", "softmax")
+_MAX_FILE_BYTES = 2**28
 
 
 class Member(msgspec.Struct):
@@ -71,7 +71,7 @@ class Course(msgspec.Struct):
             self.curves["accuracy"] = [None if error is None else 1 - error for error in errors]
         related_count = sum(bool(member.relations) for member in self.members)
         for member in self.members:  # Only a damaged file fails here.
-            has_valid_ranks = all(0 <= rank < MOST_RANKS for rank in (member.rank, *member.sources))
+            has_valid_ranks = all(0 <= rank < MAX_DRAWN_RANKS for rank in (member.rank, *member.sources))
             has_valid_lengths = len(member.relations) in (0, max(related_count, 2)) and len(member.weights) in (
                 0,
                 len(self.features),
@@ -81,23 +81,23 @@ class Course(msgspec.Struct):
 
     def write(self, study: Path, key: str) -> None:
         """Store the course in the folder of a study."""
-        path = _locate(study, key)
-        with writing(study):
+        path = _get_course_path(study, key)
+        with translate_write_errors(study):
             path.parent.mkdir(exist_ok=True)
-            with replacing(path) as file:
+            with open_atomically(path) as file:
                 file.write(msgspec.json.encode(self))
 
 
 def load_course(study: Path, key: str) -> Course | None:
     """Return the course that a study has stored for a run, or None if it is missing or damaged."""
     try:
-        return msgspec.json.decode(read_text(_locate(study, key), _LARGEST_FILE), type=Course)
+        return msgspec.json.decode(read_text(_get_course_path(study, key), _MAX_FILE_BYTES), type=Course)
     except (OSError, ValueError):
         return None
 
 
-def _locate(study: Path, key: str) -> Path:
-    return study / CURVES / Path(f"{key}.json").name
+def _get_course_path(study: Path, key: str) -> Path:
+    return study / CURVES_FOLDER / Path(f"{key}.json").name
 
 
 def read_course(run: Run) -> Course:
@@ -106,7 +106,7 @@ def read_course(run: Run) -> Course:
     course = Course(_average_ranks(tables), topology=dict(run.config.get("topology", {})))
     if course.curves:
         course.curves["disagreement"] = [*compute_series(run).disagreement]
-    if run.size <= MOST_RANKS:
+    if run.size <= MAX_DRAWN_RANKS:
         course.members = [
             Member(
                 rank_run.rank,
@@ -114,14 +114,14 @@ def read_course(run: Run) -> Course:
                 rank_run.byzantine,
                 rank_run.sources,
                 rank_run.trust.tolist(),
-                rank_run.last("cluster"),
+                rank_run.get_last("cluster"),
             )
             for rank_run in run.ranks
         ]
-        with suppress(DmtlError, NotImplementedError), checked(refuse_code):  # The run may have no models.
+        with suppress(DmtlError, NotImplementedError), guard_imports(refuse_code):  # The run may have no models.
             models = {rank.rank: rank.model for rank in run.honest if rank.model is not None and rank.model.size}
             facts = next(iter(read_models(run.folder, min(models, default=0)).values())).facts
-            _add_models(
+            _add_model_summaries(
                 course, models, run.algorithm, facts.task, facts.classes, () if facts.mapping else facts.features
             )
     return course
@@ -135,19 +135,19 @@ class CourseLog(Observer):
         self._plan = plan
         self._objective = objective
         self._rows = defaultdict[int, dict[int, dict[str, float]]](dict)
-        self._waiting = defaultdict[int, dict[int, Vec]](dict)
-        self._judged: dict[int, Mapping[str, Any]] = {}
-        self._has_members = plan.topology.size <= MOST_RANKS and not plan.config.seed
+        self._pending_models = defaultdict[int, dict[int, Vec]](dict)
+        self._trust_by_rank: dict[int, Mapping[str, Any]] = {}
+        self._has_members = plan.topology.size <= MAX_DRAWN_RANKS and not plan.config.seed
         self.objectives: dict[int, float] = {}
         """The objective of each round in which all honest ranks were evaluated."""
         self.models: dict[int, Vec] = {}
         """The newest model of each honest rank."""
-        self.newest: Evaluation | None = None
+        self.last_evaluation: Evaluation | None = None
         """The last evaluation, which a study need not compute again."""
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Record the metrics of the honest ranks. For the first seed, also record each rank's trust and cluster."""
-        self.newest = evaluation
+        self.last_evaluation = evaluation
         round = evaluation.round
         bound = evaluation.nodes[0].algorithm.optimality_gap(evaluation.states[0].model)
         common_metrics = {"rounds": round} | ({} if bound is None else {"bound": bound})
@@ -156,18 +156,18 @@ class CourseLog(Observer):
                 self._rows[rank][round] = {**metrics, **common_metrics, "bytes": node.bytes_sent(round)}
                 self.models[rank] = state.x
                 if self._objective:
-                    self._waiting[round][rank] = np.array(state.x, float)
-        if self._objective and len(self._waiting[round]) + len(self._plan.byzantine) == self._plan.topology.size:
-            models = self._waiting.pop(round)
+                    self._pending_models[round][rank] = np.array(state.x, float)
+        if self._objective and len(self._pending_models[round]) + len(self._plan.byzantine) == self._plan.topology.size:
+            models = self._pending_models.pop(round)
             self.objectives[round] = self._objective(np.column_stack([models[rank] for rank in sorted(models)]))
         if self._has_members and round:
-            for node, observation in zip(evaluation.nodes, evaluation.of_all(observe), strict=True):
+            for node, observation in zip(evaluation.nodes, evaluation.map_nodes(collect_diagnostics), strict=True):
                 if node.message_shape[0] and np.isfinite(observation["trust"]).any():
-                    self._judged[node.view.rank] = json_value(
+                    self._trust_by_rank[node.view.rank] = to_json_value(
                         {name: observation.get(name) for name in ("trust", "cluster")}
                     )
 
-    def finish(self) -> Course:
+    def build_course(self) -> Course:
         """Return the course that has been recorded so far."""
         plan = self._plan
         config = plan.config
@@ -178,10 +178,12 @@ class CourseLog(Observer):
         course = Course(_average_ranks(tables), topology=dict(config.topology))
         for rank in range(plan.topology.size) if self._has_members else ():
             sources = [*map(int, plan.topology.sources(rank))]
-            trust_and_cluster = self._judged.get(rank, {"trust": [None] * len(sources), "cluster": None})
+            trust_and_cluster = self._trust_by_rank.get(rank, {"trust": [None] * len(sources), "cluster": None})
             course.members.append(Member(rank, plan.label(rank), rank in plan.byzantine, sources, **trust_and_cluster))
         feature_names = () if config.features else plan.pool.features
-        _add_models(course, self.models, config.algorithm["name"], config.task or {}, plan.pool.classes, feature_names)
+        _add_model_summaries(
+            course, self.models, config.algorithm["name"], config.task or {}, plan.pool.classes, feature_names
+        )
         return course
 
 
@@ -195,14 +197,14 @@ class MessageLog(TrustLog):
     def __init__(self, plan: Plan) -> None:
         super().__init__()
         self._byzantine = plan.byzantine
-        self._isolated = set(range(plan.topology.size)).difference(plan.byzantine)
-        self._is_attack_unheard = bool(plan.byzantine)
+        self._isolated_ranks = set(range(plan.topology.size)).difference(plan.byzantine)
+        self._is_attack_unreceived = bool(plan.byzantine)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Record the status of each message, unless honest messages were used and the attack was received already."""
         if not (evaluation.round and evaluation.nodes[0].message_shape[0]):
             return
-        if not (self._isolated or self._is_attack_unheard):
+        if not (self._isolated_ranks or self._is_attack_unreceived):
             return
         super().on_evaluation(evaluation)
         for view in (node.view for node in evaluation.nodes if node.view.rank not in self._byzantine):
@@ -211,9 +213,9 @@ class MessageLog(TrustLog):
                 view.sources, observation["status"] if np.isfinite(observation["trust"]).all() else (), strict=False
             ):
                 if source in self._byzantine:
-                    self._is_attack_unheard &= WORDS[code].endswith(("absent", "invalid"))
-                elif not WORDS[code].startswith("rejected"):
-                    self._isolated.discard(view.rank)
+                    self._is_attack_unreceived &= DESCRIPTIONS[code].endswith(("absent", "invalid"))
+                elif not DESCRIPTIONS[code].startswith("rejected"):
+                    self._isolated_ranks.discard(view.rank)
 
 
 class DisagreementLog(Observer):
@@ -228,7 +230,7 @@ class DisagreementLog(Observer):
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Keep the distance of each honest message that an honest rank has received."""
-        for node, observation in zip(evaluation.nodes, evaluation.of_all(observe), strict=True):
+        for node, observation in zip(evaluation.nodes, evaluation.map_nodes(collect_diagnostics), strict=True):
             for source, age, distance in zip(
                 node.view.sources, observation["age"], observation["distance"], strict=False
             ):
@@ -241,7 +243,7 @@ class DisagreementLog(Observer):
         return float(np.sqrt(np.mean(np.square(distances)))) if distances else None
 
 
-def align(tables: Sequence[Mapping[str, Any]], name: str) -> tuple[Vec, Mat]:
+def align_curves(tables: Sequence[Mapping[str, Any]], name: str) -> tuple[Vec, Mat]:
     """Return the union of the tables' rounds, and the column ``name`` of each table interpolated at these rounds.
 
     Tables without that column are skipped. After its last round, a table keeps its last value.
@@ -256,11 +258,11 @@ def _average_ranks(tables: Sequence[Mapping[str, Any]]) -> dict[str, list[float 
     names = {name for table in tables for name, column in table.items() if column.ndim == 1} - {"round", "rank", "time"}
     names = {name for name in names if not name.startswith("method_")}  # Only a last evaluation has these.
     with np.errstate(all="ignore"):  # A model under attack may overflow.
-        curves = {name: align(tables, name)[1].mean(axis=0).tolist() for name in sorted(names)}
-    return curves | {"rounds": align(tables, "rounds")[0].tolist()} if tables else {}
+        curves = {name: align_curves(tables, name)[1].mean(axis=0).tolist() for name in sorted(names)}
+    return curves | {"rounds": align_curves(tables, "rounds")[0].tolist()} if tables else {}
 
 
-def _add_models(
+def _add_model_summaries(
     course: Course,
     models: Mapping[int, Vec],
     method: str,
@@ -277,11 +279,11 @@ def _add_models(
     if len(members) < 2 or len({len(models[task_member.rank]) for task_member in members}) > 1:
         return
     weights = np.array([models[task_member.rank] for task_member in members], float)
-    if loss.get("name") in _LINEAR:
+    if loss.get("name") in _LINEAR_LOSSES:
         outputs = max(classes, 1) if loss["name"] == "softmax" else 1
         weights = weights[:, :-outputs] if loss.get("bias", True) else weights
         magnitudes = np.linalg.norm(weights.reshape(len(members), -1, outputs), axis=2)
-        top_indices = np.argsort(-magnitudes.mean(axis=0), kind="stable")[:MOST_FEATURES]
+        top_indices = np.argsort(-magnitudes.mean(axis=0), kind="stable")[:MAX_DRAWN_FEATURES]
         course.features = [
             feature_names[index] if len(feature_names) == magnitudes.shape[1] else f"x{index}" for index in top_indices
         ]

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from dmtl._inputs.text import csv_cell, list_some
+from dmtl._inputs.text import escape_csv_cell, join_first_items
 from dmtl.core.arrays import Vec
 from dmtl.core.errors import ConfigError
-from dmtl.data.optional import optional_module
+from dmtl.data.optional import import_optional_module
 from dmtl.results._sampled_rows import SAMPLED_ROWS, describe_samples
-from dmtl.results.folder import json_value
+from dmtl.results.folder import to_json_value
 from dmtl.results.report._canvas import (
     ALONE_LINE,
     PAPER_STYLE,
@@ -25,28 +25,28 @@ from dmtl.results.report._canvas import (
     choose_scale,
     draw_rings,
     make_panels,
-    render,
+    render_figure,
     style_axes,
 )
-from dmtl.results.report.figures import CEILING, COLOURS, STYLES, metric_text
-from dmtl.results.report.formatting import shorten
-from dmtl.results.report.lettering import literal
+from dmtl.results.report.figures import COLOURS, MAX_DRAWN_VALUE, STYLES, name_metric_for_axis
+from dmtl.results.report.formatting import shorten_name
+from dmtl.results.report.lettering import escape_label
 from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.reader import RankRun, Run
-from dmtl.results.report.trust_map import TRUST, draw_trust
-from dmtl.study._figures import has_one_unit
-from dmtl.study._plots.course import MOST_FEATURES, MOST_RANKS, Course, Member, align
+from dmtl.results.report.trust_map import TRUST_LABEL, draw_trust
+from dmtl.study._figures import has_common_unit
+from dmtl.study._plots.course import MAX_DRAWN_FEATURES, MAX_DRAWN_RANKS, Course, Member, align_curves
 from dmtl.study._plots.sources import Source
-from dmtl.study.tables import BEYOND, UNCONVERGED
+from dmtl.study.tables import BEYOND_GUARANTEE_TEXT, UNCONVERGED_TEXT
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
 Records = list[dict[str, Any]]
-_MOST_PANELS = 24
-_MOST_NAMES = 30
-_AXES = {
+_MAX_PANELS = 24
+_MAX_TICK_LABELS = 30
+_AXIS_LABELS = {
     "accuracy": "test accuracy",
     "disagreement": "disagreement of neighbours",
     "gap": "optimality gap",
@@ -73,50 +73,55 @@ def draw_plot(
     Curves are drawn over ``x_quantity``, which is "rounds" or "bytes". Raises ConfigError if the figure would be empty
     or have too many panels.
     """
-    optional_module("report", "matplotlib", "matplotlib", "report")
+    import_optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
 
     metric = "gap" if kind == "gap" else metric
     lines = defaultdict[tuple[str, str], list[Source]](list)
     for source in sorted(sources, key=lambda source: source.seed):
         lines[source.panel, source.line].append(source)
-    if (count := len(lines if kind in _LEARNED else {panel for panel, _ in lines})) > _MOST_PANELS:
+    if (count := len(lines if kind in _LEARNED_PLOTS else {panel for panel, _ in lines})) > _MAX_PANELS:
         raise ConfigError(
-            f"the figure {kind!r} would have {count} panels. Choose at most {_MOST_PANELS}, in a study by --where."
+            f"the figure {kind!r} would have {count} panels. Choose at most {_MAX_PANELS}, in a study by --where."
         )
     courses = {}
     omitted_lines = defaultdict[str, list[str]](list)
     for key, seeds in lines.items():
         try:
             courses[key] = [
-                _get_course(seed_source, kind, metric) for seed_source in (seeds[:1] if kind in _LEARNED else seeds)
+                _get_course(seed_source, kind, metric)
+                for seed_source in (seeds[:1] if kind in _LEARNED_PLOTS else seeds)
             ]
         except ConfigError as error:  # A line of the remaining seeds would flatter its method.
             omitted_lines[str(error)].append(_name_line(key))
-    omissions = [f"Left out {list_some([*map(repr, names)], 3)}: {reason}." for reason, names in omitted_lines.items()]
+    omissions = [
+        f"Left out {join_first_items([*map(repr, names)], 3)}: {reason}." for reason, names in omitted_lines.items()
+    ]
     if not courses:
         raise ConfigError(f"the figure {kind!r} would be empty. {' '.join(omissions) or 'No run has results.'}")
     lines_beyond_guarantee = {key for key in courses if any(source.beyond for source in lines[key])}
     inches = WIDTHS[width or min(count, 2)]
     with rc_context(PAPER_STYLE):
-        if kind in _LEARNED:
-            figure, records, notes = _draw_learned(kind, courses, lines_beyond_guarantee, inches)
+        if kind in _LEARNED_PLOTS:
+            figure, records, notes = _draw_learned_structure(kind, courses, lines_beyond_guarantee, inches)
             notes += ["Of several seeds the first is shown."] * any(len(seeds) > 1 for seeds in lines.values())
         else:
             figure, records, notes = _draw_convergence(
                 courses, lines, lines_beyond_guarantee, metric, x_quantity, inches
             )
-        notes += [f"{'(!)' if kind in _LEARNED else 'Ringed'}: {BEYOND}."] * bool(lines_beyond_guarantee)
+        notes += [f"{'(!)' if kind in _LEARNED_PLOTS else 'Ringed'}: {BEYOND_GUARANTEE_TEXT}."] * bool(
+            lines_beyond_guarantee
+        )
         for remark in sorted({source.remark for source in sources} - {""}):
             if names := [_name_line(key) for key in courses if any(source.remark == remark for source in lines[key])]:
-                notes.append(f"{list_some([*map(repr, names)], 3)}: {remark}.")
+                notes.append(f"{join_first_items([*map(repr, names)], 3)}: {remark}.")
         notes += dict.fromkeys(note for source in sources for note in source.notes)
         notes += omissions
-        files = {suffix: render(figure, suffix) for suffix in suffixes}
+        files = {suffix: render_figure(figure, suffix) for suffix in suffixes}
     table = StringIO()
     writer = csv.writer(table, lineterminator="\n")
     writer.writerow(["plot", *records[0]])
-    writer.writerows([kind, *map(csv_cell, record.values())] for record in json_value(records))
+    writer.writerows([kind, *map(escape_csv_cell, record.values())] for record in to_json_value(records))
     return Plot({**files, ".csv": table.getvalue().encode()}, " ".join(notes), omissions)
 
 
@@ -126,13 +131,13 @@ def _name_line(key: tuple[str, str]) -> str:
 
 def _get_course(source: Source, kind: str, metric: str) -> Course:
     """Return the course of a run. Raise ConfigError if it lacks the numbers that the figure shows."""
-    course = source.get_course("" if kind in _LEARNED else metric or "loss")
-    if kind not in _LEARNED:
+    course = source.get_course("" if kind in _LEARNED_PLOTS else metric or "loss")
+    if kind not in _LEARNED_PLOTS:
         names = [name for name, values in course.curves.items() if np.isfinite(np.array(values, float)).any()]
         if metric != "gap" and (metric or "loss") not in names:
             raise ConfigError(f"it has no {metric or 'loss'!r}, only {', '.join(names) or 'its start'}")
-    elif not any(getattr(member, _LEARNED[kind].field) for member in course.members):
-        raise ConfigError(f"the figure needs {_LEARNED[kind].need} of 2 to {MOST_RANKS} ranks")
+    elif not any(getattr(member, _LEARNED_PLOTS[kind].field) for member in course.members):
+        raise ConfigError(f"the figure needs {_LEARNED_PLOTS[kind].need} of 2 to {MAX_DRAWN_RANKS} ranks")
     return course
 
 
@@ -149,9 +154,9 @@ def _draw_convergence(
     labels = [*dict.fromkeys(line for _, line in courses)]
     runs = {panel: [course.curves for key in courses if key[0] == panel for course in courses[key]] for panel in panels}
     metrics = {panel: metric or _choose_metric(runs[panel]) for panel in panels}
-    varied_settings = _list_varied([sources[key][0].settings for key in courses])
+    varied_settings = _find_varied_settings([sources[key][0].settings for key in courses])
     has_shared_scale = metric == "gap" or (
-        len({*metrics.values()}) == 1 and has_one_unit(metrics[panels[0]], varied_settings)
+        len({*metrics.values()}) == 1 and has_common_unit(metrics[panels[0]], varied_settings)
     )
     figure, grid = make_panels(panels, width, 2.2, 2.2, has_shared_scale)
     all_runs = [curves for panel in panels for curves in runs[panel]]
@@ -162,12 +167,12 @@ def _draw_convergence(
     for axes, panel in zip(grid, panels, strict=True):
         lines = {line: [course.curves for course in seeds] for (name, line), seeds in courses.items() if name == panel}
         panel_metric = metrics[panel]
-        records += _draw_alone(axes, panel, {line: sources[panel, line] for line in lines}, panel_metric, labels)
+        records += _draw_baselines(axes, panel, {line: sources[panel, line] for line in lines}, panel_metric, labels)
         for line, seeds in lines.items():
             name = "bound" if panel_metric == "gap" and any("gap" not in curves for curves in seeds) else panel_metric
             points = points_by_panel[panel][line] = _average_seeds(seeds, name)
             if is_sampled and any(SAMPLED_ROWS in curves for curves in seeds):
-                points[SAMPLED_ROWS] = align(seeds, SAMPLED_ROWS)[1].max(axis=0)[: len(points["mean"])]
+                points[SAMPLED_ROWS] = align_curves(seeds, SAMPLED_ROWS)[1].max(axis=0)[: len(points["mean"])]
             label = line + " (certificate)" * (name != panel_metric)
             label += " (diverged or failed)" * (not all(source.losses for source in sources[panel, line]))
             _draw_line(axes, points, x_quantity, label, labels.index(line))
@@ -180,8 +185,11 @@ def _draw_convergence(
             }
             records += [facts | dict(zip(points, row, strict=True)) for row in zip(*points.values(), strict=True)]
         style_axes(axes)
-        axes.set(xlabel=_AXES[x_quantity], ylabel=_AXES.get(panel_metric, literal(metric_text(panel_metric))))
-        _scale_horizontally(axes, [points[x_quantity] for points in points_by_panel[panel].values()], x_quantity)
+        axes.set(
+            xlabel=_AXIS_LABELS[x_quantity],
+            ylabel=_AXIS_LABELS.get(panel_metric, escape_label(name_metric_for_axis(panel_metric))),
+        )
+        _scale_x_axis(axes, [points[x_quantity] for points in points_by_panel[panel].values()], x_quantity)
         if has_shared_scale and (position := axes.get_subplotspec()) and not position.is_first_col():
             axes.set_ylabel("")
     for axes, panel in zip(grid, panels, strict=True):  # A shared axis can be scaled only once all lines are drawn.
@@ -193,7 +201,7 @@ def _draw_convergence(
     has_clipped_curves = False
     for axes, panel in zip(grid, panels, strict=True):
         if (panel_metric := metrics[panel]) in (*METRICS, "loss", "objective"):
-            has_clipped_curves |= _limit_rise(
+            has_clipped_curves |= _clip_exploding_errors(
                 axes, [curves[panel_metric] for curves in (all_runs if has_shared_scale else runs[panel])]
             )
         for line, points in points_by_panel[panel].items():
@@ -211,7 +219,7 @@ def _draw_convergence(
         notes.append(sampling_note)
         records = [record | {SAMPLED_ROWS: record.get(SAMPLED_ROWS, 0.0)} for record in records]
     if names := [repr(_name_line(key)) for key in courses if any(source.unconverged for source in sources[key])]:
-        notes.append(f"{UNCONVERGED.capitalize()}: {'all' if len(names) == len(courses) else ', '.join(names)}.")
+        notes.append(f"{UNCONVERGED_TEXT.capitalize()}: {'all' if len(names) == len(courses) else ', '.join(names)}.")
     return figure, records, notes
 
 
@@ -220,7 +228,7 @@ def _choose_metric(runs: Sequence[Mapping[str, Any]]) -> str:
     return next((name for name in METRICS if all(name in curves for curves in runs)), "loss")
 
 
-def _list_varied(runs: Sequence[Mapping[str, Any]]) -> set[str]:
+def _find_varied_settings(runs: Sequence[Mapping[str, Any]]) -> set[str]:
     """Return the settings in which some runs differ. If a folder lacks its settings, the data may differ too."""
     names = {name for settings in runs for name in settings}
     return (
@@ -230,7 +238,7 @@ def _list_varied(runs: Sequence[Mapping[str, Any]]) -> set[str]:
     )
 
 
-def _draw_alone(
+def _draw_baselines(
     axes: Axes, panel: str, lines: Mapping[str, Sequence[Source]], metric: str, labels: Sequence[str]
 ) -> Records:
     """Draw the result of learning alone as a horizontal line, and return its numbers.
@@ -248,7 +256,11 @@ def _draw_alone(
         name = style["label"]
         if len(baselines) > 1:
             name = f"{name} ({line})"
-            style |= {"label": literal(name), "color": COLOURS[labels.index(line) % len(COLOURS)], "linewidth": 0.7}
+            style |= {
+                "label": escape_label(name),
+                "color": COLOURS[labels.index(line) % len(COLOURS)],
+                "linewidth": 0.7,
+            }
         level = float(np.mean(values))
         axes.axhline(level, **style)
         facts = {"panel": panel, "line": name, "metric": metric, "seeds": len(values), "beyond_guarantee": 0}
@@ -256,7 +268,7 @@ def _draw_alone(
     return records
 
 
-def _scale_horizontally(axes: Axes, lines: Sequence[Vec], x_quantity: str) -> None:
+def _scale_x_axis(axes: Axes, lines: Sequence[Vec], x_quantity: str) -> None:
     """Set the scale, limits and ticks of the horizontal axis for lines with these rounds or bytes."""
     from matplotlib.ticker import EngFormatter
 
@@ -273,7 +285,7 @@ def _scale_horizontally(axes: Axes, lines: Sequence[Vec], x_quantity: str) -> No
         axes.xaxis.set_major_formatter(EngFormatter(sep=""))
 
 
-def _limit_rise(axes: Axes, curves: Sequence[Sequence[float | None]]) -> bool:
+def _clip_exploding_errors(axes: Axes, curves: Sequence[Sequence[float | None]]) -> bool:
     """Limit the vertical axis if errors explode, since they would flatten the others. Return whether any do."""
     initial_error = max(curve[0] or 0 for curve in curves)
     min_error = np.nanmin(np.concatenate([np.array(curve, float) for curve in curves]), initial=initial_error)
@@ -288,11 +300,11 @@ def _average_seeds(seeds: Sequence[Mapping[str, Any]], metric: str) -> dict[str,
     is_gap = metric in ("gap", "bound")
     if is_gap:  # A certificate is infinite until the first is known, and may be rounded to zero.
         seeds = [{**curves, metric: np.log(np.maximum(np.array(curves[metric], float), 1e-16))} for curves in seeds]
-    rounds, values = align(seeds, metric)
+    rounds, values = align_curves(seeds, metric)
     with np.errstate(all="ignore"):
         band = np.array([values.mean(axis=0), values.min(axis=0), values.max(axis=0)])
         mean, low, high = np.exp(band) if is_gap else band
-    bytes_sent = align(seeds, "bytes")[1].mean(axis=0)
+    bytes_sent = align_curves(seeds, "bytes")[1].mean(axis=0)
     points = {"rounds": rounds.astype(int), "bytes": bytes_sent, "mean": mean, "low": low, "high": high}
     is_constant = not bytes_sent.any() and (mean == mean[0]).all()  # For example, 'local:best=true' takes no steps.
     return {name: column[:1] for name, column in points.items()} if is_constant else points
@@ -302,9 +314,16 @@ def _draw_line(axes: Axes, points: Mapping[str, Any], x_quantity: str, label: st
     """Draw the mean over seeds as a line, and their range as a band."""
     colour = COLOURS[index % len(COLOURS)]
     line_style = STYLES[(index + index // len(COLOURS)) % len(STYLES)]
-    plot_options: dict[str, Any] = {"color": colour, "linestyle": line_style, "linewidth": 1.3, "label": literal(label)}
+    plot_options: dict[str, Any] = {
+        "color": colour,
+        "linestyle": line_style,
+        "linewidth": 1.3,
+        "label": escape_label(label),
+    }
     x = points[x_quantity]
-    mean, low, high = (np.where(abs(points[name]) < CEILING, points[name], np.nan) for name in ("mean", "low", "high"))
+    mean, low, high = (
+        np.where(abs(points[name]) < MAX_DRAWN_VALUE, points[name], np.nan) for name in ("mean", "low", "high")
+    )
     if not np.nan_to_num(x).any():
         axes.axhline(mean[-1], **plot_options)
         return
@@ -320,9 +339,9 @@ def _describe_curves(records: Records, x_quantity: str) -> list[str]:
     seeds = sorted({record["seeds"] for record in records} - {1})
     means = "Geometric means" if metrics & {"gap", "bound"} else "Means"
     ends = {(record["panel"], record["line"]): record[x_quantity] for record in records}
-    quantities = " and ".join(_AXES.get(name, metric_text(name)) for name in sorted(metrics))
+    quantities = " and ".join(_AXIS_LABELS.get(name, name_metric_for_axis(name)) for name in sorted(metrics))
     notes = {
-        f"The {quantities} by {_AXES[x_quantity]}.": True,
+        f"The {quantities} by {_AXIS_LABELS[x_quantity]}.": True,
         "Each value is a mean over honest ranks.": not metrics & {"gap", "bound", "objective", "disagreement"},
         "It is the root mean square distance between the messages of honest neighbours.": "disagreement" in metrics,
         "The objective is each line's own, over the honest ranks.": metrics & {"gap", "objective"},
@@ -330,12 +349,14 @@ def _describe_curves(records: Records, x_quantity: str) -> list[str]:
         "A certificate is an upper bound, known some rounds late.": "bound" in metrics,
         f"{means} of {' or '.join(map(str, seeds))} seeds, with their range as a band.": seeds,
         "Learning alone is drawn as a level line at its final value.": not all(ends.values()),
-        f"Values above {CEILING:g} are not drawn.": any(CEILING <= record["mean"] < np.inf for record in records),
+        f"Values above {MAX_DRAWN_VALUE:g} are not drawn.": any(
+            MAX_DRAWN_VALUE <= record["mean"] < np.inf for record in records
+        ),
     }
     return [note for note, is_relevant in notes.items() if is_relevant]
 
 
-def _draw_learned(
+def _draw_learned_structure(
     kind: str,
     courses: Mapping[tuple[str, str], Sequence[Course]],
     lines_beyond_guarantee: set[tuple[str, str]],
@@ -348,8 +369,8 @@ def _draw_learned(
     records = []
     for axes, (key, (course,)) in zip(grid, courses.items(), strict=True):
         facts = {"panel": key[0], "line": key[1], "beyond_guarantee": int(key in lines_beyond_guarantee)}
-        records += [facts | record for record in _LEARNED[kind].draw(axes, course)]
-    return figure, records, [_LEARNED[kind].note]
+        records += [facts | record for record in _LEARNED_PLOTS[kind].draw(axes, course)]
+    return figure, records, [_LEARNED_PLOTS[kind].note]
 
 
 def _draw_relations(axes: Axes, course: Course) -> Records:
@@ -387,9 +408,9 @@ def _draw_features(axes: Axes, course: Course) -> Records:
     """Draw the magnitude of each task's coefficient for each feature, and return these numbers."""
     members = [member for member in course.members if member.weights]
     magnitudes = np.ma.masked_equal([member.weights for member in members], 0).T
-    names = [literal(shorten(name, 16)) for name in course.features]
+    names = [escape_label(shorten_name(name, 16)) for name in course.features]
     _draw_matrix(axes, magnitudes, members, names, "size of the coefficient", cmap="viridis_r", vmin=0, aspect="auto")
-    axes.set_title(f"{axes.get_title()}\n{literal(course.selection)}", fontsize=8)
+    axes.set_title(f"{axes.get_title()}\n{escape_label(course.selection)}", fontsize=8)
     return [
         {"rank": member.rank, "task": member.label, "feature": name, "size": size}
         for member in members
@@ -401,10 +422,10 @@ def _draw_matrix(
     axes: Axes, matrix: Any, tasks: Sequence[Member], rows: Sequence[str], label: str, **style: Any
 ) -> None:
     image = axes.imshow(matrix, interpolation="nearest", **style)
-    axes.figure.colorbar(image, cax=axes.inset_axes((1.04, 0, 0.05, 1)), label=literal(label))
+    axes.figure.colorbar(image, cax=axes.inset_axes((1.04, 0, 0.05, 1)), label=escape_label(label))
     column_labels = [_name_task(task) for task in tasks]
     for axis, names in ((axes.xaxis, column_labels), (axes.yaxis, rows)):
-        tick_labels = names if len(names) <= _MOST_NAMES else []
+        tick_labels = names if len(names) <= _MAX_TICK_LABELS else []
         axis.set_ticks(range(len(tick_labels)), tick_labels, fontsize=6 if len(tick_labels) <= 20 else 5)
     axes.tick_params(length=0)
     axes.tick_params(axis="x", rotation=90 * (len("".join(column_labels)) > 24))
@@ -412,10 +433,10 @@ def _draw_matrix(
 
 
 def _name_task(member: Member) -> str:
-    return literal(shorten(member.label.removeprefix("rank "), 14), member.rank)
+    return escape_label(shorten_name(member.label.removeprefix("rank "), 14), member.rank)
 
 
-def _draw_graph(axes: Axes, course: Course) -> Records:
+def _draw_trust_graph(axes: Axes, course: Course) -> Records:
     """Draw the graph with the trust on each link, and return these numbers."""
     byzantine_ranks = tuple(member.rank for member in course.members if member.byzantine)
     ranks = []
@@ -441,7 +462,7 @@ def _draw_graph(axes: Axes, course: Course) -> Records:
     size = 1 + max(rank for member in course.members for rank in (member.rank, *member.sources))
     run = Run(Path(), {"topology": {"name": "unknown", **course.topology}}, size, tuple(ranks), byzantine_ranks, ())
     title = axes.get_title()
-    axes.figure.colorbar(draw_trust(axes, run, "", scale=0.7), ax=axes, shrink=0.8, label=TRUST)
+    axes.figure.colorbar(draw_trust(axes, run, "", scale=0.7), ax=axes, shrink=0.8, label=TRUST_LABEL)
     axes.set_title(title, fontsize=8)
     axes.margins(0.08)
     return [
@@ -467,7 +488,7 @@ class _Learned(NamedTuple):
     note: str
 
 
-_LEARNED = {
+_LEARNED_PLOTS = {
     "relations": _Learned(
         _draw_relations,
         "relations",
@@ -478,10 +499,10 @@ _LEARNED = {
         _draw_features,
         "weights",
         "the final linear models",
-        f"Up to {MOST_FEATURES} features with the largest coefficients, on the scale of training. White is zero.",
+        f"Up to {MAX_DRAWN_FEATURES} features with the largest coefficients, on the scale of training. White is zero.",
     ),
     "trust": _Learned(
-        _draw_graph,
+        _draw_trust_graph,
         "sources",
         "a graph",
         "Trust in the last messages. Red squares are Byzantine ranks, whose links to honest ones are bold. "

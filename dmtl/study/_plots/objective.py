@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms import penalties
-from dmtl.algorithms.coupled.laplacian import learns_strength
-from dmtl.algorithms.penalties.intercepts import Free, free
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
+from dmtl.algorithms.penalties.intercepts import Free, exclude_intercepts
 from dmtl.algorithms.penalties.network import OnEdges
-from dmtl.algorithms.penalties.penalty import Linked, Penalty, columns
+from dmtl.algorithms.penalties.penalty import Linked, Penalty, sum_parts
 from dmtl.algorithms.penalties.quadratic import OnGraph
 from dmtl.algorithms.regularised.central import CentralFISTA, Problem
 from dmtl.core._needs import Sharing
@@ -37,16 +37,16 @@ _PENALTIES: dict[str, Any] = {
     "trace-norm": penalties.LowRank,
 }
 """The class of the penalty of each method whose own settings include those of the penalty."""
-_WITH_PRECISION = ("dmtrl", "mocha", "pmtl")
-_SOLVERS = (
+_PRECISION_MATRIX_METHODS = ("dmtrl", "mocha", "pmtl")
+_CONSENSUS_METHODS = (
     *("central-fista", "central-ista", "central-pnopt", "central-sparsa", "smtl", "dadmm", "extra", "nids", "pg-extra"),
     *("diffusion", "exact-diffusion", "gradient-tracking", "pairwise-gossip", "pdmm", "gt-adam", "local-gossip"),
     *("local-tracking", "fedavg-gossip", "fednova-gossip", "fedprox-gossip", "scaffold-gossip"),
 )
 """The methods that seek one common model, unless they have a setting ``penalty``."""
-CONVEX = (*_PENALTIES, *_WITH_PRECISION, *_SOLVERS, "local")
-_MOST_STEPS = 2**16
-_MOST_SPLITS = 5000
+CONVEX_METHODS = (*_PENALTIES, *_PRECISION_MATRIX_METHODS, *_CONSENSUS_METHODS, "local")
+_MAX_STEPS = 2**16
+_MAX_SPLITTING_STEPS = 5000
 _NO_PENALTY = penalties.Mean(0.0)
 
 
@@ -75,7 +75,7 @@ class Objective:
             raise ConfigError(f"--{changing_options[0]} changes its objective")
         if plan.method._sharing is Sharing.SIGNED_MODELS:
             raise ConfigError("a screened penalty gives a posterior mean, and minimises no objective")
-        if learns_strength(plan.method):
+        if has_auto_strength(plan.method):
             raise ConfigError("strength=auto gives a posterior mean, and minimises no objective")
         honest_ranks = [rank for rank in range(plan.topology.size) if rank not in plan.byzantine]
         tasks = [node.task for node in plan.nodes(honest_ranks)]
@@ -83,7 +83,7 @@ class Objective:
             raise ConfigError(
                 "a central solution needs a linear model with a smooth loss; try a run with --stop gap=1e-6"
             )
-        self._problem = Problem(tasks, _find_penalty(plan, honest_ranks, tasks[0].intercepts))
+        self._problem = Problem(tasks, _build_penalty(plan, honest_ranks, tasks[0].intercepts))
         self._split: Mat | None = None
         self.precision = max(1e-12, 10 * float(np.finfo(plan.config.dtype).eps))
         """The relative difference in the objective below which it may be a rounding error."""
@@ -99,14 +99,14 @@ class Objective:
         start = min(np.zeros_like(final_point), final_point, key=self._problem.objective)
         state = solver.begin(self._problem, start)
         previous_value = np.inf
-        for step in range(1, _MOST_STEPS + 1):
+        for step in range(1, _MAX_STEPS + 1):
             state = solver.move(self._problem, state)
             if step >= 32 and step.bit_count() == 1:
                 value = self._problem.objective(state.w)
                 if abs(previous_value - value) <= self.precision / 10 * max(abs(value), 1):
                     return value
                 previous_value = value
-        raise ConfigError(f"its central solution has not converged in {_MOST_STEPS:,} steps; give the loss a larger l2")
+        raise ConfigError(f"its central solution has not converged in {_MAX_STEPS:,} steps; give the loss a larger l2")
 
     def _find_variables(self, models: Mat) -> Mat:
         """Return the point at which the objective is evaluated.
@@ -120,8 +120,8 @@ class Objective:
             return models
         split = np.vstack([models, 0 * models]) if self._split is None else self._split
         step = 0.1 * float(np.sum(models**2)) / (penalty.value(np.vstack([models, models]) / 2) or 1) or 1
-        for _ in range(_MOST_SPLITS):
-            parts: Mat = split + np.tile(models - columns(split, 2), (2, 1)) / 2
+        for _ in range(_MAX_SPLITTING_STEPS):
+            parts: Mat = split + np.tile(models - sum_parts(split, 2), (2, 1)) / 2
             change = penalty.prox(2 * parts - split, step) - parts
             split = split + change
             if np.abs(change).max() <= self.precision:
@@ -130,21 +130,21 @@ class Objective:
         return parts
 
 
-def _find_penalty(plan: Plan, honest_ranks: list[int], intercepts: int) -> Penalty:
+def _build_penalty(plan: Plan, honest_ranks: list[int], intercepts: int) -> Penalty:
     """Return the penalty that the method of a run puts on the models of the honest ranks."""
     name = plan.config.algorithm["name"]
     method: Any = plan.absolute_method
-    penalty = getattr(method, "penalty", None) if name in _SOLVERS else _NO_PENALTY
-    if name in _SOLVERS and (penalty is None or getattr(method, "common", False)):
-        return _Consensus(free(penalty or _NO_PENALTY, intercepts))
+    penalty = getattr(method, "penalty", None) if name in _CONSENSUS_METHODS else _NO_PENALTY
+    if name in _CONSENSUS_METHODS and (penalty is None or getattr(method, "common", False)):
+        return _Consensus(exclude_intercepts(penalty or _NO_PENALTY, intercepts))
     if name == "dmtrl" and method.relations != "graph":
-        return free(penalties.Relationship(method.strength, method.strength * method.delta), intercepts)
+        return exclude_intercepts(penalties.Relationship(method.strength, method.strength * method.delta), intercepts)
     if name == "mocha" and method.relations != "graph":
-        return free(method.on_graph(plan.info).penalty, intercepts)
+        return exclude_intercepts(method.on_graph(plan.info).penalty, intercepts)
     if name in _PENALTIES:
         penalty = _PENALTIES[name](**{field.name: getattr(method, field.name) for field in fields(_PENALTIES[name])})
-    if name not in _WITH_PRECISION and isinstance(penalty, Penalty):
-        return free(penalty, intercepts)
+    if name not in _PRECISION_MATRIX_METHODS and isinstance(penalty, Penalty):
+        return exclude_intercepts(penalty, intercepts)
     if plan.changing:
         raise ConfigError("--time-varying changes its objective")
     info = plan.info
@@ -159,7 +159,7 @@ def _find_penalty(plan: Plan, honest_ranks: list[int], intercepts: int) -> Penal
     if isinstance(penalty, Linked):
         if plan.byzantine:
             raise ConfigError("its penalty is not defined without the Byzantine ranks")
-        return free(penalty.linked(info), intercepts)
+        return exclude_intercepts(penalty.linked(info), intercepts)
     values, vectors = np.linalg.eigh(Laplacian(len(honest_ranks), edges, weights).dense())
     precision = OnGraph(method.strength, values + method.delta, vectors)
     return Free(precision, intercepts) if intercepts else precision

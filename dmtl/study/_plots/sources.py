@@ -20,18 +20,18 @@ from typing import Any
 import numpy as np
 
 from dmtl.core.errors import ConfigError, DmtlError, ResultsError
-from dmtl.experiment.config import load
-from dmtl.experiment.families import is_variant
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.families import is_screened_variant
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.user_code import checked
+from dmtl.experiment.user_code import guard_imports
 from dmtl.results.report.hindsight import refuse_code
-from dmtl.results.report.metrics import measure_unconverged
+from dmtl.results.report.metrics import measure_late_loss_change
 from dmtl.results.report.reader import Run
 from dmtl.runtime.runner import Runner
-from dmtl.study._plots.course import CURVES, Course, CourseLog, DisagreementLog, load_course, read_course
-from dmtl.study._plots.objective import CONVEX, Objective
+from dmtl.study._plots.course import CURVES_FOLDER, Course, CourseLog, DisagreementLog, load_course, read_course
+from dmtl.study._plots.objective import CONVEX_METHODS, Objective
 from dmtl.study._results import Grid, Result
-from dmtl.study.statistics import METHOD, Layout, describe_comparison
+from dmtl.study.statistics import METHOD_SETTINGS, Layout, describe_comparison
 from dmtl.study.tables import condense_notes
 
 _WITHOUT_FILES = {"checkpoint_every": 0, "timeline": False, "trace": False, "force": True}
@@ -94,26 +94,26 @@ class Source:
                 advice = "; give the command of the study once more, which computes nothing again" if self.home else ""
                 raise ConfigError(f"its folder lacks its settings{advice}")
             try:
-                with checked(refuse_code), np.errstate(all="ignore"):
-                    new_course = self._repeat(metric if is_missing else "")
+                with guard_imports(refuse_code), np.errstate(all="ignore"):
+                    new_course = self._repeat_run(metric if is_missing else "")
             except (DmtlError, NotImplementedError, np.linalg.LinAlgError) as error:
                 raise ConfigError(str(error).rstrip(".")) from error
-            if self.home and not (self.home[0] / CURVES).is_symlink():
+            if self.home and not (self.home[0] / CURVES_FOLDER).is_symlink():
                 with suppress(ResultsError):  # The folder might not be writable.
                     new_course.write(*self.home)
             return new_course
         return self.course
 
-    def _repeat(self, metric: str) -> Course:
+    def _repeat_run(self, metric: str) -> Course:
         """Repeat the run in this process, check it against the stored losses, and return its course with ``metric``."""
-        config = load(self.settings)
+        config = parse_config(self.settings)
         is_objective_needed = metric in ("gap", "objective")
-        if is_objective_needed and config.algorithm["name"] not in CONVEX:
+        if is_objective_needed and config.algorithm["name"] not in CONVEX_METHODS:
             raise ConfigError("no convex objective is known for its method")
         if config.transport == "async":
             raise ConfigError("asynchronous ranks cannot be repeated; take --transport simulated-async")
         timing = {} if config.asynchronous else {"transport": "simulated", "on_failure": "abort"}
-        plan = plan_for_runner(load({**self.settings, **_WITHOUT_FILES, **timing}))
+        plan = plan_for_runner(parse_config({**self.settings, **_WITHOUT_FILES, **timing}))
         objective = Objective(plan) if is_objective_needed else None
         log = CourseLog(plan, objective)
         disagreement = DisagreementLog(plan)
@@ -126,7 +126,7 @@ class Source:
             raise ConfigError(
                 "repeating it gives other models, as with changed data, a lost rank or a corrected method"
             )
-        course = log.finish()
+        course = log.build_course()
         course.curves["disagreement"] = [disagreement.average(round or 0) for round in course.curves["rounds"]]
         if objective:
             values = np.array([log.objectives.get(int(round or 0), np.nan) for round in course.curves["rounds"]])
@@ -153,12 +153,12 @@ def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
             lines = [line if index in group else current_line for index, current_line in enumerate(lines)]
     sources = []
     for run, line in zip(runs, lines, strict=True):
-        losses = [] if any(rank.failed for rank in run.honest) else [rank.last("loss") for rank in run.honest]
+        losses = [] if any(rank.failed for rank in run.honest) else [rank.get_last("loss") for rank in run.honest]
         is_beyond_guarantee = any(rank.is_beyond_guarantee for rank in run.ranks)
         is_attack_powerless = any(rank.start.get("powerless") for rank in run.ranks)
         seed = run.config.get("seed", 0)
         baseline_metrics = _average_test_metrics([rank.alone for rank in run.honest])
-        is_screened_variant = is_variant(run.config.get("algorithm", {}))
+        is_variant = is_screened_variant(run.config.get("algorithm", {}))
         source = Source(
             "",
             line,
@@ -170,10 +170,10 @@ def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
             read_course(run),
             None,
             baseline_metrics,
-            is_screened_variant,
+            is_variant,
         )
         source.is_personalised = bool(run.config.get("personalise"))
-        source.unconverged = bool(losses and not run.config.get("stop") and measure_unconverged(run))
+        source.unconverged = bool(losses and not run.config.get("stop") and measure_late_loss_change(run))
         sources.append(source)
     return sources
 
@@ -193,7 +193,7 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
     """
     varied_settings = [name for name, values in grid.over.items() if len(layout.where.get(name, values)) > 1]
     non_column_settings = [name for name in varied_settings if name != layout.columns]
-    methods = [name for name in non_column_settings if name in METHOD] or non_column_settings[:1]
+    methods = [name for name in non_column_settings if name in METHOD_SETTINGS] or non_column_settings[:1]
     rows = layout.rows or (non_column_settings if layout.columns else methods) or [*grid.over][:1]
 
     def make_label(result: Result, names: Sequence[str]) -> str:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from importlib import import_module
 from types import MappingProxyType
 
-from dmtl.core.errors import unknown
+from dmtl.core.errors import make_unknown_name_error
 from dmtl.study.published._published import Figure, Published
 
-__all__ = ["STUDIES", "Figure", "Published", "find"]
+__all__ = ["STUDIES", "Figure", "Published", "find_study"]
 
 STUDIES = MappingProxyType(
     {
@@ -29,9 +29,9 @@ STUDIES = MappingProxyType(
 """The module of each study, keyed by the study's name. Each module defines ``STUDY``."""
 
 
-def find(name: str) -> Published:
+def find_study(name: str) -> Published:
     """Return a study by its name. Raise ConfigError if there is none."""
     if name not in STUDIES:
-        raise unknown("study", name, STUDIES)
+        raise make_unknown_name_error("study", name, STUDIES)
     study: Published = import_module(f"{__name__}.{STUDIES[name]}").STUDY
     return study

@@ -10,31 +10,33 @@ import numpy as np
 
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ConfigError
-from dmtl.study.published._published import Source, reading
+from dmtl.study.published._published import Source, translate_read_errors
 
 __all__ = ["ACTIVITIES", "PEOPLE"]
 
 PEOPLE = 30
 DIGEST = "76ee974f289d36ce739833e786d101352cda67a8690d0806d0f797ae7eea51d2"
 """The digest of the number of windows for each person and activity."""
-WHERE = (
+DOWNLOAD_HINT = (
     "Human Activity Recognition Using Smartphones (Anguita et al., ESANN 2013): the unpacked folder 'UCI HAR Dataset' "
     "of https://archive.ics.uci.edu/dataset/240"
 )
 
 
-def _prepare(source_path: Path, out: Path) -> None:
+def _prepare_data(source_path: Path, out: Path) -> None:
     """Read and check the user's copy of the data, and write it as a file for the data source 'file'."""
-    with reading(source_path, WHERE):
-        x, y, person = _folder(source_path) if (source_path / "train").is_dir() else _file(source_path)
+    with translate_read_errors(source_path, DOWNLOAD_HINT):
+        x, y, person = _read_folder(source_path) if (source_path / "train").is_dir() else _read_npz(source_path)
     counts = np.zeros((PEOPLE, 6), np.int64)
     np.add.at(counts, (person, y), 1)
     if hashlib.sha256(counts.tobytes()).hexdigest() != DIGEST:
-        raise ConfigError(f"{source_path} has other people or activities than the published data. Give {WHERE}.")
+        raise ConfigError(
+            f"{source_path} has other people or activities than the published data. Give {DOWNLOAD_HINT}."
+        )
     np.savez(out, x=x.astype(np.float64), y=y, task=person)
 
 
-def _folder(source_path: Path) -> tuple[Any, Any, Any]:
+def _read_folder(source_path: Path) -> tuple[Any, Any, Any]:
     """Return the authors' features, the activities and the people. The files count from 1, and the result from 0."""
     parts = []
     for name in ("X", "y", "subject"):
@@ -43,11 +45,11 @@ def _folder(source_path: Path) -> tuple[Any, Any, Any]:
     return parts[0], parts[1].astype(np.int64) - 1, parts[2].astype(np.int64) - 1
 
 
-def _file(source_path: Path) -> tuple[Any, Any, Any]:
+def _read_npz(source_path: Path) -> tuple[Any, Any, Any]:
     """Return the features, the activities and the people in an NPZ file."""
     path = source_path / "har_features561.npz" if source_path.is_dir() else source_path
     with open_regular(path) as binary_file, np.load(binary_file) as file:
         return file["X"], file["y"].astype(np.int64), file["task"].astype(np.int64)
 
 
-ACTIVITIES = Source(WHERE, _prepare)
+ACTIVITIES = Source(DOWNLOAD_HINT, _prepare_data)

@@ -15,7 +15,7 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data._images.layouts import read_images
 from dmtl.study.published._published import Source
 
-__all__ = ["FASHION", "MNIST", "Images", "read"]
+__all__ = ["FASHION", "MNIST", "Images", "read_prepared_images"]
 
 
 class Images(NamedTuple):
@@ -31,7 +31,7 @@ class Images(NamedTuple):
     """The test labels, of shape (10000,)."""
 
 
-def read(path: Path) -> Images:
+def read_prepared_images(path: Path) -> Images:
     """Read the images that ``MNIST`` has prepared."""
     with np.load(path) as file:
         x, y, is_test = file["x"], file["y"].astype(np.int64), file["test"]
@@ -49,7 +49,7 @@ class Kind(NamedTuple):
     files: Sequence[str]
     """The possible names of a single file that contains the whole set."""
 
-    def source(self) -> Source:
+    def to_source(self) -> Source:
         """Return the ``Source`` that says where to download the set, and that prepares it."""
         return Source(self.where, self.prepare)
 
@@ -76,11 +76,11 @@ MNIST = Kind(
     "https://ossci-datasets.s3.amazonaws.com/mnist/, or Keras' mnist.npz",
     "43e5bbb6ab0e76bb58e7a0cbb7274b54eb98098432b2dddfa4fae9c403c55bf3",
     ("mnist.npz",),
-).source()
+).to_source()
 FASHION = Kind(
     "Fashion-MNIST",
     "Fashion-MNIST (Xiao, Rasul and Vollgraf): a folder with the four files train-images-idx3-ubyte .. of "
     "https://github.com/zalandoresearch/fashion-mnist",
     "",
     ("fashion_mnist.npz",),
-).source()
+).to_source()

@@ -16,7 +16,16 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat
 from dmtl.data.pool import Dataset
 
-__all__ = ["Figure", "Published", "Rows", "Source", "dataset", "extended", "falling", "reading"]
+__all__ = [
+    "Figure",
+    "Published",
+    "Rows",
+    "Source",
+    "extend_spec",
+    "make_dataset",
+    "make_decay_schedule",
+    "translate_read_errors",
+]
 
 Rows = tuple[Mat, NDArray[Any]]
 """A pair of features (m, p) and targets (m,)."""
@@ -68,7 +77,7 @@ class Published(NamedTuple):
 
 
 @contextmanager
-def reading(path: Path, download_hint: str) -> Iterator[None]:
+def translate_read_errors(path: Path, download_hint: str) -> Iterator[None]:
     """Turn the exceptions of a damaged or missing file into a ConfigError that says which data to give."""
     try:
         yield
@@ -76,7 +85,7 @@ def reading(path: Path, download_hint: str) -> Iterator[None]:
         raise ConfigError(f"cannot read {path}: {error}. Give {download_hint}.") from error
 
 
-def dataset(train: Rows, classes: int, held_out: Rows | None = None, test: Rows | None = None) -> Dataset:
+def make_dataset(train: Rows, classes: int, held_out: Rows | None = None, test: Rows | None = None) -> Dataset:
     """Return the data set of one rank. ``classes`` is 0 for regression."""
     no_rows = train[0][:0], train[1][:0]
     (x, y), (held_x, held_y), (test_x, test_y) = train, held_out or no_rows, test or no_rows
@@ -84,11 +93,11 @@ def dataset(train: Rows, classes: int, held_out: Rows | None = None, test: Rows 
     return Dataset(x, targets[0], held_x, targets[1], test_x, targets[2], classes=classes)
 
 
-def extended(spec: str, **settings: object) -> str:
+def extend_spec(spec: str, **settings: object) -> str:
     """Return the spec of a component, as on the command line, with further settings appended."""
     return f"{spec}{',' if ':' in spec else ':'}{','.join(f'{name}={value}' for name, value in settings.items())}"
 
 
-def falling(initial_step: float, final_ratio: float, rounds: int) -> str:
+def make_decay_schedule(initial_step: float, final_ratio: float, rounds: int) -> str:
     """Return a schedule whose step size decays exponentially, by the factor ``final_ratio`` over all ``rounds``."""
     return f"{initial_step}*{final_ratio ** (1 / rounds)}^t"

@@ -11,17 +11,17 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Vec
 from dmtl.experiment.plan import Plan
 
-__all__ = ["METHOD", "PAPER", "accuracies", "rules"]
+__all__ = ["METHOD", "PAPER", "compute_accuracies", "make_rule_specs"]
 
 PAPER = (
     "Li, Abbas and Koutsoukos, Byzantine resilient distributed multi-task learning, NeurIPS 2020 (read off its plots)"
 )
 METHOD = "The method is a reconstruction from its authors' code: dmtl show resilient-mtl."
-_PUBLISHED = {"name": "resilient-mtl", "warm_up": 0, "worst": 0.0, "guard": 0.0}
+_PUBLISHED_SPEC = {"name": "resilient-mtl", "warm_up": 0, "worst": 0.0, "guard": 0.0}
 """The spec of the method as in the paper, which has no guards."""
 
 
-def rules(**paper_settings: float) -> dict[str, dict[str, Any]]:
+def make_rule_specs(**paper_settings: float) -> dict[str, dict[str, Any]]:
     """Return the specs of the compared rules by their names, with the gamma, start and step size of the paper.
 
     Only the rule "loss" computes losses. The others use next-batch scores, so that their local and received models come
@@ -29,11 +29,12 @@ def rules(**paper_settings: float) -> dict[str, dict[str, Any]]:
     """
     score_by_rule = {"none": "next-batch", "loss": "paper", "average": "next-batch", "distance": "next-batch"}
     return {
-        rule: {**_PUBLISHED, **paper_settings, "rule": rule, "score": score} for rule, score in score_by_rule.items()
+        rule: {**_PUBLISHED_SPEC, **paper_settings, "rule": rule, "score": score}
+        for rule, score in score_by_rule.items()
     }
 
 
-def accuracies(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Vec:
+def compute_accuracies(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Vec:
     """Return the test accuracy (n,) in percent of each rank's combined model, as in the paper, or NaN if Byzantine."""
     percent = np.full(len(nodes), np.nan)
     for rank, (node, state) in enumerate(zip(nodes, states, strict=True)):

@@ -11,17 +11,17 @@ import numpy as np
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import Task
 from dmtl.core.types import Vec
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import Observer
 from dmtl.runtime.runner import Runner
 
-__all__ = ["byzantine", "simulated"]
+__all__ = ["make_byzantine_groups", "simulate_config"]
 
 
-def byzantine(ranks: Sequence[int], attack: str) -> list[dict[str, Any]]:
-    """Return the setting ``byzantine`` for these ranks, which is an empty list if there are none."""
+def make_byzantine_groups(ranks: Sequence[int], attack: str) -> list[dict[str, Any]]:
+    """Return the setting ``make_byzantine_groups`` for these ranks, which is an empty list if there are none."""
     return [{"ranks": list(ranks), "attack": attack}] if ranks else []
 
 
@@ -47,7 +47,7 @@ def _thin_gradients(node: Node, share: float) -> Node:
     return Node(node.view, task, node.algorithm, node.screen, node.attack, node.channel, node.dtype)
 
 
-def simulated(
+def simulate_config(
     settings: Mapping[str, Any], shares: Sequence[float] = (), observers: Sequence[Observer] = ()
 ) -> tuple[Plan, Sequence[Node], Sequence[NodeState]]:
     """Run all ranks of a configuration, and return the plan, the nodes and their final states.
@@ -56,7 +56,7 @@ def simulated(
 
     Without ``eval_every`` only the first and the last models are evaluated.
     """
-    run_plan = plan(load({"eval_every": settings["rounds"], **settings}))
+    run_plan = plan(parse_config({"eval_every": settings["rounds"], **settings}))
     backend = Local([_thin_gradients(run_plan.node(rank), share) for rank, share in enumerate(shares)])
     runner = Runner(run_plan, backend, observers, progress=False)
     states = runner.run().states

@@ -13,17 +13,17 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.node import Node
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find
-from dmtl.experiment.specs import make, parse
+from dmtl.experiment.registry import find_component
+from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.topology import Topology
 from dmtl.runtime.simulated import run_nodes
 from dmtl.study.published import _mnist
 from dmtl.study.published._published import Figure, Published
-from dmtl.study.published.ios_mnist import budget
+from dmtl.study.published.ios_mnist import make_budget_setting
 
 __all__ = ["STUDY"]
 
-HALF = 10
+CLIQUE_SIZE = 10
 """The number of ranks in a clique."""
 HIDDEN, ROUNDS, QUICK_ROUNDS = 64, 2800, 600
 COLUMNS = {"iid": "iid, all", "all": "separate labels, all", "first": "clique 1", "second": "clique 2"}
@@ -42,27 +42,27 @@ ACCURACIES = {
 
 
 @cache
-def _tasks(path: Path, split: str) -> list[Any]:
+def _build_tasks(path: Path, split: str) -> list[Any]:
     """Return tasks with equal parts of all rows, or of the labels 0-4 for one clique and 5-9 for the other."""
-    data = _mnist.read(path)
+    data = _mnist.read_prepared_images(path)
     indices = np.arange(len(data.y))
     sides = (indices[::2], indices[1::2]) if split == "iid" else (indices[data.y < 5], indices[data.y > 4])
     no_rows, test_rows = (data.x[:0], data.y[:0].astype(float)), (data.test_x, data.test_y.astype(float))
-    network = make("task", {"name": "mlp", "hidden": str(HIDDEN), "l2": 0.0, "batch": 32})
+    network = make_from_spec("task", {"name": "mlp", "hidden": str(HIDDEN), "l2": 0.0, "batch": 32})
     return [
         network.build(Dataset(data.x[rows], data.y[rows].astype(float), *no_rows, *test_rows, classes=10))
-        for rows in (side[rank::HALF] for side in sides for rank in range(HALF))
+        for rows in (side[rank::CLIQUE_SIZE] for side in sides for rank in range(CLIQUE_SIZE))
     ]
 
 
-def _run(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the accuracies of the mean model of all ranks, and of each clique."""
-    graph = find("topology", "dumbbell")().graph(2 * HALF, 0)
-    topology = Topology(graph, find("weights", "max-degree")(graph))
+    graph = find_component("topology", "dumbbell")().graph(2 * CLIQUE_SIZE, 0)
+    topology = Topology(graph, find_component("weights", "max-degree")(graph))
     method = Diffusion(0.1, 0.9)  # The paper has step 0.01, but its momentum is a sum and not an average.
-    spec = parse(settings["rule"], "the rule")
-    screen = make("screen", spec if len(spec) > 1 else spec | budget(spec["name"], 1))
-    tasks = _tasks(path, settings["split"])
+    spec = parse_spec(settings["rule"], "the rule")
+    screen = make_from_spec("screen", spec if len(spec) > 1 else spec | make_budget_setting(spec["name"], 1))
+    tasks = _build_tasks(path, settings["split"])
     nodes = [
         Node(topology.view(rank, seed, True), task, method, screen, dtype=np.float32) for rank, task in enumerate(tasks)
     ]
@@ -78,12 +78,12 @@ def _run(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> 
 
     return {
         "all": compute_accuracy(models),
-        "first": compute_accuracy(models[:HALF]),
-        "second": compute_accuracy(models[HALF:]),
+        "first": compute_accuracy(models[:CLIQUE_SIZE]),
+        "second": compute_accuracy(models[CLIQUE_SIZE:]),
     }
 
 
-def _figures() -> list[Figure]:
+def _list_figures() -> list[Figure]:
     figures = []
     for rule, (screen, *accuracies) in ACCURACIES.items():
         for (metric, column), accuracy in zip(COLUMNS.items(), accuracies, strict=True):
@@ -98,8 +98,8 @@ STUDY = Published(
     "He, Karimireddy and Jaggi, Byzantine-robust decentralized learning via ClippedGossip, arXiv:2202.01545, 2022 "
     "(logs of the authors' program)",
     "test accuracy of the mean of all models, or of a clique's, in %",
-    _figures(),
-    _run,
+    _list_figures(),
+    _run_experiment,
     40.0,
     lambda figure: figure.settings["rule"] in ("average", "self-centred-clipping:tau=1", "geometric-median"),
     ("One hidden layer of 64 units, published: a convolutional network with dropout.",),

@@ -12,15 +12,15 @@ from numpy.typing import NDArray
 
 from dmtl.api.simulate import simulate
 from dmtl.study.published import _mnist
-from dmtl.study.published._published import Figure, Published, dataset, extended, falling
+from dmtl.study.published._published import Figure, Published, extend_spec, make_dataset, make_decay_schedule
 from dmtl.tasks._cnn import CNN, CNNTask
 
-__all__ = ["CANDIDATES", "STUDY", "owners"]
+__all__ = ["CANDIDATES", "STUDY", "assign_images_to_ranks"]
 
 RANKS, ALPHA, BATCH = 20, 0.1, 32
 ROUNDS, CHOOSING_ROUNDS, QUICK_ROUNDS = 15, 7, 2
 """The rounds of a full run, of a run that chooses settings, and of a quick run. Each round is one epoch."""
-LAST = 0.2
+FINAL_STEP_RATIO = 0.2
 """The ratio of the last step size to the first."""
 TEST, HELD_OUT = 0.25, 0.1
 """The shares of a rank's images for testing and for validation. None are held out once the settings are chosen."""
@@ -42,7 +42,7 @@ CANDIDATES = {
 """The candidate settings of each row, from which one is chosen."""
 
 
-def owners(y: NDArray[np.int64], ranks: int, alpha: float) -> NDArray[np.int64]:
+def assign_images_to_ranks(y: NDArray[np.int64], ranks: int, alpha: float) -> NDArray[np.int64]:
     """Return the rank (m,) of each image, with as many of each class ``y`` (m,) on each rank as PFLlib's seed gives.
 
     Unlike the partition 'dirichlet', this function gives no further class to a rank that has its equal share of all
@@ -59,32 +59,32 @@ def owners(y: NDArray[np.int64], ranks: int, alpha: float) -> NDArray[np.int64]:
     return owner
 
 
-def _tasks(path: Path, held_out: float) -> list[CNNTask]:
+def _build_tasks(path: Path, held_out: float) -> list[CNNTask]:
     """Return the tasks of the ranks. Each has test rows with the same distribution as its training rows."""
-    data = _mnist.read(path)
+    data = _mnist.read_prepared_images(path)
     x, y = np.concatenate([data.x, data.test_x]), np.concatenate([data.y, data.test_y])
     network = CNN(batch=BATCH)
     # The test images are the same for all seeds, so that none of them has helped to choose a setting.
-    rng, owner, tasks = np.random.default_rng(0), owners(y, RANKS, ALPHA), []
+    rng, owner, tasks = np.random.default_rng(0), assign_images_to_ranks(y, RANKS, ALPHA), []
     for rank in range(RANKS):
         rows = rng.permutation(np.flatnonzero(owner == rank))
         cuts = (np.array([TEST, TEST + held_out]) * len(rows)).astype(int)
         test_rows, held_out_rows, training_rows = ((x[part], y[part]) for part in np.split(rows, cuts))
-        tasks.append(network.build(dataset(training_rows, 10, held_out_rows, test_rows)))
+        tasks.append(network.build(make_dataset(training_rows, 10, held_out_rows, test_rows)))
     return tasks
 
 
-def _run(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the accuracy over the test images of all ranks, or over held-out ones if they are to choose settings."""
     part, share, rounds = ("held_out", HELD_OUT, CHOOSING_ROUNDS) if settings.get("held_out") else ("test", 0.0, ROUNDS)
-    tasks, rounds = _tasks(path, share), QUICK_ROUNDS if is_quick else rounds
+    tasks, rounds = _build_tasks(path, share), QUICK_ROUNDS if is_quick else rounds
     # The method 'local' knows no epochs. FedAvg without neighbours takes the same steps as the other rows.
     is_local = settings["method"] == "local"
     graph, method = (nx.empty_graph(RANKS), "fedavg-gossip") if is_local else ("complete", settings["method"])
     if steps := settings.get("steps"):  # The rounds are scaled so that the total number of images stays the same.
-        method = extended(method, steps=steps)
+        method = extend_spec(method, steps=steps)
         rounds = rounds * sum(task.batches for task in tasks) // (RANKS * steps)
-    method = extended(method, step_size=falling(settings["step_size"], LAST, rounds))
+    method = extend_spec(method, step_size=make_decay_schedule(settings["step_size"], FINAL_STEP_RATIO, rounds))
     models = simulate(graph, tasks, method, rounds=rounds, curves=False, seed=seed, dtype="float32").models
     errors = [task.evaluate(model)[f"{part}_error"] for task, model in zip(tasks, models, strict=True)]
     return {part: 100 * (1 - float(np.average(errors, weights=[task.training_rows for task in tasks])))}
@@ -95,7 +95,7 @@ STUDY = Published(
     "the table of PFLlib (Zhang, Liu, Hua, Wang, Song, Xue, Ma and Cao, JMLR 2025)",
     "accuracy in % on test images like a rank's own, over all images",
     [Figure("", row, "accuracy", published, given, "test") for row, (given, published) in METHODS.items()],
-    _run,
+    _run_experiment,
     60.0,
     lambda figure: True,
     (

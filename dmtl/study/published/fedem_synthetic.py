@@ -12,12 +12,12 @@ from scipy.special import ndtr
 from dmtl.algorithms.mixtures.mixture import fit_shares
 from dmtl.data.mixture import Mixture
 from dmtl.study.published._published import Figure, Published
-from dmtl.study.published._simulated import simulated
+from dmtl.study.published._simulated import simulate_config
 
 __all__ = ["STUDY"]
 
 TASKS, QUICK_TASKS, ROUNDS = 300, 60, 200
-TRUE = "true components"
+ORACLE = "true components"
 METHODS = {
     "local": ("path", 0.1, 5e-4),
     "diffusion": ("complete", 10.0, 5e-4),
@@ -26,16 +26,16 @@ METHODS = {
     "fedem, ring": ("ring", 0.3, 0.0),
     "fedem, random graph": ("erdos-renyi:p=0.5", 30.0, 0.0),
     "fedem": ("complete", 30.0, 0.0),
-    TRUE: ("", 0.0, 0.0),
+    ORACLE: ("", 0.0, 0.0),
 }
 """The graph, step size and ridge of each method. The last two were chosen on held-out rows of 60 tasks."""
 
 
-def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the mean accuracy of all tasks, and that of the worst tenth of them."""
     task_count = QUICK_TASKS if is_quick else TASKS
-    if row_settings["method"] == TRUE:
-        return _numbers(_bound(task_count, seed))
+    if row_settings["method"] == ORACLE:
+        return _summarise_accuracies(_compute_oracle_accuracies(task_count, seed))
     method = row_settings["method"].partition(",")[0]
     graph, step, l2 = METHODS[row_settings["method"]]
     settings = {
@@ -49,14 +49,14 @@ def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path)
         "ranks": task_count,
         "seed": seed,
     }
-    _, nodes, states = simulated(settings)
+    _, nodes, states = simulate_config(settings)
     errors = [
         node.algorithm.evaluate(state.model, node.task)["test_error"] for node, state in zip(nodes, states, strict=True)
     ]
-    return _numbers(100 * (1 - np.array(errors)))
+    return _summarise_accuracies(100 * (1 - np.array(errors)))
 
 
-def _bound(task_count: int, seed: int) -> Any:
+def _compute_oracle_accuracies(task_count: int, seed: int) -> Any:
     """Return each task's accuracy with the true components, and the most likely shares on its training rows."""
     source = Mixture(tasks=task_count)
     pool, true_parameters = source.load(task_count, seed), source.recipe(task_count, seed)
@@ -71,7 +71,7 @@ def _bound(task_count: int, seed: int) -> Any:
     return np.array(accuracies)
 
 
-def _numbers(accuracies: Any) -> Mapping[str, float]:
+def _summarise_accuracies(accuracies: Any) -> Mapping[str, float]:
     worst_tenth = np.sort(accuracies)[: max(1, len(accuracies) // 10)]
     return {"mean": float(accuracies.mean()), "worst tenth": float(worst_tenth.mean())}
 
@@ -86,7 +86,7 @@ STUDY = Published(
         for method, (graph, *_) in METHODS.items()
         for column in ("mean", "worst tenth")
     ],
-    _run,
+    _run_experiment,
     15.0,
     lambda figure: True,
     (

@@ -11,7 +11,7 @@ import numpy as np
 from dmtl.study.published import _resilient as resilient
 from dmtl.study.published._activities import ACTIVITIES, PEOPLE
 from dmtl.study.published._published import Figure, Published
-from dmtl.study.published._simulated import byzantine, simulated
+from dmtl.study.published._simulated import make_byzantine_groups, simulate_config
 
 __all__ = ["STUDY"]
 
@@ -20,7 +20,7 @@ BYZANTINE = {0: (), 10: (27, 12, 24, 13, 1, 8, 16, 15, 28, 9), 29: tuple(rank fo
 """The Byzantine ranks for each number of them, as in the paper's code."""
 SHARES = [1 / 11 if person % 3 == 0 else 1.0 for person in range(PEOPLE)]
 """The share of the batches from which each person learns."""
-RULES = resilient.rules(gamma=0.001, start=1.0, step_size=0.01)
+RULES = resilient.make_rule_specs(gamma=0.001, start=1.0, step_size=0.01)
 ACCURACIES = {
     0: {"none": "91", "loss": "95", "average": "90", "distance": "87"},
     10: {"none": "94", "loss": "96", "average": "20-40", "distance": "20"},
@@ -28,7 +28,7 @@ ACCURACIES = {
 }
 
 
-def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the mean and the lowest test accuracy of the honest people."""
     settings = {
         "data": {"name": "file", "path": str(path)},
@@ -38,12 +38,12 @@ def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path)
         "dtype": "float32",
         "topology": "complete",
         "algorithm": RULES[row_settings["rule"]],
-        "byzantine": byzantine(BYZANTINE[row_settings["byzantine"]], "shrink"),
+        "byzantine": make_byzantine_groups(BYZANTINE[row_settings["byzantine"]], "shrink"),
         "rounds": (QUICK_EPOCHS if is_quick else EPOCHS) * BATCHES,
         "ranks": PEOPLE,
         "seed": seed,
     }
-    accuracies = resilient.accuracies(*simulated(settings, SHARES))
+    accuracies = resilient.compute_accuracies(*simulate_config(settings, SHARES))
     return {"mean": float(np.nanmean(accuracies)), "lowest": float(np.nanmin(accuracies))}
 
 
@@ -65,7 +65,7 @@ STUDY = Published(
         if byzantine < 29 or rule in published
         for metric in ("mean", "lowest")
     ],
-    _run,
+    _run_experiment,
     20.0,
     lambda figure: figure.settings["byzantine"] == 10,
     (resilient.METHOD,),

@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 
 from dmtl.study.published._activities import ACTIVITIES
-from dmtl.study.published._published import Figure, Published, extended
-from dmtl.study.published._simulated import byzantine, simulated
+from dmtl.study.published._published import Figure, Published, extend_spec
+from dmtl.study.published._simulated import make_byzantine_groups, simulate_config
 
 __all__ = ["CANDIDATES", "STUDY"]
 
@@ -32,15 +32,15 @@ STEPS = (0.01, 0.03, 0.1)
 STEP = 0.03
 
 
-def _settings(screen: str, attack: str = "", step_size: float = STEP) -> dict[str, Any]:
+def _make_settings(screen: str, attack: str = "", step_size: float = STEP) -> dict[str, Any]:
     return {"screen": screen, "attack": attack, "step_size": step_size}
 
 
-CANDIDATES = {"all": [_settings("average", step_size=size) for size in STEPS]}
+CANDIDATES = {"all": [_make_settings("average", step_size=size) for size in STEPS]}
 """The candidate settings. All rows take the step size that is best for FedAvg, as in the published program."""
 
 
-def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the mean and the lowest accuracy of the honest ranks, each on rows from its own distribution."""
     rounds, method = QUICK_ROUNDS if is_quick else ROUNDS, f"fedavg-gossip:epochs={EPOCHS}"
     if not row_settings["screen"]:  # A round of 'local' is a single step.
@@ -52,15 +52,15 @@ def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path)
         "held_out": 0.1,
         "task": "mlp:hidden=64,batch=32",
         "topology": "complete",
-        "algorithm": extended(method, step_size=row_settings["step_size"]),
+        "algorithm": extend_spec(method, step_size=row_settings["step_size"]),
         "screen": row_settings["screen"] or "average",
-        "byzantine": byzantine(BYZANTINE if row_settings["attack"] else (), row_settings["attack"]),
+        "byzantine": make_byzantine_groups(BYZANTINE if row_settings["attack"] else (), row_settings["attack"]),
         "rounds": rounds,
         "ranks": RANKS,
         "seed": seed,
         "dtype": "float32",
     }
-    plan, nodes, states = simulated(settings)
+    plan, nodes, states = simulate_config(settings)
     honest_ranks = [rank for rank in range(RANKS) if rank not in plan.byzantine]
     rank_metrics = [nodes[rank].task.evaluate(states[rank].model.x) for rank in honest_ranks]
     test, held_out = (
@@ -80,14 +80,14 @@ STUDY = Published(
             row,
             f"{column}, {metric}",
             published if column == "no attack" and metric == "mean" else "",
-            _settings(screen, attack),
+            _make_settings(screen, attack),
             metric,
         )
         for row, (screen, published) in RULES.items()
         for column, attack in {"no attack": "", "two Byzantine": "gaussian:sigma=10"}.items()
         for metric in ("mean", "lowest")
     ],
-    _run,
+    _run_experiment,
     11.0,
     lambda figure: True,
     (

@@ -11,7 +11,7 @@ import numpy as np
 from dmtl.api.simulate import simulate
 from dmtl.core.types import Mat, Vec
 from dmtl.study.published._activities import ACTIVITIES, PEOPLE
-from dmtl.study.published._published import Figure, Published, Rows, dataset
+from dmtl.study.published._published import Figure, Published, Rows, make_dataset
 from dmtl.tasks.logistic import Logistic
 from dmtl.tasks.softmax import Softmax
 
@@ -43,31 +43,31 @@ def _split_people(path: Path, seed: int) -> list[tuple[Rows, Rows]]:
     return [((x[train], y[train]), (x[test], y[test])) for test, train in parts]
 
 
-def _scores(train: Sequence[Rows], query_features: Sequence[Mat], method: str, rounds: int) -> list[Mat]:
+def _predict_scores(train: Sequence[Rows], query_features: Sequence[Mat], method: str, rounds: int) -> list[Mat]:
     """Train the models, and return each person's scores (m, 6) for the six activities on ``query_features``."""
     if not method.startswith("mocha"):
         task = Softmax(l2=0, batch=BATCH)
-        tasks = [task.build(dataset(rows, 6)) for rows in train]
-        return _products(query_features, tasks, method, rounds)
+        tasks = [task.build(make_dataset(rows, 6)) for rows in train]
+        return _fit_and_score(query_features, tasks, method, rounds)
     # MOCHA solves dual problems, which the multi-class loss does not have, so it is trained one-versus-rest.
     columns = []
     binary_loss = Logistic(l2=1e-4)
     for activity in range(6):
-        problems = [binary_loss.build(dataset((x, y == activity), 2)) for x, y in train]
-        columns.append(_products(query_features, problems, method, DUAL_ROUNDS))
+        problems = [binary_loss.build(make_dataset((x, y == activity), 2)) for x, y in train]
+        columns.append(_fit_and_score(query_features, problems, method, DUAL_ROUNDS))
     return [np.column_stack(person) for person in zip(*columns, strict=True)]
 
 
-def _products(query_features: Sequence[Mat], tasks: Sequence[Any], method: str, rounds: int) -> list[Mat]:
+def _fit_and_score(query_features: Sequence[Mat], tasks: Sequence[Any], method: str, rounds: int) -> list[Mat]:
     """Run the method on the tasks, and return each person's linear scores for the rows ``query_features``."""
     models = simulate("complete", tasks, method, rounds=rounds, curves=False).models
     augmented_features = [np.column_stack([x, np.ones(len(x))]) for x in query_features]
     return [x @ model.reshape(x.shape[1], -1) for x, model in zip(augmented_features, models, strict=True)]
 
 
-def _accuracies(train: Sequence[Rows], evaluation_rows: Sequence[Rows], method: str, rounds: int) -> Vec:
+def _compute_accuracies(train: Sequence[Rows], evaluation_rows: Sequence[Rows], method: str, rounds: int) -> Vec:
     """Return the accuracy (n,) in percent of each person's model."""
-    scores = _scores(train, [x for x, _ in evaluation_rows], method, rounds)
+    scores = _predict_scores(train, [x for x, _ in evaluation_rows], method, rounds)
     return np.array(
         [
             100 * (person_scores.argmax(axis=1) == y).mean()
@@ -76,15 +76,17 @@ def _accuracies(train: Sequence[Rows], evaluation_rows: Sequence[Rows], method: 
     )
 
 
-def _run(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the mean and the lowest accuracy over people, with the setting that is best on held-out rows."""
     people, rounds = _split_people(path, seed), QUICK_ROUNDS if is_quick else ROUNDS
     train, test = ([each[part] for each in people] for part in (0, 1))
     cuts = [round(HELD_OUT * len(y)) for _, y in train]
     held_out_rows = [(x[:cut], y[:cut]) for (x, y), cut in zip(train, cuts, strict=True)]
     fitting_rows = [(x[cut:], y[cut:]) for (x, y), cut in zip(train, cuts, strict=True)]
-    method = max(settings["candidates"], key=lambda each: _accuracies(fitting_rows, held_out_rows, each, rounds).mean())
-    accuracies = _accuracies(train, test, method, rounds)
+    method = max(
+        settings["candidates"], key=lambda each: _compute_accuracies(fitting_rows, held_out_rows, each, rounds).mean()
+    )
+    accuracies = _compute_accuracies(train, test, method, rounds)
     return {"mean": float(accuracies.mean()), "lowest": float(accuracies.min())}
 
 
@@ -105,7 +107,7 @@ STUDY = Published(
         for row, (setting, values, published) in METHODS.items()
         for column in ("mean", "lowest")
     ],
-    _run,
+    _run_experiment,
     18.0,
     lambda figure: True,
     (

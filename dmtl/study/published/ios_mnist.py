@@ -15,20 +15,20 @@ import networkx as nx
 import numpy as np
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
-from dmtl.attacks.omniscient import Knowledge, informed
+from dmtl.attacks.omniscient import Knowledge, bind_knowledge
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import Task
 from dmtl.core.types import Attack, Mat, Mixed, Screen, Vec, View
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find
-from dmtl.experiment.specs import make, settings
+from dmtl.experiment.registry import find_component
+from dmtl.experiment.specs import get_setting_types, make_from_spec
 from dmtl.network.topology import Topology
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from dmtl.study.published import _mnist
 from dmtl.study.published._published import Figure, Published
 
-__all__ = ["STUDY", "budget"]
+__all__ = ["STUDY", "make_budget_setting"]
 
 ROUNDS, QUICK_ROUNDS = 2000, 1000
 STEP = 0.9
@@ -140,31 +140,33 @@ class Network(NamedTuple):
     graph: nx.Graph
     byzantine: tuple[int, ...]
 
-    def honest(self) -> list[int]:
+    def list_honest_ranks(self) -> list[int]:
         """Return the honest ranks."""
         return [rank for rank in self.graph if rank not in self.byzantine]
 
-    def neighbours(self, rank: int) -> int:
+    def count_byzantine_neighbours(self, rank: int) -> int:
         """Return the number of Byzantine neighbours of a rank."""
         return sum(neighbour in self.byzantine for neighbour in self.graph[rank])
 
-    def without_byzantine(self) -> Network:
+    def drop_byzantine_ranks(self) -> Network:
         """Return the graph of the honest ranks, which the published runs without an attack use."""
-        return Network(nx.convert_node_labels_to_integers(self.graph.subgraph(self.honest())), ())
+        return Network(nx.convert_node_labels_to_integers(self.graph.subgraph(self.list_honest_ranks())), ())
 
 
-def budget(screen_name: str, byzantine_count: int) -> dict[str, Any]:
+def make_budget_setting(screen_name: str, byzantine_count: int) -> dict[str, Any]:
     """Return a screen's setting b or f for the number of Byzantine neighbours, or an empty dict if it has neither."""
-    return {key: byzantine_count for key in ("b", "f") if key in settings("screen", screen_name)}
+    return {key: byzantine_count for key in ("b", "f") if key in get_setting_types("screen", screen_name)}
 
 
 @cache
 def _make_network(name: str) -> Network:
     """Return a published graph with its Byzantine ranks, drawn by the published seeds of Python's generator."""
     if name == "octopus":
-        return Network(find("topology", name)().graph(12, 0), (6, 7))
+        return Network(find_component("topology", name)().graph(12, 0), (6, 7))
     if name == "two-castles":
-        return Network(find("topology", name)().graph(12, 0), tuple(sorted(random.Random(40).sample(range(12), 2))))
+        return Network(
+            find_component("topology", name)().graph(12, 0), tuple(sorted(random.Random(40).sample(range(12), 2)))
+        )
     rng = random.Random(300)
     graph = nx.fast_gnp_random_graph(12, 0.7, seed=rng)
     while not nx.is_connected(graph):
@@ -172,39 +174,41 @@ def _make_network(name: str) -> Network:
     return Network(graph, tuple(sorted(rng.sample(range(12), 2))))
 
 
-def _screen(name: str, split: str, network: Network, rank: int, rounds: int) -> Screen:
+def _build_screen(name: str, split: str, network: Network, rank: int, rounds: int) -> Screen:
     """Return a screen with the published settings, which include the number of Byzantine neighbours of this rank."""
-    screen_settings = budget(name, network.neighbours(rank))
+    screen_settings = make_budget_setting(name, network.count_byzantine_neighbours(rank))
     if name in ("centred-clipping", "self-centred-clipping"):
         screen_settings = {"tau": TAU[split]}
     if name == "tv":  # The published force decays with the step size. dmtl's is constant, and takes the last value.
         weight = 1 / (1 + float(np.mean([degree for _, degree in network.graph.degree])))
         screen_settings["lam"] = PENALTY[split] * STEP / math.sqrt(rounds) / (2 * weight)
-    screen: Screen = make("screen", {"name": name, **screen_settings})
+    screen: Screen = make_from_spec("screen", {"name": name, **screen_settings})
     return screen
 
 
-def _attack(name: str, network: Network) -> Attack:
+def _build_attack(name: str, network: Network) -> Attack:
     """Return an attack with the published settings."""
     attack_settings = dict(ATTACKS[name])
     if name == "alie":  # The paper sends mu + z s, where z depends on the neighbourhood of the victim.
-        victims = [rank for rank in network.honest() if network.neighbours(rank)]
-        attack_settings["z"] = -median(_z(network.graph.degree[rank], network.neighbours(rank)) for rank in victims)
-    attack: Attack = make("attack", {"name": name, **attack_settings})
+        victims = [rank for rank in network.list_honest_ranks() if network.count_byzantine_neighbours(rank)]
+        attack_settings["z"] = -median(
+            _compute_alie_z(network.graph.degree[rank], network.count_byzantine_neighbours(rank)) for rank in victims
+        )
+    attack: Attack = make_from_spec("attack", {"name": name, **attack_settings})
     return attack
 
 
-def _z(neighbour_count: int, byzantine_count: int) -> float:
+def _compute_alie_z(neighbour_count: int, byzantine_count: int) -> float:
     """Return the factor z of the attack ALIE for a victim with these numbers of all and of Byzantine neighbours."""
     return NormalDist().inv_cdf((neighbour_count - ((neighbour_count + 1) // 2 - byzantine_count)) / neighbour_count)
 
 
 @cache
-def _tasks(path: Path, split: str) -> tuple[list[Task], _mnist.Images]:
+def _build_tasks(path: Path, split: str) -> tuple[list[Task], _mnist.Images]:
     """Return the tasks of the ten honest ranks, and the images."""
-    data = _mnist.read(path)
+    data = _mnist.read_prepared_images(path)
     owners = data.y if split == "labels" else np.arange(len(data.y)) % 10
-    softmax = make("task", {"name": "softmax", "l2": 0.01, "batch": 32})
+    softmax = make_from_spec("task", {"name": "softmax", "l2": 0.01, "batch": 32})
     no_rows = data.x[:0], data.y[:0].astype(np.float64)
     rows_by_rank = [np.flatnonzero(owners == rank) for rank in range(10)]
     tasks = [
@@ -214,22 +218,22 @@ def _tasks(path: Path, split: str) -> tuple[list[Task], _mnist.Images]:
     return tasks, data
 
 
-def _accuracy(models: Sequence[Vec], data: _mnist.Images) -> float:
+def _compute_accuracy(models: Sequence[Vec], data: _mnist.Images) -> float:
     """Return the mean test accuracy of models, in percent."""
     is_correct = [(data.test_x @ w[:-10].reshape(-1, 10) + w[-10:]).argmax(axis=1) == data.test_y for w in models]
     return 100 * float(np.mean(is_correct))
 
 
-def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the mean accuracy of the honest ranks over the last tenth of the rounds, as published."""
     rounds = QUICK_ROUNDS if is_quick else ROUNDS
-    tasks, data = _tasks(path, row_settings["split"])
+    tasks, data = _build_tasks(path, row_settings["split"])
     if row_settings["rule"] == "local":
-        return {"accuracy": _accuracy(_alone(tasks, seed, rounds), data)}
+        return {"accuracy": _compute_accuracy(_train_alone(tasks, seed, rounds), data)}
     network = _make_network(row_settings["graph"])
     if row_settings["attack"] == "none":
-        network = network.without_byzantine()
-    nodes = _nodes(row_settings, network, tasks, seed, rounds)
+        network = network.drop_byzantine_ranks()
+    nodes = _build_nodes(row_settings, network, tasks, seed, rounds)
     accuracies: list[float] = []
     models: dict[int, Vec] = {}
     evaluation_interval = rounds // 20
@@ -237,7 +241,9 @@ def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path)
     def record_accuracy(rank: int, state: NodeState) -> None:
         models[rank] = state.x
         if rank == len(nodes) - 1 and state.view.round > rounds - 2 * evaluation_interval:
-            accuracies.append(_accuracy([models[honest_rank] for honest_rank in network.honest()], data))
+            accuracies.append(
+                _compute_accuracy([models[honest_rank] for honest_rank in network.list_honest_ranks()], data)
+            )
 
     run_nodes(
         nodes, rounds, record_accuracy, evaluation_interval, states=[node.start(np.zeros(7850)) for node in nodes]
@@ -245,28 +251,28 @@ def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path)
     return {"accuracy": float(np.mean(accuracies))}
 
 
-def _nodes(
+def _build_nodes(
     row_settings: Mapping[str, Any], network: Network, honest_tasks: Sequence[Task], seed: int, rounds: int
 ) -> list[Node]:
     """Return the nodes of all ranks."""
-    topology = Topology(network.graph, find("weights", "metropolis")(network.graph))
+    topology = Topology(network.graph, find_component("weights", "metropolis")(network.graph))
     tasks: dict[int, Task] = dict.fromkeys(network.byzantine, NoData(7850))
-    tasks |= zip(network.honest(), honest_tasks, strict=True)
+    tasks |= zip(network.list_honest_ranks(), honest_tasks, strict=True)
     nodes = []
     for rank in network.graph:
         view = topology.view(rank, seed, True, network.byzantine if rank in network.byzantine else ())
         if rank in network.byzantine:
             mean_screen = HonestMean()
             knowledge = Knowledge(rank, topology, METHOD, mean_screen, network.byzantine, tasks.__getitem__)
-            attack = informed(_attack(row_settings["attack"], network), knowledge)
+            attack = bind_knowledge(_build_attack(row_settings["attack"], network), knowledge)
             nodes.append(Node(view, tasks[rank], METHOD, mean_screen, attack, dtype=np.float32))
         else:
-            screen = _screen(row_settings["rule"], row_settings["split"], network, rank, rounds)
+            screen = _build_screen(row_settings["rule"], row_settings["split"], network, rank, rounds)
             nodes.append(Node(view, tasks[rank], METHOD, screen, dtype=np.float32))
     return nodes
 
 
-def _alone(tasks: Sequence[Task], seed: int, rounds: int) -> list[Vec]:
+def _train_alone(tasks: Sequence[Task], seed: int, rounds: int) -> list[Vec]:
     """Return the models of ranks without neighbours."""
     topology = Topology(nx.empty_graph(1), np.eye(1))
     models = []
@@ -276,7 +282,7 @@ def _alone(tasks: Sequence[Task], seed: int, rounds: int) -> list[Vec]:
     return models
 
 
-def _figures() -> list[Figure]:
+def _list_figures() -> list[Figure]:
     return [
         Figure(
             f"{graph}, {SPLITS[split]}",
@@ -293,7 +299,7 @@ def _figures() -> list[Figure]:
     ]
 
 
-def _quick(figure: Figure) -> bool:
+def _is_in_quick_run(figure: Figure) -> bool:
     row_settings = figure.settings
     return (row_settings["graph"], row_settings["split"]) == ("erdos-renyi", "labels") and row_settings["attack"] in (
         "none",
@@ -307,10 +313,10 @@ STUDY = Published(
     "Wu, Chen and Ling, Byzantine-resilient decentralized stochastic optimization with robust aggregation rules, IEEE "
     "Transactions on Signal Processing 71, 2023 (tables of the authors' program)",
     "mean test accuracy of the honest ranks, in %",
-    _figures(),
-    _run,
+    _list_figures(),
+    _run_experiment,
     45.0,
-    _quick,
+    _is_in_quick_run,
     (
         "2,000 rounds from zero, published: 50,000 from random models of length 530.",
         "isolation and sign-flip use the messages that a Byzantine rank receives, not those of its victim.",

@@ -13,12 +13,12 @@ from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer
 from dmtl.study.published import _resilient as resilient
 from dmtl.study.published._published import Figure, Published
-from dmtl.study.published._simulated import simulated
+from dmtl.study.published._simulated import simulate_config
 
 __all__ = ["STUDY"]
 
 ROUNDS, LAST, RANKS = 500, 200, 100
-RULES = resilient.rules(gamma=0.1, start=10.0, step_size=0.1)
+RULES = resilient.make_rule_specs(gamma=0.1, start=10.0, step_size=0.1)
 LOSSES = {
     0: {"none": "0.12", "loss": "0.05", "average": "30", "distance": "30"},
     20: {"none": "0.15", "loss": "0.05", "average": "30", "distance": "30"},
@@ -28,7 +28,7 @@ LOSSES = {
 METRICS = {"loss": "loss", "next_loss": "loss on the next row", "distance": "squared distance"}
 
 
-def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the losses of the combined model in the last rounds and the final error, as means over honest sensors."""
     attacker_count = row_settings["byzantine"]
     settings = {
@@ -50,7 +50,7 @@ def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path)
         def on_evaluation(self, evaluation: Evaluation) -> None:
             models[evaluation.round] = [state.model.inner.w for state in evaluation.states]
 
-    plan, *_ = simulated({**settings, "eval_every": 1}, observers=[Models()])
+    plan, *_ = simulate_config({**settings, "eval_every": 1}, observers=[Models()])
     honest_ranks = [rank for rank in range(RANKS) if rank not in plan.byzantine]
     honest_models = models[:, honest_ranks]
     x = plan.pool.x.reshape(RANKS, -1, 4)[honest_ranks].swapaxes(0, 1)
@@ -84,7 +84,7 @@ STUDY = Published(
         for rule in RULES
         for metric, column in METRICS.items()
     ],
-    _run,
+    _run_experiment,
     5.0,
     lambda figure: figure.settings["byzantine"] < 99,
     (resilient.METHOD,),

@@ -9,13 +9,13 @@ from typing import Any
 import numpy as np
 
 from dmtl.study.published import _mnist
-from dmtl.study.published._published import Figure, Published, Source, extended, falling
-from dmtl.study.published._simulated import simulated
+from dmtl.study.published._published import Figure, Published, Source, extend_spec, make_decay_schedule
+from dmtl.study.published._simulated import simulate_config
 
-__all__ = ["CANDIDATES", "STUDY", "settings"]
+__all__ = ["CANDIDATES", "STUDY", "make_config"]
 
 EPOCHS, QUICK_EPOCHS, BATCH, IMAGES = 2, 0.2, 64, 60000
-LAST = 0.05
+FINAL_STEP_RATIO = 0.05
 """The ratio of the last step size to the first."""
 SIDES = ("left", "right")
 METHODS: Mapping[str, tuple[str, float]] = {
@@ -27,26 +27,26 @@ METHODS: Mapping[str, tuple[str, float]] = {
     "Nash-MTL": ("nash-mtl", 0.3),
 }
 """The method of each row, and its chosen initial step size."""
-TWO_ROUNDS = ("mgda-ub", "upgrad", "cagrad", "nash-mtl", "aligned-mtl")
+TWO_ROUND_METHODS = ("mgda-ub", "upgrad", "cagrad", "nash-mtl", "aligned-mtl")
 """The methods that need two rounds for a step, because they exchange gradients in one and average in the other."""
 
 
-def _settings(method: str, step_size: float) -> dict[str, Any]:
+def _make_settings(method: str, step_size: float) -> dict[str, Any]:
     return {"method": method, "step_size": step_size}
 
 
 CANDIDATES = {
-    row: [{**_settings(method, size), "held_out": True} for size in (0.1, 0.2, 0.3, 0.5)]
+    row: [{**_make_settings(method, size), "held_out": True} for size in (0.1, 0.2, 0.3, 0.5)]
     for row, (method, _) in METHODS.items()
 }
 
 
-def settings(
+def make_config(
     path: Path, ranks: int, method: str, step_size: float, seed: int, epochs: float, held_out: float = 0.0
 ) -> dict[str, Any]:
     """Return the configuration of a run in which each pair of ranks has its own share of the images."""
     steps = round(epochs * IMAGES * (1 - held_out) / max(1, ranks // 2) / BATCH)
-    rounds = steps * (2 if method.startswith(TWO_ROUNDS) else 1)
+    rounds = steps * (2 if method.startswith(TWO_ROUND_METHODS) else 1)
     return {
         "data": {"name": "multi-mnist", "path": str(path), "tasks": ranks},
         "task": {"name": "torch", "module": f"{__package__}._networks:with_head", "batch": BATCH, "device": "cpu"},
@@ -55,20 +55,20 @@ def settings(
         "dtype": "float32",
         "topology": "complete",
         "private": "head",
-        "algorithm": extended(method, step_size=falling(step_size, LAST, rounds)),
+        "algorithm": extend_spec(method, step_size=make_decay_schedule(step_size, FINAL_STEP_RATIO, rounds)),
         "rounds": rounds,
         "ranks": ranks,
         "seed": seed,
     }
 
 
-def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the accuracy on each of the two digits. A run that chooses settings also scores held-out images.
 
     These are a tenth of the training images.
     """
     held_out_share = 0.1 if row_settings.get("held_out") else 0.0
-    options = settings(
+    options = make_config(
         path,
         2,
         row_settings["method"],
@@ -77,14 +77,14 @@ def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path)
         QUICK_EPOCHS if is_quick else EPOCHS,
         held_out_share,
     )
-    _, nodes, states = simulated(options)
+    _, nodes, states = simulate_config(options)
     rank_metrics = [node.task.evaluate(state.x) for node, state in zip(nodes, states, strict=True)]
     accuracies = {side: 100 * (1 - metrics["test_error"]) for side, metrics in zip(SIDES, rank_metrics, strict=True)}
     held_out = [100 * (1 - metrics["held_out_error"]) for metrics in rank_metrics if "held_out_error" in metrics]
     return {**accuracies, "held_out": float(np.mean(held_out)) if held_out else 0.0}
 
 
-def _prepare(source_path: Path, out: Path) -> None:
+def _prepare_data(source_path: Path, out: Path) -> None:
     """Write MNIST as the data source 'multi-mnist' reads it."""
     _mnist.MNIST.prepare(source_path, out)
     with np.load(out) as file:
@@ -97,11 +97,11 @@ STUDY = Published(
     "Sener and Koltun, Multi-task learning as multi-objective optimization, NeurIPS 2018",
     "test accuracy in %",
     [
-        Figure("", row, side, "", _settings(method, size), side)
+        Figure("", row, side, "", _make_settings(method, size), side)
         for row, (method, size) in METHODS.items()
         for side in SIDES
     ],
-    _run,
+    _run_experiment,
     25.0,
     lambda figure: True,
     (
@@ -109,5 +109,5 @@ STUDY = Published(
         "The ranks average the trunk, and each keeps its head.",
         "The step size of each method is chosen from four on held-out pictures.",
     ),
-    Source(_mnist.MNIST.where, _prepare),
+    Source(_mnist.MNIST.where, _prepare_data),
 )

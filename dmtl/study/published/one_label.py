@@ -13,7 +13,7 @@ from dmtl.api.simulate import simulate
 from dmtl.core.task import Task
 from dmtl.core.types import Mat
 from dmtl.study.published import _mnist
-from dmtl.study.published._published import Figure, Published, dataset
+from dmtl.study.published._published import Figure, Published, make_dataset
 from dmtl.tasks.torch import Torch
 
 __all__ = ["CANDIDATES", "STUDY"]
@@ -31,15 +31,15 @@ METHODS: Mapping[str, tuple[str, str, int, float, str]] = {
     "the same, exponential graph": ("gt-adam", "exponential", 1, 0.01, ""),
 }
 """For each row, the method, the graph, the local steps in a round, the chosen step size and the published accuracy."""
-SIZES = {"gt-adam": (0.005, 0.01, 0.02), "": (0.01, 0.03, 0.1)}
+STEP_SIZES = {"gt-adam": (0.005, 0.01, 0.02), "": (0.01, 0.03, 0.1)}
 
 
-def _settings(method: str, graph: str, steps: int, step_size: float) -> dict[str, Any]:
+def _make_settings(method: str, graph: str, steps: int, step_size: float) -> dict[str, Any]:
     return {"method": f"{method}:steps={steps},step_size={step_size}", "graph": graph, "batch": IMAGES // steps}
 
 
 CANDIDATES = {
-    row: [_settings(method, graph, steps, size) for size in SIZES.get(method, SIZES[""])]
+    row: [_make_settings(method, graph, steps, size) for size in STEP_SIZES.get(method, STEP_SIZES[""])]
     for row, (method, graph, steps, *_) in METHODS.items()
     if row != "FedNova"
 }
@@ -47,22 +47,22 @@ CANDIDATES = {
 
 
 @cache
-def _tasks(path: Path, batch: int) -> tuple[list[Task], Task]:
+def _build_tasks(path: Path, batch: int) -> tuple[list[Task], Task]:
     """Return the tasks of the ranks, and one with all held-out and all test images."""
-    data, network = _mnist.read(path), Torch(f"{__package__}._networks:lenet", batch=batch)
+    data, network = _mnist.read_prepared_images(path), Torch(f"{__package__}._networks:lenet", batch=batch)
     rows = [np.flatnonzero(data.y == digit) for digit in range(10)]
     held_out_indices = np.concatenate([indices[:HELD_OUT] for indices in rows])
     held_out = data.x[held_out_indices], data.y[held_out_indices]
-    evaluation_data = dataset((data.x[:1], data.y[:1]), 10, held_out, (data.test_x, data.test_y))
+    evaluation_data = make_dataset((data.x[:1], data.y[:1]), 10, held_out, (data.test_x, data.test_y))
     training_indices = [indices[HELD_OUT:] for indices in rows]
     return [
-        network.build(dataset((data.x[indices], data.y[indices]), 10)) for indices in training_indices
+        network.build(make_dataset((data.x[indices], data.y[indices]), 10)) for indices in training_indices
     ], network.build(evaluation_data)
 
 
-def _run(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the accuracy of the ranks' models on the images of all digits."""
-    tasks, evaluation_task = _tasks(path, settings["batch"])
+    tasks, evaluation_task = _build_tasks(path, settings["batch"])
     rounds = QUICK_ROUNDS if is_quick else ROUNDS
     all_models = simulate(
         settings["graph"], tasks, settings["method"], rounds=rounds, curves=False, seed=seed, dtype="float32"
@@ -81,10 +81,10 @@ STUDY = Published(
     "Li, Diao, Chen and He, Federated learning on non-IID data silos, ICDE 2022, as repeated in Flower's baselines",
     "accuracy on the test images of all digits, in %",
     [
-        Figure("", row, "accuracy", published, _settings(method, graph, steps, size), "test")
+        Figure("", row, "accuracy", published, _make_settings(method, graph, steps, size), "test")
         for row, (method, graph, steps, size, published) in METHODS.items()
     ],
-    _run,
+    _run_experiment,
     8.0,
     lambda figure: True,
     (

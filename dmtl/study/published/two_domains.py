@@ -13,14 +13,14 @@ from dmtl.data.digits import Digits
 from dmtl.data.pool import Data, Pool
 from dmtl.study.published import _resilient as resilient
 from dmtl.study.published._published import Figure, Published
-from dmtl.study.published._simulated import byzantine, simulated
+from dmtl.study.published._simulated import make_byzantine_groups, simulate_config
 
 __all__ = ["STUDY", "TwoDomains"]
 
 RANKS, EPOCHS, BATCHES, NOISE = 10, 100, 9, 0.3
 SHARES = [(1 / 2, 1 / 3, 1 / 4, 1 / 4, 1.0)[rank % 5] for rank in range(RANKS)]
 """The share of the batches from which each rank learns."""
-RULES = resilient.rules(gamma=0.05, start=1.0, step_size=0.05)
+RULES = resilient.make_rule_specs(gamma=0.05, start=1.0, step_size=0.05)
 ACCURACIES = {
     0: {"none": ("95", "73"), "loss": ("95-96", "86"), "average": ("95", "61"), "distance": ("95", "73")},
     2: {"none": ("95", "76"), "loss": ("96", "87"), "average": ("10", "10"), "distance": ("92", "10")},
@@ -45,7 +45,7 @@ class TwoDomains(Data):
         return Pool(x, pool.y, task, np.arange(len(pool.y)), classes=10)
 
 
-def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the mean accuracies of the honest ranks of each domain, and the lowest of all."""
     settings = {
         "data": f"{__name__}:TwoDomains",
@@ -54,12 +54,12 @@ def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path)
         "standardise": False,
         "topology": "complete",
         "algorithm": RULES[row_settings["rule"]],
-        "byzantine": byzantine((2, 7) if row_settings["byzantine"] else (), "shrink"),
+        "byzantine": make_byzantine_groups((2, 7) if row_settings["byzantine"] else (), "shrink"),
         "rounds": EPOCHS * BATCHES,
         "ranks": RANKS,
         "seed": seed,
     }
-    accuracies = resilient.accuracies(*simulated(settings, SHARES))
+    accuracies = resilient.compute_accuracies(*simulate_config(settings, SHARES))
     plain_accuracies, inverted_accuracies = accuracies[: RANKS // 2], accuracies[RANKS // 2 :]
     return {
         "plain": float(np.nanmean(plain_accuracies)),
@@ -78,7 +78,7 @@ STUDY = Published(
         for rule in RULES
         for column, published in zip(("plain", "inverted", "lowest"), (*accuracies[rule], ""), strict=True)
     ],
-    _run,
+    _run_experiment,
     2.0,
     lambda figure: True,
     (

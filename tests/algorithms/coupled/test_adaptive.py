@@ -7,10 +7,10 @@ from scipy.optimize import minimize
 from scipy.special import logsumexp, softmax
 
 import dmtl
-from dmtl.algorithms._alone import fit_alone, learn_alone
+from dmtl.algorithms._alone import fit_alone, fit_baseline_models
 from dmtl.algorithms.coupled import _posteriors
 from dmtl.algorithms.coupled._posteriors import make_posterior
-from dmtl.algorithms.coupled.in_a_loop import Coupling, form_of
+from dmtl.algorithms.coupled.in_a_loop import Coupling, get_loop_form
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.wrappers._personalised.limiting_step import limit_model
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
@@ -49,7 +49,7 @@ def measure_error(models, truths, ignored=()):
 def compare_with_alone(tasks, truths, graph=SIX_NEIGHBOURS, algorithm=METHOD, **options):
     models = dmtl.simulate(graph, tasks, algorithm, every=10**6, force=True, **options).models
     ignored = options.get("byzantine", [])
-    return measure_error(models, truths, ignored) / measure_error(learn_alone(tasks), truths, ignored)
+    return measure_error(models, truths, ignored) / measure_error(fit_baseline_models(tasks), truths, ignored)
 
 
 @pytest.mark.parametrize(("rows", "features"), [(12, 3), (5, 9)])
@@ -68,8 +68,8 @@ def test_the_posterior_of_numbers_is_that_of_the_dense_formulas(rows, features, 
     to_model = np.eye(task.dim)
     if bias:  # The level deviates independently of the slopes, and the intercept follows from both.
         to_model[-1, :-1] = -table.mean(axis=0)
-    slope_prior = _posteriors._weigh_grid(_posteriors._SLOPE_GRID, vote[0])
-    level_prior = _posteriors._weigh_grid(_posteriors._LEVEL_GRID, vote[1])
+    slope_prior = _posteriors._compute_grid_prior(_posteriors._SLOPE_GRID, vote[0])
+    level_prior = _posteriors._compute_grid_prior(_posteriors._LEVEL_GRID, vote[1])
     log_weights, means = [], []
     for slope_variance, slope_weight in zip(np.exp(_posteriors._SLOPE_GRID), slope_prior, strict=True):
         for level_variance, level_weight in zip(np.exp(_posteriors._LEVEL_GRID), level_prior, strict=True):
@@ -88,7 +88,7 @@ def test_the_posterior_of_numbers_is_that_of_the_dense_formulas(rows, features, 
 @pytest.mark.parametrize("classes", [2, 4])
 @pytest.mark.parametrize("most_rotated", [0, 200])
 def test_the_searches_of_classes_reach_the_posterior_mode(classes, most_rotated, monkeypatch):
-    monkeypatch.setattr(_posteriors, "_MOST_ROTATED", most_rotated)
+    monkeypatch.setattr(_posteriors, "_MAX_ROTATED_AXES", most_rotated)
     monkeypatch.setattr(_posteriors, "_FACTORS", np.ones(3))
     rng = np.random.default_rng(2)
     table = rng.normal(size=(20, 5))
@@ -152,7 +152,7 @@ def test_tasks_that_one_feature_decides_lose_nothing():
 def test_a_rank_whose_screen_uses_no_message_learns_alone():
     tasks, _ = draw_regressions()
     result = dmtl.simulate("ring", tasks, METHOD, screen="trimmed-mean:b=2", force=True)
-    np.testing.assert_array_equal(result.models, learn_alone(tasks))
+    np.testing.assert_array_equal(result.models, fit_baseline_models(tasks))
 
 
 def test_a_screen_that_mostly_returns_the_own_proposal_does_not_let_a_rank_overfit():
@@ -211,7 +211,7 @@ def test_the_last_step_keeps_a_near_model_and_limits_a_far_one():
     (task, *others), truths = draw_regressions()
     (local,) = fit_alone([task])
     own = OwnRows(task, local)
-    neighbours = np.array(learn_alone(others[:6]))
+    neighbours = np.array(fit_baseline_models(others[:6]))
     near = local.model + 0.01
     np.testing.assert_allclose(limit_model(task, local, near, None, neighbours, 12), near)
     for first_models in (None, neighbours, 1e9 * neighbours):
@@ -280,7 +280,7 @@ def test_a_step_size_and_a_node_without_a_plan_are_refused():
 
 def test_a_loop_of_the_user_refuses_it():
     with pytest.raises(dmtl.ConfigError, match="only its parameters"):
-        Coupling("laplacian", Laplacian("auto"), ("strength",), form_of(Laplacian))
+        Coupling("laplacian", Laplacian("auto"), ("strength",), get_loop_form(Laplacian))
 
 
 def test_the_cells_of_a_study_learn_the_strength_as_single_runs_do(tmp_path):

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from scipy.optimize import brentq, minimize
 
-from dmtl.algorithms.coupled._edge_weights import best_weights
+from dmtl.algorithms.coupled._edge_weights import optimise_edge_weights
 from dmtl.algorithms.coupled.coordinate_descent import PrivateCoordinateDescent
 from dmtl.algorithms.coupled.dada import Dada
 from dmtl.attacks.extreme import Extreme
@@ -29,7 +29,7 @@ def test_the_best_weight_of_an_edge_has_slope_zero_or_is_zero():
     for _ in range(150):
         cost, here, there = 10.0 ** rng.uniform(-4, 4), *(10.0 ** rng.uniform(-4, 4, 2) * (rng.random(2) < 0.8))
         barrier, spread = 10.0 ** rng.uniform(-2, 2, 2)
-        weight = float(best_weights(*np.array([[cost], [here], [there]]), barrier, spread)[0])
+        weight = float(optimise_edge_weights(*np.array([[cost], [here], [there]]), barrier, spread)[0])
         if here and there and slope(0.0, cost, here, there, barrier, spread) >= 0:
             zeros += 1
             assert weight == 0
@@ -41,8 +41,10 @@ def test_the_best_weight_of_an_edge_has_slope_zero_or_is_zero():
 
 def test_both_ends_of_an_edge_compute_the_same_weight():
     cost, here, there = np.random.default_rng(1).lognormal(0, 3, (3, 200))
-    assert np.array_equal(best_weights(cost, here, there, 0.7, 1.3), best_weights(cost, there, here, 0.7, 1.3))
-    huge = best_weights(np.array([-1e90, 1e90]), np.zeros(2), np.zeros(2), 1.0, 1.0)
+    assert np.array_equal(
+        optimise_edge_weights(cost, here, there, 0.7, 1.3), optimise_edge_weights(cost, there, here, 0.7, 1.3)
+    )
+    huge = optimise_edge_weights(np.array([-1e90, 1e90]), np.zeros(2), np.zeros(2), 1.0, 1.0)
     assert np.isfinite(huge).all()
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from dmtl.algorithms.coupled.laplacian_diffusion import LaplacianDiffusion
 from dmtl.attacks.sign_flip import SignFlip
-from dmtl.core.schedules import rate
+from dmtl.core.schedules import evaluate_schedule
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.trimmed_mean import TrimmedMean
@@ -61,7 +61,7 @@ def test_a_step_of_several_hops_is_one_step_of_the_matrix_form(polynomial, step)
     nodes = network(GRAPH, LaplacianDiffusion(0.9, polynomial, step), tasks)
     run_nodes(nodes, 6, lambda rank, state: kept.setdefault(state.view.round, []).append(state.x))
     for round in range(hops, 7, hops):
-        before, mu = np.array(kept[round - hops]), rate(step, round - 1)
+        before, mu = np.array(kept[round - hops]), evaluate_schedule(step, round - 1)
         assert np.array_equal(before, kept[round - 1])
         psi = before - mu * np.array([task.grad(x) for task, x in zip(tasks, before, strict=True)])
         assert np.allclose(kept[round], (np.eye(8) - mu * 0.9 * smoother(polynomial)) @ psi, rtol=0, atol=1e-14)

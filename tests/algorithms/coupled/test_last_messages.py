@@ -8,9 +8,14 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.algorithms.coupled._last_messages import average, confidence, none_received, updated
+from dmtl.algorithms.coupled._last_messages import (
+    average_last_messages,
+    compute_confidence,
+    init_last_messages,
+    update_last_messages,
+)
 from dmtl.algorithms.coupled.model_propagation import ModelPropagation
-from dmtl.experiment.registry import find, names
+from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.screens.median import Median
 from tests.support.networks import mixer, network, quadratics
 
@@ -35,36 +40,36 @@ def rows(*values: float) -> np.ndarray:
 
 def test_a_message_is_kept_until_the_next_valid_one():
     _, inbox, view = opened(rows(1, np.nan, 3))
-    last = updated(none_received((1, 4), np.zeros(4), view), inbox, view)
+    last = update_last_messages(init_last_messages((1, 4), np.zeros(4), view), inbox, view)
     assert last.received.tolist() == [True, False, True]
-    last = updated(last, opened(rows(np.inf, 5, 7))[1], view._replace(round=1))
+    last = update_last_messages(last, opened(rows(np.inf, 5, 7))[1], view._replace(round=1))
     assert last.received.all()
     assert last.messages[:, 0, 0].tolist() == [1, 5, 7]
 
 
 def test_the_average_is_that_of_the_last_messages_with_the_edge_weights():
     mix, inbox, view = opened(rows(9, np.nan, np.nan))
-    last = none_received((1, 4), np.zeros(4), view)
+    last = init_last_messages((1, 4), np.zeros(4), view)
     last = last._replace(messages=rows(2, 4, 8)[:, None], received=np.array([True, True, False]))
     share = view.couplings / view.couplings.sum()
     expected = share[0] * 2 + share[1] * 4 + share[2] * 1.0  # the local vector replaces the missing message
-    assert np.allclose(average(last, mix, view), expected, rtol=0, atol=1e-15)
+    assert np.allclose(average_last_messages(last, mix, view), expected, rtol=0, atol=1e-15)
     assert inbox.messages[0, 0, 0] == 9, "the inbox is unchanged"
 
 
 def test_another_screen_replaces_that_average():
     mix, _, view = opened(rows(0, 0, 0), Median())
-    last = none_received((1, 4), np.zeros(4), view)._replace(
+    last = init_last_messages((1, 4), np.zeros(4), view)._replace(
         messages=rows(2, 4, 1e9)[:, None], received=np.ones(3, bool)
     )
-    mean = average(last, mix, view)
+    mean = average_last_messages(last, mix, view)
     assert ((mean >= 1) & (mean <= 4)).all()
 
 
-@pytest.mark.parametrize("name", names("screen"))
+@pytest.mark.parametrize("name", list_component_names("screen"))
 def test_every_screen_returns_the_common_vector_of_equal_messages(name):
     """Although the local vector has no weight."""
-    kind, tasks = find("screen", name), quadratics(6)
+    kind, tasks = find_component("screen", name), quadratics(6)
     required = {field.name: 1 for field in fields(kind) if field.default is MISSING}
     screen = kind(**{**required, **kind.example})
     if lack := screen.lacks(tasks[0], halves=False):
@@ -73,12 +78,14 @@ def test_every_screen_returns_the_common_vector_of_equal_messages(name):
     state, box = node.start(), node.mailbox()
     box.clear()
     box.sent[:] = 0.25
-    last = none_received((1, 4), np.zeros(4), state.view)
+    last = init_last_messages((1, 4), np.zeros(4), state.view)
     last = last._replace(messages=last.messages + 0.25, received=~last.received)
-    assert np.allclose(average(last, mixer(node, state, box.open()), state.view), 0.25, rtol=0, atol=1e-12)
+    assert np.allclose(
+        average_last_messages(last, mixer(node, state, box.open()), state.view), 0.25, rtol=0, atol=1e-12
+    )
 
 
 def test_confidence_is_the_share_of_full_rows():
     task = replace(quadratics(1)[0], training_rows=1)
-    assert [confidence(task, full_rows) for full_rows in (0, 1, 4)] == [1.0, 1.0, 0.25]
-    assert confidence(replace(task, training_rows=0), 4) == 1.0
+    assert [compute_confidence(task, full_rows) for full_rows in (0, 1, 4)] == [1.0, 1.0, 0.25]
+    assert compute_confidence(replace(task, training_rows=0), 4) == 1.0

@@ -12,11 +12,17 @@ from scipy import stats
 
 from dmtl import load, simulate
 from dmtl.algorithms.coupled import coordinate_descent
-from dmtl.algorithms.coupled._privacy import draw_noise_from, noise, scale, sensitivity, spent
+from dmtl.algorithms.coupled._privacy import (
+    compute_noise_scale,
+    compute_privacy_loss,
+    compute_sensitivity,
+    draw_noise,
+    draw_noise_from,
+)
 from dmtl.algorithms.coupled.coordinate_descent import PrivateCoordinateDescent
 from dmtl.core.types import Needs
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find
+from dmtl.experiment.registry import find_component
 from dmtl.runtime.simulated import run_nodes
 from tests.support.commands import dmtl
 from tests.support.networks import network
@@ -34,7 +40,7 @@ def noise_of_the_seed(monkeypatch):
 
 
 def task_of(name: str, x: np.ndarray, y: np.ndarray, l2: float = 0.1):
-    return find("task", name)(l2=l2).build(Dataset(x, y, x, y, x, y, CLASSES[name]))
+    return find_component("task", name)(l2=l2).build(Dataset(x, y, x, y, x, y, CLASSES[name]))
 
 
 def drawn(name: str, rng: np.random.Generator, rows: int) -> tuple[np.ndarray, np.ndarray]:
@@ -58,8 +64,8 @@ def test_no_single_row_moves_the_clipped_gradient_by_more_than_the_sensitivity(n
         w = rng.standard_normal(one.dim) * 10.0 ** rng.uniform(-2, 1)
         gap = one.clipped_grad(w, clip, order) - two.clipped_grad(w, clip, order)
         worst = max(worst, float(np.linalg.norm(gap, order)))
-    assert worst <= sensitivity(clip, m) * (1 + 1e-12)
-    assert worst > 0.8 * sensitivity(clip, m)
+    assert worst <= compute_sensitivity(clip, m) * (1 + 1e-12)
+    assert worst > 0.8 * compute_sensitivity(clip, m)
 
 
 @pytest.mark.parametrize(("name", "order"), [("least-squares", 2), ("logistic", 1), ("hinge", 2), ("softmax", 1)])
@@ -91,7 +97,7 @@ def softmax_gradient(x: np.ndarray, y: float, w: np.ndarray) -> np.ndarray:
 def test_laplace_noise_of_that_scale_is_epsilon_private_and_less_would_not_be():
     """The logarithm of the densities' ratio at random points, for shifts as long as the sensitivity in the 1-norm."""
     rng, m, clip, epsilon = np.random.default_rng(3), 7, 0.4, 0.5
-    b, most = scale(clip, m, epsilon, 0.0), sensitivity(0.4, 7)
+    b, most = compute_noise_scale(clip, m, epsilon, 0.0), compute_sensitivity(0.4, 7)
     assert b == pytest.approx(2 * 0.4 / (7 * epsilon))
     losses = []
     for _ in range(500):
@@ -105,7 +111,7 @@ def test_laplace_noise_of_that_scale_is_epsilon_private_and_less_would_not_be():
 @pytest.mark.parametrize(("epsilon", "delta"), [(0.01, 1e-8), (0.3, 1e-5), (0.99, 0.3)])
 def test_gaussian_noise_of_that_deviation_is_private(epsilon, delta):
     """Against the exact delta of the Gaussian mechanism (Balle and Wang, ICML 2018)."""
-    sigma, most = scale(0.4, 7, epsilon, delta), sensitivity(0.4, 7)
+    sigma, most = compute_noise_scale(0.4, 7, epsilon, delta), compute_sensitivity(0.4, 7)
     assert sigma == pytest.approx(most * math.sqrt(2 * math.log(1.25 / delta)) / epsilon)
     exact = stats.norm.cdf(most / (2 * sigma) - epsilon * sigma / most)
     exact -= math.exp(epsilon) * stats.norm.cdf(-most / (2 * sigma) - epsilon * sigma / most)
@@ -117,14 +123,14 @@ def test_gaussian_noise_of_that_deviation_is_private(epsilon, delta):
 )
 def test_composition_bounds_the_exact_worst_case(updates, epsilon, slack):
     """Randomised response is the worst of all epsilon-private mechanisms (Kairouz, Oh and Viswanath, ICML 2015)."""
-    total, beyond = spent(epsilon, 0.0, updates, slack)
+    total, beyond = compute_privacy_loss(epsilon, 0.0, updates, slack)
     heads = np.arange(updates + 1)
     share = math.exp(epsilon) / (1 + math.exp(epsilon))
     one, two = stats.binom.pmf(heads, updates, share), stats.binom.pmf(heads, updates, 1 - share)
     exact = np.maximum(one - math.exp(total) * two, 0).sum()
     assert exact <= beyond + 1e-12
     assert total <= updates * epsilon
-    assert spent(epsilon, 1e-7, updates, slack)[1] == pytest.approx(beyond + updates * 1e-7)
+    assert compute_privacy_loss(epsilon, 1e-7, updates, slack)[1] == pytest.approx(beyond + updates * 1e-7)
 
 
 def noise_of(settings: dict, ranks: int) -> np.ndarray:
@@ -143,7 +149,7 @@ def noise_of(settings: dict, ranks: int) -> np.ndarray:
 def test_the_models_have_fresh_noise_of_that_scale_in_every_round(settings, key):
     with draw_noise_from(key):
         noise = noise_of(settings, 200)
-    width = scale(0.8, 6, 0.5, settings.get("delta", 0.0))
+    width = compute_noise_scale(0.8, 6, 0.5, settings.get("delta", 0.0))
     law = stats.norm(0, width) if "delta" in settings else stats.laplace(0, width)
     assert stats.kstest(noise.ravel(), law.cdf).pvalue > 0.01
     assert abs(np.corrcoef(noise[0].ravel(), noise[1].ravel())[0, 1]) < 0.1
@@ -152,7 +158,7 @@ def test_the_models_have_fresh_noise_of_that_scale_in_every_round(settings, key)
 
 @pytest.mark.parametrize(("delta", "order"), [(0.0, 1), (0.01, 2)])
 def test_gradients_are_clipped_in_the_norm_of_the_mechanism(delta, order, monkeypatch):
-    monkeypatch.setattr(coordinate_descent, "noise", lambda view, width, delta, x, gradient: np.zeros_like(x))
+    monkeypatch.setattr(coordinate_descent, "draw_noise", lambda view, width, delta, x, gradient: np.zeros_like(x))
     task = task_of("least-squares", *drawn("least-squares", np.random.default_rng(4), 6))
     method = PrivateCoordinateDescent(epsilon=0.5, delta=delta, clip=0.3, step_size=0.1)
     (state,) = run_nodes(network(nx.empty_graph(1), method, [task]), 1)
@@ -167,7 +173,7 @@ def test_messages_depend_on_rows_only_through_clipped_means():
     for epsilon in (0.5, None):
         method = PrivateCoordinateDescent(epsilon=epsilon, clip=1e-6, step_size=0.1, full_rows=10)
         for size in (1.0, 10.0):
-            maker = find("task", "least-squares")(bias=False)
+            maker = find_component("task", "least-squares")(bias=False)
             lengths = [1.0, size, 1.0]
             data = [(a * s, b * s) for a, b, s in zip(x, y, lengths, strict=True)]
             tasks = [maker.build(Dataset(a, b, a, b, a, b)) for a, b in data]
@@ -201,7 +207,7 @@ def test_a_secret_repeats_the_noise_of_the_same_release_and_of_no_other():
 
     def draw(key=SECRET, **changes):
         with draw_noise_from(key.encode()):
-            return noise(**release | changes)
+            return draw_noise(**release | changes)
 
     np.testing.assert_array_equal(draw(), draw())
     others = [draw(SECRET + "x"), draw(""), draw(width=2.0), draw(x=np.ones(2000))]

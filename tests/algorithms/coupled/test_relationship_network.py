@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 
 from dmtl.algorithms.coupled.laplacian import Laplacian
-from dmtl.algorithms.coupled.relationship_network import RelationshipNetwork, _list_layers, precision
+from dmtl.algorithms.coupled.relationship_network import RelationshipNetwork, _list_layers, compute_scaled_precision
 from dmtl.algorithms.wrappers.personal import Shared
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks import CNN
@@ -93,8 +93,8 @@ def test_the_metric_is_that_of_flip_flop_in_one_place(period):
 
 
 def test_the_precision_of_zero_and_of_an_indefinite_matrix_is_positive_definite():
-    assert np.array_equal(precision(np.zeros((3, 3)), 0.1), np.eye(3))
-    values = np.linalg.eigvalsh(precision(np.diag([-5.0, 1, 4]), 0.1))
+    assert np.array_equal(compute_scaled_precision(np.zeros((3, 3)), 0.1), np.eye(3))
+    values = np.linalg.eigvalsh(compute_scaled_precision(np.diag([-5.0, 1, 4]), 0.1))
     assert values[0] > 0
     assert values[-1] == pytest.approx(1)
 
@@ -112,13 +112,13 @@ def test_a_layer_of_pytorch_is_a_matrix_of_inputs_and_bias_by_outputs():
     task.loss(w)  # This loads the parameters into the module.
     tensors = [tensor.detach().numpy() for tensor in task.network.module.parameters()]
     for layer, weight, bias in zip(_list_layers(task, True), tensors[::2], tensors[1::2], strict=True):
-        assert np.array_equal(layer.matrix(w), np.vstack((weight.reshape(len(bias), -1).T, bias)))
+        assert np.array_equal(layer.extract_matrix(w), np.vstack((weight.reshape(len(bias), -1).T, bias)))
     shared = Shared(task, ("conv1",), w[:208])
     for layer, whole in zip(_list_layers(shared, True), _list_layers(task, True)[1:], strict=True):
-        assert np.array_equal(layer.matrix(w[208:]), whole.matrix(w))
+        assert np.array_equal(layer.extract_matrix(w[208:]), whole.extract_matrix(w))
 
 
 def test_stored_runs_keep_their_long_rows_and_too_long_ones_are_refused():
-    assert load({"format": 9, "algorithm": {"name": "relationship-network"}}).algorithm["by_tensors"] is False
+    assert parse_config({"format": 9, "algorithm": {"name": "relationship-network"}}).algorithm["by_tensors"] is False
     with pytest.raises(ConfigError, match="covariance of 32,896 inputs or outputs"):
         network(GRAPH, RelationshipNetwork(step_size=MU, by_tensors=False), [build_cnn()] * 4)[0].start()

@@ -8,10 +8,10 @@ import pytest
 
 import dmtl
 from dmtl.algorithms._empirical_bayes.judging import Judge
-from dmtl.algorithms._empirical_bayes.records import write_payload, write_record
+from dmtl.algorithms._empirical_bayes.records import encode_payload, encode_record
 from dmtl.algorithms._relay.seal import Author
 from dmtl.data import Dataset
-from dmtl.study.kept import built
+from dmtl.study.kept import build_linear_task
 from tests.support.commands import dmtl as command
 
 WIDE = "auto:summaries=false"
@@ -46,11 +46,11 @@ def test_wide_sites_with_one_arm_take_the_whole_effect_unless_they_trust_no_majo
 def test_a_fifth_of_the_records_can_neither_dictate_nor_erase_an_effect(weights, adopted, classes):
     x = np.c_[np.ones(12), np.arange(12.0)]
     y = np.arange(12.0) % (classes or 5)
-    task = built(Dataset(x, y, x[:0], y[:0], x, y, classes))
+    task = build_linear_task(Dataset(x, y, x[:0], y[:0], x, y, classes))
     judge = Judge(task, np.zeros(task.dim))
-    payloads = [write_payload(task, [weight], [abs(weight)]) for weight in np.pad(weights, (0, 19 - len(weights)))]
-    records = np.array([write_record(Author(0, b"", b"").write(payload, 0)) for payload in payloads])
-    model = judge.adopt_unseen(np.zeros(task.dim), records, records).reshape(3, -1)
+    payloads = [encode_payload(task, [weight], [abs(weight)]) for weight in np.pad(weights, (0, 19 - len(weights)))]
+    records = np.array([encode_record(Author(0, b"", b"").write(payload, 0)) for payload in payloads])
+    model = judge.adopt_unseen_effects(np.zeros(task.dim), records, records).reshape(3, -1)
     np.testing.assert_allclose(model, np.outer([adopted, 0, -adopted], judge.rows.to_scores[0]), atol=1e-12)
 
 

@@ -13,8 +13,8 @@ from scipy import sparse
 import dmtl
 from dmtl.data import Dataset
 from dmtl.data.pool import RowValues
-from dmtl.experiment.config import load
-from dmtl.study.kept import built, error_of
+from dmtl.experiment.config import parse_config
+from dmtl.study.kept import build_linear_task, compute_test_error
 from dmtl.tasks import LeastSquares
 from tests.support.networks import quadratics
 
@@ -46,12 +46,14 @@ def drawn(relation="similar", rows=10, features=8, classes=0, noise=1.0, ranks=R
 
 
 def models(rows, graph=GRAPH, method="empirical-bayes", **settings):
-    return dmtl.simulate(graph, [built(data) for data in rows], method, curves=False, **settings).models
+    return dmtl.simulate(graph, [build_linear_task(data) for data in rows], method, curves=False, **settings).models
 
 
 def against_alone(rows, fitted, ranks=None) -> float:
-    tasks, ranks = [built(data) for data in rows], ranks or range(len(rows))
-    return error_of(tasks, fitted, ranks) / error_of(tasks, [task.solution for task in tasks], ranks)
+    tasks, ranks = [build_linear_task(data) for data in rows], ranks or range(len(rows))
+    return compute_test_error(tasks, fitted, ranks) / compute_test_error(
+        tasks, [task.solution for task in tasks], ranks
+    )
 
 
 @cache
@@ -60,10 +62,10 @@ def similar():
 
 
 def test_similar_tasks_come_near_the_noise_in_sixty_rounds():
-    tasks = [built(data) for data in drawn()]
+    tasks = [build_linear_task(data) for data in drawn()]
     result = dmtl.simulate(GRAPH, tasks, "empirical-bayes", curves=False)
     assert {state.view.round for state in result.states} == {60}
-    assert error_of(tasks, result.models, range(RANKS)) < 1.4  # the noise has variance 1
+    assert compute_test_error(tasks, result.models, range(RANKS)) < 1.4  # the noise has variance 1
     assert against_alone(drawn(), result.models) < 0.65
 
 
@@ -111,12 +113,16 @@ def test_two_of_ten_ranks_leave_the_others_more_than_half_of_their_gain(attack):
 def test_attacks_aimed_at_its_layout_pass_the_screen_and_leave_some_gain(aim):
     rows, plain = similar()
     byzantine = dict.fromkeys(BYZANTINE, f"forge:aim={aim}")
-    result = dmtl.simulate(GRAPH, [built(data) for data in rows], "empirical-bayes", byzantine=byzantine, curves=False)
+    result = dmtl.simulate(
+        GRAPH, [build_linear_task(data) for data in rows], "empirical-bayes", byzantine=byzantine, curves=False
+    )
     victim = result.states[0]
     assert victim.model.trust[victim.view.sources.index(2)] > 0.9
     assert against_alone(rows, result.models, HONEST) < 0.9
     if aim == "echo":  # The fold that should be free of a rank's rows now fits them.
-        misfits = [sum(built(rows[rank]).misfit(each[rank]) for rank in HONEST) for each in (result.models, plain)]
+        misfits = [
+            sum(build_linear_task(rows[rank]).misfit(each[rank]) for rank in HONEST) for each in (result.models, plain)
+        ]
         assert misfits[0] < 0.99 * misfits[1]
     else:
         assert against_alone(rows, result.models, HONEST) > 1.05 * against_alone(rows, plain, HONEST)
@@ -136,7 +142,7 @@ class FalseNoiseVote(dmtl.Attack):
 def test_one_false_vote_does_not_steer_a_rank_whose_targets_are_all_equal(log_variance):
     rows = drawn(rows=12, ranks=5)
     rows[0] = replace(rows[0], y=np.zeros(12))
-    tasks = [built(data) for data in rows]
+    tasks = [build_linear_task(data) for data in rows]
     honest, attacked = (
         dmtl.simulate("ring", tasks, "empirical-bayes", byzantine=byzantine, curves=False).states[0].model.relation[4]
         for byzantine in ({}, {1: FalseNoiseVote(log_variance)})
@@ -152,7 +158,7 @@ def test_a_common_factor_of_all_weights_changes_no_model():
 
 @pytest.mark.filterwarnings("ignore:.* is finished after")
 def test_the_screen_rejects_flipped_messages_and_accepts_the_searched_ones():
-    tasks = [built(data) for data in drawn()]
+    tasks = [build_linear_task(data) for data in drawn()]
     for attack, least, most in (("sign-flip", 0, 0), ("forge", 0.7, 1)):
         state = dmtl.simulate(GRAPH, tasks, "empirical-bayes", byzantine={2: attack}, curves=False, rounds=20).states[0]
         trust = dict(zip(state.view.sources, state.model.trust, strict=True))
@@ -186,7 +192,9 @@ def test_it_gains_on_any_connected_graph_and_with_lost_messages(graph, link):
 def test_tasks_of_one_row_learn_from_those_of_thousands_which_lose_nothing():
     rows = drawn(rows=[1, 10_000, 2, 300, 1, 5, 1, 3000, 30, 1])
     fitted = models(rows)
-    assert error_of([built(data) for data in rows], fitted, [0, 4, 6, 9]) < 1.6  # alone they have 3.6
+    assert (
+        compute_test_error([build_linear_task(data) for data in rows], fitted, [0, 4, 6, 9]) < 1.6
+    )  # alone they have 3.6
     assert against_alone(rows, fitted, [1, 3, 7]) < 1.005
 
 
@@ -198,14 +206,14 @@ def test_tasks_that_all_have_one_row_gain():
 def test_targets_without_noise_are_met_and_constant_ones_too():
     rows = drawn(rows=12, noise=0.0)
     rows[3] = replace(rows[3], y=np.full(12, 7.0), test_y=np.full(200, 7.0))
-    tasks, fitted = [built(data) for data in rows], models(rows)
-    assert error_of(tasks, fitted, [0, 1, 2, 4, 5]) < 1e-6
-    assert error_of(tasks, fitted, [3]) < 1e-6
+    tasks, fitted = [build_linear_task(data) for data in rows], models(rows)
+    assert compute_test_error(tasks, fitted, [0, 1, 2, 4, 5]) < 1e-6
+    assert compute_test_error(tasks, fitted, [3]) < 1e-6
 
 
 def test_messages_are_linear_in_the_features_and_more_features_than_rows_gain():
     rows = drawn(rows=40, features=120, ranks=6)
-    result = dmtl.simulate("complete", [built(data) for data in rows], "empirical-bayes", curves=False)
+    result = dmtl.simulate("complete", [build_linear_task(data) for data in rows], "empirical-bayes", curves=False)
     assert result.message_bytes == 36 * 121 * 8
     assert against_alone(rows, result.models) < 0.75
 
@@ -223,17 +231,19 @@ def test_sparse_rows_single_precision_and_the_ridge_of_the_task_change_nothing()
 
 
 def test_a_run_is_stored_under_the_name_of_the_method_and_needs_no_screen_and_no_held_out_rows():
-    config = dmtl.plan(load({"algorithm": "auto:summaries=false", "screen": "auto", "ranks": 4})).config
+    config = dmtl.plan(parse_config({"algorithm": "auto:summaries=false", "screen": "auto", "ranks": 4})).config
     assert (config.algorithm["name"], config.screen, config.held_out) == ("empirical-bayes", [{"name": "average"}], 0)
 
 
 def test_what_has_no_effect_is_refused_or_named():
     with pytest.raises(dmtl.CompatibilityError, match="Leave out --tune"):
-        dmtl.plan(load({"algorithm": "empirical-bayes", "tune": "auto", "ranks": 4}))
-    (warning,) = dmtl.plan(load({"algorithm": "empirical-bayes", "task": "least-squares:l2=0.3", "ranks": 4})).warnings
+        dmtl.plan(parse_config({"algorithm": "empirical-bayes", "tune": "auto", "ranks": 4}))
+    (warning,) = dmtl.plan(
+        parse_config({"algorithm": "empirical-bayes", "task": "least-squares:l2=0.3", "ranks": 4})
+    ).warnings
     assert "l2=0.3 has no effect" in warning
     with pytest.raises(dmtl.CompatibilityError, match=r"likelihood of a linear model.*'least-squares'"):
-        dmtl.plan(load({"algorithm": "empirical-bayes", "task": "mlp", "ranks": 4})).node(0)
+        dmtl.plan(parse_config({"algorithm": "empirical-bayes", "task": "mlp", "ranks": 4})).node(0)
 
 
 @pytest.mark.filterwarnings("ignore:.* is finished after")

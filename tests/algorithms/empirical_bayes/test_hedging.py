@@ -10,11 +10,11 @@ from scipy.optimize import minimize_scalar
 
 import dmtl
 from benchmarks.robustness.empirical_bayes import Lead
-from dmtl.algorithms._alone import learn_alone
-from dmtl.algorithms._empirical_bayes.hedging import PREFERENCE, choose_share
-from dmtl.algorithms._empirical_bayes.method import LARGEST_MEAN_SCALE, EmpiricalBayes
+from dmtl.algorithms._alone import fit_baseline_models
+from dmtl.algorithms._empirical_bayes.hedging import POSTERIOR_LOG_ODDS, choose_posterior_share
+from dmtl.algorithms._empirical_bayes.method import MAX_AGREED_MEAN_SCALE, EmpiricalBayes
 from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
-from dmtl.study.kept import built
+from dmtl.study.kept import build_linear_task
 from tests.algorithms.empirical_bayes.test_empirical_bayes import drawn, models
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* is finished after")
@@ -22,20 +22,22 @@ pytestmark = pytest.mark.filterwarnings("ignore:.* is finished after")
 
 @pytest.mark.parametrize(("distance", "saved_dof"), [(0.0, 1.0), (0.01, 1.0), (1.0, 3.0), (30.0, 0.0), (0.1, -9.0)])
 def test_the_share_minimises_its_criterion(distance, saved_dof):
-    task = built(drawn()[0])
+    task = build_linear_task(drawn()[0])
     local_model = task.alone()[0]
 
     def compute_criterion(share):
-        return task.misfit(local_model + share * distance) / 0.7 - share * (saved_dof + PREFERENCE)
+        return task.misfit(local_model + share * distance) / 0.7 - share * (saved_dof + POSTERIOR_LOG_ODDS)
 
     expected = minimize_scalar(compute_criterion, bounds=(0, 1)).x
-    assert choose_share(task, local_model, local_model + distance, 0.7, saved_dof) == pytest.approx(expected, abs=1e-4)
+    assert choose_posterior_share(task, local_model, local_model + distance, 0.7, saved_dof) == pytest.approx(
+        expected, abs=1e-4
+    )
 
 
 @pytest.mark.parametrize("classes", [0, 3])
 def test_a_run_that_ends_within_the_first_stage_has_learnt_alone(classes):
     rows = [replace(data, x=data.x * np.geomspace(0.1, 10, 8)) for data in drawn(rows=20, classes=classes, ranks=3)]
-    expected = learn_alone([built(data) for data in rows])
+    expected = fit_baseline_models([build_linear_task(data) for data in rows])
     np.testing.assert_allclose(models(rows, "ring", rounds=2), expected, atol=1e-6)
     assert not np.allclose(models(rows, "ring", "empirical-bayes:hedged=false", rounds=2), expected, atol=1e-3)
 
@@ -49,17 +51,17 @@ def test_ranks_with_different_classes_do_not_underfit():
     def measure_error(weights):
         return np.mean([task.evaluate(model)["test_error"] for task, model in zip(tasks, weights, strict=True)])
 
-    assert measure_error(fitted) < measure_error(learn_alone(tasks)) + 0.005
+    assert measure_error(fitted) < measure_error(fit_baseline_models(tasks)) + 0.005
 
 
 @pytest.mark.parametrize("is_hedged", [True, False])
 def test_a_near_attacker_on_a_ring_neither_ousts_the_honest_neighbour_nor_magnifies_the_mean(is_hedged):
-    tasks = [built(data) for data in drawn()]
+    tasks = [build_linear_task(data) for data in drawn()]
     method = EmpiricalBayes(hedged=is_hedged)
     result = dmtl.simulate("ring", tasks, method, byzantine={2: Lead(), 7: Lead()}, curves=False)
     victims = [result.states[rank].model for rank in (1, 3, 6, 8)]
     assert all(state.trust.min() == 1 for state in victims) == is_hedged
-    assert all(Hyperparameters(*state.relation).mean_scale <= LARGEST_MEAN_SCALE for state in victims) == is_hedged
+    assert all(Hyperparameters(*state.relation).mean_scale <= MAX_AGREED_MEAN_SCALE for state in victims) == is_hedged
 
 
 @pytest.mark.parametrize(("name", "number"), [("empirical-bayes", 9), ("auto", 3)])

@@ -7,10 +7,16 @@ import pytest
 from scipy.special import logsumexp, softmax
 
 from dmtl.algorithms._empirical_bayes import common_part
-from dmtl.algorithms._empirical_bayes.common_part import Frame, dual_step, primal_step
+from dmtl.algorithms._empirical_bayes.common_part import Frame, compute_primal_step, update_duals
 from dmtl.algorithms._empirical_bayes.posterior import GRID_DEVIATION, MEAN_SCALE_VAR, average_posteriors
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum
-from dmtl.algorithms._empirical_bayes.votes import ABSTAIN, LEAP, WIDTHS, Hyperparameters, aggregate_votes
+from dmtl.algorithms._empirical_bayes.votes import (
+    ABSTAIN,
+    MAX_MEDIAN_WIDTHS,
+    VOTE_WIDTHS,
+    Hyperparameters,
+    aggregate_votes,
+)
 from dmtl.data import Dataset
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 
@@ -62,16 +68,16 @@ def test_an_expansion_has_the_derivatives_of_the_sum_of_the_losses(settings, cla
 def test_whatever_a_neighbour_sends_it_moves_the_common_part_by_a_bounded_step():
     task, rng, k = LeastSquares().build(dataset(8)), np.random.default_rng(3), 4
     frame = Frame.build(Spectrum.expand(task, np.zeros(6), HYPER), HYPER, k)
-    common, radius = rng.normal(size=(2, 3, 6)), common_part.FORCE * frame.gradient
+    common, radius = rng.normal(size=(2, 3, 6)), common_part.MAX_FORCE * frame.gradient
     radii = radius * np.array([1, common_part.DIRECTION_FACTOR, common_part.DIRECTION_FACTOR])
     duals, longest = np.zeros((k, *common.shape)), 0.0
-    quiet = primal_step(common, common[:, 0], duals, 0, frame)
+    quiet = compute_primal_step(common, common[:, 0], duals, 0, frame)
     for size in 10.0 ** rng.uniform(-2, 50, 200):
         differences = np.zeros_like(duals)
         differences[0] = size * rng.normal(size=common.shape)
-        duals = dual_step(duals, differences, np.ones(k), common, frame)
+        duals = update_duals(duals, differences, np.ones(k), common, frame)
         assert (np.linalg.norm(duals[0], axis=2) <= radii * (1 + 1e-12)).all()
-        moved = np.linalg.norm(primal_step(common, common[:, 0], duals, 0, frame) - quiet, axis=(1, 2))
+        moved = np.linalg.norm(compute_primal_step(common, common[:, 0], duals, 0, frame) - quiet, axis=(1, 2))
         longest = max(longest, moved.max())
     bound = np.linalg.norm(radii) / (2 * common_part.DUAL_STEP * k)
     assert bound / 10 < longest <= bound
@@ -83,18 +89,18 @@ def test_false_votes_that_are_no_majority_take_the_result_at_most_their_share_of
 ):
     rng = np.random.default_rng(honest)
     for _ in range(100):
-        true = rng.normal(size=(honest, 8)) * WIDTHS
+        true = rng.normal(size=(honest, 8)) * VOTE_WIDTHS
         forged = rng.choice([-1, 1], (false, 8)) * 10.0 ** rng.uniform(-2, 4, (false, 8))
         agreed, slack = (
             aggregate_votes(true[0], np.vstack((true[1:], forged))),
-            WIDTHS * false / (honest + false) + 1e-12,
+            VOTE_WIDTHS * false / (honest + false) + 1e-12,
         )
         assert (true.min(axis=0) - slack <= agreed).all()
         assert (agreed <= true.max(axis=0) + slack).all()
 
 
 def test_a_majority_moves_a_vote_by_a_bounded_leap_and_a_rank_that_abstains_follows_the_others():
-    assert (aggregate_votes(np.zeros(8), np.full((5, 8), 500.0)) <= (LEAP + 1) * WIDTHS).all()
+    assert (aggregate_votes(np.zeros(8), np.full((5, 8), 500.0)) <= (MAX_MEDIAN_WIDTHS + 1) * VOTE_WIDTHS).all()
     assert (aggregate_votes(np.full(8, ABSTAIN), np.full((2, 8), 50.0)) == 50).all()
     assert (aggregate_votes(np.full(8, ABSTAIN), np.zeros((0, 8))) == ABSTAIN).all()
 
@@ -103,5 +109,5 @@ def test_a_majority_moves_a_vote_by_a_bounded_leap_and_a_rank_that_abstains_foll
 @pytest.mark.parametrize("false", [-600.0, -5.0, 5.0, 600.0])
 def test_one_false_vote_of_two_cannot_take_an_abstaining_rank_beyond_the_honest_vote_and_zero(honest, false):
     result = aggregate_votes(np.full(8, ABSTAIN), np.array([[honest] * 8, [false] * 8]))
-    assert (min(honest, 0) - WIDTHS / 2 - 1e-12 <= result).all()
-    assert (result <= max(honest, 0) + WIDTHS / 2 + 1e-12).all()
+    assert (min(honest, 0) - VOTE_WIDTHS / 2 - 1e-12 <= result).all()
+    assert (result <= max(honest, 0) + VOTE_WIDTHS / 2 + 1e-12).all()

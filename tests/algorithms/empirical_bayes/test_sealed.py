@@ -13,14 +13,20 @@ from scipy.linalg import helmert
 
 import dmtl
 from dmtl.algorithms._empirical_bayes import averaging
-from dmtl.algorithms._empirical_bayes.candidates import propose_alone, propose_directions
+from dmtl.algorithms._empirical_bayes.candidates import propose_directions, propose_local_ridges
 from dmtl.algorithms._empirical_bayes.judging import Judge
-from dmtl.algorithms._empirical_bayes.records import HEADER, Store, count_numbers, write_payload, write_record
-from dmtl.algorithms._empirical_bayes.rows import read_rows
+from dmtl.algorithms._empirical_bayes.records import (
+    HEADER_LENGTH,
+    Store,
+    count_record_numbers,
+    encode_payload,
+    encode_record,
+)
+from dmtl.algorithms._empirical_bayes.rows import build_least_squares_rows
 from dmtl.algorithms._relay.seal import Author, Seals
 from dmtl.data import Dataset
-from dmtl.experiment.config import load
-from dmtl.study.kept import built, error_of
+from dmtl.experiment.config import parse_config
+from dmtl.study.kept import build_linear_task, compute_test_error
 from dmtl.tasks import LeastSquares
 from tests.algorithms.empirical_bayes.test_empirical_bayes import drawn
 from tests.support.commands import dmtl as command
@@ -42,14 +48,16 @@ def draw_sparse(ranks=8, rows=30, features=150, is_shared=True):
 
 
 def fit(datasets, method=SEALED, **settings):
-    tasks = [built(data) for data in datasets]
+    tasks = [build_linear_task(data) for data in datasets]
     return dmtl.simulate(nx.complete_graph(len(tasks)), tasks, method, curves=False, **settings).models
 
 
 def against_ridge(datasets, models, ranks=None):
-    tasks = [built(data) for data in datasets]
+    tasks = [build_linear_task(data) for data in datasets]
     ranks = ranks or range(len(tasks))
-    return error_of(tasks, models, ranks) / error_of(tasks, [task.solution for task in tasks], ranks)
+    return compute_test_error(tasks, models, ranks) / compute_test_error(
+        tasks, [task.solution for task in tasks], ranks
+    )
 
 
 @pytest.mark.parametrize("shape", [(12, 30), (30, 6)])
@@ -59,16 +67,16 @@ def test_the_evidence_of_each_prior_is_that_of_its_covariance_matrix(shape, kind
     x = rng.normal(1, 1, size=shape)
     y = x[:, 0] + rng.normal(size=len(x))
     task = LeastSquares().build(Dataset(kind(x), y, kind(x[:0]), y[:0], kind(x[:0]), y[:0], 0))
-    rows = read_rows(task, np.zeros(task.dim))
-    family = propose_directions(rows, propose_alone(rows)[0], rng.normal(size=(3, shape[1], 1)), 1.0)
-    logs = averaging._Table(rows, [family]).weigh(rows.y)[0]
+    rows = build_least_squares_rows(task, np.zeros(task.dim))
+    family = propose_directions(rows, propose_local_ridges(rows)[0], rng.normal(size=(3, shape[1], 1)), 1.0)
+    logs = averaging._Table(rows, [family]).compute_log_posteriors(rows.y)[0]
 
     x, y = helmert(len(y)) @ x, helmert(len(y)) @ y
     expected = []
     for probability, combinations, is_mean in family.directions:
         for combination in combinations:
             scores = x @ (combination @ family.models[..., 0]).T
-            strength = averaging.STRENGTHS[1] * (averaging._NEAR_MEAN if is_mean else 1)
+            strength = averaging.STRENGTHS[1] * (averaging._MEAN_STRENGTH_FACTOR if is_mean else 1)
             covariance = np.eye(len(y)) + averaging.SPREADS[4] * len(y) * x @ x.T / np.sum(x**2)
             covariance += strength * len(y) * scores @ scores.T / np.sum(scores**2)
             residuals = y - is_mean * scores[:, 0]
@@ -86,10 +94,10 @@ def test_a_z_score_is_that_of_generalised_least_squares_on_the_other_features(sh
     x = rng.normal(size=shape)
     y = x[:, 0] + rng.normal(size=len(x))
     task = LeastSquares().build(Dataset(kind(x), y, kind(x[:0]), y[:0], kind(x[:0]), y[:0], 0))
-    rows = read_rows(task, np.zeros(task.dim))
+    rows = build_least_squares_rows(task, np.zeros(task.dim))
     relevance = rng.lognormal(size=shape[1])
     prior = relevance * rows.damping
-    covariance = np.linalg.inv(rows._replace(damping=prior).invert_ridge()[0])
+    covariance = np.linalg.inv(rows._replace(damping=prior).invert_ridge_kernel()[0])
     expected = []
     for column, variance in zip(rows.take(np.arange(shape[1])).T, prior, strict=True):
         solved = np.linalg.solve(covariance - variance * np.outer(column, column), column)
@@ -101,7 +109,7 @@ def test_columns_that_are_huge_in_one_row_leave_a_record_as_it_is():
     data = draw_sparse()[0]
     spiked = replace(data, x=data.x.copy())
     spiked.x[np.arange(10), np.arange(140, 150)] = 1000
-    records = [Judge(built(one), np.zeros(151)).compute_first_record()[0][:140] for one in (data, spiked)]
+    records = [Judge(build_linear_task(one), np.zeros(151)).compute_first_record()[0][:140] for one in (data, spiked)]
     assert np.linalg.norm(records[1] - records[0]) < 0.3 * np.linalg.norm(records[0])
 
 
@@ -110,19 +118,19 @@ def test_the_boundary_lies_midway_between_a_rare_and_a_common_class_that_are_far
     y = (np.arange(40) < 5).astype(np.float64)
     x = rng.normal(size=(40, 60))
     x[:, 0] = 3 * y + 0.2 * x[:, 0]
-    task = built(Dataset(x, y, x[:0], y[:0], x[:0], y[:0], 2))
-    model = Judge(task, np.zeros(61)).conclude_sealed(np.zeros((0, count_numbers(task))), VIEW).model
+    task = build_linear_task(Dataset(x, y, x[:0], y[:0], x[:0], y[:0], 2))
+    model = Judge(task, np.zeros(61)).fit_sealed_model(np.zeros((0, count_record_numbers(task))), VIEW).model
     assert -model[-1] / model[0] == pytest.approx(1.5, abs=0.4)
 
 
 def issue_records(*editions, other_seal=b"", secret=b""):
     """Return the seals of a run, and different records of rank 3, which has sealed the first of them."""
-    task = built(draw_sparse()[0])
+    task = build_linear_task(draw_sparse()[0])
     author = Author(3, b"rows", secret)
-    payloads = [write_payload(task, np.full(5, index), np.ones(5)) for index in range(len(editions))]
+    payloads = [encode_payload(task, np.full(5, index), np.ones(5)) for index in range(len(editions))]
     seals = Seals("test")
     seals.accept([other_seal, b"", b"", seals.announce(author, payloads[0])])
-    return seals, [write_record(seals.issue(author, *pair)) for pair in zip(payloads, editions, strict=True)]
+    return seals, [encode_record(seals.issue(author, *pair)) for pair in zip(payloads, editions, strict=True)]
 
 
 def test_a_record_is_of_one_run_and_its_seal_cannot_be_guessed():
@@ -136,19 +144,19 @@ def test_a_record_is_of_one_run_and_its_seal_cannot_be_guessed():
 def test_two_versions_of_a_record_are_relayed_and_exclude_their_author_for_good():
     seals, records = issue_records(0, 1, 1, 1, 2)
     empty = Store(records[0][None][:0], np.zeros(0, np.int64))
-    assert len(empty.add(records[:2], seals).pair(without=0)[0]) == 1
+    assert len(empty.add(records[:2], seals).get_first_and_latest(excluded_origin=0)[0]) == 1
     store = empty.add(records, seals)
-    np.testing.assert_array_equal(store.records[store.choose()], records[:3])
-    assert len(store.pair(without=0)[0]) == 0
+    np.testing.assert_array_equal(store.records[store.choose_next_records()], records[:3])
+    assert len(store.get_first_and_latest(excluded_origin=0)[0]) == 0
 
 
 def test_a_relay_can_alter_no_record_and_an_author_not_its_first():
-    task = built(draw_sparse()[0])
+    task = build_linear_task(draw_sparse()[0])
     seals, (first, other_first, later) = issue_records(0, 0, 1)
-    empty = Store(np.zeros((0, count_numbers(task)), np.float32), np.zeros(0, np.int64))
+    empty = Store(np.zeros((0, count_record_numbers(task)), np.float32), np.zeros(0, np.int64))
     assert empty.add([other_first, later], seals) is empty
     store = empty.add([first], seals)
-    for place in (0, 1, 2, HEADER, -1):
+    for place in (0, 1, 2, HEADER_LENGTH, -1):
         for change in (0.5, 1.0, -300.0, 1e30):
             altered = later.astype(np.float64)
             altered[place] += change
@@ -157,18 +165,20 @@ def test_a_relay_can_alter_no_record_and_an_author_not_its_first():
 
 
 def test_an_echo_in_every_later_record_costs_no_more_than_the_allowance():
-    judges = [Judge(task, task.solution) for task in map(built, draw_sparse(is_shared=False))]
-    task = built(draw_sparse(is_shared=False)[0])
+    judges = [Judge(task, task.solution) for task in map(build_linear_task, draw_sparse(is_shared=False))]
+    task = build_linear_task(draw_sparse(is_shared=False)[0])
     author = Author(0, b"", b"")
-    payloads = [write_payload(task, *judge.compute_first_record()) for judge in judges]
-    first = np.array([write_record(author.write(payload, 0)) for payload in payloads])
-    own = first[:1, HEADER:][:, :150].astype(np.float64)
+    payloads = [encode_payload(task, *judge.compute_first_record()) for judge in judges]
+    first = np.array([encode_record(author.write(payload, 0)) for payload in payloads])
+    own = first[:1, HEADER_LENGTH:][:, :150].astype(np.float64)
     latest = first[1:].copy()
-    latest[:, HEADER:][:, :150] = own + 2 * own.std() * np.random.default_rng(0).normal(size=150)
-    latest[:, HEADER + task.dim :] = first[0, HEADER + task.dim :]
-    sealed = judges[0].conclude_sealed(first[1:], VIEW)
-    fooled = judges[0].conclude(sealed._replace(allowance=np.inf), first[1:], latest, own, (np.ones(151), 1e3), VIEW)
-    guarded = judges[0].conclude(sealed, first[1:], latest, own, (np.ones(151), 1e3), VIEW)
+    latest[:, HEADER_LENGTH:][:, :150] = own + 2 * own.std() * np.random.default_rng(0).normal(size=150)
+    latest[:, HEADER_LENGTH + task.dim :] = first[0, HEADER_LENGTH + task.dim :]
+    sealed = judges[0].fit_sealed_model(first[1:], VIEW)
+    fooled = judges[0].fit_final_model(
+        sealed._replace(allowance=np.inf), first[1:], latest, own, (np.ones(151), 1e3), VIEW
+    )
+    guarded = judges[0].fit_final_model(sealed, first[1:], latest, own, (np.ones(151), 1e3), VIEW)
     assert task.evaluate(fooled)["test_rmse"] > 3 * task.evaluate(sealed.model)["test_rmse"]
     assert judges[0].rows.measure(guarded - sealed.model) == pytest.approx(sealed.allowance)
     assert task.evaluate(guarded)["test_rmse"] < 1.05 * task.evaluate(sealed.model)["test_rmse"]
@@ -203,11 +213,11 @@ def test_ranks_with_one_row_or_equal_targets_have_models():
 
 def test_auto_says_where_it_cannot_have_seals():
     settings = {"data": "exam", "tasks": "0-3", "compressor": "top-k"}
-    plan = dmtl.plan(load(settings | {"algorithm": "auto"}))
+    plan = dmtl.plan(parse_config(settings | {"algorithm": "auto"}))
     assert not plan.config.algorithm["sealed"]
     assert "It needs an honest majority, because sealed records cannot be compressed" in plan.notes[0]
     with pytest.raises(dmtl.CompatibilityError, match="sealed=true, but sealed records cannot be compressed"):
-        dmtl.plan(load(settings | {"algorithm": SEALED}))
+        dmtl.plan(parse_config(settings | {"algorithm": SEALED}))
 
 
 def test_targets_of_the_same_rows_do_not_confirm_each_others_noise(tmp_path):
@@ -247,8 +257,8 @@ def test_the_advice_beyond_the_limit_works():
 
 def test_auto_leaves_the_mixed_model_only_where_wide_tasks_are_sparse():
     def choose(datasets, algorithm="auto"):
-        config = load({"algorithm": algorithm, "topology": "complete"})
-        return dmtl.plan(config, tasks=[built(data) for data in datasets]).config.algorithm["name"]
+        config = parse_config({"algorithm": algorithm, "topology": "complete"})
+        return dmtl.plan(config, tasks=[build_linear_task(data) for data in datasets]).config.algorithm["name"]
 
     assert choose(draw_sparse(is_shared=False)) == "empirical-bayes"
     assert choose(draw_sparse(is_shared=False), "auto:random=1") == "mixed-model"
@@ -260,9 +270,9 @@ def test_auto_leaves_the_mixed_model_only_where_wide_tasks_are_sparse():
 def test_classes_that_a_task_lacks_are_no_evidence(present, redundancy):
     x = np.random.default_rng(0).normal(size=(12, 30))
     y = np.arange(12.0) % present
-    task = built(Dataset(x, y, x[:0], y[:0], x, y, 6))
-    rows = read_rows(task, np.zeros(task.dim))
-    assert averaging._Table(rows, propose_alone(rows)).redundancy == pytest.approx(redundancy)
+    task = build_linear_task(Dataset(x, y, x[:0], y[:0], x, y, 6))
+    rows = build_least_squares_rows(task, np.zeros(task.dim))
+    assert averaging._Table(rows, propose_local_ridges(rows)).redundancy == pytest.approx(redundancy)
 
 
 @pytest.mark.parametrize("classes", [0, 4])
@@ -273,9 +283,15 @@ def test_features_that_only_tell_a_few_recordings_apart_are_not_selected(classes
     x = 0.4 * rng.normal(size=(4, 100))[y] + rng.normal(size=(404, 100))[recordings]
     x += rng.random(100) * rng.normal(size=x.shape)
     y = y.astype(np.float64)
-    task = built(Dataset(x[:120], y[:120], x[:0], y[:0], x[120:], y[120:], classes, split_groups=recordings[:120]))
+    task = build_linear_task(
+        Dataset(x[:120], y[:120], x[:0], y[:0], x[120:], y[120:], classes, split_groups=recordings[:120])
+    )
     ridge = task.alone()[0]
-    models = (ridge, Judge(task, ridge).learn_alone()[0], Judge(task, ridge, is_former=True).learn_alone()[0])
+    models = (
+        ridge,
+        Judge(task, ridge).fit_without_records()[0],
+        Judge(task, ridge, is_former=True).fit_without_records()[0],
+    )
     of_ridge, by_groups, by_rows = (task.evaluate(model)["test_loss" if classes else "test_rmse"] for model in models)
     assert by_groups < 1.05 * of_ridge < by_rows
 
@@ -284,5 +300,5 @@ def test_only_groups_with_one_target_count_as_one_observation_also_among_many_eq
     row = np.arange(80)
     arrays = {"X": np.c_[row % 3, row % 7], "y": np.where(row < 76, row, 0) + 0.5, "task": row // 8, "group": row // 4}
     np.savez(tmp_path / "rows.npz", **arrays)
-    plan = dmtl.plan(load({"data": str(tmp_path / "rows.npz"), "test": 0.0, "algorithm": "local"}))
-    assert [plan.node(rank).task._observations().repeats for rank in range(10)] == [1.0] * 9 + [8 / 5]
+    plan = dmtl.plan(parse_config({"data": str(tmp_path / "rows.npz"), "test": 0.0, "algorithm": "local"}))
+    assert [plan.node(rank).task._get_observations().repeats for rank in range(10)] == [1.0] * 9 + [8 / 5]

@@ -10,7 +10,7 @@ import pytest
 import dmtl
 from dmtl.algorithms._empirical_bayes.averaging import SPREADS
 from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
-from dmtl.algorithms._empirical_bayes.rows import read_rows
+from dmtl.algorithms._empirical_bayes.rows import build_least_squares_rows
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum
 from dmtl.runtime.runner import Runner
 from tests.support.mixed import build, draw_rows
@@ -41,12 +41,12 @@ def test_reused_evaluations_equal_fresh_ones_for_single_nodes_and_batches(monkey
 @pytest.mark.parametrize("count", [1, 2, 8, 30])
 def test_the_tridiagonal_form_gives_the_evidence_of_the_dense_matrices(loss, count):
     (task,) = build(draw_rows(1, rows=15, features=40, loss=loss), loss)
-    rows = read_rows(task, np.zeros(task.dim))
+    rows = build_least_squares_rows(task, np.zeros(task.dim))
     columns = np.arange(count) + 3
     variances = np.random.default_rng(0).uniform(size=count)
     x = rows.x[:, columns]
     matrices = np.eye(15) + SPREADS[:, None, None] * (x * variances @ x.T)
-    explained, log_determinants = rows.explain(columns, variances, SPREADS)
+    explained, log_determinants = rows.compute_evidence_terms(columns, variances, SPREADS)
     np.testing.assert_allclose(explained, np.sum(rows.y * (rows.y - np.linalg.inv(matrices) @ rows.y), axis=(1, 2)))
     np.testing.assert_allclose(log_determinants, np.linalg.slogdet(matrices).logabsdet)
 

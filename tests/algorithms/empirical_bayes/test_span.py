@@ -12,8 +12,8 @@ import dmtl
 from dmtl.algorithms._empirical_bayes import method as empirical_bayes
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum, find_reflector
 from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
-from dmtl.experiment.specs import make
-from dmtl.results.checkpoints import flatten
+from dmtl.experiment.specs import make_from_spec
+from dmtl.results.checkpoints import flatten_to_arrays
 from tests.support.commands import dmtl as command
 from tests.support.mixed import LOSSES, build, draw_rows, run
 
@@ -23,7 +23,7 @@ WIDE = ("run", "-q", "--data", "synthetic:rows=12,features=210", "--algorithm", 
 
 def use_dense_spectra(monkeypatch):
     monkeypatch.setattr(empirical_bayes, "find_reflector", lambda task: None)
-    monkeypatch.setattr(empirical_bayes, "_CACHED_NUMBERS", np.inf)
+    monkeypatch.setattr(empirical_bayes, "_MAX_CACHED_NUMBERS", np.inf)
 
 
 def rebuild_hessian(spectrum):
@@ -37,7 +37,7 @@ def test_the_spectrum_in_the_span_diagonalises_the_hessian_of_the_task(loss, kin
     (data,) = draw_rows(1, rows=9, features=205, loss=loss)
     x = data.x * (np.abs(data.x) > 1) / 5
     x = {"sparse": sparse.csr_array(x), "repeated": x[[0, 0, 0, 1, 1, 2, 3, 4, 5]]}.get(kind, x)
-    task = make("task", {"name": loss, "bias": kind != "without bias"}).build(
+    task = make_from_spec("task", {"name": loss, "bias": kind != "without bias"}).build(
         replace(data, x=x, held_x=x[:0], test_x=x[:0], test_y=data.y[:0])
     )
     first, second = np.random.default_rng(0).normal(0, 0.1, (2, task.dim))
@@ -77,7 +77,9 @@ def test_a_run_in_the_span_has_the_models_of_the_dense_one(loss, monkeypatch):
 def test_the_state_grows_in_proportion_to_the_features():
     def count_bytes(features):
         config = dmtl.load({"data": f"synthetic:rows=12,features={features}", "algorithm": "empirical-bayes"})
-        return sum(array.nbytes for array in flatten(dmtl.plan(config, ranks=4).node(0).start().model).values())
+        return sum(
+            array.nbytes for array in flatten_to_arrays(dmtl.plan(config, ranks=4).node(0).start().model).values()
+        )
 
     assert count_bytes(1000) <= 4 * count_bytes(250)
 

@@ -8,7 +8,7 @@ import pytest
 
 from dmtl.algorithms.local_steps.fedavg_gossip import FedAvgGossip
 from dmtl.algorithms.local_steps.fedprox_gossip import FedProxGossip
-from dmtl.algorithms.local_steps.steps import steps_of
+from dmtl.algorithms.local_steps.steps import count_local_steps
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.wrappers.personal import Shared
 from dmtl.attacks.sign_flip import SignFlip
@@ -141,9 +141,9 @@ def test_an_epoch_draws_its_batches_from_one_stream():
         drawn.append(tuple(rows))
     assert np.array_equal(state.model.psi, w)
     assert len(set(drawn)) > 4
-    assert steps_of(every[1], state.view, 2, None) == 8
-    assert steps_of(every[1], state.view, 2, 3) == 3
-    assert steps_of(every[1], state.view._replace(stochastic=False), 2, None) == 2  # all rows in one step
+    assert count_local_steps(every[1], state.view, 2, None) == 8
+    assert count_local_steps(every[1], state.view, 2, 3) == 3
+    assert count_local_steps(every[1], state.view._replace(stochastic=False), 2, None) == 2  # all rows in one step
 
 
 def test_private_layers_do_not_change_the_number_of_batches():

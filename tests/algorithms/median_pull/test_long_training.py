@@ -58,6 +58,6 @@ def test_the_ridge_takes_a_bounded_share_of_a_weight_that_no_row_needs():
 
 def test_late_rounds_have_a_bounded_weight_in_the_agreement():
     rng = np.random.default_rng(0)
-    probe = Probe.at_start(np.zeros(500), 1, True, True)._replace(rounds=9999, evidence=np.ones(1))
-    probe = probe.observe(rng.standard_normal(500), rng.standard_normal((1, 500)), np.ones(1, bool))
+    probe = Probe.from_initial_block(np.zeros(500), 1, True, True)._replace(rounds=9999, evidence=np.ones(1))
+    probe = probe.observe_blocks(rng.standard_normal(500), rng.standard_normal((1, 500)), np.ones(1, bool))
     assert probe.evidence[0] - 1 == pytest.approx(200 / 10_000**2)

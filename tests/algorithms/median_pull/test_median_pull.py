@@ -66,13 +66,13 @@ def test_every_rank_reports_the_success_of_a_backdoor():
 def move(own, others):
     """Return the pull of a first round that starts at zero, and the trust."""
     present = np.ones(len(others), np.bool_)
-    probe = Probe.at_start(np.zeros_like(own), len(others)).observe(own, others, present)
+    probe = Probe.from_initial_block(np.zeros_like(own), len(others)).observe_blocks(own, others, present)
     return probe.compute_pull(own, others, present, probe.trust, 0.5), probe.trust
 
 
 @pytest.mark.parametrize("neighbours", [1, 2, 5, 6, 60])
 def test_the_pull_is_a_share_of_the_way_to_the_median_of_all(neighbours, monkeypatch):
-    monkeypatch.setattr("dmtl.algorithms._median_pull.probe._TILE", 300)
+    monkeypatch.setattr("dmtl.algorithms._median_pull.probe._TILE_COLUMNS", 300)
     rng = np.random.default_rng(neighbours)
     models = rng.standard_normal(1000) + 0.3 * rng.standard_normal((1 + neighbours, 1000))
     pull, trust = move(models[0], models[1:])

@@ -44,7 +44,7 @@ def test_whatever_neighbours_send_a_pull_is_bounded_and_undoes_at_most_a_fifth_o
     models = rng.standard_normal(500) + rng.standard_normal((5, 500))
     update = models[0]
     present = np.ones(4, bool)
-    probe = Probe.at_start(np.zeros(500), 4, True, True).observe(update, models[1:], present)
+    probe = Probe.from_initial_block(np.zeros(500), 4, True, True).observe_blocks(update, models[1:], present)
     pull = probe.compute_pull(update, -scale * models[1:], present, np.ones(4), 1.0)
     assert -pull @ update == pytest.approx(0.2 * update @ update)
     assert np.linalg.norm(pull) <= 5 * np.linalg.norm(update)
@@ -53,10 +53,10 @@ def test_whatever_neighbours_send_a_pull_is_bounded_and_undoes_at_most_a_fifth_o
 def test_a_neighbour_is_refuted_by_becoming_worse_and_not_by_being_poor_or_by_one_row():
     present = np.ones(3, bool)
     losses = np.repeat([[0.1], [0.2], [5.0], [0.2]], 20, axis=1)
-    record = Record.at_start(3)._replace(unit=1.0).observe(losses, present, present)._replace(rounds=10)
+    record = Record.make_initial(3)._replace(unit=1.0).observe_losses(losses, present, present)._replace(rounds=10)
     losses[1] = 0.6
     losses[3, 0] = np.inf
-    assert record.observe(losses, present, present).refuted.tolist() == [True, False, False]
+    assert record.observe_losses(losses, present, present).refuted.tolist() == [True, False, False]
 
 
 @pytest.mark.parametrize(
@@ -70,9 +70,9 @@ def test_a_neighbour_is_refuted_by_becoming_worse_and_not_by_being_poor_or_by_on
 )
 def test_a_neighbour_answers_for_the_rows_that_it_has_learnt_by_itself(first, last, is_refuted):
     present = np.ones(1, bool)
-    record = Record.at_start(1, selects_rows=True).observe_start(np.ones(2))
+    record = Record.make_initial(1, selects_rows=True).observe_initial_losses(np.ones(2))
     for rounds, losses in enumerate([first, *[[0.1, 0.1]] * 10, last]):
-        record = record._replace(rounds=rounds).observe(np.array([[0.0, 0.0], losses]), present, present)
+        record = record._replace(rounds=rounds).observe_losses(np.array([[0.0, 0.0], losses]), present, present)
     assert record.refuted.tolist() == [is_refuted]
 
 
@@ -87,7 +87,7 @@ def test_honest_sites_with_two_classes_each_do_not_warn_when_the_pull_fades():
 def test_neighbours_are_related_if_one_of_them_fits_each_row():
     def observe(losses):
         present = np.ones(2, bool)
-        return Record.at_start(2)._replace(unit=1.0).observe(np.array(losses), present, present)
+        return Record.make_initial(2)._replace(unit=1.0).observe_losses(np.array(losses), present, present)
 
     assert observe([[0, 0], [0, 9], [9, 0]]).has_related_neighbours
     assert not observe([[0, 0], [0, 9], [0, 9]]).has_related_neighbours
@@ -115,7 +115,7 @@ def test_ranks_with_a_single_neighbour_gain():
 @pytest.mark.parametrize(("rounds", "share"), [(40, 0.2), (100, 0.5), (200, 1.0), (10_000, 1.0)])
 def test_a_pull_may_undo_more_as_training_goes_on_but_never_more_than_the_update(rounds, share):
     update = np.random.default_rng(0).standard_normal(500)
-    probe = Probe.at_start(np.zeros(500), 1, True, True)._replace(rounds=rounds, learnt=rounds * update)
+    probe = Probe.from_initial_block(np.zeros(500), 1, True, True)._replace(rounds=rounds, learnt=rounds * update)
     assert -probe.limit_pull(update, -10 * update, 1.0) @ update == pytest.approx(share * update @ update)
 
 
@@ -126,13 +126,13 @@ def test_without_lasting_a_pull_that_training_keeps_undoing_shrinks():
     lengths = []
     for undone in (0.2, 0.6):
         model = np.zeros(500)
-        probe = Probe.at_start(model, 1, True, True, lasting=False)
+        probe = Probe.from_initial_block(model, 1, True, True, is_lasting=False)
         for _ in range(20):
             trained = model + update - undone * pull
-            probe = probe.observe(trained, trained[None], present)
+            probe = probe.observe_blocks(trained, trained[None], present)
             model = trained + pull
             observed = probe
-            probe = probe.restart(model)
+            probe = probe.restart_from(model)
         assert observed.resistance == pytest.approx(undone, abs=0.1)
         lengths.append(np.linalg.norm(observed.limit_pull(trained, 0.01 * update, 1.0)))
     assert lengths[0] == pytest.approx(0.01 * np.linalg.norm(update))
@@ -142,19 +142,19 @@ def test_without_lasting_a_pull_that_training_keeps_undoing_shrinks():
 def test_a_majority_of_copies_is_found_and_a_distant_third_makes_nobody_a_copy():
     rng = np.random.default_rng(0)
     own, *honest = rng.standard_normal(2000) + rng.standard_normal((10, 2000))
-    probe = Probe.at_start(np.zeros(2000), 9, True, True)
+    probe = Probe.from_initial_block(np.zeros(2000), 9, True, True)
     copied = np.array(honest)
     copied[4:] += 0.7 * (own - copied[4:])
-    assert probe.observe(own, copied, np.ones(9, bool)).copies.tolist() == [False] * 4 + [True] * 5
+    assert probe.observe_blocks(own, copied, np.ones(9, bool)).copies.tolist() == [False] * 4 + [True] * 5
     copied[3] = copied[4]
-    assert not probe.observe(own, copied, np.ones(9, bool)).copies.any()
+    assert not probe.observe_blocks(own, copied, np.ones(9, bool)).copies.any()
 
 
 def test_five_of_nine_neighbours_cannot_move_a_rank_against_the_others():
     rng = np.random.default_rng(0)
     own, *others = rng.standard_normal(500) + rng.standard_normal((10, 500))
     present = np.ones(9, bool)
-    probe = Probe.at_start(np.zeros(500), 9, True, True).observe(own, np.array(others), present)
+    probe = Probe.from_initial_block(np.zeros(500), 9, True, True).observe_blocks(own, np.array(others), present)
     for raised, moves in ((5, False), (6, True)):
         models = own + np.where(np.arange(9) < raised, 1.0, -1.0)[:, None]
         assert probe.compute_pull(own, models, present, np.ones(9), 1.0).any() == moves

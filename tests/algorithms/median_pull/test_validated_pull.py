@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms._median_pull.method import MedianPull, weigh_gains
+from dmtl.algorithms._median_pull.method import MedianPull, choose_share_from_gains
 from dmtl.algorithms._median_pull.probe import Probe
 from dmtl.algorithms._median_pull.validated_pull import ValidatedPull
 from dmtl.core.errors import CompatibilityError, ConfigError
@@ -166,24 +166,26 @@ def test_a_checkpoint_from_before_forge_had_a_memory_resumes(tmp_path):
 
 
 def test_the_share_grows_with_the_evidence_and_one_row_cannot_decide_alone():
-    assert [weigh_gains(np.full(rows, 0.1)) for rows in (0, 1, 4, 9)] == pytest.approx([0, 0, 1, 1])
-    assert weigh_gains(np.full(2, 0.1)) == pytest.approx((2**0.5 - 0.5) / 2)
-    assert weigh_gains(np.full(9, -1e-9)) == 0
-    assert weigh_gains(np.full(6, 1e-9), noise=0.1) < 1e-6
-    assert weigh_gains(np.array([1.0, -1.0] * 10), credit=0) == 0
-    assert weigh_gains(np.array([1e6, *[-1.0] * 5])) == pytest.approx(0.75, abs=1e-4)
+    assert [choose_share_from_gains(np.full(rows, 0.1)) for rows in (0, 1, 4, 9)] == pytest.approx([0, 0, 1, 1])
+    assert choose_share_from_gains(np.full(2, 0.1)) == pytest.approx((2**0.5 - 0.5) / 2)
+    assert choose_share_from_gains(np.full(9, -1e-9)) == 0
+    assert choose_share_from_gains(np.full(6, 1e-9), noise=0.1) < 1e-6
+    assert choose_share_from_gains(np.array([1.0, -1.0] * 10), credit=0) == 0
+    assert choose_share_from_gains(np.array([1e6, *[-1.0] * 5])) == pytest.approx(0.75, abs=1e-4)
 
 
 def test_the_checks_leave_out_a_copy_and_a_model_that_jumps_but_not_one_that_misses_rounds():
     rng = np.random.default_rng(0)
     models = np.zeros((6, 2000))
-    probe = Probe.at_start(models[0], 5, has_checks=True)
+    probe = Probe.from_initial_block(models[0], 5, has_checks=True)
     for round in range(7):
         models += rng.standard_normal(2000) + rng.standard_normal((6, 2000))
         sent = models[1:].copy()
         sent[3] = models[0] + 0.3 * rng.standard_normal(2000)
         sent[4] += 2 * rng.standard_normal(2000)
-        probe = probe.observe(models[0], sent, np.array([round % 2 == 0, True, True, True, True])).restart(models[0])
+        probe = probe.observe_blocks(models[0], sent, np.array([round % 2 == 0, True, True, True, True])).restart_from(
+            models[0]
+        )
     assert probe.trust.tolist() == [1, 1, 1, 0, 0]
 
 

@@ -17,7 +17,9 @@ def test_the_summary_of_grouped_rows_is_that_of_generalised_least_squares():
     groups = np.array([7, 7, 3, 9, 3, 3, 9, 1])
     columns = rng.normal(size=(8, 3))
     weights = rng.uniform(0.5, 2, 8)
-    rows = GroupedRows.of(Observations("gaussian", columns[:, :2], columns[:, 2], weights, np.zeros(8), groups=groups))
+    rows = GroupedRows.from_rows(
+        Observations("gaussian", columns[:, :2], columns[:, 2], weights, np.zeros(8), groups=groups)
+    )
 
     def dense(ratio):
         return columns.T @ np.linalg.solve(np.diag(1 / weights) + ratio * (groups[:, None] == groups), columns)
@@ -51,7 +53,7 @@ def test_whatever_a_fifth_of_the_tasks_say_the_dispersion_stays_within_a_small_f
     design = Design(family, 2, 1, True, (), dispersion="estimated")
     own_tasks = make_own_tasks(draw_tasks(family), design)
     fit = Fit(factorise_all([task.first_summary for task in own_tasks], design), design)
-    priors = [fit.prior_for(task) for task in range(20)]
+    priors = [fit.compute_prior(task) for task in range(20)]
     parts = zip(own_tasks, priors, fit_own_tasks(own_tasks, priors, 1.0), strict=True)
     summaries = [task.summarise(prior, own.model) for task, prior, own in parts]
     assert Fit(factorise_all(summaries, design), design).dispersion == pytest.approx(1, rel=0.15)

@@ -46,12 +46,12 @@ def test_three_treated_sites_of_twenty_have_the_error_of_the_classical_model():
 def test_a_year_and_its_square_keep_their_curve_in_effects_and_predictions():
     fit = fit_study(sites.draw_years(np.random.default_rng(0)))
     assert list_effects(Findings(fit)).estimate[2] == pytest.approx(0.05, abs=0.005)
-    assert fit.prior_for(None).mean[1] / fit.design.coding.deviations[1] == pytest.approx(0.05, abs=0.005)
+    assert fit.compute_prior(None).mean[1] / fit.design.coding.deviations[1] == pytest.approx(0.05, abs=0.005)
 
 
 def test_the_effects_of_the_tasks_are_centred_on_those_of_the_population():
     findings = Findings(fit_study(draw_plain(np.random.default_rng(1), 8, rows=5, effect=0.3)))
-    models, _ = findings.estimate_tasks(np.eye(3))
+    models, _ = findings.estimate_task_effects(np.eye(3))
     assert models[:, 1] == pytest.approx(findings.effects.values[1], abs=1e-9), "no task has a treatment of its own"
 
 
@@ -105,7 +105,7 @@ def bound_balanced_subset(values, between, upper):
 @pytest.mark.parametrize("enumerates", [False, True])
 @pytest.mark.parametrize("seed", range(5))
 def test_the_certified_interval_of_a_mean_contains_the_intervals_of_all_subsets(seed, enumerates, monkeypatch):
-    monkeypatch.setattr(certificate, "MOST_NUMBERS", enumerates * certificate.MOST_NUMBERS)
+    monkeypatch.setattr(certificate, "MAX_ARRAY_SIZE", enumerates * certificate.MAX_ARRAY_SIZE)
     rng = np.random.default_rng(seed)
     y = rng.normal(size=(12, 1)) + rng.normal(0, 0.01, (12, 4))
     study = Study(np.arange(12).repeat(4), np.zeros((48, 0)), y.ravel(), ())
@@ -116,7 +116,7 @@ def test_the_certified_interval_of_a_mean_contains_the_intervals_of_all_subsets(
     for sign, end in ((1, effects.low[0]), (-1, -effects.high[0])):
         needed, allowed = (
             min(bound_balanced_subset(sign * subset, means.var(ddof=1), upper) for subset in subsets)
-            for upper in (0.975, certificate.UPPER)
+            for upper in (0.975, certificate.UPPER_QUANTILE)
         )
         assert allowed - 0.01 < end < needed
 

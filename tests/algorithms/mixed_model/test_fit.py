@@ -9,8 +9,8 @@ import pytest
 from scipy.integrate import quad
 
 import dmtl
-from dmtl._mixed.likelihoods import expand, negative_log_likelihood
-from dmtl._mixed.propagation import propagate
+from dmtl._mixed.likelihoods import compute_negative_log_likelihood, expand_loss
+from dmtl._mixed.propagation import propagate_expectations
 from dmtl.core._inference import Flag
 from dmtl.core._observations import Observations
 from dmtl.data import Dataset
@@ -176,8 +176,8 @@ def test_an_expansion_has_the_derivatives_of_the_weighted_loss(family, scores):
     rows = Observations(family, rng.normal(size=(30, 3)), y, rng.uniform(0.5, 2, 30), rng.normal(size=30))
     model = 0.3 * rng.normal(size=3 * scores)
     step = 1e-3 * rng.normal(size=3 * scores)
-    behind, here, further = (negative_log_likelihood(rows, model + sign * step) for sign in (-1, 0, 1))
-    curvature, linear = expand(rows, model)
+    behind, here, further = (compute_negative_log_likelihood(rows, model + sign * step) for sign in (-1, 0, 1))
+    curvature, linear = expand_loss(rows, model)
     assert (further - behind) / 2 == pytest.approx((curvature @ model - linear) @ step, rel=1e-4)
     assert further - 2 * here + behind == pytest.approx(step @ curvature @ step, rel=2e-3)
 
@@ -186,10 +186,10 @@ def test_propagation_finds_the_posterior_mean_of_separable_rows_which_the_mode_m
     rows = Observations("bernoulli", np.array([[1.0], [2.0], [-1.5]]), np.array([1.0, 1, 0]), np.ones(3), np.zeros(3))
 
     def density(slope):
-        return np.exp(-negative_log_likelihood(rows, np.array([slope])) - slope**2 / 18)
+        return np.exp(-compute_negative_log_likelihood(rows, np.array([slope])) - slope**2 / 18)
 
     exact = quad(lambda slope: slope * density(slope), -20, 20)[0] / quad(density, -20, 20)[0]
     mode = max(np.linspace(0, 5, 501), key=density)
-    curvature, linear = propagate(rows, np.zeros(1), np.array([[9.0]]), np.array([mode]))
+    curvature, linear = propagate_expectations(rows, np.zeros(1), np.array([[9.0]]), np.array([mode]))
     assert linear[0] / (curvature[0, 0] + 1 / 9) == pytest.approx(exact, rel=0.03)
     assert mode < 0.75 * exact

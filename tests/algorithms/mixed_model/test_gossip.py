@@ -12,16 +12,16 @@ import dmtl
 from dmtl._mixed.summary import Design, factorise
 from dmtl.algorithms._mixed_model import conclusions
 from dmtl.algorithms._mixed_model.gossip import Gossip
-from dmtl.algorithms._mixed_model.records import Codec, write_summaries
+from dmtl.algorithms._mixed_model.records import Codec, encode_summaries
 from dmtl.algorithms._relay.seal import Author
 from dmtl.algorithms._relay.selection import find_nearest, make_tie_breaker
 from dmtl.core._inference import Flag
 from dmtl.core._summary import Summary
-from dmtl.network.weights import links_of
-from dmtl.results.checkpoints import checkpoint, flatten, unflatten
+from dmtl.network.weights import to_links
+from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint, unflatten_from_arrays
 from dmtl.runtime.simulated import run_nodes
-from dmtl.study.kept import built
-from dmtl.study.related import related
+from dmtl.study.kept import build_linear_task
+from dmtl.study.related import load_related_tasks
 from tests.support.commands import dmtl as command
 from tests.support.mixed import build, draw_rows, inference_of, measure_error, measure_error_alone, run
 from tests.support.runs import check_equal
@@ -38,12 +38,12 @@ def make_author(rank, secret=b""):
 
 def make_codec(author, dtype=np.float64, other_seal=b""):
     codec = Codec(DESIGN, dtype)
-    codec.seals.accept([other_seal, b"", b"", codec.seals.announce(author, write_summaries([SUMMARY]))])
+    codec.seals.accept([other_seal, b"", b"", codec.seals.announce(author, encode_summaries([SUMMARY]))])
     return codec
 
 
 def issue(codec, author, summary, pass_number):
-    return codec.write(codec.seals.issue(author, write_summaries([summary]), pass_number)).words
+    return codec.write(codec.seals.issue(author, encode_summaries([summary]), pass_number)).words
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
@@ -115,7 +115,7 @@ def test_a_rank_gets_exactly_its_nearest_tasks_in_a_number_of_rounds_that_the_si
     for rank in range(30):
         distances = nx.single_source_shortest_path_length(graph, rank)
         nearest = sorted(graph, key=lambda other: (distances[other], tie_breaker(other)))[:8]
-        assert find_nearest(links_of(graph), rank, 8, tie_breaker)[0] == nearest
+        assert find_nearest(to_links(graph), rank, 8, tie_breaker)[0] == nearest
         assert inference_of(result, rank).ranks.tolist() == sorted(nearest)
         assert inference_of(result, rank).rows.all()
     settings = {"algorithm": "mixed-model:nearest=8", "data": "synthetic:rows=10,features=2"}
@@ -173,7 +173,7 @@ def test_ranks_beyond_a_cut_do_not_count_because_only_liars_can_have_relayed_the
 
 
 def test_the_ranks_between_two_forgers_do_as_well_as_between_silent_ranks():
-    tasks = [built(data) for data in related("groups", 3)]
+    tasks = [build_linear_task(data) for data in load_related_tasks("groups", 3)]
     silent, forged = (
         measure_error(tasks, run(tasks, byzantine=dict.fromkeys(BYZANTINE, attack), seed=3).models, HONEST)
         for attack in ("sign-flip", "forge:aim=erase")
@@ -232,11 +232,11 @@ def test_a_run_that_is_cut_within_a_pass_resumes_with_the_same_bits(tmp_path):
 
 def test_a_checkpoint_with_a_damaged_summary_is_refused():
     node = dmtl.plan(dmtl.load({"algorithm": "auto", "data": "synthetic"}), 4).node(0)
-    saved = checkpoint(node.start())
-    arrays = flatten(saved)
+    saved = make_checkpoint(node.start())
+    arrays = flatten_to_arrays(saved)
     arrays["model.store"][0, 20] += 1
     with pytest.raises(dmtl.ResultsError, match="records in the checkpoint are damaged"):
-        unflatten(saved, arrays)
+        unflatten_from_arrays(saved, arrays)
 
 
 @pytest.mark.parametrize(("loss", "passes"), [("least-squares", 1), ("logistic", 3)])

@@ -41,7 +41,7 @@ def test_extreme_summaries(loss, honest, hostile):
             if conclusions.fit is None:
                 assert hostile > honest
                 continue
-            posteriors = fit_own_tasks(own_tasks, [conclusions.prior_for(rank) for rank in range(honest)], 1.0)
+            posteriors = fit_own_tasks(own_tasks, [conclusions.compute_prior(rank) for rank in range(honest)], 1.0)
             report = conclusions.report(0, posteriors[0])
         assert all(np.isfinite(part).all() for part in report if part is not None), seed
         models = [posterior.model for posterior in posteriors]

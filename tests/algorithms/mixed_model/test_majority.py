@@ -14,7 +14,7 @@ import dmtl
 from dmtl._mixed.counts import compute_loss_offsets
 from dmtl._mixed.evidence import weigh_candidates
 from dmtl._mixed.fit import Fit
-from dmtl._mixed.likelihoods import negative_log_likelihood
+from dmtl._mixed.likelihoods import compute_negative_log_likelihood
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
 from dmtl._mixed.summary import Design, factorise_all
 from dmtl.algorithms._mixed_model.conclusions import Conclusions
@@ -22,7 +22,7 @@ from dmtl.algorithms._mixed_model.records import Record
 from dmtl.core._inference import Flag
 from dmtl.core._observations import Observations
 from dmtl.data import Dataset
-from dmtl.data.scale import is_disputed, statistics
+from dmtl.data.scale import compute_statistics, is_scale_disputed
 from tests.support.mixed import build, draw_rows, inference_of, measure_error, measure_error_alone, run
 
 FAMILIES = {"least-squares": "gaussian", "logistic": "bernoulli", "poisson": "poisson"}
@@ -38,7 +38,7 @@ def fit_first_summaries(datasets, loss="least-squares"):
 def measure_first(datasets, count, loss="least-squares"):
     """Return the error of the first tasks among all, and the camps."""
     own_tasks, fit = fit_first_summaries(datasets, loss)
-    posteriors = fit_own_tasks(own_tasks[:count], [fit.prior_for(task) for task in range(count)], 1.0)
+    posteriors = fit_own_tasks(own_tasks[:count], [fit.compute_prior(task) for task in range(count)], 1.0)
     error = measure_error(build(datasets[:count], loss), [posterior.model for posterior in posteriors])
     return error, [camp.tolist() for camp in fit.camps]
 
@@ -48,7 +48,7 @@ def test_among_few_wide_tasks_the_prior_of_each_is_independent_of_its_targets():
     x = rng.normal(size=(4, 20, 60))
     datasets = [Dataset(own, own[:, 0], own[:0], own[:0, 0], own[:0], own[:0, 0], 0) for own in x]
     changed = [replace(datasets[0], y=x[0, :, 1]), *datasets[1:]]
-    first, second = (fit_first_summaries(tasks)[1].describe_others(0) for tasks in (datasets, changed))
+    first, second = (fit_first_summaries(tasks)[1].compute_base_prior(0) for tasks in (datasets, changed))
     np.testing.assert_array_equal(first.mean, second.mean)
     np.testing.assert_array_equal(first.between + first.uncertainty, second.between + second.uncertainty)
 
@@ -93,8 +93,8 @@ def test_learning_alone_does_not_depend_on_a_scale_that_others_have_spoilt(loss)
 
 def test_a_scale_is_disputed_if_it_swamps_the_variation_of_over_a_fifth_of_the_ranks():
     years = 2000 + np.arange(10.0)[:, None]
-    assert not is_disputed([statistics(years)] * 7 + [statistics(1000 * years)] * 3)
-    assert is_disputed([statistics(years)] * 3 + [statistics(1000 * years)] * 7)
+    assert not is_scale_disputed([compute_statistics(years)] * 7 + [compute_statistics(1000 * years)] * 3)
+    assert is_scale_disputed([compute_statistics(years)] * 3 + [compute_statistics(1000 * years)] * 7)
 
 
 def test_the_summary_names_camps_in_other_units_and_doubts_the_effects():
@@ -120,7 +120,7 @@ def test_without_a_majority_later_summaries_cannot_change_a_model():
     def find_prior(later):
         versions = [(rank, number, one[rank]) for number, one in enumerate((sealed, later)) for rank in range(6)]
         records = [Record(rank, number, b"", np.zeros(0), summary, design) for rank, number, summary in versions]
-        return Conclusions(records, range(12), design).trustworthy.prior_for(0).mean
+        return Conclusions(records, range(12), design).safe_conclusions.compute_prior(0).mean
 
     assert np.array_equal(find_prior([sealed[0]] * 6), find_prior(sealed))
 
@@ -129,7 +129,7 @@ def test_without_a_majority_later_summaries_cannot_change_a_model():
 def test_the_losses_of_counts_are_comparable_between_dispersions(dispersion):
     y = np.array([0.0, 1.0, 7.0, 30.0])
     rows = Observations("poisson", np.ones((4, 1)), y, np.ones(4), np.zeros(4), dispersion)
-    loss = negative_log_likelihood(rows, np.log([5.0])) + compute_loss_offsets(y, dispersion).sum()
+    loss = compute_negative_log_likelihood(rows, np.log([5.0])) + compute_loss_offsets(y, dispersion).sum()
     law = nbinom(1 / dispersion, 1 / (1 + 5 * dispersion)) if dispersion else poisson(5)
     factorials = -poisson(1).logpmf(y).sum() - len(y)
     assert loss + factorials == pytest.approx(-law.logpmf(y).sum())

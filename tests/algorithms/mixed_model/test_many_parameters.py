@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dmtl._mixed import _span, camps, fit, marginal
-from dmtl._mixed.summary import Design, factorise, summarise_numbers
+from dmtl._mixed.summary import Design, factorise, summarise_least_squares
 from dmtl.attacks._summaries import SummarySearch
 from tests.support.mixed import build, draw_rows, inference_of, run
 
@@ -21,13 +21,13 @@ def draw_uneven_tasks(loss, features, rows):
 
 
 def take_no_shortcuts(monkeypatch):
-    monkeypatch.setattr(marginal, "LARGE", np.inf)
-    monkeypatch.setattr(fit, "LARGE", np.inf)
+    monkeypatch.setattr(marginal, "MANY_ROWS", np.inf)
+    monkeypatch.setattr(fit, "MANY_ROWS", np.inf)
     monkeypatch.setattr(_span, "MANY_PARAMETERS", np.inf)
 
 
 def list_pseudo_rows(tasks, design):
-    return [factorise(summarise_numbers(task._observations()), design) for task in tasks]
+    return [factorise(summarise_least_squares(task._get_observations()), design) for task in tasks]
 
 
 @pytest.mark.parametrize(("loss", "features", "rows"), [("least-squares", 55, 70), ("softmax", 51, 30)])
@@ -44,9 +44,9 @@ def test_models_and_effects_are_those_of_the_plain_computation(loss, features, r
 def test_each_step_of_the_search_for_camps_is_that_of_the_plain_computation(monkeypatch):
     design = Design("gaussian", 56, 1, True)
     summaries = list_pseudo_rows(draw_uneven_tasks("least-squares", 55, 70), design)
-    improve = camps._improve
+    improve = camps._improve_camps
     steps = []
-    monkeypatch.setattr(camps, "_improve", lambda *arguments: steps.append(improve(*arguments)) or steps[-1])
+    monkeypatch.setattr(camps, "_improve_camps", lambda *arguments: steps.append(improve(*arguments)) or steps[-1])
     assert sorted(map(list, fit.Fit(summaries, design).camps)) == [[0, 1, 2, 3], [4, 5, 6, 7]]
     count = len(steps)
     take_no_shortcuts(monkeypatch)
@@ -62,7 +62,7 @@ def test_a_known_fit_stands_for_the_camp_that_has_its_summaries():
     known = fit.Fit(summaries[:4], design)
     reusing = fit.Fit(summaries, design, known)
     assert [group.fit is known for group in reusing._groups].count(True) == 1
-    np.testing.assert_equal(reusing.prior_for(0), fit.Fit(summaries, design).prior_for(0))
+    np.testing.assert_equal(reusing.compute_prior(0), fit.Fit(summaries, design).compute_prior(0))
 
 
 def test_the_search_of_forge_rehearses_no_length_twice():

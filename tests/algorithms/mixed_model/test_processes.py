@@ -66,7 +66,7 @@ class Job:
 
             states = [node.start().model for node in nodes]
             for round in range(self.rounds):
-                states = flooding.play(states, round, swap)
+                states = flooding.run_round(states, round, swap)
             return states
 
         with ThreadPoolExecutor(len(self.graph)) as pool:
@@ -117,7 +117,7 @@ def test_one_honest_relay_is_enough_among_those_that_offer_records_and_drop_them
 def test_a_process_that_signs_two_summaries_is_exposed_to_all():
     job = Job(nx.cycle_graph(6), [1] * 6, classes=2)
     session = job.sessions[0]
-    (other_version,) = session.issue(0, session.first_summaries[0], 2)
+    (other_version,) = session.issue_record(0, session.first_summaries[0], 2)
 
     def equivocate(sender, receiver, message):
         is_last_summary = message[:16] == other_version.header[:16]
@@ -140,8 +140,10 @@ def test_a_process_that_signs_two_summaries_is_exposed_to_all():
 def test_only_processes_that_have_the_whole_table_divide_the_folds(sizes, settings, fitted_folds, monkeypatch):
     job = Job(nx.cycle_graph(16), sizes, folds=FOLDS, **settings)
     fits = []
-    conclude = Session.conclude
-    monkeypatch.setattr(Session, "conclude", lambda session, *given: fits.append(session) or conclude(session, *given))
+    conclude = Session.fit_subset
+    monkeypatch.setattr(
+        Session, "fit_subset", lambda session, *given: fits.append(session) or conclude(session, *given)
+    )
     job.check_bits(job.run())
     assert [fits.count(session) - 1 for session in job.sessions] == fitted_folds
 
@@ -153,8 +155,8 @@ def test_only_processes_that_have_the_whole_table_divide_the_folds(sizes, settin
 )
 def test_a_process_fits_a_fold_itself_if_the_priors_of_its_neighbour_are_unusable(spoil, monkeypatch):
     job = Job(nx.cycle_graph(12), (6, 6), folds=FOLDS)
-    write = SharedFolds._write_priors
-    monkeypatch.setattr(SharedFolds, "_write_priors", lambda *given: spoil(write(*given)))
+    write = SharedFolds._encode_priors
+    monkeypatch.setattr(SharedFolds, "_encode_priors", lambda *given: spoil(write(*given)))
     job.check_bits(job.run())
 
 

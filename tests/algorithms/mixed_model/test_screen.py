@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dmtl._mixed import screen
-from dmtl._mixed.marginal import MANY_TASKS, whiten
+from dmtl._mixed.marginal import MANY_TASKS, whiten_rows
 from dmtl._mixed.summary import Tasks
 
 COUNT = 10 * screen.PANEL_TASKS
@@ -49,7 +49,7 @@ def test_many_tasks_are_whitened_as_few_are():
     ones = np.ones(MANY_TASKS)
     tasks = Tasks(rng.normal(size=(MANY_TASKS, 3, 4)), rng.normal(size=(MANY_TASKS, 3)), ones, ones, ones)
     covariances = tasks.x @ tasks.x.mT
-    many = whiten(tasks, ones, covariances)
-    few = whiten(tasks.select(np.arange(MANY_TASKS) < 5), ones[:5], covariances[:5])
+    many = whiten_rows(tasks, ones, covariances)
+    few = whiten_rows(tasks.select(np.arange(MANY_TASKS) < 5), ones[:5], covariances[:5])
     assert np.allclose(many.x[:5], few.x)
     assert np.allclose(many.y[:5], few.y)

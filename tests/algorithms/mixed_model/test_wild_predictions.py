@@ -9,9 +9,9 @@ from scipy.linalg import null_space
 
 import dmtl
 from dmtl._mixed.alone import Alone
-from dmtl._mixed.common_slopes import measure_stakes, move_to_common_slopes
+from dmtl._mixed.common_slopes import compute_common_slope_moves, compute_cost_ratios
 from dmtl._mixed.fit import WIDTH_COUNTS, Prior
-from dmtl._mixed.own_model import moderate
+from dmtl._mixed.own_model import moderate_confidence
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
 from dmtl._mixed.screen import Columns
 from dmtl._mixed.summary import Design
@@ -90,7 +90,9 @@ def move_slope(slope, common, stakes, alone_slope=0.0, alone_variance=100.0, var
     offer = np.array([[common], [stakes], [0.0]])
     return (
         model
-        + move_to_common_slopes(model, variance * shape, alone, alone_variance * shape, np.array([9]), model, offer)
+        + compute_common_slope_moves(
+            model, variance * shape, alone, alone_variance * shape, np.array([9]), model, offer
+        )
     )[0]
 
 
@@ -114,7 +116,9 @@ def test_a_fifth_of_the_tasks_cannot_give_a_long_tail_to_a_column_that_has_none(
     variances = np.random.default_rng(0).chisquare(19, (40, 1))
     variances[:8] *= np.geomspace(10, 1e12, 8)[:, None]
     rows = np.full(40, 20.0)
-    assert not measure_stakes(Columns(np.zeros((40, 1)), variances, rows), rows, Design("gaussian", 2, 1, True)).any()
+    assert not compute_cost_ratios(
+        Columns(np.zeros((40, 1)), variances, rows), rows, Design("gaussian", 2, 1, True)
+    ).any()
 
 
 @pytest.mark.parametrize("units", [1, 1000])
@@ -153,4 +157,4 @@ def test_rows_far_on_the_right_side_do_not_make_the_probabilities_near_the_bound
     near = Observations("bernoulli", *(part[:2] for part in rows[1:5]))
     mode = np.array([3.0])
     covariance = np.array([[0.01]])
-    np.testing.assert_allclose(moderate(rows, mode, covariance), moderate(near, mode, covariance))
+    np.testing.assert_allclose(moderate_confidence(rows, mode, covariance), moderate_confidence(near, mode, covariance))

@@ -13,7 +13,7 @@ from scipy.cluster.hierarchy import fcluster, linkage
 from scipy.spatial.distance import squareform
 
 from dmtl.algorithms.local_steps.fedavg_gossip import FedAvgGossip
-from dmtl.algorithms.mixtures._bipartition import bipartition, cosines
+from dmtl.algorithms.mixtures._bipartition import bipartition, compute_cosines
 from dmtl.algorithms.mixtures.clustered_fl import ClusteredFL
 from dmtl.attacks.sign_flip import SignFlip
 from dmtl.core.errors import ConfigError
@@ -52,7 +52,7 @@ def together(groups) -> np.ndarray:
 
 def halves(rows: np.ndarray, rule: str) -> np.ndarray:
     """Two groups of ``rows`` (m, d) by their cosines, as scipy finds them."""
-    distance = np.clip(1 - cosines(rows), 0, None)
+    distance = np.clip(1 - compute_cosines(rows), 0, None)
     np.fill_diagonal(distance, 0)
     return fcluster(linkage(squareform(distance, checks=False), rule), 2, "maxclust")
 
@@ -135,7 +135,7 @@ def test_on_a_sparse_graph_exactly_the_links_between_groups_are_cut():
 def test_single_linkage_minimises_the_largest_similarity_between_the_groups():
     rng = np.random.default_rng(0)
     for m in range(2, 8):
-        s = cosines(rng.standard_normal((m, 3)))
+        s = compute_cosines(rng.standard_normal((m, 3)))
         sides = [np.array([True, *rest]) for rest in product((True, False), repeat=m - 1)][1:]
         best = min(s[np.ix_(side, ~side)].max() for side in sides)
         side = bipartition(s, complete=False)
@@ -148,13 +148,13 @@ def test_complete_linkage_is_that_of_scipy():
     for m in range(2, 12):
         rows = rng.standard_normal((m, 3))
         label = halves(rows, "complete")
-        assert np.array_equal(bipartition(cosines(rows)), label == label[0])
+        assert np.array_equal(bipartition(compute_cosines(rows)), label == label[0])
 
 
 def test_cosines_neither_overflow_nor_underflow():
     rows = np.array([[3.0, 4.0], [0.0, 0.0], [-6e150, -8e150], [4e-160, -3e-160]])
     expected = np.array([[1, 0, -1, 0], [0, 0, 0, 0], [-1, 0, 1, 0], [0, 0, 0, 1]])
-    assert np.allclose(cosines(rows), expected, atol=1e-12)
+    assert np.allclose(compute_cosines(rows), expected, atol=1e-12)
 
 
 HONEST = [0, 1, 2, 4, 5, 6, 7]

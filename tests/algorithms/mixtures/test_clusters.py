@@ -11,7 +11,7 @@ from dmtl.algorithms.mixtures.fedspd import FedSPD
 from dmtl.algorithms.mixtures.ifca import IFCA
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.random import NETWORK, Purpose, make_rng
 from dmtl.data.pool import Dataset
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
@@ -47,7 +47,7 @@ def row_losses(task, thetas):
 
 def starts():
     """The initial models of three clusters."""
-    drawn = [0.3 / np.sqrt(D) * stream(0, Purpose.START, NETWORK, m).standard_normal(D) for m in (1, 2)]
+    drawn = [0.3 / np.sqrt(D) * make_rng(0, Purpose.START, NETWORK, m).standard_normal(D) for m in (1, 2)]
     return np.array([np.zeros(D), *drawn])
 
 
@@ -96,7 +96,7 @@ def test_fedspd_is_its_update_as_a_plain_loop():
     thetas = np.repeat(starts()[None], 8, axis=0)
     x = None
     for round in range(31):
-        cluster = int(stream(0, Purpose.WAKE, NETWORK, round).integers(3))
+        cluster = int(make_rng(0, Purpose.WAKE, NETWORK, round).integers(3))
         shares, merged, psi = [], [], thetas.copy()
         for rank, task in enumerate(tasks):
             nearest = row_losses(task, thetas[rank]).argmin(axis=0)

@@ -9,12 +9,12 @@ import pytest
 from dmtl.algorithms.mixtures._division import Division
 from dmtl.algorithms.mixtures.fedem import FedEM
 from dmtl.algorithms.mixtures.fedspd import FedSPD
-from dmtl.algorithms.mixtures.mixture import responsibilities, turn
+from dmtl.algorithms.mixtures.mixture import compute_responsibilities, draw_component
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Halving, Smooth
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.gate_cap_anchor import GateCapAnchor
@@ -36,7 +36,9 @@ def task(seed=0, rows=50):
 
 
 def divided(made, models):
-    return Division(made, models, lambda losses: responsibilities(losses, SHARES)).parts(range(len(models)))
+    return Division(made, models, lambda losses: compute_responsibilities(losses, SHARES)).make_weighted_tasks(
+        range(len(models))
+    )
 
 
 def test_the_parts_of_all_models_sum_to_the_task():
@@ -97,14 +99,14 @@ def test_there_is_one_part_for_each_vector_of_a_message():
         state, made, view = started(method)
         parts = method.judging_tasks(state, made, view)
         assert len(parts) == method.message_shape(made)[0] == len(method.send(state, view))
-        assert [part.model for part in parts] == ([turn(3, view)] if len(parts) == 1 else [0, 1, 2])
+        assert [part.model for part in parts] == ([draw_component(3, view)] if len(parts) == 1 else [0, 1, 2])
 
 
 def test_only_the_rows_of_a_cluster_judge_its_model():
     method = FedSPD(2, step_size=0.5, spread=3.0)
     state, made, view = started(method)
     losses, w = made.held_out_losses(state.psi), np.ones((1, D))
-    members = losses[turn(2, view)] <= losses[1 - turn(2, view)]
+    members = losses[draw_component(2, view)] <= losses[1 - draw_component(2, view)]
     assert 0 < members.sum() < len(members)
     judged = method.judging_tasks(state, made, view)[0].held_out_losses(w)
     assert np.array_equal(judged, np.where(members, made.held_out_losses(w), 0.0))
@@ -123,7 +125,7 @@ RAW = {
 def test_a_screen_that_judges_models_protects_a_mixture():
     errors = {}
     for screen in ("average", "loss-weighted"):
-        made = plan(load({**RAW, "screen": screen, "byzantine": [{"ranks": [3, 7], "attack": "sign-flip"}]}))
+        made = plan(parse_config({**RAW, "screen": screen, "byzantine": [{"ranks": [3, 7], "attack": "sign-flip"}]}))
         nodes = [made.node(rank) for rank in range(9)]
         pairs = [(node, state) for node, state in zip(nodes, run_nodes(nodes, 40), strict=True) if node.attack is None]
         errors[screen] = np.mean([node.algorithm.evaluate(s.model, node.task)["test_error"] for node, s in pairs])
@@ -139,4 +141,4 @@ def test_a_screen_that_judges_models_protects_a_mixture():
 )
 def test_a_screen_that_cannot_judge_the_models_is_an_error(more, named):
     with pytest.raises(CompatibilityError, match=named):
-        plan(load({**RAW, **more})).node(0)
+        plan(parse_config({**RAW, **more})).node(0)

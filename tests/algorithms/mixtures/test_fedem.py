@@ -11,7 +11,7 @@ from scipy.optimize import linear_sum_assignment
 
 from dmtl.algorithms.mixtures.fedem import FedEM
 from dmtl.algorithms.mixtures.fedem import State as Mixture
-from dmtl.algorithms.mixtures.mixture import fit_shares, responsibilities
+from dmtl.algorithms.mixtures.mixture import compute_responsibilities, fit_shares
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Needs
@@ -78,7 +78,7 @@ def test_without_neighbours_the_objective_never_rises(task, step):
 
     def record(_, state):
         model = state.model
-        q = responsibilities(task.row_losses(model.thetas), model.pi)
+        q = compute_responsibilities(task.row_losses(model.thetas), model.pi)
         assert np.allclose(q.sum(axis=0), 1, atol=1e-14)
         assert np.isclose(model.pi.sum(), 1, atol=1e-14)
         assert model.pi.min() >= 0
@@ -194,7 +194,7 @@ def test_it_finds_the_shares_also_on_ranks_that_never_trained():
     for node, state in list(zip(nodes, states, strict=True))[learners:]:
         assert np.array_equal(state.model.psi, state.model.thetas)  # forwarded as combined
         losses = node.task.row_losses(state.model.thetas)
-        assert np.allclose(responsibilities(losses, state.model.pi).mean(axis=1), state.model.pi, atol=1e-6)
+        assert np.allclose(compute_responsibilities(losses, state.model.pi).mean(axis=1), state.model.pi, atol=1e-6)
     assert np.mean(errors(nodes, states)) < common_error(graph, tasks, 80) - 0.05
 
 
@@ -255,7 +255,7 @@ def test_an_epoch_is_a_step_for_each_mini_batch(monkeypatch):
 def test_sparse_steps_leave_small_responsibilities_out_of_gradients_only():
     (task,), *_ = mixed(1)
     thetas, pi = 3 * np.random.default_rng(1).standard_normal((3, D)), np.array([0.6, 0.3, 0.1])
-    q = responsibilities(task.row_losses(thetas), pi)
+    q = compute_responsibilities(task.row_losses(thetas), pi)
     assert 0 < np.mean(q < 0.2) < 1
     (node,) = network(GRAPHS["alone"], FedEM(3, 0.1, sparse=0.2), [task])
     (state,) = run_nodes([node], 1, states=begun([node], thetas[None], pi))

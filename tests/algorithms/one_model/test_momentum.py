@@ -12,8 +12,8 @@ import pytest
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.attacks.alie import ALIE
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
-from dmtl.core.schedules import step_size
+from dmtl.core.random import Purpose, make_rng
+from dmtl.core.schedules import compute_step_size
 from dmtl.core.types import Algorithm
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
@@ -44,7 +44,7 @@ class Plain(Algorithm[PlainState]):
         return self.adapted(mix(), task, view, 1)
 
     def adapted(self, x, task, view, ahead):
-        return PlainState(x, x - step_size(self.mu, view.round + ahead, task) * task.grad(x, view.batch(ahead)))
+        return PlainState(x, x - compute_step_size(self.mu, view.round + ahead, task) * task.grad(x, view.batch(ahead)))
 
 
 @pytest.mark.parametrize(("mu", "screen"), [(0.1, None), ("0.5/sqrt(t)", Median()), (None, None)])
@@ -64,7 +64,7 @@ def test_it_is_the_loop_of_its_formula(beta):
     states = run_nodes(network(GRAPHS["random"], Diffusion(mu, beta), TASKS, stochastic=True), rounds)
 
     def slopes(x, round):
-        noise = [stream(0, Purpose.BATCH, rank, round).standard_normal(4) for rank in range(8)]
+        noise = [make_rng(0, Purpose.BATCH, rank, round).standard_normal(4) for rank in range(8)]
         exact = np.array([task.hessian @ (row - task.b) for task, row in zip(TASKS, x, strict=True)])
         return exact + np.array(noise)
 

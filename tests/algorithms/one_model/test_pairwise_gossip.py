@@ -5,7 +5,7 @@ from __future__ import annotations
 import networkx as nx
 import numpy as np
 
-from dmtl.algorithms.one_model.pairwise_gossip import PairwiseGossip, proposal
+from dmtl.algorithms.one_model.pairwise_gossip import PairwiseGossip, propose_partner
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, network, quadratics
 
@@ -13,7 +13,7 @@ GRAPH = GRAPHS["random"]
 
 
 def pairs(views, round: int) -> list[tuple[int, int]]:
-    proposals = [proposal(view._replace(round=round)) for view in views]
+    proposals = [propose_partner(view._replace(round=round)) for view in views]
     return [(rank, other) for rank, other in enumerate(proposals) if rank < other and proposals[other] == rank]
 
 

@@ -34,7 +34,7 @@ def test_a_cap_that_no_dual_reaches_is_the_plain_method_bit_for_bit():
 def test_its_limit_is_that_of_the_network_lasso_with_lost_messages_too():
     lasso = models(run_nodes(network(WEIGHTED, NetworkLasso(0.3, sigma=1.0), TASKS), 500))
     assert np.ptp(lasso, axis=0).max() > 0.1
-    lossy = {"age": Conditions(3, Link(drop=0.3)).age}
+    lossy = {"age": Conditions(3, Link(drop=0.3)).find_age}
     for method, links in ((PDMM(cap=0.3), {}), (PDMM(0.5, 0.3, 0.3), {}), (PDMM(cap=0.3), lossy)):
         capped = models(run_nodes(network(WEIGHTED, method, TASKS, **links), 250))
         assert np.allclose(capped, lasso, rtol=0, atol=1e-8)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.gradient_tracking import GradientTracking
-from dmtl.core.mailbox import silence
+from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.types import Attack
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
@@ -98,7 +98,7 @@ def test_with_a_cap_no_attack_on_trackers_moves_a_model_out_of_its_ball_in_any_r
         kind = rng.integers(5)
         if kind < 2:
             return y + 10.0 ** rng.uniform(-3, 30) * rng.standard_normal(4)
-        return np.full(4, (10.0 ** rng.uniform(0, 99), np.nan, silence(np.float64))[kind - 2])
+        return np.full(4, (10.0 ** rng.uniform(0, 99), np.nan, make_silence_marker(np.float64))[kind - 2])
 
     def check(rank, state):
         start = (1 - mu * m) ** state.view.round * max(0.0, np.linalg.norm(p) - radius)

@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Needs
 from dmtl.data.synthetic import Synthetic
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 
@@ -20,7 +20,7 @@ BASE = {"data": DATA, "task": "hinge", "stream": 1, "seed": 2, "test": 0.1, "sta
 
 
 def nodes_of(algorithm: str, topology: str = "complete", ranks: int = 8, **more):
-    made = plan(load({**BASE, "algorithm": algorithm, "topology": topology, "ranks": ranks, **more}))
+    made = plan(parse_config({**BASE, "algorithm": algorithm, "topology": topology, "ranks": ranks, **more}))
     return [made.node(rank) for rank in range(ranks)]
 
 
@@ -33,7 +33,7 @@ def columns(states, name: str) -> np.ndarray:
 
 
 def direction(nodes) -> np.ndarray:
-    return stream(nodes[0].view.seed, Purpose.INIT).standard_normal(nodes[0].task.dim)
+    return make_rng(nodes[0].view.seed, Purpose.INIT).standard_normal(nodes[0].task.dim)
 
 
 class Loop:

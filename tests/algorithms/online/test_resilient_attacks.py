@@ -15,7 +15,7 @@ import pytest
 from dmtl.algorithms.online.resilient_mtl import ResilientMTL
 from dmtl.attacks.drag import Drag
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import rate
+from dmtl.core.schedules import evaluate_schedule
 from dmtl.runtime.simulated import run_nodes
 from tests.support.resilient import Oracle, Setting, constant, drag, nodes, pulse, shrink, truthful
 
@@ -45,7 +45,7 @@ def test_the_reference_has_the_methods_defaults():
     reference = {field.name: field.default for field in fields(Oracle)}
     for name in ("rule", "score", "gamma", "worst", "guard"):
         assert ours[name] == reference[name]
-    assert rate(ours["step_size"], 0) == reference["mu"]
+    assert evaluate_schedule(ours["step_size"], 0) == reference["mu"]
     assert ours["warm_up"] is None
     assert reference["warm_up"] == 2 / ours["gamma"]
 

@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 
 from dmtl.algorithms.online.resilient_mtl import ResilientMTL
-from dmtl.core.mailbox import Mailbox, silence
+from dmtl.core.mailbox import Mailbox, make_silence_marker
 from dmtl.core.types import View
-from dmtl.results.checkpoints import flatten
+from dmtl.results.checkpoints import flatten_to_arrays
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, network, quadratics
 from tests.support.resilient import Oracle, Rows, Setting, drag, nodes, pulse
@@ -80,9 +80,9 @@ def test_score_paper_judges_the_local_model_after_its_step_on_the_same_batch():
 @pytest.mark.parametrize("rule", ["loss", "distance-f"])
 def test_an_invalid_message_is_a_missing_one_and_the_figures_of_its_sender_stay(rule):
     algorithm = ResilientMTL(rule=rule, gamma=0.2, warm_up=2)
-    pairs = zip(rounds(algorithm, np.nan), rounds(algorithm, silence(np.float64)), strict=True)
+    pairs = zip(rounds(algorithm, np.nan), rounds(algorithm, make_silence_marker(np.float64)), strict=True)
     for (before, *_, one), (*_, other) in pairs:
-        ours, theirs = flatten(one), flatten(other)
+        ours, theirs = flatten_to_arrays(one), flatten_to_arrays(other)
         assert all(np.array_equal(ours[key], theirs[key]) for key in theirs)
         assert one.weights[3] == one.known.scored[3] == 0
         assert not one.known.centres[2].any()
@@ -94,7 +94,7 @@ def test_a_neighbour_is_used_once_enough_of_its_messages_were_scored():
     state, used = algorithm.init(np.zeros(D), task(), view()), []
     for round in range(12):
         messages = np.zeros((K, D))
-        messages[0] = silence(np.float64) if round < 3 else 0.0
+        messages[0] = make_silence_marker(np.float64) if round < 3 else 0.0
         state = algorithm.step(
             state._replace(psi=np.zeros(D)), inbox(np.zeros(D), messages), None, task(round), view(round)
         )

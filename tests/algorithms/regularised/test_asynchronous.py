@@ -5,12 +5,12 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from dmtl.algorithms.penalties.intercepts import free
+from dmtl.algorithms.penalties.intercepts import exclude_intercepts
 from dmtl.algorithms.regularised import _asynchronous
 from dmtl.core.errors import CompatibilityError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.runtime.local.simulated_async import simulate_async, synchronous_times
+from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 from dmtl.runtime.simulated import run_nodes
 
 RANKS = 5
@@ -20,7 +20,7 @@ METHODS = {"trace-norm": "nuclear", "joint-sparse": "l21"}
 
 
 def planned(algorithm: str, **more):
-    run_plan = plan(load({**BASE, "algorithm": algorithm, **more}))
+    run_plan = plan(parse_config({**BASE, "algorithm": algorithm, **more}))
     return run_plan, [run_plan.node(rank) for rank in range(RANKS)]
 
 
@@ -29,7 +29,7 @@ def models(states) -> np.ndarray:
 
 
 def objective(nodes, states) -> float:
-    penalty = free(nodes[0].algorithm.penalty, nodes[0].task.intercepts)
+    penalty = exclude_intercepts(nodes[0].algorithm.penalty, nodes[0].task.intercepts)
     losses = [node.task.loss(state.x) for node, state in zip(nodes, states, strict=True)]
     return sum(losses) + penalty.value(models(states).T)
 
@@ -65,7 +65,7 @@ def test_with_a_slow_rank_it_is_within_one_per_cent_in_half_the_time_of_synchron
     near = 1.01 * objective(nodes, central(method))
     _, waiting = planned(method, topology="complete", rounds=20)
     rounds = next(rounds for rounds in range(1, 20) if objective(nodes, run_nodes(waiting, rounds)) < near)
-    time = synchronous_times([node.view for node in waiting], rounds, run_plan.conditions)[-1].max()
+    time = compute_synchronous_times([node.view for node in waiting], rounds, run_plan.conditions)[-1].max()
     assert objective(nodes, simulate_async(nodes, 1000, run_plan.conditions, until=time / 2)) < near
 
 

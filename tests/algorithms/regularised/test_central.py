@@ -9,20 +9,20 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.penalties.norms import Rows
 from dmtl.algorithms.penalties.spectral import LowRank
 from dmtl.algorithms.penalties.sums import Dirty, Robust
-from dmtl.algorithms.regularised.central import CentralFISTA, CentralISTA, problem
-from dmtl.algorithms.regularised.central_pnopt import CentralPNOPT, bfgs
+from dmtl.algorithms.regularised.central import CentralFISTA, CentralISTA, make_problem
+from dmtl.algorithms.regularised.central_pnopt import CentralPNOPT, build_bfgs
 from dmtl.algorithms.regularised.central_sparsa import CentralSpaRSA
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find
+from dmtl.experiment.registry import find_component
 from tests.support.networks import Quadratic, network, quadratics
 
 TASKS = 4
-INFO = graph_info(nx.cycle_graph(TASKS))
+INFO = make_graph_info(nx.cycle_graph(TASKS))
 
 
 def tasks(name: str, condition: float = 2.0, rows: int = 30, d: int = 4, l2: float = 0.05) -> list:
@@ -35,7 +35,7 @@ def tasks(name: str, condition: float = 2.0, rows: int = 30, d: int = 4, l2: flo
         y = scores if name == "least-squares" else (scores > 0).astype(float)
         empty = (x[:0], y[:0])
         data = Dataset(x, y, *empty, *empty, classes=0 if name == "least-squares" else 2)
-        made.append(find("task", name)(l2=l2, bias=False).build(data))
+        made.append(find_component("task", name)(l2=l2, bias=False).build(data))
     return made
 
 
@@ -74,7 +74,7 @@ def count_gradients(monkeypatch, kind) -> Counter:
 
 @pytest.mark.parametrize(("task", "penalty"), [("least-squares", Robust(0.1, 0.08)), ("logistic", Rows(0.05))])
 def test_all_methods_converge_to_the_same_minimiser(task, penalty):
-    ours = problem(tasks(task), penalty, INFO)
+    ours = make_problem(tasks(task), penalty, INFO)
     best = walk(CentralPNOPT(), ours, 15)[-1]
     step, value = 1 / ours.smoothness, ours.objective(best.w)
     point = ours.penalty.prox(best.w - step * ours.grad(best.w), step)
@@ -86,7 +86,7 @@ def test_all_methods_converge_to_the_same_minimiser(task, penalty):
 
 @pytest.mark.parametrize(("memory", "penalty"), [(0, Dirty(0.06, 0.03)), (5, LowRank(0.05))])
 def test_the_objective_of_sparsa_never_exceeds_its_recent_values(memory, penalty):
-    ours = problem(tasks("logistic", 10.0), penalty, INFO)
+    ours = make_problem(tasks("logistic", 10.0), penalty, INFO)
     states = walk(CentralSpaRSA(memory=memory), ours, 60)
     values = [ours.objective(state.w) for state in states]
     for k, (early, late) in enumerate(pairwise(states)):
@@ -101,7 +101,7 @@ def test_the_objective_of_sparsa_never_exceeds_its_recent_values(memory, penalty
 
 
 def test_sparsa_is_faster_than_ista_by_steps_that_raise_the_objective_now_and_then():
-    ours = problem(tasks("least-squares", 30.0), Rows(0.05), INFO)
+    ours = make_problem(tasks("least-squares", 30.0), Rows(0.05), INFO)
     values = [ours.objective(state.w) for state in walk(CentralSpaRSA(), ours, 80)]
     assert any(late > early for early, late in pairwise(values))
     ista = ours.objective(walk(CentralISTA(), ours, 80)[-1].w)
@@ -110,7 +110,7 @@ def test_sparsa_is_faster_than_ista_by_steps_that_raise_the_objective_now_and_th
 
 
 def test_newton_steps_need_far_fewer_gradients_than_ista(monkeypatch):
-    ours = problem(tasks("logistic", 10.0), LowRank(0.05), INFO)
+    ours = make_problem(tasks("logistic", 10.0), LowRank(0.05), INFO)
     best = ours.objective(walk(CentralPNOPT(), ours, 20)[-1].w)
     gradients, counts = count_gradients(monkeypatch, type(ours.tasks[0])), []
     for method in (CentralPNOPT(), CentralPNOPT(exact=False), CentralISTA()):
@@ -124,13 +124,13 @@ def test_newton_steps_need_far_fewer_gradients_than_ista(monkeypatch):
 
 @pytest.mark.parametrize("exact", [True, False])
 def test_newton_steps_never_raise_the_objective(exact):
-    ours = problem(tasks("logistic", 10.0), LowRank(0.05), INFO)
+    ours = make_problem(tasks("logistic", 10.0), LowRank(0.05), INFO)
     values = [ours.objective(state.w) for state in walk(CentralPNOPT(exact=exact), ours, 25)]
     assert all(late <= early + 1e-14 for early, late in pairwise(values))
 
 
 def test_exact_newton_steps_converge_superlinearly():
-    ours = problem(tasks("logistic", 4.0, l2=0.1), Rows(0.02), INFO)
+    ours = make_problem(tasks("logistic", 4.0, l2=0.1), Rows(0.02), INFO)
     residuals = [state.residual for state in walk(CentralPNOPT(), ours, 9)][1:]
     shares = [late / early for early, late in pairwise(residuals) if early > 1e-11]
     assert min(shares) < 1e-3
@@ -142,9 +142,9 @@ def test_bfgs_from_enough_steps_on_a_quadratic_is_its_hessian_along_them():
     hessians = [task.hessian for task in quadratics(3)]
     steps = rng.standard_normal((4, 4, 3))
     changes = np.stack([np.stack([h @ s for h, s in zip(hessians, step.T, strict=True)], axis=1) for step in steps])
-    matrices = bfgs(steps, changes, np.ones(3))
-    assert np.allclose(matrices.product(steps[-1]), changes[-1], rtol=0, atol=1e-12)
-    dense = np.stack([matrices.product(np.repeat(e[:, None], 3, axis=1)) for e in np.eye(4)])
+    matrices = build_bfgs(steps, changes, np.ones(3))
+    assert np.allclose(matrices.multiply_hessian(steps[-1]), changes[-1], rtol=0, atol=1e-12)
+    dense = np.stack([matrices.multiply_hessian(np.repeat(e[:, None], 3, axis=1)) for e in np.eye(4)])
     eigenvalues = [np.linalg.eigvalsh(dense[..., t]) for t in range(3)]
     assert np.isclose(matrices.smoothness, max(values[-1] for values in eigenvalues), rtol=1e-12)
     assert min(values[0] for values in eigenvalues) > 0
@@ -153,9 +153,9 @@ def test_bfgs_from_enough_steps_on_a_quadratic_is_its_hessian_along_them():
 def test_bfgs_ignores_steps_without_curvature():
     steps, changes = np.zeros((2, 4, 3)), np.zeros((2, 4, 3))
     steps[0, 0] = changes[0, 1] = 1.0
-    matrices = bfgs(steps, changes, np.array([1.0, 2.0, 3.0]))
+    matrices = build_bfgs(steps, changes, np.array([1.0, 2.0, 3.0]))
     p = np.random.default_rng(0).standard_normal((4, 3))
-    assert np.array_equal(matrices.product(p), np.array([1.0, 2.0, 3.0]) * p)
+    assert np.array_equal(matrices.multiply_hessian(p), np.array([1.0, 2.0, 3.0]) * p)
     assert matrices.smoothness == 3
 
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.penalties.spectral import Relationship
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised.dmtrl import DMTRL
@@ -85,7 +85,7 @@ def test_dmtrl_converges_without_strong_convexity():
 def test_every_iterate_of_pmtl_is_that_of_fista_on_the_dual_of_all_tasks(kind, shape):
     graph = SHAPES[shape]
     ours = problem(kind, graph, 0.7, 0.2)
-    method = PMTL(0.7, 0.2).on_graph(graph_info(graph))
+    method = PMTL(0.7, 0.2).on_graph(make_graph_info(graph))
     each = max(1, len(method.values))
     kept: dict[int, list] = {}
 
@@ -104,7 +104,7 @@ def test_every_iterate_of_pmtl_is_that_of_fista_on_the_dual_of_all_tasks(kind, s
 def test_pmtl_is_accurate_on_a_large_graph_with_a_bad_condition():
     """20 eigenvalues, the largest 3600 times the smallest."""
     graph = nx.cycle_graph(40)
-    ours, method = problem("least-squares", graph, 100.0, 1e-3), PMTL(100.0, 1e-3).on_graph(graph_info(graph))
+    ours, method = problem("least-squares", graph, 100.0, 1e-3), PMTL(100.0, 1e-3).on_graph(make_graph_info(graph))
     assert len(method.values) == 20
     w = solved(ours, graph, method, 5 * 20)
     assert np.allclose(w, fista(ours, 100.0 * 1e-3, 5)[-1][0], rtol=0, atol=1e-12)
@@ -142,7 +142,7 @@ def fista(ours: Problem, floor: float, steps: int):
 
 def test_learned_relations_are_optimal_for_the_models_and_the_models_for_them():
     graph, strength, delta = nx.path_graph(3), 0.01, 0.3  # weak: W keeps its rank, and Omega an inverse
-    method, info = DMTRL(strength, delta, relations="learned"), graph_info(graph)
+    method, info = DMTRL(strength, delta, relations="learned"), make_graph_info(graph)
     assert method.on_graph(info) == Replicated(Relationship(strength, strength * delta), info)
     ours = tasks("least-squares", 3)
     w = solved(Problem(ours, np.zeros((3, 3))), graph, method, 700)
@@ -167,7 +167,7 @@ def test_pmtl_needs_strong_convexity_and_edge_weights_above_zero():
         run_nodes(network(graph, PMTL(delta=0.0), tasks("least-squares", 2, l2=0.0)), 1)
     graph.edges[0, 1]["weight"] = 0.0
     with pytest.raises(ConfigError, match="edge weights above 0"):
-        PMTL().on_graph(graph_info(graph))
+        PMTL().on_graph(make_graph_info(graph))
 
 
 @pytest.mark.parametrize(

@@ -6,10 +6,10 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.penalties.spectral import LowRank
 from dmtl.algorithms.regularised._factorised import Factorised
-from dmtl.algorithms.regularised.central import problem
+from dmtl.algorithms.regularised.central import make_problem
 from dmtl.algorithms.regularised.shared_subspace import SharedSubspace
 from dmtl.data.pool import Dataset
 from dmtl.runtime.simulated import run_nodes
@@ -29,7 +29,7 @@ def test_the_factorised_form_meets_the_optimality_conditions_of_the_trace_norm(s
     trackers, gradients = (sum(getattr(state.model, name) for state in states) for name in "yg")
     assert np.allclose(trackers, gradients, rtol=0, atol=1e-12)
     w = np.stack([state.x for state in states], axis=1)
-    whole = problem(tasks, LowRank(strength), graph_info(graph))
+    whole = make_problem(tasks, LowRank(strength), make_graph_info(graph))
     assert np.linalg.matrix_rank(w, 1e-3) == 3
     assert np.linalg.norm(whole.grad(w), 2) <= strength * (1 + 1e-5)
     assert np.sum(whole.grad(w) * w) == pytest.approx(-strength * np.linalg.norm(w, "nuc"), rel=1e-5)

@@ -6,7 +6,7 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.one_model.nids import NIDS
 from dmtl.algorithms.penalties.norms import Rows
 from dmtl.algorithms.penalties.quadratic import Mean
@@ -24,11 +24,11 @@ from dmtl.algorithms.regularised.robust_mtl import RMTFL, RobustMTL
 from dmtl.algorithms.regularised.smtl import SMTL
 from dmtl.algorithms.regularised.trace_norm import TraceNorm
 from dmtl.algorithms.wrappers.certified import Certified
-from dmtl.experiment.specs import describe, make, parse
+from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, network, quadratics
 
-INFO = graph_info(nx.path_graph(3))
+INFO = make_graph_info(nx.path_graph(3))
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def test_the_factorised_trace_norm_ends_in_the_models_of_the_replicated_one():
 @pytest.mark.parametrize("features", [4, 80])  # with many features messages have columns
 def test_every_rank_reports_the_covariance_of_its_task_with_its_neighbours(features):
     graph, tasks = GRAPHS["random"], quadratics(8, features)
-    info, method = graph_info(graph), Relationship(0.2)
+    info, method = make_graph_info(graph), Relationship(0.2)
     nodes = network(graph, method, tasks)
     states = run_nodes(nodes, 80 * len(info.roots) + info.diameter)
     w = np.stack([state.x for state in states], axis=1)
@@ -82,7 +82,7 @@ def test_every_rank_reports_the_covariance_of_its_task_with_its_neighbours(featu
 
 
 def test_a_penalty_may_be_a_setting_in_a_spec():
-    component = make("algorithm", parse("nids:penalty=(l21:strength=0.2)", "--algorithm"))
+    component = make_from_spec("algorithm", parse_spec("nids:penalty=(l21:strength=0.2)", "--algorithm"))
     assert component == NIDS(Rows(0.2))
-    assert make("algorithm", describe("algorithm", component)) == component
-    assert "penalty" not in describe("algorithm", NIDS())
+    assert make_from_spec("algorithm", describe_as_spec("algorithm", component)) == component
+    assert "penalty" not in describe_as_spec("algorithm", NIDS())

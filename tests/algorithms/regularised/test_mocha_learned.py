@@ -5,7 +5,7 @@ import pytest
 from scipy.optimize import minimize
 
 import dmtl
-from dmtl.algorithms.regularised._coordinate_ascent import ascend, ascend_active, order
+from dmtl.algorithms.regularised._coordinate_ascent import ascend_active_duals, ascend_dual, draw_row_order
 from dmtl.data import Dataset
 from dmtl.tasks import Hinge, LeastSquares
 from dmtl.tasks.hinge import HingeTask
@@ -79,7 +79,7 @@ def test_intercepts_keep_up_with_many_features():
 def test_active_rows_reach_the_model_of_all_rows_in_fewer_steps(monkeypatch):
     rng = np.random.default_rng(0)
     problem = (draw_wide()[0], np.zeros(80), np.zeros(101), np.ones(101))
-    _, expected = ascend(*problem, order(rng, 80, 16_000))
+    _, expected = ascend_dual(*problem, draw_row_order(rng, 80, 16_000))
     visited = []
     take_step = HingeTask.dual_step
 
@@ -88,11 +88,11 @@ def test_active_rows_reach_the_model_of_all_rows_in_fewer_steps(monkeypatch):
         return take_step(task, row, *arguments)
 
     monkeypatch.setattr(HingeTask, "dual_step", record_step)
-    _, model = ascend_active(*problem, 4000, rng)
+    _, model = ascend_active_duals(*problem, 4000, rng)
     np.testing.assert_allclose(model, expected, atol=1e-6)
     assert len(visited) < 2000
     visited.clear()
-    ascend_active(*problem, 7, rng)
+    ascend_active_duals(*problem, 7, rng)
     assert len(visited) == 7
 
 

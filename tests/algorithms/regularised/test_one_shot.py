@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 from scipy.stats import chi2, norm, t
 
-from dmtl.algorithms.consensus.graph_info import graph_info
-from dmtl.algorithms.regularised._lasso import inverse, lasso
+from dmtl.algorithms.consensus.graph_info import make_graph_info
+from dmtl.algorithms.regularised._lasso import estimate_inverse_hessian, solve_lasso
 from dmtl.algorithms.regularised.dinuzzo import Dinuzzo
 from dmtl.algorithms.regularised.dsml import DSML
 from dmtl.core.errors import ConfigError
@@ -45,7 +45,7 @@ def sparse(tasks: int, n: int, p: int, s: int, seed: int = 0, classes: int = 0):
 def lasso_of(task) -> np.ndarray:
     """The lasso of one task with the default strength."""
     spread = np.diag(task.curvature(np.zeros(task.dim))).mean()
-    return lasso(task, np.sqrt(2 * spread * np.log(task.dim) / task.training_rows), np.zeros(task.dim))
+    return solve_lasso(task, np.sqrt(2 * spread * np.log(task.dim) / task.training_rows), np.zeros(task.dim))
 
 
 def squares_of(task, u, logistic: bool) -> np.ndarray:
@@ -69,7 +69,7 @@ def f1(selected: set[int], truth: set[int]) -> float:
 @pytest.mark.parametrize(("n", "classes", "strength"), [(30, 0, 0.05), (80, 2, 0.05), (30, 0, 0.2)])
 def test_the_lasso_meets_its_optimality_conditions(n, classes, strength):
     (task, *_), _, _ = sparse(1, n, 40, 5, classes=classes)
-    b = lasso(task, strength, np.zeros(40))
+    b = solve_lasso(task, strength, np.zeros(40))
     g, active = task.grad(b), b != 0
     assert 0 < active.sum() < 40
     np.testing.assert_allclose(g[active], -strength * np.sign(b[active]), rtol=0, atol=1e-8)
@@ -97,7 +97,7 @@ def test_nearly_equal_features_do_not_keep_the_lasso_from_its_minimum(apart, l2)
     h, c = task.curvature(np.zeros(6)), -task.grad(np.zeros(6))
     for strength in (0.01, 0.1, 0.5):
         for start in (np.zeros(6), rng.standard_normal(6)):
-            b = lasso(task, strength, start)
+            b = solve_lasso(task, strength, start)
             value = b @ h @ b / 2 - c @ b + strength * np.abs(b).sum()
             assert value == pytest.approx(least_over_all_signs(h, c, strength), rel=0, abs=1e-12)
     if l2 and not apart:  # the ridge shares the weight between equal features
@@ -107,14 +107,14 @@ def test_nearly_equal_features_do_not_keep_the_lasso_from_its_minimum(apart, l2)
 def test_the_nodewise_lasso_is_an_inverse_up_to_its_slack():
     (task, *_), _, _ = sparse(1, 30, 40, 5)
     h = task.curvature(np.zeros(40))
-    m = inverse(h, 0.2, 30)
+    m = estimate_inverse_hessian(h, 0.2, 30)
     assert (np.abs(m @ h - np.eye(40)) <= 0.2 * np.diag(m)[:, None] + 1e-7).all()
     assert np.abs(m @ h - np.eye(40)).max() > 0.01
     whole = h + 0.1 * np.eye(40)
-    np.testing.assert_allclose(inverse(whole, 0.2, 41) @ whole, np.eye(40), rtol=0, atol=1e-12)
+    np.testing.assert_allclose(estimate_inverse_hessian(whole, 0.2, 41) @ whole, np.eye(40), rtol=0, atol=1e-12)
     h = h.copy()
     h[3] = h[:, 3] = 0  # a feature that is always zero
-    assert not inverse(h, 0.2, 30)[3].any()
+    assert not estimate_inverse_hessian(h, 0.2, 30)[3].any()
 
 
 @pytest.mark.parametrize(("shape", "classes"), [("ring", 0), ("star", 2), ("alone", 0)])
@@ -125,7 +125,7 @@ def test_the_models_are_the_local_estimates_on_the_support_of_a_server(shape, cl
         nodes = network(graph, DSML(**settings), tasks)
         starts = [node.start() for node in nodes]
         alone = np.array([start.model.u for start in starts])
-        states = run_nodes(nodes, len(graph_info(graph).roots) + 3, states=starts)
+        states = run_nodes(nodes, len(make_graph_info(graph).roots) + 3, states=starts)
         if settings:
             kept = np.linalg.norm(alone, axis=0) > 0.7
         else:
@@ -147,7 +147,7 @@ def test_with_more_rows_than_features_the_local_estimate_is_least_squares():
 def test_tasks_find_features_together_that_no_task_finds_locally():
     tasks, truth, w = sparse(8, 60, 100, 8)
     states = run_nodes(network(nx.cycle_graph(8), DSML(), tasks), 4)
-    local = [lasso(task, np.sqrt(2 * np.log(100) / 60), np.zeros(100)) for task in tasks]
+    local = [solve_lasso(task, np.sqrt(2 * np.log(100) / 60), np.zeros(100)) for task in tasks]
     assert len({frozenset(support(state.x)) for state in states}) == 1
     assert f1(support(states[0].x), truth) > 0.9
     assert np.mean([f1(support(b), truth) for b in local]) < 0.75
@@ -194,7 +194,7 @@ def dense(tasks, strength: float, share: float) -> np.ndarray:
 def test_one_average_gives_the_solution_of_the_kernel_equations(shape, share, steps):
     graph, tasks = SHAPES[shape], rows(len(SHAPES[shape]))
     method = Dinuzzo(0.2, share, steps)
-    states = run_nodes(network(graph, method, tasks), steps * len(graph_info(graph).roots) + steps)
+    states = run_nodes(network(graph, method, tasks), steps * len(make_graph_info(graph).roots) + steps)
     np.testing.assert_allclose([state.x for state in states], dense(tasks, 0.2, share), rtol=0, atol=1e-10)
 
 

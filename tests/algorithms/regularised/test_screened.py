@@ -11,14 +11,14 @@ from scipy.linalg import helmert
 
 import dmtl
 from dmtl.algorithms import DMTRL, RobustMTL, TraceNorm
-from dmtl.algorithms._alone import learn_alone
-from dmtl.algorithms._relay.limit import STAKE
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms._alone import fit_baseline_models
+from dmtl.algorithms._relay.limit import RISKED_SHARE
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.regularised._screened import evidence, learning, rounds
 from dmtl.algorithms.regularised._screened.coupling import Prior
 from dmtl.algorithms.regularised._screened.method import Form
 from dmtl.data import Dataset
-from dmtl.study.kept import error_of
+from dmtl.study.kept import compute_test_error
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support.commands import dmtl as command
 from tests.support.runs import check_equal
@@ -52,12 +52,14 @@ def fit(tasks, method="trace-norm", graph="complete", **settings):
 
 
 def against_alone(tasks, result, ranks=HONEST):
-    return error_of(tasks, result.models, ranks) / error_of(tasks, learn_alone(tasks), ranks)
+    return compute_test_error(tasks, result.models, ranks) / compute_test_error(
+        tasks, fit_baseline_models(tasks), ranks
+    )
 
 
 def make_learners(method, tasks):
     first = np.array([learning.make_first_record(Form(method), task, task.alone()[0]) for task in tasks])
-    info = graph_info(nx.cycle_graph(len(tasks)))
+    info = make_graph_info(nx.cycle_graph(len(tasks)))
     return [
         learning.Learner(Form(method), info, np.arange(len(tasks)), first, *pair) for pair in enumerate(tasks)
     ], first.copy()
@@ -84,7 +86,7 @@ def test_posterior_mean_and_bayes_factor_are_those_of_the_covariance_of_all_rows
     def integrate(mean):
         densities = []
         means = []
-        for ratio in evidence._RATIOS:
+        for ratio in evidence._SIGNAL_TO_NOISE_RATIOS:
             variance = ratio * len(y) / np.sum(x**2)
             covariance = np.eye(len(y)) + variance * x @ x.T
             solved = np.linalg.solve(covariance, y - x @ mean)
@@ -130,7 +132,7 @@ def test_the_rows_of_classes_have_the_curvature_of_their_likelihood(classes):
 def test_the_reported_trust_is_what_clipping_and_the_own_rows_leave():
     tasks = draw()
     state = fit(tasks).states[0].model
-    lengths = np.linalg.norm(np.array(learn_alone(tasks))[1:, :-1], axis=1)
+    lengths = np.linalg.norm(np.array(fit_baseline_models(tasks))[1:, :-1], axis=1)
     np.testing.assert_allclose(state.trust, state.cooperation * np.minimum(1, np.median(lengths) / lengths), rtol=1e-5)
 
 
@@ -144,10 +146,10 @@ def test_an_echo_in_every_later_record_moves_a_model_only_by_its_stake():
     (learner, *_), latest = make_learners(TraceNorm(), tasks)
     alone = tasks[0].alone()[0]
     latest[:] = tasks[0].prox(np.random.default_rng(0).normal(0, 3, 21), 1e-2)[:-1]
-    proposal, vote = learner.weigh_sealed(alone)
+    proposal, vote = learner.fit_sealed_priors(alone)
     measure = evidence.OwnRows(tasks[0], alone).measure
-    move = learner.conclude(latest, alone, proposal, vote, 1.0) - proposal
-    assert measure(move) == pytest.approx(STAKE * measure(proposal - alone))
+    move = learner.compute_final_model(latest, alone, proposal, vote, 1.0) - proposal
+    assert measure(move) == pytest.approx(RISKED_SHARE * measure(proposal - alone))
 
 
 @pytest.mark.parametrize("method", ["trace-norm", "rmtfl", "mean-regularised"])
@@ -196,7 +198,7 @@ def test_neither_the_graph_nor_lost_messages_change_a_bit():
 
 @pytest.mark.parametrize("method", ["trace-norm", "dsml", "dmtrl"])
 def test_a_single_rank_learns_alone_and_tiny_tasks_have_models(method):
-    np.testing.assert_array_equal(fit(draw()[:1], method).models[0], learn_alone(draw()[:1])[0])
+    np.testing.assert_array_equal(fit(draw()[:1], method).models[0], fit_baseline_models(draw()[:1])[0])
     tasks = draw(rows=(1, 2, 3, *[25] * 7))
     assert against_alone(tasks, fit(tasks, method), range(3)) < 1.02
 

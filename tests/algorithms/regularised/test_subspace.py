@@ -6,9 +6,9 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.algorithms.common.power import common_direction
-from dmtl.algorithms.common.refit import refit
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.common.power import draw_common_direction
+from dmtl.algorithms.common.refit import refit_on_subspace
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.regularised.frank_wolfe import FrankWolfe
 from dmtl.algorithms.regularised.pursuit import DGSP, DNSP
 from dmtl.runtime.simulated import run_nodes
@@ -40,7 +40,7 @@ def central(tasks, damping: float | None):
 def test_the_subspace_is_that_of_a_server_that_sees_all_gradients(kind, damping):
     tasks, steps, graph = quadratics(6, D), 150, nx.star_graph(5)
     basis, w, norm = central(tasks, damping)
-    rounds = len(graph_info(graph).roots) * steps * (RANK + 1)
+    rounds = len(make_graph_info(graph).roots) * steps * (RANK + 1)
     nodes = network(graph, kind(RANK, steps), tasks)
     states = run_nodes(nodes, rounds)
     for t, state in enumerate(states):
@@ -65,17 +65,17 @@ def test_a_refit_is_stationary_on_the_subspace_even_with_columns_of_zero(ridge):
     for task in (*quadratics(2, 4), *related("logistic", 2)):
         basis = np.linalg.qr(rng.standard_normal((4, 3)))[0]
         basis[:, -1] = 0
-        v = refit(task, basis, rng.standard_normal(3) * [30, 30, 0], ridge)
+        v = refit_on_subspace(task, basis, rng.standard_normal(3) * [30, 30, 0], ridge)
         assert np.allclose(basis.T @ task.grad(basis @ v), -ridge * v, rtol=0, atol=1e-12)
 
 
 def test_frank_wolfe_has_the_iterates_and_the_bound_of_the_central_method():
     """With the same power steps; the bound is the Frank-Wolfe gap with the power iteration's norm."""
     tasks, radius, graph, kept = quadratics(6, D), 4.0, nx.star_graph(5), dict[int, list]()
-    method, every = FrankWolfe(radius, 4), 4 * len(graph_info(graph).roots)
+    method, every = FrankWolfe(radius, 4), 4 * len(make_graph_info(graph).roots)
     nodes = network(graph, method, tasks)
     run_nodes(nodes, 10 * every, lambda rank, state: kept.setdefault(state.view.round, []).append(state.model))
-    w, warm = np.zeros((D, 6)), common_direction(np.zeros(D), nodes[0].view, 0)
+    w, warm = np.zeros((D, 6)), draw_common_direction(np.zeros(D), nodes[0].view, 0)
     for k in range(10):
         g = grads(tasks, w)
         for _ in range(3):

@@ -7,9 +7,9 @@ import numpy as np
 import pytest
 from scipy.optimize import nnls
 
-from dmtl.algorithms.consensus.graph_info import graph_info
-from dmtl.algorithms.task_weights._min_norm import min_norm
-from dmtl.algorithms.task_weights._sketch import sketch, table_products
+from dmtl.algorithms.consensus.graph_info import make_graph_info
+from dmtl.algorithms.task_weights._min_norm import solve_min_norm
+from dmtl.algorithms.task_weights._sketch import compute_sketch_gram, sketch_gradient
 from dmtl.algorithms.task_weights.mgda import MGDA, MGDAUB
 from dmtl.algorithms.wrappers.personal import Personal
 from dmtl.core.errors import ConfigError
@@ -38,13 +38,13 @@ def test_the_shortest_convex_combination_is_that_of_an_independent_solver(t, d):
             vectors = np.concatenate((vectors, vectors[:1], vectors.mean(axis=0, keepdims=True)))
         if seed % 4 == 2:
             vectors[0] *= 1e-6
-        alpha = min_norm(vectors @ vectors.T)
+        alpha = solve_min_norm(vectors @ vectors.T)
         u, lengths = alpha @ vectors, np.linalg.norm(vectors, axis=1)
         assert alpha.min() >= 0
         assert alpha.sum() == pytest.approx(1, abs=1e-14)
         assert np.linalg.norm(u - shortest(vectors) @ vectors) < 1e-9 * lengths.max()
         assert (vectors @ u >= u @ u - 1e-12 * lengths * lengths.max()).all()
-    assert np.allclose(min_norm(np.ones((2, 2))), 0.5)
+    assert np.allclose(solve_min_norm(np.ones((2, 2))), 0.5)
 
 
 def steps(graph, method, tasks, rounds):
@@ -146,18 +146,18 @@ def test_sketches_are_parts_of_one_rotation_that_all_ranks_draw():
     nodes = network(GRAPHS["pair"], MGDA("sketch"), quadratics(2, 40))
     a, b = np.random.default_rng(0).standard_normal((2, 40))
     one, other = (
-        np.concatenate([sketch(g, 10, number, node.view, 3) for number in range(7)])
+        np.concatenate([sketch_gradient(g, 10, number, node.view, 3) for number in range(7)])
         for g, node in zip((a, b), nodes, strict=True)
     )
     assert np.linalg.norm(one) == pytest.approx(np.linalg.norm(a))
     assert one @ other == pytest.approx(a @ b)
-    assert not np.allclose(one[:10], sketch(a, 10, 0, nodes[0].view, 4))
+    assert not np.allclose(one[:10], sketch_gradient(a, 10, 0, nodes[0].view, 4))
 
 
 def test_inner_products_of_sketches_have_the_same_bits_in_any_order():
     rows = np.random.default_rng(0).standard_normal((7, 1 + 300)) * np.logspace(-8, 8, 7)[:, None]
-    products, order = table_products(rows), np.random.default_rng(1).permutation(300)
-    assert np.array_equal(products, table_products(rows[:, np.append(0, 1 + order)]))
+    products, order = compute_sketch_gram(rows), np.random.default_rng(1).permutation(300)
+    assert np.array_equal(products, compute_sketch_gram(rows[:, np.append(0, 1 + order)]))
     lengths = np.linalg.norm(rows[:, 1:], axis=1)
     assert abs((products - rows[:, 1:] @ rows[:, 1:].T) / np.outer(lengths, lengths)).max() < 1e-6
 
@@ -192,7 +192,7 @@ def perceptrons(n=4):
 @pytest.mark.parametrize(("last", "m"), [("", 256), ("hidden1", 256), ("", 8)])
 def test_the_upper_bound_weighs_by_one_layer_and_leaves_private_heads_out(last, m):
     tasks, graph = perceptrons(), nx.cycle_graph(4)
-    nodes = network(graph, Personal(MGDAUB(last, 0.1, m).on_graph(graph_info(graph)), ("head",)), tasks)
+    nodes = network(graph, Personal(MGDAUB(last, 0.1, m).on_graph(make_graph_info(graph)), ("head",)), tasks)
     before, after = ([state.model for state in run_nodes(nodes, rounds)] for rounds in (0, 4))
     g, alpha = np.array([state.inner.g for state in before]), after[0].inner.alpha
     h = g[:, tasks[0].layers[last or "hidden2"].where]

@@ -7,12 +7,12 @@ import numpy as np
 import pytest
 
 from dmtl import simulate
-from dmtl.algorithms.task_weights._min_norm import min_norm
-from dmtl.algorithms.task_weights.aligned_mtl import AlignedMTL, aligned, balance
-from dmtl.algorithms.task_weights.cagrad import CAGrad, cagrad
+from dmtl.algorithms.task_weights._min_norm import solve_min_norm
+from dmtl.algorithms.task_weights.aligned_mtl import AlignedMTL, compute_aligned_weights, compute_balance_matrix
+from dmtl.algorithms.task_weights.cagrad import CAGrad, compute_cagrad_weights
 from dmtl.algorithms.task_weights.famo import FAMO
-from dmtl.algorithms.task_weights.nash_mtl import NashMTL, nash
-from dmtl.algorithms.task_weights.upgrad import UPGrad, upgrad
+from dmtl.algorithms.task_weights.nash_mtl import NashMTL, compute_nash_weights
+from dmtl.algorithms.task_weights.upgrad import UPGrad, compute_upgrad_weights
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares
 from tests.algorithms.local_steps.test_fed_gossip import data
@@ -23,7 +23,12 @@ from tests.support.networks import Quadratic, network, quadratics
 PAIR = np.array([[-4.0, 1, 1], [6, 1, 1]])
 """two gradients in conflict"""
 METHODS = {"upgrad": UPGrad, "cagrad": CAGrad, "nash-mtl": NashMTL, "aligned-mtl": AlignedMTL}
-RULES = {"upgrad": upgrad, "cagrad": lambda gram: cagrad(gram, 0.4), "nash-mtl": nash, "aligned-mtl": aligned}
+RULES = {
+    "upgrad": compute_upgrad_weights,
+    "cagrad": lambda gram: compute_cagrad_weights(gram, 0.4),
+    "nash-mtl": compute_nash_weights,
+    "aligned-mtl": compute_aligned_weights,
+}
 
 
 def gradients():
@@ -48,24 +53,24 @@ def onto_dual_cone(vector, vectors):
 
 def test_upgrad_is_the_mean_of_the_projections_onto_the_dual_cone():
     for vectors in gradients():
-        u, lengths = upgrad(vectors @ vectors.T) @ vectors, np.linalg.norm(vectors, axis=1)
+        u, lengths = compute_upgrad_weights(vectors @ vectors.T) @ vectors, np.linalg.norm(vectors, axis=1)
         each = np.mean([onto_dual_cone(g, vectors) for g in vectors], axis=0)
         assert np.allclose(u, each, rtol=0, atol=1e-7 * lengths.max())
         assert (vectors @ u >= -1e-9 * lengths * lengths.max()).all()
     g, h = PAIR
     by_hand = (g - (g @ h) / (h @ h) * h + h - (g @ h) / (g @ g) * g) / 2
-    assert np.allclose(upgrad(PAIR @ PAIR.T) @ PAIR, by_hand, rtol=1e-12)
+    assert np.allclose(compute_upgrad_weights(PAIR @ PAIR.T) @ PAIR, by_hand, rtol=1e-12)
 
 
 def test_nash_weights_solve_the_bargaining_equation():
     for vectors in gradients():
         gram = vectors @ vectors.T
-        alpha = nash(gram)
+        alpha = compute_nash_weights(gram)
         assert alpha.min() > 0
         assert np.allclose(alpha * (gram @ alpha), 1, rtol=0, atol=1e-6)
     lengths = np.linalg.norm(PAIR, axis=1)
     equal = 1 / np.sqrt(1 + PAIR[0] @ PAIR[1] / lengths.prod())
-    assert np.allclose(nash(PAIR @ PAIR.T) * lengths, equal, rtol=1e-10)
+    assert np.allclose(compute_nash_weights(PAIR @ PAIR.T) * lengths, equal, rtol=1e-10)
 
 
 @pytest.mark.parametrize("c", [0.1, 0.4, 0.9])
@@ -73,7 +78,7 @@ def test_cagrad_attains_the_bound_of_the_dual_problem(c):
     """min_t <g_t, u> <= <g_w, g> + c |g| |g_w| for every u near g and every w, so equality proves both best."""
     for vectors in gradients():
         gram, mean = vectors @ vectors.T, vectors.mean(axis=0)
-        alpha = cagrad(gram, c)
+        alpha = compute_cagrad_weights(gram, c)
         u, w = alpha @ vectors, alpha - 1 / len(alpha)
         mixed = w @ vectors / w.sum()
         radius = c * np.linalg.norm(mean)
@@ -81,16 +86,16 @@ def test_cagrad_attains_the_bound_of_the_dual_problem(c):
         assert np.linalg.norm(u - mean) <= radius * (1 + 1e-9)
         assert (vectors @ u).min() >= mixed @ mean + radius * np.linalg.norm(mixed) - 1e-9 * np.diag(gram).max()
         assert (vectors @ u).min() >= (vectors @ mean).min()
-        assert cagrad(gram, 0.0).tolist() == [1 / len(alpha)] * len(alpha)
+        assert compute_cagrad_weights(gram, 0.0).tolist() == [1 / len(alpha)] * len(alpha)
 
 
 def test_aligned_gradients_have_the_condition_number_1():
     for vectors in gradients():
-        b = balance(vectors @ vectors.T)
+        b = compute_balance_matrix(vectors @ vectors.T)
         before, after = (np.linalg.svd(g, compute_uv=False) for g in (vectors, b @ vectors))
         assert np.allclose(after, before.min(), rtol=1e-5)
     apart = np.diag([1.0, 100.0])  # squared lengths 1 and 100: the second gradient becomes as short as the first
-    assert np.allclose(aligned(apart), [0.5, 0.05])
+    assert np.allclose(compute_aligned_weights(apart), [0.5, 0.05])
 
 
 @pytest.mark.parametrize("name", METHODS)
@@ -127,7 +132,7 @@ def test_it_ends_where_the_method_says(name):
     c = np.array([task.loss(np.zeros(5)) for task in tasks])
     if name in ("upgrad", "nash-mtl"):
         h = np.array([task.grad(state.x) for task in tasks]) / c[:, None]
-        assert np.linalg.norm(min_norm(h @ h.T) @ h) < 1e-4 * np.linalg.norm(h, axis=1).max()
+        assert np.linalg.norm(solve_min_norm(h @ h.T) @ h) < 1e-4 * np.linalg.norm(h, axis=1).max()
     else:
         each = [task.hessian / unit for task, unit in zip(tasks, c, strict=True)]
         best = np.linalg.solve(sum(each), sum(h @ task.b for h, task in zip(each, tasks, strict=True)))

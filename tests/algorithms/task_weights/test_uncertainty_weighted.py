@@ -92,9 +92,9 @@ def test_a_gradient_step_on_s_never_passes_the_minimum():
     made = UncertaintyWeighted("gradient", rate=0.7)
     for s in (-3.0, 0.0, 5.0):
         for loss in (1e-300, 1e-3, 1.0, 1e6, 1e300):
-            moved, best = made._move(s, loss, 0), np.log(loss)
+            moved, best = made._step_log_variance(s, loss, 0), np.log(loss)
             assert min(s, best) <= moved <= max(s, best)
-    assert made._move(0.0, 1.05, 0) == pytest.approx(0.7 * 0.05)
+    assert made._step_log_variance(0.0, 1.05, 0) == pytest.approx(0.7 * 0.05)
 
 
 def test_loss_and_gradient_are_of_the_same_batch_and_the_average_starts_at_the_first_loss():

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from dmtl.algorithms._alone import fit_once
+from dmtl.algorithms._alone import fit_alone_with_cache
 from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.data import Dataset
 from dmtl.tasks import LeastSquares
@@ -20,7 +20,7 @@ def compare_with_alone(draw_messages):
         features = rng.normal(size=(12, FEATURES))
         targets = rng.normal(features @ slopes)
         task = LeastSquares(bias=False).build(Dataset(features, targets, *(features[:0], targets[:0]) * 2))
-        (local,) = fit_once([task], {})
+        (local,) = fit_alone_with_cache([task], {})
         model = personalise_by_groups(task, local, *draw_messages(slopes, rng), 15)
         ratios.append(np.linalg.norm(model - slopes) / np.linalg.norm(local.model - slopes))
     return np.mean(ratios)

@@ -12,19 +12,19 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.one_model.pdmm import PDMM
-from dmtl.algorithms.penalties.gap import has_gap, term
+from dmtl.algorithms.penalties.gap import compute_gap_term, has_gap_bound
 from dmtl.algorithms.penalties.norms import Rows
 from dmtl.algorithms.penalties.spectral import LowRank
 from dmtl.algorithms.penalties.sums import Dirty, Robust, RobustFeatures, SparseLowRank
 from dmtl.algorithms.regularised._replicated import Replicated
-from dmtl.algorithms.regularised.central import CentralFISTA, Problem, problem
+from dmtl.algorithms.regularised.central import CentralFISTA, Problem, make_problem
 from dmtl.algorithms.wrappers.certified import Certified, CertifiedStop
-from dmtl.cli.start import start
+from dmtl.cli.start import start_run
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.termination import parse_stop
 from dmtl.runtime.simulated import run_nodes
@@ -33,7 +33,7 @@ from tests.support.runs import unpacked
 
 PENALTIES = (Rows(0.3), LowRank(0.3), Robust(0.3, 0.3), RobustFeatures(0.5, 0.1), SparseLowRank(0.1, 2.0))
 GRAPH = GRAPHS["random"]
-INFO = graph_info(GRAPH)
+INFO = make_graph_info(GRAPH)
 
 
 class Bowl(Quadratic):
@@ -51,7 +51,7 @@ def bowls() -> list[Bowl]:
 @cache
 def solved(penalty) -> tuple[Problem, float]:
     """The problem of eight bowls, and its minimum."""
-    here = problem(bowls(), penalty, INFO)
+    here = make_problem(bowls(), penalty, INFO)
     states = run_nodes(network(GRAPH, CentralFISTA(penalty), bowls()), 400)
     return here, here.objective(states[0].model.whole.w)
 
@@ -65,7 +65,7 @@ def test_the_terms_sum_to_a_bound_on_the_optimality_gap_at_every_point(penalty, 
     w = penalty.prox(v, 10**step)
     slope, grads = (v - w) / 10**step, here.grad(w)[:4]
     columns = zip(w.T, slope.T, grads.T, here.tasks, strict=True)
-    bound = sum(term(penalty, *column, task.strong_convexity) for *column, task in columns)
+    bound = sum(compute_gap_term(penalty, *column, task.strong_convexity) for *column, task in columns)
     assert here.objective(w) - least <= bound * (1 + 1e-9) + 1e-12 * abs(least)
 
 
@@ -73,11 +73,11 @@ def test_the_terms_sum_to_a_bound_on_the_optimality_gap_at_every_point(penalty, 
 def test_a_term_is_the_gap_itself_for_a_round_quadratic_without_a_penalty(penalty):
     task, w = Quadratic(3 * np.eye(4), np.arange(4.0)), np.arange(4 * penalty.copies) / 7
     model = w.reshape(penalty.copies, 4).sum(axis=0)
-    assert term(penalty, w, np.zeros_like(w), task.grad(model), 3.0) == pytest.approx(task.loss(model))
+    assert compute_gap_term(penalty, w, np.zeros_like(w), task.grad(model), 3.0) == pytest.approx(task.loss(model))
 
 
 def test_a_bound_needs_a_part_that_couples_no_tasks():
-    assert all(map(has_gap, PENALTIES))
+    assert all(map(has_gap_bound, PENALTIES))
     assert "Dirty" in Replicated(Dirty(0.1, 0.1), INFO).lacks(bowls()[0])
 
 
@@ -109,7 +109,7 @@ def test_a_run_ends_with_the_first_models_whose_bound_is_small_enough(penalty):
 @pytest.mark.parametrize("ranks", [1, 6])
 def test_runs_end_in_single_precision_and_on_a_single_rank_too(ranks):
     raw = {"data": "synthetic:rows=20,features=3", "task": "least-squares:l2=0.1", "dtype": "float32", "ranks": ranks}
-    planned = plan(load({**raw, "algorithm": "joint-sparse", "stop": "gap=1e-2", "rounds": 2000}))
+    planned = plan(parse_config({**raw, "algorithm": "joint-sparse", "stop": "gap=1e-2", "rounds": 2000}))
     states = run_nodes([planned.node(rank) for rank in range(ranks)], 2000)
     assert len({(state.view.round, state.model.bound) for state in states}) == 1
     assert all(state.model.over and state.x.dtype == np.float32 for state in states)
@@ -198,7 +198,7 @@ def ends_after_deaths(graph: str, seed: int, count: int, gap: float) -> tuple[se
 
     Ranks die close together, and the last message of each reaches some of its neighbours only.
     """
-    info, rng = graph_info(GRAPHS[graph]), np.random.default_rng(seed)
+    info, rng = make_graph_info(GRAPHS[graph]), np.random.default_rng(seed)
     first, reached = rng.integers(16), rng.random((8, 8)) < 0.5
     dead = {int(rank): int(first + rng.integers(6)) for rank in rng.choice(8, count, replace=False)}
     terms, stated, ends = dict(enumerate(10 ** rng.uniform(0, 2, 8))), set[float](), dict[int, int]()
@@ -235,7 +235,7 @@ def test_invalid_messages_do_not_end_a_run():
 def test_a_run_reports_round_and_bound_and_writes_them(tmp_path, capsys):
     raw = {"algorithm": "joint-sparse", "data": "synthetic:rows=20,features=3", "task": "least-squares:l2=0.05"}
     raw |= {"ranks": 4, "stop": "gap=1e-4", "rounds": 900, "out": str(tmp_path / "run")}
-    assert start(lambda: raw) == 0
+    assert start_run(lambda: raw) == 0
     end = json.loads((unpacked(tmp_path / "run") / "rank-0002.jsonl").read_text().splitlines()[-1])
     assert end["round"] < 900
     assert 0 < end["bound"] <= 1e-4

@@ -9,10 +9,10 @@ from dmtl.algorithms.wrappers.tuned import Path
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
 from dmtl.experiment._tuning_folds import assign_folds
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.termination import FOLD_TRIAL
-from dmtl.results.earlier.corrections import correction
+from dmtl.experiment.termination import FOLD_TRIAL_STOP
+from dmtl.results.earlier.corrections import describe_correction
 from dmtl.results.report._tuning_figure import draw_searches
 from dmtl.results.report.reader import read_run
 from dmtl.runtime.simulated import run_nodes
@@ -40,14 +40,14 @@ def test_the_search_for_a_ridge_goes_on_only_where_it_can_gain(gain, step):
 
 @pytest.mark.parametrize("method", ["dirty", "frank-wolfe", "dinuzzo", "network-lasso", "pmtl"])
 def test_penalties_without_a_fast_solver_have_folds_too(method):
-    assert plan(load({**SMALL, "algorithm": method, "tune": "auto"})).config.tune_folds == 5
+    assert plan(parse_config({**SMALL, "algorithm": method, "tune": "auto"})).config.tune_folds == 5
 
 
 @pytest.mark.parametrize(("method", "equivalent"), [("smtl", "trace-norm"), ("pmtl", "dmtrl")])
 def test_methods_with_the_same_problem_have_the_same_trials_and_end_with_their_own_solver(method, equivalent):
     states = []
     for name in (method, equivalent):
-        planned = plan(load({**SMALL, "algorithm": name, "tune": "strength", "tune_folds": 2}))
+        planned = plan(parse_config({**SMALL, "algorithm": name, "tune": "strength", "tune_folds": 2}))
         states.append(run_nodes(planned.nodes(range(3)), planned.config.rounds)[0].model)
     np.testing.assert_allclose(states[0].scores, states[1].scores, atol=1e-9)
     assert 0 < np.abs(states[0].x - states[1].x).max() < 0.01
@@ -56,21 +56,21 @@ def test_methods_with_the_same_problem_have_the_same_trials_and_end_with_their_o
 @pytest.mark.parametrize("seed", range(3))
 def test_frank_wolfe_does_not_end_a_trial_while_its_losses_jump(seed):
     def measure_loss(**ending):
-        planned = plan(load({**SMALL, "algorithm": "frank-wolfe", "seed": seed, **ending}))
+        planned = plan(parse_config({**SMALL, "algorithm": "frank-wolfe", "seed": seed, **ending}))
         nodes = planned.nodes(range(3))
         states = run_nodes(nodes, planned.config.rounds)
         return sum(node.task.loss(state.model.x) for node, state in zip(nodes, states, strict=True))
 
-    assert measure_loss(stop=FOLD_TRIAL) < 1.1 * measure_loss(rounds=1500)
+    assert measure_loss(stop=FOLD_TRIAL_STOP) < 1.1 * measure_loss(rounds=1500)
 
 
 def test_frank_wolfe_has_the_rounds_for_its_folds_and_a_stored_search_says_that_trials_are_longer():
     settings = {**SMALL, "algorithm": "frank-wolfe", "tune": "auto", "ranks": 24, "topology": "ring"}
-    planned = plan(load(settings))
-    assert plan(load({**settings, "rounds": planned.config.rounds})).config.tune_folds == 5
-    assert plan(load({**settings, "rounds": 20_000})).config.tune_folds == 1
-    assert not correction(planned)
-    assert "trials are longer" in correction(plan(load({**settings, "format": 7})))
+    planned = plan(parse_config(settings))
+    assert plan(parse_config({**settings, "rounds": planned.config.rounds})).config.tune_folds == 5
+    assert plan(parse_config({**settings, "rounds": 20_000})).config.tune_folds == 1
+    assert not describe_correction(planned)
+    assert "trials are longer" in describe_correction(plan(parse_config({**settings, "format": 7})))
 
 
 def test_folds_keep_groups_whole_and_only_earlier_formats_keep_every_class_in_training():
@@ -91,14 +91,14 @@ def test_tasks_without_an_event_do_not_decide_the_vote(changes, expected, tmp_pa
     x = np.random.default_rng(0).normal(size=(60, 1))
     np.savez(tmp_path / "rows.npz", X=x, y=1 * (task < 2) * (row == task), task=task)
     settings = {"data": str(tmp_path / "rows.npz"), "task": "logistic", "topology": "complete", "test": 0.0}
-    planned = plan(load({**settings, "algorithm": "laplacian", "tune": "strength=1:0.01", **changes}))
+    planned = plan(parse_config({**settings, "algorithm": "laplacian", "tune": "strength=1:0.01", **changes}))
     nodes = planned.nodes(range(6))
     state = run_nodes(nodes, planned.config.rounds)[0].model
     assert nodes[0].algorithm.list_labels(state)[0] == f"strength={expected}"
 
 
 def test_the_losses_are_those_of_exact_ridge_regressions_on_each_fold():
-    planned = plan(load({**SMALL, "algorithm": "laplacian:strength=0", "tune": "l2=1:0.01"}))
+    planned = plan(parse_config({**SMALL, "algorithm": "laplacian:strength=0", "tune": "l2=1:0.01"}))
     nodes = planned.nodes(range(3))
     state = run_nodes(nodes, planned.config.rounds)[0].model
     for index, ridge in enumerate((1, 0.01)):
@@ -160,16 +160,16 @@ def test_any_grid_resumes_to_the_same_bits_and_is_reported(tmp_path, method, gri
 )
 def test_a_grid_takes_only_what_its_setting_takes(method, grid, named):
     with pytest.raises(ConfigError, match=named):
-        plan(load({**SMALL, "algorithm": method, "tune": grid})).node(0)
+        plan(parse_config({**SMALL, "algorithm": method, "tune": grid})).node(0)
 
 
 def test_tuning_leaves_a_penalty_screened():
-    planned = plan(load({**SMALL, "algorithm": "trace-norm", "screen": "auto", "tune": "auto"}))
+    planned = plan(parse_config({**SMALL, "algorithm": "trace-norm", "screen": "auto", "tune": "auto"}))
     assert planned.method.screened
     assert any("--tune is left out" in warning for warning in planned.warnings)
 
 
 def test_too_few_rounds_for_folds_are_said():
-    planned = plan(load({**SMALL, "algorithm": "trace-norm", "tune": "auto", "rounds": 300}))
+    planned = plan(parse_config({**SMALL, "algorithm": "trace-norm", "tune": "auto", "rounds": 300}))
     assert planned.config.tune_folds == 1
     assert any("too few for cross-validation" in warning for warning in planned.warnings)

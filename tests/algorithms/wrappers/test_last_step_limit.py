@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms._alone import fit_once
+from dmtl.algorithms._alone import fit_alone_with_cache
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
@@ -26,7 +26,7 @@ def make_lure(count):
     targets = rng.normal(features @ slopes, 0.3)
     task = LeastSquares(bias=False).build(Dataset(features, targets, *(features[:0], targets[:0]) * 2))
     last = np.tile(slopes + 4 * basis[-1], (count, 1))
-    return OwnRows(task, *fit_once([task], {})), rng.normal(last, 0.2), last
+    return OwnRows(task, *fit_alone_with_cache([task], {})), rng.normal(last, 0.2), last
 
 
 def measure_share(own, model):

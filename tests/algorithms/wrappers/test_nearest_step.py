@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms._alone import fit_once, learn_alone
+from dmtl.algorithms._alone import fit_alone_with_cache, fit_baseline_models
 from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.data import Dataset
@@ -44,7 +44,7 @@ def test_the_screen_is_the_median_with_a_tie_to_the_first_vector():
 def test_only_the_anchored_median_starts_at_the_model_of_learning_alone(screen):
     settings = CLUSTERS | {"algorithm": "laplacian", "screen": screen, "personalise": True}
     node = dmtl.plan(dmtl.load(settings)).node(0)
-    expected = learn_alone([node.task])[0] if screen == "auto" else np.zeros(node.task.dim)
+    expected = fit_baseline_models([node.task])[0] if screen == "auto" else np.zeros(node.task.dim)
     np.testing.assert_array_equal(node.start().x, expected)
 
 
@@ -52,7 +52,7 @@ def test_only_the_anchored_median_starts_at_the_model_of_learning_alone(screen):
 @pytest.mark.parametrize("count", [1, 2, 7])
 def test_no_messages_move_a_model_beyond_its_stake(kind, count):
     task = make_tasks(kind)[0]
-    (local,) = fit_once([task], {})
+    (local,) = fit_alone_with_cache([task], {})
     own = OwnRows(task, local)
     rng = np.random.default_rng(count)
     for scale in (0, 0.3, 3, 1e6, 1e100):
@@ -66,7 +66,7 @@ def test_no_messages_move_a_model_beyond_its_stake(kind, count):
 @pytest.mark.parametrize("kind", LOSSES)
 def test_a_neighbour_whose_first_or_last_model_echoes_the_local_one_is_left_out(kind):
     task = make_tasks(kind)[0]
-    own = OwnRows(task, *fit_once([task], {}))
+    own = OwnRows(task, *fit_alone_with_cache([task], {}))
     first, last = 3 * np.random.default_rng(0).normal(size=(2, 5, task.dim))
     first[0] = own.local.model
     last[1] = own.local.model
@@ -82,7 +82,7 @@ def test_a_small_site_takes_precise_neighbours_neither_for_echoes_nor_for_copies
         features = rng.normal(size=(6, 10))
         targets = rng.normal(features @ slopes, 0.3)
         task = LeastSquares(bias=False).build(Dataset(features, targets, *(features[:0], targets[:0]) * 2))
-        (local,) = fit_once([task], {})
+        (local,) = fit_alone_with_cache([task], {})
         model = personalise_by_groups(task, local, *rng.normal(slopes, 0.03, (2, 6, 10)), 15)
         ratios.append(np.linalg.norm(model - slopes) / np.linalg.norm(local.model - slopes))
     assert np.mean(ratios) < 0.4

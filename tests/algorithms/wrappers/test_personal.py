@@ -8,11 +8,11 @@ import pytest
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.wrappers.personal import Personal, Shared
-from dmtl.core.random import Purpose, stream
-from dmtl.experiment.config import load
+from dmtl.core.random import Purpose, make_rng
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.network.weights import metropolis
-from dmtl.results.checkpoints import checkpoint, flatten
+from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.mlp import MLP
 from tests.support.networks import network
@@ -31,7 +31,7 @@ def test_it_is_diffusion_of_the_shared_part_and_gradient_descent_of_the_private_
     states = run_nodes(nodes, 8)
     kept = np.concatenate([np.arange(tasks[0].dim)[tasks[0].layers[name].where] for name in private])
     shared = np.setdiff1d(np.arange(tasks[0].dim), kept)
-    x = np.tile(tasks[0].start(stream(0, Purpose.START)), (RANKS, 1))
+    x = np.tile(tasks[0].start(make_rng(0, Purpose.START)), (RANKS, 1))
     adapted = x - MU * np.array([task.grad(row) for task, row in zip(tasks, x, strict=True)])
     for _ in range(8):
         x = adapted.copy()
@@ -61,7 +61,7 @@ def test_a_method_gets_a_task_of_the_shared_part():
 @pytest.mark.parametrize("more", [{"screen": "ubar"}, {"screen": "gate-cap-anchor:warm_up=1,step_size=0.1"}])
 def test_screens_and_attacks_get_the_shared_part(more):
     raw = {**BASE, **more, "byzantine": [{"count": 1, "attack": "loss-hugging"}], "held_out": 0.3, "force": True}
-    made = plan(load({**raw, "algorithm": "diffusion:step_size=0.2"}))
+    made = plan(parse_config({**raw, "algorithm": "diffusion:step_size=0.2"}))
     nodes = [made.node(rank) for rank in range(4)]
     d = nodes[0].task.dim - nodes[0].task.layers["head"].shape[0] * 10
     for state in run_nodes(nodes, 4):
@@ -71,9 +71,9 @@ def test_screens_and_attacks_get_the_shared_part(more):
 
 @pytest.mark.parametrize("more", [{"stream": 4}, {"task": "mlp:hidden=6x5,batch=8"}])
 def test_a_run_in_two_parts_is_the_whole_run(more):
-    made = plan(load({**BASE, "algorithm": "gradient-tracking:step_size=0.2", **more}))
+    made = plan(parse_config({**BASE, "algorithm": "gradient-tracking:step_size=0.2", **more}))
     nodes = [made.node(rank) for rank in range(4)]
     whole, parts = run_nodes(nodes, 6), run_nodes(nodes, 6, states=run_nodes(nodes, 3))
     for one, other in zip(whole, parts, strict=True):
-        ours, theirs = flatten(checkpoint(one)), flatten(checkpoint(other))
+        ours, theirs = flatten_to_arrays(make_checkpoint(one)), flatten_to_arrays(make_checkpoint(other))
         assert all(np.array_equal(ours[key], theirs[key], equal_nan=True) for key in ours)

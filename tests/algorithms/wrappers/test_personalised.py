@@ -10,14 +10,14 @@ import pytest
 from scipy.special import logsumexp, softmax
 
 import dmtl
-from dmtl.algorithms._alone import fit_once, learn_alone
-from dmtl.algorithms.wrappers._personalised.curvature import decompose
+from dmtl.algorithms._alone import fit_alone_with_cache, fit_baseline_models
+from dmtl.algorithms.wrappers._personalised.curvature import decompose_products
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Quadratic
 from dmtl.data import Dataset
-from dmtl.results._advice import advise_on_loss
-from dmtl.results.earlier.corrections import describe_stopped_personalising
+from dmtl.results._advice import advise_if_worse_than_alone
+from dmtl.results.earlier.corrections import describe_personalising_correction
 from dmtl.runtime.runner import Runner
 from dmtl.tasks import LeastSquares, Logistic, Poisson, Softmax
 from tests.support import commands
@@ -54,12 +54,14 @@ def make_tasks(kind="numbers", rows=14, spread=0.1, settings=None, unit=1.0):
 
 def compare_with_alone(tasks, models, ranks=range(10)):
     """Return the test loss of some ranks over that of their best local models."""
-    losses = [[tasks[rank].test_losses(one[rank]).mean() for rank in ranks] for one in (models, learn_alone(tasks))]
+    losses = [
+        [tasks[rank].test_losses(one[rank]).mean() for rank in ranks] for one in (models, fit_baseline_models(tasks))
+    ]
     return sum(losses[0]) / sum(losses[1])
 
 
 def conclude(task, models):
-    return personalise(task, fit_once([task], {})[0], np.asarray(models), 10)
+    return personalise(task, fit_alone_with_cache([task], {})[0], np.asarray(models), 10)
 
 
 @pytest.mark.parametrize("rows", [5, 14])
@@ -77,7 +79,7 @@ def test_the_posterior_is_that_of_a_gaussian_process_on_the_rows(rows):
         duals = np.linalg.solve(kernel, residuals)
         logs.append(-(np.linalg.slogdet(kernel)[1] + (rows - 1) * np.log(residuals @ duals)) / 2)
         slopes.append(mean + duals @ spread)
-    quadratic = Quadratic(task, geometry, learn_alone([task])[0])
+    quadratic = Quadratic(task, geometry, fit_baseline_models([task])[0])
     posterior = quadratic.average(mean[None, :, None], np.ones((1, len(RATIOS))))
     assert posterior.log_evidence == pytest.approx(logsumexp(logs), abs=1e-5)
     np.testing.assert_allclose(posterior.model[:-1], softmax(logs) @ slopes, atol=1e-5)
@@ -86,9 +88,9 @@ def test_the_posterior_is_that_of_a_gaussian_process_on_the_rows(rows):
 @pytest.mark.parametrize("settings", [Softmax(), Softmax(bias=False), Logistic()])
 def test_kept_axes_have_the_exact_curvature_along_each_axis(monkeypatch, settings):
     task = make_tasks("two" if isinstance(settings, Logistic) else "three", settings=settings)[0]
-    model = learn_alone([task])[0]
+    model = fit_baseline_models([task])[0]
     gradient, exact, _ = Geometry(task).expand(model)
-    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.AUTO_PARAMETERS", 0)
+    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.MAX_MIXED_PARAMETERS", 0)
     kept_gradient, kept, _ = Geometry(task).expand(model)
     assert not np.allclose(np.abs(kept.axes), np.abs(exact.axes))
     np.testing.assert_array_equal(kept_gradient, gradient)
@@ -97,9 +99,9 @@ def test_kept_axes_have_the_exact_curvature_along_each_axis(monkeypatch, setting
 
 
 def test_steps_on_kept_axes_approach_the_posterior_from_a_far_too_sharp_model(monkeypatch):
-    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.AUTO_PARAMETERS", 0)
+    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.MAX_MIXED_PARAMETERS", 0)
     task = make_tasks("three", rows=60)[0]
-    model = learn_alone([task])[0]
+    model = fit_baseline_models([task])[0]
     prior = np.eye(len(RATIOS))[5:6] + 1e-300
     near, far = (
         Quadratic(task, Geometry(task), start).average(np.zeros((1, 8, 3)), prior) for start in (model, 4 * model)
@@ -110,7 +112,7 @@ def test_steps_on_kept_axes_approach_the_posterior_from_a_far_too_sharp_model(mo
 def test_decompose_gives_constant_features_axes_of_their_own():
     x = np.random.default_rng(0).normal(size=(9, 5)) * [1, 0, 3, 0, 1]
     scales = np.arange(1.0, 6.0)
-    values, axes = decompose(x.T @ x, scales)
+    values, axes = decompose_products(x.T @ x, scales)
     np.testing.assert_allclose(axes.T @ axes, np.eye(5), atol=1e-12)
     np.testing.assert_allclose(axes * values @ axes.T, (x / scales).T @ (x / scales), atol=1e-12)
 
@@ -130,8 +132,8 @@ def test_wide_classes_gain_with_one_decomposition_for_each_honest_rank(monkeypat
         x = rng.normal(factors @ loadings) / 4
         y = rng.gumbel(2 * factors @ slopes).argmax(axis=1)
         tasks.append(Softmax().build(Dataset(x[:25], y[:25], x[:0], y[:0], x[25:], y[25:], classes=3)))
-    counted = Mock(wraps=decompose)
-    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.decompose", counted)
+    counted = Mock(wraps=decompose_products)
+    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.decompose_products", counted)
     result = dmtl.simulate("complete", tasks, "diffusion", rounds=10, screen="auto", byzantine={5: "sign-flip"})
     assert compare_with_alone(tasks, result.models, range(5)) < 0.9
     assert counted.call_count == 5
@@ -160,7 +162,7 @@ def test_the_size_of_false_models_has_no_effect(kind, rows):
     false = np.tile(np.random.default_rng(0).normal(size=task.dim), (6, 1))
     large = conclude(task, 1e9 * false)
     np.testing.assert_allclose(conclude(task, 1e99 * false), large, atol=1e-3)
-    assert np.linalg.norm(large - learn_alone([task])[0]) < 20
+    assert np.linalg.norm(large - fit_baseline_models([task])[0]) < 20
 
 
 @pytest.mark.parametrize(("features", "rows"), [(60, 20), (120, 12)])
@@ -183,7 +185,7 @@ def test_a_minority_of_remote_models_is_left_out_of_the_centre():
 @pytest.mark.parametrize("settings", [LeastSquares(), LeastSquares(bias=False)])
 def test_the_unit_of_the_targets_has_no_effect(settings):
     plain, scaled = (make_tasks(settings=settings, unit=unit) for unit in (1, 1e6))
-    models = np.array(learn_alone(plain[1:]))
+    models = np.array(fit_baseline_models(plain[1:]))
     np.testing.assert_allclose(conclude(scaled[0], 1e6 * models), 1e6 * conclude(plain[0], models), rtol=1e-6)
 
 
@@ -197,7 +199,7 @@ def test_an_attack_on_a_ring_without_a_screen_does_little_harm(attack):
 def test_a_rank_that_hears_nobody_learns_alone():
     tasks = make_tasks()
     result = dmtl.simulate("ring", tasks, "diffusion", rounds=5, personalise=True, byzantine={0: "nan", 2: "silent"})
-    np.testing.assert_array_equal(result.models[1], learn_alone(tasks)[1])
+    np.testing.assert_array_equal(result.models[1], fit_baseline_models(tasks)[1])
 
 
 @pytest.mark.parametrize("method", ["laplacian", "pdmm", "mocha", "fedem", "ifca", "fedspd", "dmtc"])
@@ -274,7 +276,7 @@ def test_a_run_of_format_8_with_two_classes_names_its_corrected_last_step(tmp_pa
 
 def test_a_wide_run_of_format_8_names_its_corrected_last_step():
     settings = {"data": "digits", "ranks": 4, "algorithm": "diffusion", "personalise": True}
-    warnings = [describe_stopped_personalising(dmtl.plan(dmtl.load(settings | {"format": n}))) for n in (8, 9)]
+    warnings = [describe_personalising_correction(dmtl.plan(dmtl.load(settings | {"format": n}))) for n in (8, 9)]
     assert [*map(bool, warnings)] == [True, False]
 
 
@@ -322,5 +324,5 @@ def test_it_is_refused_where_it_cannot_work(changes, reason):
 def test_a_run_that_loses_is_advised_to_personalise_unless_it_did(is_attacked):
     stored = {"algorithm": {"name": "pdmm", "screened": True}, "task": {"name": "least-squares"}}
     stored["planning"] = {"can_personalise": True}
-    assert "--personalise" in advise_on_loss(stored, is_attacked, True)
-    assert "--personalise" not in advise_on_loss(stored | {"personalise": True}, is_attacked, True)
+    assert "--personalise" in advise_if_worse_than_alone(stored, is_attacked, True)
+    assert "--personalise" not in advise_if_worse_than_alone(stored | {"personalise": True}, is_attacked, True)

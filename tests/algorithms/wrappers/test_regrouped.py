@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dmtl.algorithms.consensus.census import Census, reports
-from dmtl.core.mailbox import inbox_of
-from dmtl.experiment.config import load
+from dmtl.algorithms.consensus.census import Census, decode_reports
+from dmtl.core.mailbox import make_inbox
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.recovery import handling
+from dmtl.experiment.recovery import choose_failure_handling
 from dmtl.formats.host_files import HostFiles
 from dmtl.results.checkpoints import Checkpointer, Saved
 from dmtl.runtime.simulated import run_nodes
@@ -20,7 +20,7 @@ from tests.support.deaths import Death, with_deaths
 
 
 def planned(**settings):
-    return plan(load({"data": "synthetic:rows=20,features=3", "ranks": 6, "rounds": 300, **settings}))
+    return plan(parse_config({"data": "synthetic:rows=20,features=3", "ranks": 6, "rounds": 300, **settings}))
 
 
 @settings(max_examples=25, deadline=None)
@@ -38,9 +38,9 @@ def test_all_ranks_of_a_part_start_in_one_round_on_the_true_graph(graph, deaths)
         attempts = {rank: ended.states[rank].model.running for rank in part}
         assert len({attempt.began for attempt in attempts.values()}) == 1
         for rank, attempt in attempts.items():
-            assert ended.nodes[rank].algorithm.network.info(rank, attempt.silent).topology.members.tolist() == sorted(
-                part
-            )
+            assert ended.nodes[rank].algorithm.network.describe_component(
+                rank, attempt.silent
+            ).topology.members.tolist() == sorted(part)
 
 
 @pytest.mark.parametrize("method", ["nids", "gradient-tracking", "pdmm"])
@@ -84,9 +84,9 @@ def test_an_attempt_of_all_ranks_resumes_bit_for_bit(tmp_path, round):
 
 
 def test_a_census_from_the_future_and_links_that_do_not_exist_are_ignored():
-    said = [Census.begun(7, 7, [3]), Census.begun(8, 8, [3]), Census.begun(7, 7, [2, 12])]
-    block = np.array([np.zeros((1, 4)), *(census.message((1, 4), np.dtype(float)) for census in said)])
-    marked, received = reports(inbox_of(block, np.zeros(3, np.int64)), 7, 12)
+    said = [Census.begin(7, 7, [3]), Census.begin(8, 8, [3]), Census.begin(7, 7, [2, 12])]
+    block = np.array([np.zeros((1, 4)), *(census.encode_message((1, 4), np.dtype(float)) for census in said)])
+    marked, received = decode_reports(make_inbox(block, np.zeros(3, np.int64)), 7, 12)
     assert marked.all()
     assert [(report.changed, report.silent.tolist()) for report in received] == [(7, [3]), (7, [2])]
 
@@ -105,7 +105,7 @@ def test_a_census_from_the_future_and_links_that_do_not_exist_are_ignored():
 )
 def test_ranks_regroup_only_where_they_trust_each_other_and_silence_means_death(settings, regroups, stops, returns):
     run_plan = planned(**settings)
-    reaction = handling(run_plan, run_plan.node(0))
+    reaction = choose_failure_handling(run_plan, run_plan.node(0))
     assert (reaction.regroups, reaction.stops, not reaction.obstacle) == (regroups, stops, returns)
 
 

@@ -7,10 +7,10 @@ import json
 import numpy as np
 import pytest
 
-from dmtl.cli.start import start
+from dmtl.cli.start import start_run
 from dmtl.core.loop import Stop
 from dmtl.data.synthetic import Synthetic
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.formats.host_files import HostFiles
 from dmtl.results.checkpoints import Checkpointer, Saved
@@ -21,7 +21,7 @@ BASE = {"data": "synthetic:rows=30,features=4", "ranks": 4, "stream": 3, "seed":
 
 
 def nodes_of(**more):
-    made = plan(load({**BASE, **more}))
+    made = plan(parse_config({**BASE, **more}))
     return [made.node(rank) for rank in range(made.topology.size)]
 
 
@@ -71,7 +71,7 @@ def test_a_resumed_run_is_the_whole_run(tmp_path):
 
 def test_the_rank_files_have_the_performance(tmp_path):
     raw = {**BASE, "rounds": 7, "out": str(tmp_path / "run")}
-    assert start(lambda: raw) == 0
+    assert start_run(lambda: raw) == 0
     lines = [json.loads(line) for line in (unpacked(tmp_path / "run") / "rank-0001.jsonl").read_text().splitlines()]
     last = next(line for line in reversed(lines) if line["event"] == "round")
     online = run_nodes(nodes_of(), 7)[1].model.online

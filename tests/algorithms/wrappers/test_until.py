@@ -8,9 +8,9 @@ import pytest
 
 from dmtl import simulate
 from dmtl.algorithms.consensus.question import VOTE
-from dmtl.algorithms.wrappers.until import FIRST
+from dmtl.algorithms.wrappers.until import MIN_STEPS_BEFORE_CHECK
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import quadratics
@@ -19,7 +19,7 @@ EXAM = {"data": "synthetic:rows=30,features=4,shape=clustered", "ranks": 6}
 
 
 def run(**more):
-    planned = plan(load({**EXAM, **more}))
+    planned = plan(parse_config({**EXAM, **more}))
     nodes = [planned.node(rank) for rank in range(planned.topology.size)]
     return nodes, run_nodes(nodes, planned.config.rounds)
 
@@ -81,7 +81,7 @@ def test_models_that_wait_for_a_step_have_not_converged(algorithm):
     _, states = run(algorithm=algorithm, stop="settled=0.1%")
     assert len({(state.model.round, state.model.inner.steps) for state in states}) == 1
     assert states[0].model.over
-    assert states[0].model.inner.steps >= FIRST
+    assert states[0].model.inner.steps >= MIN_STEPS_BEFORE_CHECK
 
 
 def test_settings_are_those_with_the_best_votes_and_the_last_run_learns_all_rows():

@@ -9,18 +9,18 @@ import pytest
 
 from dmtl import Config, plan
 from dmtl.algorithms import Laplacian
-from dmtl.cli.check import examine
+from dmtl.cli.check import build_check_sections
 from dmtl.experiment._defence.twin_plan import plan_twin
-from dmtl.experiment._planner.decisions import Decision, Settings
-from dmtl.experiment.config import digest, load, to_toml
-from dmtl.experiment.termination import FIXED
-from dmtl.results._advice import advise_on_loss
+from dmtl.experiment._planner.decisions import Decision, DecisionLog
+from dmtl.experiment.config import hash_config, parse_config, to_toml
+from dmtl.experiment.termination import MIN_FIXED_ROUNDS
+from dmtl.results._advice import advise_if_worse_than_alone
 
 RUN = {"ranks": 6, "topology": "complete"}
 
 
 def make_plan(**settings):
-    return plan(load(RUN | settings))
+    return plan(parse_config(RUN | settings))
 
 
 def list_overruled(run):
@@ -31,18 +31,18 @@ def list_overruled(run):
 @pytest.mark.parametrize("options", [{}, {"screen": "auto", "byzantine": 1}])
 def test_each_changed_setting_has_one_record_and_the_request_stays(method, options):
     run = make_plan(algorithm=method, **options)
-    assert run.request == load(RUN | options | {"algorithm": method})
+    assert run.request == parse_config(RUN | options | {"algorithm": method})
     values = {decision.setting: decision.value for decision in run.decisions}
     for key in ("personalise", "held_out", "rounds", "stop", "eval_every", "standardise", "targets", "screen"):
         assert getattr(run.config, key) == values.get(key, getattr(run.request, key))
     assert not list_overruled(run)
-    report = "\n".join(line.text for lines in examine(run).values() for line in lines)
+    report = "\n".join(line.text for lines in build_check_sections(run).values() for line in lines)
     assert [report.count(decision.reason) for decision in run.decisions] == [1] * len(values)
 
 
 def test_a_setting_is_decided_again_only_by_a_call_that_says_so():
-    request = load(RUN)
-    settings = Settings(request, request).decide("rounds", 10, "first.").decide("eval_every", 5, "other.")
+    request = parse_config(RUN)
+    settings = DecisionLog(request, request).decide("rounds", 10, "first.").decide("eval_every", 5, "other.")
     with pytest.raises(RuntimeError, match="already decided 'rounds'"):
         settings.decide("rounds", 20, "second.")
     with pytest.raises(RuntimeError, match="already decided 'rounds'"):
@@ -134,13 +134,13 @@ def test_a_stated_setting_is_replaced_only_with_a_warning(settings, setting, val
     run = make_plan(**settings)
     assert list_overruled(run) == {setting: values}
     assert sum(words in warning for warning in run.warnings) == 1
-    assert not list_overruled(plan(load(tomllib.loads(to_toml(run.config)))))
+    assert not list_overruled(plan(parse_config(tomllib.loads(to_toml(run.config)))))
 
 
 def test_defaults_of_an_object_or_of_a_printed_configuration_are_not_stated():
     config = Config(**RUN, algorithm=Laplacian(), screen="gate-cap-anchor")
     assert not list_overruled(plan(config))
-    assert not list_overruled(plan(load(msgspec.to_builtins(config))))
+    assert not list_overruled(plan(parse_config(msgspec.to_builtins(config))))
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ def test_a_choice_that_needs_held_out_rows_is_avoided_on_request(settings):
     assert make_plan(**settings).config.held_out == 0.3
     run = make_plan(**settings, held_out=0)
     assert run.config.held_out == 0
-    assert plan(load(tomllib.loads(to_toml(run.config)))).run_identity == run.run_identity
+    assert plan(parse_config(tomllib.loads(to_toml(run.config)))).run_identity == run.run_identity
 
 
 @pytest.mark.parametrize("method", ["trace-norm", "dmtrl"])
@@ -167,7 +167,7 @@ def test_a_choice_that_needs_held_out_rows_is_avoided_on_request(settings):
 def test_an_option_gives_way_to_the_screened_form(method, options):
     defended = {"algorithm": method, "screen": "auto", "byzantine": 1}
     run = make_plan(**defended, **options)
-    assert digest(run.config) == digest(make_plan(**defended).config)
+    assert hash_config(run.config) == hash_config(make_plan(**defended).config)
     assert run.guarantee
     assert run.compressor is None
     assert list_overruled(run).keys() == options.keys()
@@ -189,7 +189,7 @@ def test_a_method_without_a_defence_gets_the_last_step_even_for_equal_tasks(meth
 @pytest.mark.parametrize("method", ["pmtl", "frank-wolfe"])
 def test_a_run_whose_stopping_criterion_gave_way_to_the_last_step_has_a_fixed_length(method):
     run = make_plan(algorithm=method, screen="auto", stop="gap=1e-3")
-    assert (run.config.stop, run.config.rounds, run.config.personalise) == ("", FIXED, True)
+    assert (run.config.stop, run.config.rounds, run.config.personalise) == ("", MIN_FIXED_ROUNDS, True)
 
 
 def test_a_run_whose_loss_has_no_screened_form_is_not_advised_what_it_has_tried():
@@ -199,12 +199,12 @@ def test_a_run_whose_loss_has_no_screened_form_is_not_advised_what_it_has_tried(
     assert run.config.stop == "stalled=50"
     assert "--screen auto has no effect" in run.warnings[0]
     assert "turns its defence on" not in " ".join(run.warnings)
-    assert "--algorithm" in advise_on_loss(msgspec.to_builtins(run.config), True, False)
+    assert "--algorithm" in advise_if_worse_than_alone(msgspec.to_builtins(run.config), True, False)
 
 
 def test_compression_gives_way_to_the_defence_against_a_majority():
     run = make_plan(algorithm="auto:trust_majority=false", compressor="top-k")
-    assert digest(run.config) == digest(make_plan(algorithm="auto:trust_majority=false").config)
+    assert hash_config(run.config) == hash_config(make_plan(algorithm="auto:trust_majority=false").config)
     assert [*list_overruled(run)] == ["compressor"]
     assert make_plan(algorithm="auto", compressor="top-k").compressor
 

@@ -4,14 +4,14 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.experiment._defence.budget import list_open_budgets
-from dmtl.experiment._defence.powerless import find_powerless
-from dmtl.experiment.config import digest
-from dmtl.experiment.registry import names
-from dmtl.experiment.specs import make_screen, parse_chain
+from dmtl.experiment._defence.budget import list_unset_budgets
+from dmtl.experiment._defence.powerless import find_powerless_attackers
+from dmtl.experiment.config import hash_config
+from dmtl.experiment.registry import list_component_names
+from dmtl.experiment.specs import make_screen, parse_screen_chain
 from dmtl.network.generators import ErdosRenyi, RandomRegular
 
-BUDGETED = [name for name in names("screen") if any(list_open_budgets([{"name": name}]))]
+BUDGETED = [name for name in list_component_names("screen") if any(list_unset_budgets([{"name": name}]))]
 ATTACKED = {"topology": "complete", "ranks": 12, "byzantine": 2, "attack": "alie"}
 OPEN = {"topology": "random-regular", "byzantine": 2, "screen": "TrMean"}
 
@@ -24,7 +24,11 @@ def plan(**settings):
 def test_an_open_budget_is_the_number_of_attackers_by_either_letter(name):
     inferred = plan(**ATTACKED, screen=name)
     assert inferred.screen.capacity(11) == 2
-    assert inferred.screen == make_screen(parse_chain(f"{name}:b=2", "")) == make_screen(parse_chain(f"{name}:f=2", ""))
+    assert (
+        inferred.screen
+        == make_screen(parse_screen_chain(f"{name}:b=2", ""))
+        == make_screen(parse_screen_chain(f"{name}:f=2", ""))
+    )
     (sentence,) = inferred.inferences
     assert "=2, because an honest rank has up to 2 Byzantine neighbours" in sentence
 
@@ -68,7 +72,7 @@ def test_the_declared_default_stays_where_it_is_accepted(settings):
 def test_the_default_attack_can_act_on_the_method(settings, attack):
     run = plan(topology="complete", byzantine=2, **settings)
     assert run.config.byzantine[0].attack["name"] == attack
-    assert not find_powerless(run.method, run.byzantine)
+    assert not find_powerless_attackers(run.method, run.byzantine)
     assert any(f"the attack is {attack!r}" in note for note in run.notes)
 
 
@@ -94,7 +98,7 @@ def test_random_graphs_have_defaults_for_any_number_of_ranks(ranks):
 def test_a_run_stores_what_was_inferred_as_if_it_had_been_written(graph, setting):
     inferred = plan(topology=graph, byzantine=1, screen="TrMean")
     written = plan(topology=f"{graph}:{setting}", byzantine=1, attack="sign-flip", screen="trimmed-mean:b=1")
-    assert digest(inferred.config) == digest(written.config)
+    assert hash_config(inferred.config) == hash_config(written.config)
     assert inferred.topology.text == written.topology.text
     assert len(inferred.inferences) == 4
     assert written.inferences == ()

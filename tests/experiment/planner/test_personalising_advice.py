@@ -5,8 +5,8 @@ import pytest
 
 import dmtl
 from dmtl.experiment.registry import BUILTIN
-from dmtl.legacy._unrecorded_plans import could_personalise
-from dmtl.results._advice import advise_on_loss
+from dmtl.legacy._unrecorded_plans import can_stored_run_personalise
+from dmtl.results._advice import advise_if_worse_than_alone
 
 SETTINGS = {"data": "synthetic:features=3,rows=20", "ranks": 4, "topology": "complete", "rounds": 5}
 VARIANTS = ("trace-norm:screened=true", "private-coordinate-descent:epsilon=1,step_size=0.1", "drom:sums=local,clip=1")
@@ -24,7 +24,7 @@ def can_personalise(method):
 def test_personalising_is_advised_exactly_where_the_planner_allows_it(method):
     stored = msgspec.to_builtins(dmtl.plan(dmtl.load(SETTINGS | {"algorithm": method})).config)
     is_recorded = stored["planning"].get("can_personalise", False)
-    assert is_recorded == could_personalise(stored) == can_personalise(method)
+    assert is_recorded == can_stored_run_personalise(stored) == can_personalise(method)
 
 
 @pytest.mark.parametrize(
@@ -38,14 +38,14 @@ def test_personalising_is_advised_exactly_where_the_planner_allows_it(method):
 )
 def test_the_advice_follows_the_record_of_the_planner(change, is_advised):
     stored = msgspec.to_builtins(dmtl.plan(dmtl.load(SETTINGS | change)).config)
-    assert ("--personalise" in advise_on_loss(stored, False, False)) == is_advised
+    assert ("--personalise" in advise_if_worse_than_alone(stored, False, False)) == is_advised
 
 
 def test_a_run_that_had_the_automatic_screen_is_not_advised_it_alone():
     stored = {"algorithm": {"name": "own.py:Method"}, "task": {"name": "hinge"}}
-    assert advise_on_loss(stored, True, False) == "Try --screen auto."
+    assert advise_if_worse_than_alone(stored, True, False) == "Try --screen auto."
     stored["planning"] = {"auto_defence": ["own.py:Method", "average"]}
-    assert advise_on_loss(stored, True, False) == "Try --algorithm laplacian --screen auto."
+    assert advise_if_worse_than_alone(stored, True, False) == "Try --algorithm laplacian --screen auto."
 
 
 @pytest.mark.parametrize("setting", ["name", "penalty"])
@@ -54,5 +54,5 @@ def test_the_advice_loads_no_code_that_the_stored_settings_name(setting, tmp_pat
     source.write_text(f"open({str(tmp_path / 'loaded')!r}, 'w').close()")
     algorithm = {"name": "smtl"} | {setting: f"{source}:Own"}
     stored = {"format": 10, "algorithm": algorithm, "task": {"name": "least-squares"}}
-    assert "--personalise" in advise_on_loss(stored, False, False)
+    assert "--personalise" in advise_if_worse_than_alone(stored, False, False)
     assert not (tmp_path / "loaded").exists()

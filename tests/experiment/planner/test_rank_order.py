@@ -10,10 +10,10 @@ import pytest
 from dmtl import fit
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._defence.byzantine_count import find_ranks
-from dmtl.experiment.config import load, to_toml
+from dmtl.experiment.config import parse_config, to_toml
 from dmtl.experiment.plan import plan
-from dmtl.results.report.metrics import compare
-from dmtl.results.report.page import errors_by_task
+from dmtl.results.report.metrics import compare_runs
+from dmtl.results.report.page import list_outcomes_by_task
 from dmtl.results.report.reader import read_run
 from dmtl.study._references import Networks
 from tests.support.commands import dmtl
@@ -35,7 +35,7 @@ def run(command):
 
 
 def make_plan(topology="file:ring.edges", **settings):
-    return plan(load({"data": "rows.csv", "topology": topology, **settings}))
+    return plan(parse_config({"data": "rows.csv", "topology": topology, **settings}))
 
 
 def list_sites(planned):
@@ -79,7 +79,7 @@ def test_numbers_count_the_nodes_and_say_so(settings):
 @pytest.mark.parametrize("settings", [{"byzantine": 2}, {"byzantine": "Birr"}, {"byzantine": "1,"}, {"format": 9}])
 def test_stored_settings_give_the_same_run(settings):
     planned = make_plan(**settings)
-    again = plan(load(tomllib.loads(to_toml(planned.config))))
+    again = plan(parse_config(tomllib.loads(to_toml(planned.config))))
     assert [*describe_sites(again).items()] == [*describe_sites(planned).items()]
 
 
@@ -127,8 +127,8 @@ def test_a_report_joins_runs_by_name(order):
     run("run --data rows.csv --algorithm local --rounds 5 --out alone")
     ending = run(f"run {RUN} --topology ring.edges --set rank_order={order} --no-baseline --out ring").stderr
     assert "each alone" not in ending  # That line would leave out attackers by rank.
-    summaries, warnings = compare([read_run("alone"), read_run("ring")])
-    for site, (alone, ring) in errors_by_task(summaries):
+    summaries, warnings = compare_runs([read_run("alone"), read_run("ring")])
+    for site, (alone, ring) in list_outcomes_by_task(summaries):
         assert alone.label == ring.label == site
         assert ring.gain == alone.error - ring.error
     assert any("order of their tasks" in warning for warning in warnings) == (order == "former")

@@ -9,7 +9,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms import Diffusion
-from dmtl.experiment.config import combine, digest, load, to_toml
+from dmtl.experiment.config import combine_settings, hash_config, parse_config, to_toml
 from tests.support import commands
 
 RUN = {"data": "synthetic:rows=30,features=3", "ranks": 6, "topology": "complete"}
@@ -18,7 +18,7 @@ JUDGED = {"algorithm": "diffusion", "screen": "auto", "personalise": False}
 
 
 def make_plan(**settings):
-    return dmtl.plan(load(RUN | settings))
+    return dmtl.plan(parse_config(RUN | settings))
 
 
 def store(plan):
@@ -32,26 +32,26 @@ def store(plan):
         copy.deepcopy,
         lambda config: pickle.loads(pickle.dumps(config)),
         lambda config: msgspec.structs.replace(config, name="other"),
-        lambda config: load(msgspec.to_builtins(config)),
-        lambda config: load(msgspec.structs.asdict(config)),
-        lambda config: load(tomllib.loads(to_toml(config))),
+        lambda config: parse_config(msgspec.to_builtins(config)),
+        lambda config: parse_config(msgspec.structs.asdict(config)),
+        lambda config: parse_config(tomllib.loads(to_toml(config))),
         lambda config: dmtl.Config(**msgspec.to_builtins(config)),
     ],
     ids=["copy", "deepcopy", "pickle", "replace", "builtins", "asdict", "toml", "constructor"],
 )
 @pytest.mark.parametrize("method", ["diffusion", "D-SGD", Diffusion(0.1)], ids=["name", "alias", "object"])
 def test_a_duplicate_remembers_a_stated_default(duplicate, method):
-    config = load(RUN | JUDGED | {"algorithm": method, "held_out": 0})
+    config = parse_config(RUN | JUDGED | {"algorithm": method, "held_out": 0})
     planned = dmtl.plan(duplicate(config)).config
     assert planned.held_out == 0
-    assert digest(planned) == digest(dmtl.plan(config).config)
+    assert hash_config(planned) == hash_config(dmtl.plan(config).config)
 
 
 @pytest.mark.parametrize(("flags", "assignments"), [({"held_out": 0.0}, []), ({}, ["held-out=0"])])
 def test_a_default_that_overrides_a_stored_file_is_stated(flags, assignments):
     stored = store(make_plan())
-    assert dmtl.plan(load(combine(stored, JUDGED))).config.held_out == 0.3
-    assert dmtl.plan(load(combine(stored, JUDGED | flags, assignments))).config.held_out == 0
+    assert dmtl.plan(parse_config(combine_settings(stored, JUDGED))).config.held_out == 0.3
+    assert dmtl.plan(parse_config(combine_settings(stored, JUDGED | flags, assignments))).config.held_out == 0
 
 
 @pytest.mark.parametrize(
@@ -68,13 +68,13 @@ def test_a_default_that_overrides_a_stored_file_is_stated(flags, assignments):
 )
 def test_stored_settings_plan_the_same_run(settings):
     first = make_plan(**settings)
-    again = dmtl.plan(load(store(first)))
+    again = dmtl.plan(parse_config(store(first)))
     assert (store(again), again.last_third) == (store(first), first.last_third)
 
 
 def test_a_tuned_run_of_the_automatic_screen_keeps_its_fixed_length_with_another_seed_and_more_rounds():
     stored = store(make_plan(**TUNED, screen="auto"))
-    plan = dmtl.plan(load(combine(stored, {"seed": 1, "rounds": stored["rounds"] + 100})))
+    plan = dmtl.plan(parse_config(combine_settings(stored, {"seed": 1, "rounds": stored["rounds"] + 100})))
     assert (plan.config.stop, plan.last_third) == ("", 0)
 
 
@@ -86,21 +86,21 @@ def test_evaluations_do_not_remove_a_stopping_criterion():
 def test_a_tuned_run_of_format_10_is_still_recognised_by_its_values():
     stored = store(make_plan(**TUNED, screen="auto", format=10)) | {"format": 10}
     del stored["planning"]
-    assert dmtl.plan(load(stored)).config.stop == ""
-    assert dmtl.plan(load(stored | {"format": 11})).config.stop
+    assert dmtl.plan(parse_config(stored)).config.stop == ""
+    assert dmtl.plan(parse_config(stored | {"format": 11})).config.stop
 
 
 @pytest.mark.parametrize("change", [{"screen": "median"}, {"algorithm": "diffusion"}])
 def test_the_automatic_choice_is_forgotten_with_another_screen_or_method(change):
     stored = store(make_plan(algorithm="laplacian", screen="auto"))
-    assert dmtl.plan(load(stored)).config.planning.auto_defence == ("laplacian", stored["screen"][-1]["name"])
-    assert not dmtl.plan(load(combine(stored, change))).config.planning.auto_defence
+    assert dmtl.plan(parse_config(stored)).config.planning.auto_defence == ("laplacian", stored["screen"][-1]["name"])
+    assert not dmtl.plan(parse_config(combine_settings(stored, change))).config.planning.auto_defence
 
 
 @pytest.mark.parametrize("planning", [3, {"last_third": "x"}, {"stated_defaults": 1}, {"unknown": 1}])
 def test_a_malformed_record_is_refused(planning):
     with pytest.raises(dmtl.ConfigError, match="setting planning"):
-        load({"planning": planning, "held_out": 0})
+        parse_config({"planning": planning, "held_out": 0})
 
 
 def test_a_run_without_a_stopping_criterion_resumes_without_one(tmp_path):

@@ -22,21 +22,21 @@ __all__ = [
     "Prior",
     "clip_lengths",
     "limit_influence",
+    "measure_kept_fractions",
     "measure_median_length",
-    "measure_shares",
     "propose_priors",
     "select_features",
 ]
 
-_ON_FEATURES = (Rows, RobustFeatures, Entries)
-_QUADRATIC = (Mean, Rooted)
+_SPARSE_PENALTIES = (Rows, RobustFeatures, Entries)
+_QUADRATIC_PENALTIES = (Mean, Rooted)
 _POWERS = (1.0, 2.5)
 """The standard deviations of a prior are these powers of the singular values, or of the norms of the features.
 
 The power 1 gives the covariance of exact models, and noisy ones need more. The penalty uses 1/2 only to be convex.
 """
-_NOISE = 2.0
-_MINOR = 0.25
+_MEDIAN_FACTOR = 2.0
+_MINOR_FRACTION = 0.25
 """A feature is small if its norm is at most this multiple of the median norm, or this fraction of the largest."""
 _GAPS = (1.25, 2.75)
 _LOG_ODDS = (-2.0, 3.0)
@@ -72,7 +72,7 @@ def limit_influence(penalty: Penalty, models: Mat, local_index: int) -> Mat:
     return centre + deviations
 
 
-def measure_shares(penalty: Penalty, models: Mat, local_index: int) -> Vec:
+def measure_kept_fractions(penalty: Penalty, models: Mat, local_index: int) -> Vec:
     """Return the fraction (k,) of each model that ``limit_influence`` keeps. It is 1 for row ``local_index``."""
     centre, deviations = _clip_deviations(penalty, models, local_index)
     lengths = np.linalg.norm(np.delete(models, local_index, axis=0) - centre, axis=1)
@@ -84,7 +84,7 @@ def _clip_deviations(penalty: Penalty, models: Mat, local_index: int) -> tuple[V
     other_models = np.delete(models, local_index, axis=0)
     if not len(other_models):
         return 0.0, other_models
-    if isinstance(penalty, _QUADRATIC):
+    if isinstance(penalty, _QUADRATIC_PENALTIES):
         weights = _weigh_relations(penalty, len(models), local_index)
         centre = _compute_median(other_models, weights)
         distances = np.linalg.norm(other_models - centre, axis=1, keepdims=True)
@@ -92,7 +92,7 @@ def _clip_deviations(penalty: Penalty, models: Mat, local_index: int) -> tuple[V
             1, _compute_median(distances, weights) / (distances + _TINY)
         )
     clipped_models = clip_lengths(other_models)
-    if isinstance(penalty, _ON_FEATURES):
+    if isinstance(penalty, _SPARSE_PENALTIES):
         quartiles = np.sort(np.abs(clipped_models), axis=0)[-1 - len(other_models) // 4]
         return 0.0, clipped_models.clip(-quartiles, quartiles)
     return 0.0, clipped_models
@@ -103,7 +103,7 @@ def propose_priors(penalty: Penalty, models: Mat, local_index: int) -> list[Prio
     other_models = limit_influence(penalty, models, local_index)
     if not other_models.any():
         return []
-    if isinstance(penalty, _QUADRATIC):
+    if isinstance(penalty, _QUADRATIC_PENALTIES):
         weights = _weigh_relations(penalty, len(models), local_index)
         mean = weights @ other_models
         # A minority can shift the mean only along directions in which it also widens the spread of the models. With
@@ -111,7 +111,7 @@ def propose_priors(penalty: Penalty, models: Mat, local_index: int) -> list[Prio
         spread = (other_models - mean).T * np.sqrt(weights)
         # Models of a few rows are shrunk towards 0, so the true mean may be longer.
         return [*(Prior(root, length * mean) for root in (None, spread) for length in (1, 2)), Prior(mean[:, None])]
-    if isinstance(penalty, _ON_FEATURES):
+    if isinstance(penalty, _SPARSE_PENALTIES):
         sizes = np.linalg.norm(other_models, axis=0)
         return [Prior((sizes / (sizes.max() + _TINY)) ** power) for power in _POWERS]
     directions, sizes, _ = np.linalg.svd(other_models.T, full_matrices=False)
@@ -124,12 +124,12 @@ def select_features(penalty: Penalty, models: Mat, local_index: int) -> list[tup
     Each mask cuts the sorted feature norms at a gap with only small features below it. A mask comes with its prior log
     odds, which grow with the gap. The list is empty unless the penalty is sparse.
     """
-    if not isinstance(penalty, _ON_FEATURES):
+    if not isinstance(penalty, _SPARSE_PENALTIES):
         return []
     sizes = np.linalg.norm(limit_influence(penalty, models, local_index), axis=0)
     sorted_sizes = np.sort(sizes[sizes > 0])
     upper_half = sorted_sizes[(len(sorted_sizes) - 1) // 2 :]
-    is_small = upper_half[:-1] <= np.maximum(_NOISE * upper_half[:1], _MINOR * upper_half[-1:])
+    is_small = upper_half[:-1] <= np.maximum(_MEDIAN_FACTOR * upper_half[:1], _MINOR_FRACTION * upper_half[-1:])
     gaps = is_small * upper_half[1:] / upper_half[:-1]
     cuts = [cut for cut in np.argsort(-gaps, kind="stable") if gaps[cut] >= _GAPS[0]]
     return [(1.0 * (sizes > upper_half[cut]), float(np.interp(gaps[cut], _GAPS, _LOG_ODDS))) for cut in cuts]

@@ -16,16 +16,16 @@ from dmtl.algorithms.regularised._screened.coupling import Prior
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["DECISIVE", "OwnRows", "estimate_prior_odds"]
+__all__ = ["DECISIVE_LOG_FACTOR", "OwnRows", "estimate_prior_odds"]
 
 _RIDGE_SHARES = (0.003, 0.05, 0.3)
-_RATIOS = np.geomspace(1e-3, 1e7, 31)
+_SIGNAL_TO_NOISE_RATIOS = np.geomspace(1e-3, 1e7, 31)
 """The signal-to-noise ratios at which each prior is tried."""
-_LOG_PRIOR = compute_log_prior(_RATIOS)
-DECISIVE = 30.0
+_LOG_PRIOR = compute_log_prior(_SIGNAL_TO_NOISE_RATIOS)
+DECISIVE_LOG_FACTOR = 30.0
 """A log Bayes factor of this size counts as conclusive."""
-_SHARES = np.linspace(0.025, 0.975, 20)
-_FLAT = 1e-12
+_RELATED_FRACTIONS = np.linspace(0.025, 0.975, 20)
+_EPSILON = 1e-12
 
 
 class OwnRows:
@@ -40,14 +40,14 @@ class OwnRows:
         self._dof = task.training_rows - bool(task.intercepts)
         self._task = task
         self._means = (
-            np.linalg.pinv(hessian[feature_count:, feature_count:], np.sqrt(_FLAT))
+            np.linalg.pinv(hessian[feature_count:, feature_count:], np.sqrt(_EPSILON))
             @ hessian[feature_count:, :feature_count]
         )
         gradient = gradient[:feature_count] - gradient[feature_count:] @ self._means
         centred_hessian = (
             hessian[:feature_count, :feature_count] - hessian[:feature_count, feature_count:] @ self._means
         )
-        self._x = _compute_root(centred_hessian, _FLAT * hessian.trace())
+        self._x = _compute_root(centred_hessian, _EPSILON * hessian.trace())
         self._squares = np.vecdot(self._x, self._x)
         residuals = self._x @ gradient / self._squares
         self._y = self._x @ self._slopes - residuals
@@ -63,12 +63,12 @@ class OwnRows:
         log_evidences = []
         slopes = []
         for prior in priors:
-            fits = list(self._fit(prior))
+            fits = list(self._fit_prior(prior))
             log_evidences += [log_evidence - np.log(len(priors) * len(fits)) for log_evidence, _ in fits]
             slopes += [mean for _, mean in fits]
         total_log_evidence = np.logaddexp.reduce(log_evidences)
         model = self._add_intercepts(np.exp(log_evidences - total_log_evidence) @ np.array(slopes))
-        return model, float(total_log_evidence - next(self._fit(Prior()))[0])
+        return model, float(total_log_evidence - next(self._fit_prior(Prior()))[0])
 
     def measure(self, move: Vec) -> float:
         """Return the squared change of the predictions for new rows when the model changes by ``move`` (d,).
@@ -84,7 +84,7 @@ class OwnRows:
         move = slopes - self._slopes
         return self._model + np.append(move, -self._means @ move)
 
-    def _fit(self, prior: Prior) -> Iterator[tuple[float, Vec]]:
+    def _fit_prior(self, prior: Prior) -> Iterator[tuple[float, Vec]]:
         """Yield the log evidence and the posterior mean (p,) for each share of the ridge."""
         x = self._x
         mean = np.zeros(x.shape[1]) if prior.mean is None else prior.mean
@@ -100,15 +100,15 @@ class OwnRows:
         for spread in spreads:  # Each one is x times a covariance.
             eigenvalues, eigenvectors = np.linalg.eigh(spread @ x.T)
             residuals = (self._y - x @ mean) @ eigenvectors
-            stretches = 1 + np.outer(_RATIOS, np.maximum(eigenvalues, 0))
+            stretches = 1 + np.outer(_SIGNAL_TO_NOISE_RATIOS, np.maximum(eigenvalues, 0))
             misfits = (residuals**2 / stretches).sum(axis=1)
-            means = mean + (_RATIOS[:, None] * residuals / stretches) @ eigenvectors.T @ spread
+            means = mean + (_SIGNAL_TO_NOISE_RATIOS[:, None] * residuals / stretches) @ eigenvectors.T @ spread
             if self._task.has_noise:
-                misfits = self._dof * np.log(misfits + self._unexplained + _FLAT * (self._y @ self._y))
+                misfits = self._dof * np.log(misfits + self._unexplained + _EPSILON * (self._y @ self._y))
             else:  # The expansion is poor far from its model, so each posterior mean is charged its true misfit.
                 with np.errstate(over="ignore", invalid="ignore"):
                     exact_misfits = np.fmin(
-                        [2 * self._task.misfit(self._add_intercepts(slopes)) for slopes in means], 1 / _FLAT**2
+                        [2 * self._task.misfit(self._add_intercepts(slopes)) for slopes in means], 1 / _EPSILON**2
                     )
                 misfits += exact_misfits - np.square(residuals / stretches).sum(axis=1)
             log_evidences = _LOG_PRIOR - (np.log(stretches).sum(axis=1) + misfits) / 2
@@ -122,12 +122,14 @@ def estimate_prior_odds(votes: Vec, trim_count: int) -> float:
     The ``trim_count`` largest votes are dropped, and as many of the smallest are raised to the next larger vote. The
     fraction of related tasks has the prior Beta(1, 3), so a rank that receives few votes is cautious.
     """
-    votes = np.sort(votes)[::-1][trim_count:].clip(-DECISIVE, DECISIVE)
+    votes = np.sort(votes)[::-1][trim_count:].clip(-DECISIVE_LOG_FACTOR, DECISIVE_LOG_FACTOR)
     if len(votes):
         votes = np.maximum(votes, votes[max(len(votes) - 1 - trim_count, 0)])
-    log_posterior = 2 * np.log1p(-_SHARES) + np.log1p(np.outer(_SHARES, np.expm1(votes))).sum(axis=1)
+    log_posterior = 2 * np.log1p(-_RELATED_FRACTIONS) + np.log1p(np.outer(_RELATED_FRACTIONS, np.expm1(votes))).sum(
+        axis=1
+    )
     weights = np.exp(log_posterior - log_posterior.max())
-    return float(np.log(weights @ _SHARES / (weights @ (1 - _SHARES))))
+    return float(np.log(weights @ _RELATED_FRACTIONS / (weights @ (1 - _RELATED_FRACTIONS))))
 
 
 def _compute_root(matrix: Mat, threshold: float) -> Mat:

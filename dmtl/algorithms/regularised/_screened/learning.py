@@ -22,23 +22,23 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.special import expit
 
-from dmtl.algorithms._relay.limit import STAKE, limit_move
-from dmtl.algorithms.common.slopes import slope
+from dmtl.algorithms._relay.limit import RISKED_SHARE, limit_move
+from dmtl.algorithms.common.slopes import compute_null_gradient
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.regularised._asynchronous import solve_locally
 from dmtl.algorithms.regularised._screened.coupling import (
     Prior,
     clip_lengths,
     limit_influence,
+    measure_kept_fractions,
     measure_median_length,
-    measure_shares,
     propose_priors,
     select_features,
 )
 from dmtl.algorithms.regularised._screened.evidence import OwnRows
 from dmtl.algorithms.regularised._screened.method import Form
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.strengths import absolute
+from dmtl.core.strengths import resolve_relative_strengths
 from dmtl.core.task import Smooth
 from dmtl.core.types import Block, Mat, Task, Vec
 
@@ -55,7 +55,7 @@ def make_first_record(form: Form, task: Task, local_model: Vec) -> Mat:
     """Return the record (copies + 1, p) that a rank seals, where copies is the number of parts of a model."""
     record = np.zeros((form.copies + 1, task.dim - task.intercepts))
     record[0] = form.estimate_first(task, local_model)[: record.shape[1]]
-    record[-1] = slope(task)
+    record[-1] = compute_null_gradient(task)
     return record
 
 
@@ -75,14 +75,16 @@ class Learner:
         task: Likelihood,
     ) -> None:
         self._form = form
-        self._penalty = absolute(form.restrict_penalty(info, ranks), clip_lengths(first_records[:, -1]).T)
+        self._penalty = resolve_relative_strengths(
+            form.restrict_penalty(info, ranks), clip_lengths(first_records[:, -1]).T
+        )
         self._first = first_records[:, 0]
         self._own = local_index
         self._task = task
 
     def renew_record(self, latest_records: Block, solution: Vec) -> tuple[Mat, Vec]:
         """Return the rank's next record and its new local solution (d,), given the previous ``solution``."""
-        parts, rho = self._shrink(latest_records)
+        parts, rho = self._apply_clipped_prox(latest_records)
         copies = self._penalty.copies
         feature_count = latest_records.shape[2]
         centres = parts[self._own] - latest_records[self._own, -1] / rho
@@ -91,11 +93,11 @@ class Learner:
         solution, dual = solve_locally(self._task, centre, solution, np.zeros_like(centre), rho / copies)
         return np.vstack((centres + dual[:feature_count] / rho, dual[:feature_count])), solution
 
-    def measure_shares(self) -> Vec:
+    def measure_kept_fractions(self) -> Vec:
         """Return the fraction (k,) of each sealed model that is left after clipping."""
-        return measure_shares(self._penalty, self._first, self._own)
+        return measure_kept_fractions(self._penalty, self._first, self._own)
 
-    def weigh_sealed(self, local_model: Vec) -> tuple[Vec, float]:
+    def fit_sealed_priors(self, local_model: Vec) -> tuple[Vec, float]:
         """Return the model (d,) under the priors from the sealed records, and its log Bayes factor.
 
         The factor compares these priors with learning alone, whose result is ``local_model``.
@@ -104,9 +106,11 @@ class Learner:
         if priors:
             other_models = limit_influence(self._penalty, self._first, self._own)
             priors += map(Prior, self._form.list_supports(other_models))
-        return self._expand(local_model).average(priors, local_model)
+        return self._expand_likelihood(local_model).average(priors, local_model)
 
-    def conclude(self, latest_records: Block, local_model: Vec, proposal: Vec, vote: float, cooperation: float) -> Vec:
+    def compute_final_model(
+        self, latest_records: Block, local_model: Vec, proposal: Vec, vote: float, cooperation: float
+    ) -> Vec:
         """Return the final model (d,), between the model of learning alone and the refined ``proposal``.
 
         ``proposal`` is the model under the sealed priors, ``vote`` is their log Bayes factor, and ``cooperation`` is
@@ -115,21 +119,21 @@ class Learner:
         if (
             self._form.selects
             and latest_records[:, -1].any()
-            and (sparse_model := self._select(latest_records, local_model, vote)) is not None
+            and (sparse_model := self._fit_sparse_model(latest_records, local_model, vote)) is not None
         ):
             return sparse_model
         if latest_records[:, -1].any() and self._form.passes > 2:
-            likelihood = self._expand(local_model)
-            priors = propose_priors(self._penalty, self._shrink(latest_records)[0].sum(axis=1), self._own)
+            likelihood = self._expand_likelihood(local_model)
+            priors = propose_priors(self._penalty, self._apply_clipped_prox(latest_records)[0].sum(axis=1), self._own)
             refined_model, log_factor = likelihood.average(priors, proposal)
             # A penalty that is too strong has removed what the sealed models still show.
             refined_model = proposal + expit(log_factor - vote) * (refined_model - proposal)
             proposal = limit_move(
-                proposal, refined_model, STAKE * likelihood.measure(proposal - local_model), likelihood.measure
+                proposal, refined_model, RISKED_SHARE * likelihood.measure(proposal - local_model), likelihood.measure
             )
         return local_model + cooperation * (proposal - local_model)
 
-    def _select(self, latest_records: Block, local_model: Vec, vote: float) -> Vec | None:
+    def _fit_sparse_model(self, latest_records: Block, local_model: Vec, vote: float) -> Vec | None:
         """Return the model (d,) on the features that other tasks select, or None if no selection fits the local rows.
 
         Each feature is clipped at its upper quartile, so a fifth of the tasks cannot make it stand out by copying this
@@ -139,17 +143,17 @@ class Learner:
             for support, log_odds in select_features(self._penalty, models, self._own):
                 sizes = support * np.linalg.norm(limit_influence(self._penalty, self._first, self._own), axis=0)
                 priors = [Prior(root, is_strict=True) for root in (support, sizes) if root.any()]
-                model, log_factor = self._expand(local_model).average(priors, local_model)
+                model, log_factor = self._expand_likelihood(local_model).average(priors, local_model)
                 if log_factor + log_odds > max(vote, 0.0):
                     return model
         return None
 
-    def _expand(self, local_model: Vec) -> OwnRows:
+    def _expand_likelihood(self, local_model: Vec) -> OwnRows:
         """Return the quadratic expansion of the local likelihood around a model of learning alone."""
         # Laplace's approximation needs a mode, which the ridge solution is and an average of models is not.
         return OwnRows(self._task, local_model if self._task.has_noise else self._task.alone()[0])
 
-    def _shrink(self, latest_records: Block) -> tuple[Block, float]:
+    def _apply_clipped_prox(self, latest_records: Block) -> tuple[Block, float]:
         """Return the proximal map (k, copies, p) of all columns, with those of the other tasks clipped, and rho."""
         solutions = latest_records[:, :-1]
         duals = latest_records[:, -1]

@@ -77,20 +77,20 @@ class Screenable(GraphMethod):
         """Return the algorithm that trusts all messages."""
 
     @abstractmethod
-    def _penalty(self) -> Penalty | Linked:
+    def _make_penalty(self) -> Penalty | Linked:
         """Return the penalty, whose strengths may be relative."""
 
     def _restrict_penalty(self, info: GraphInfo, ranks: NDArray[np.int64]) -> Penalty:
         """Return the penalty restricted to the tasks of ``ranks``."""
-        penalty = self._penalty()
-        penalty = _link(penalty, info) if isinstance(penalty, Linked) else penalty
+        penalty = self._make_penalty()
+        penalty = _link_penalty(penalty, info) if isinstance(penalty, Linked) else penalty
         from dmtl.algorithms.penalties.tree import Rooted
 
         if isinstance(penalty, Rooted):
             return Rooted(penalty.relation[np.ix_(ranks, ranks)], penalty.finest[ranks])
         return penalty
 
-    def _estimate_first(self, task: Task, local_model: Vec) -> Vec:
+    def _estimate_first_vector(self, task: Task, local_model: Vec) -> Vec:
         """Return the vector (d,) that a rank seals, given its model of learning alone."""
         return local_model
 
@@ -102,17 +102,17 @@ class Screenable(GraphMethod):
 class Form:
     """The settings and functions of a method that the screened form uses. ``Screenable`` explains the members."""
 
-    def __init__(self, method: Screenable, selects: bool = True) -> None:
-        self.selects = selects
+    def __init__(self, method: Screenable, can_select_features: bool = True) -> None:
+        self.selects = can_select_features
         """Whether a sparse penalty may give exact zeros."""
-        penalty = method._penalty()
+        penalty = method._make_penalty()
         self.copies = penalty.copies if isinstance(penalty, Penalty) else 1
         self.passes = method._passes
         self.restrict_penalty = method._restrict_penalty
-        self.estimate_first = method._estimate_first
+        self.estimate_first = method._estimate_first_vector
         self.list_supports = method._list_supports
 
 
 @lru_cache(maxsize=1)  # Every rank of a process needs the result, whose size is quadratic in the ranks.
-def _link(penalty: Any, info: GraphInfo) -> Penalty:
+def _link_penalty(penalty: Any, info: GraphInfo) -> Penalty:
     return cast(Linked, penalty).linked(info)

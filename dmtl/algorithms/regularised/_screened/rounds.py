@@ -22,7 +22,7 @@ from dmtl.algorithms._relay.seal import Author, Letter
 from dmtl.algorithms._relay.selection import Selection
 from dmtl.algorithms._relay.store import Store
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.regularised._screened.evidence import DECISIVE, estimate_prior_odds
+from dmtl.algorithms.regularised._screened.evidence import DECISIVE_LOG_FACTOR, estimate_prior_odds
 from dmtl.algorithms.regularised._screened.learning import Learner
 from dmtl.algorithms.regularised._screened.method import Form, Unplanned
 from dmtl.core._joint import GatherHashes
@@ -31,7 +31,7 @@ from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Task, Vec, View
 
 __all__ = ["Codec", "Forging", "Screened", "Session", "State", "write_payload"]
 
-_LARGEST = 1e30
+_MAX_MAGNITUDE = 1e30
 
 
 @dataclass(frozen=True, eq=False)
@@ -51,7 +51,7 @@ class Codec(LetterCodec[Record]):
 
 def write_payload(record: Mat, vote: float = 0.0) -> bytes:
     """Return a record and its vote as the bytes of clipped single-precision numbers."""
-    return np.append(record, vote).clip(-_LARGEST, _LARGEST).astype("<f4").tobytes()
+    return np.append(record, vote).clip(-_MAX_MAGNITUDE, _MAX_MAGNITUDE).astype("<f4").tobytes()
 
 
 @dataclass(frozen=True, eq=False)
@@ -116,7 +116,7 @@ class Screened(Unplanned, Algorithm[State]):
         local_model = self.session.alone[view.rank]
         record = self.session.first_records[view.rank]
         table = np.zeros((0, *record.shape), np.float32)
-        store = self._issue([write_payload(record)], 0, view)
+        store = self._sign_payloads([write_payload(record)], 0, view)
         ranks = np.zeros(0, np.int64)
         trust = np.full(len(view.sources), np.nan)
         return State(
@@ -200,26 +200,30 @@ class Screened(Unplanned, Algorithm[State]):
         is_last = passes == session.schedule.passes
         local_model = session.alone[view.rank]
         if not state.passes:
-            proposal, vote = learner.weigh_sealed(local_model)
+            proposal, vote = learner.fit_sealed_priors(local_model)
             state = state._replace(proposal=proposal, votes=np.where(state.ranks == view.rank, vote, 0.0))
         if is_last or not state.passes:
             prior_odds = estimate_prior_odds(np.delete(state.votes, local_index), -(-session.selection.count // 5))
             cooperation = float(expit(prior_odds + state.votes[local_index]))
-            model = learner.conclude(latest_records, local_model, state.proposal, state.votes[local_index], cooperation)
-            trust = cooperation * (np.equal.outer(view.sources, state.ranks) @ learner.measure_shares())
+            model = learner.compute_final_model(
+                latest_records, local_model, state.proposal, state.votes[local_index], cooperation
+            )
+            trust = cooperation * (np.equal.outer(view.sources, state.ranks) @ learner.measure_kept_fractions())
             state = state._replace(x=model.astype(state.x.dtype), cooperation=cooperation, trust=trust)
         state = state._replace(passes=passes, sent=0)
         if is_last:
             return state._replace(store=Store(session.codec), first=state.first[:0], latest=state.latest[:0])
         latest_records[local_index], solution = learner.renew_record(latest_records, state.solution)
-        state = state._replace(solution=solution, latest=latest_records.clip(-_LARGEST, _LARGEST).astype(np.float32))
-        return state._replace(store=self._issue(self._list_versions(state, local_index, view), passes, view))
+        state = state._replace(
+            solution=solution, latest=latest_records.clip(-_MAX_MAGNITUDE, _MAX_MAGNITUDE).astype(np.float32)
+        )
+        return state._replace(store=self._sign_payloads(self._list_versions(state, local_index, view), passes, view))
 
     def _list_versions(self, state: State, local_index: int, view: View) -> list[bytes]:
         """Return the payloads that the rank signs in a later pass. An honest rank signs exactly one."""
         return [write_payload(state.latest[local_index], state.votes[local_index])]
 
-    def _issue(self, versions: list[bytes], pass_number: int, view: View) -> Store[Record]:
+    def _sign_payloads(self, versions: list[bytes], pass_number: int, view: View) -> Store[Record]:
         """Return a new store that holds the signed ``versions``, or an empty store if the rank may not send records."""
         codec = self.session.codec
         author = self.session.authors.get(view.rank)
@@ -264,4 +268,7 @@ class Forging(Screened):
             state.first[is_honest].astype(np.float64), state.latest[is_honest].astype(np.float64), view
         )
         honest_payloads = super()._list_versions(state, local_index, view) if self.relay == "equivocate" else []
-        return [write_payload(forged_record, -DECISIVE if self.votes_for_alone else DECISIVE), *honest_payloads]
+        return [
+            write_payload(forged_record, -DECISIVE_LOG_FACTOR if self.votes_for_alone else DECISIVE_LOG_FACTOR),
+            *honest_payloads,
+        ]

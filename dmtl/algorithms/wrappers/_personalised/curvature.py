@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.alone import CANCELLATION
+from dmtl._mixed.alone import CANCELLATION_TOLERANCE
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Curvature", "RotatedRows", "centre_moments", "decompose"]
+__all__ = ["Curvature", "RotatedRows", "centre_moments", "decompose_products"]
 
 
 class Curvature(NamedTuple):
@@ -39,11 +39,11 @@ def centre_moments(moments: Mat, has_intercept: bool) -> tuple[Mat, Vec]:
         return moments, np.zeros(len(moments))
     mean_row = moments[-1, :-1] / moments[-1, -1]
     products = moments[:-1, :-1] - np.outer(mean_row, moments[-1, :-1])
-    is_varying = products.diagonal() > CANCELLATION * moments.diagonal()[:-1]
+    is_varying = products.diagonal() > CANCELLATION_TOLERANCE * moments.diagonal()[:-1]
     return products * np.outer(is_varying, is_varying), mean_row
 
 
-def decompose(products: Mat, scales: Vec) -> tuple[Vec, Mat]:
+def decompose_products(products: Mat, scales: Vec) -> tuple[Vec, Mat]:
     """Return the ascending eigenvalues (p,) and the eigenvectors of the features' ``products`` (p, p).
 
     Each feature is first divided by its entry in ``scales`` (p,). A constant feature is an axis by itself, and stays
@@ -70,7 +70,7 @@ class RotatedRows:
         projection = axes / scales[:, None]
         self._squares = np.square(x[:, : len(axes)] @ projection - mean_row @ projection)
 
-    def weigh(self, weights: Vec) -> Curvature:
+    def compute_curvature(self, weights: Vec) -> Curvature:
         """Return the curvature along the axes, if the rows have these ``weights`` (m,)."""
         values = weights @ self._squares
         if self._x.shape[1] == len(self._axes):

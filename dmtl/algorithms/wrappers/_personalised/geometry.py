@@ -9,18 +9,18 @@ from __future__ import annotations
 import numpy as np
 
 from dmtl._mixed.alone import find_own_scales
-from dmtl.algorithms._alone import AUTO_PARAMETERS
-from dmtl.algorithms.wrappers._personalised.curvature import Curvature, RotatedRows, centre_moments, decompose
+from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS
+from dmtl.algorithms.wrappers._personalised.curvature import Curvature, RotatedRows, centre_moments, decompose_products
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mat, Vec
 
 __all__ = ["Geometry"]
 
-_FAINT = 0.2
+_HALF_CHECKED_VARIANCE = 0.2
 """The variance of the rows along a direction, relative to the mean variance, at which it counts as half verifiable."""
 _CHECKED_DISCOUNT = 0.8
 """The fraction by which a disagreement is discounted along a direction in which the rows can correct it."""
-_MOST_ROTATED = 2**25
+_MAX_ROTATED_ENTRIES = 2**25
 """The most entries of a table that is kept as ``RotatedRows``, which are dense even if the table is sparse."""
 
 
@@ -31,17 +31,17 @@ class Geometry:
         _, moments, scores = task.expansion(np.zeros(task.dim))
         self.has_intercept = bool(task.intercepts)
         products, self.mean_row = centre_moments(moments, self.has_intercept)
-        total_weight = moments[-1, -1] if self.has_intercept else task.training_rows * task._mean_weight()
+        total_weight = moments[-1, -1] if self.has_intercept else task.training_rows * task._compute_mean_weight()
         covariance = products / total_weight
         features = len(covariance)
         self.shape = features, len(scores)
         self.scales: Vec = find_own_scales(covariance.diagonal()[None])[0] if features else np.ones(0)
-        eigenvalues, axes = decompose(covariance, self.scales)
+        eigenvalues, axes = decompose_products(covariance, self.scales)
         variances = eigenvalues[:, None]
         self.total_variance = float(variances.sum()) or float(max(features, 1))
         mean_variance = self.total_variance / max(features, 1)
         self._to_axes = axes.T * self.scales
-        self._checked = variances / (variances + _FAINT * mean_variance)
+        self._checked = variances / (variances + _HALF_CHECKED_VARIANCE * mean_variance)
         # New rows also vary in the directions that few training rows have missed.
         unspanned_share = features / (features + task.training_rows)
         self.new_variances: Mat = (1 - unspanned_share) * variances + unspanned_share * mean_variance
@@ -53,8 +53,8 @@ class Geometry:
             level = total_weight * self.has_intercept
             self._constant_curvature = Curvature(total_weight * eigenvalues, axes, self.mean_row, level)
         self._rotated: RotatedRows | None = None
-        if AUTO_PARAMETERS < features <= _MOST_ROTATED / task.training_rows:
-            rows = task._observations(keeps_sparse=True)
+        if MAX_MIXED_PARAMETERS < features <= _MAX_ROTATED_ENTRIES / task.training_rows:
+            rows = task._get_observations(keeps_sparse=True)
             if rows is not None and rows.family in ("bernoulli", "categorical"):
                 self._rotated = RotatedRows(rows.x, self.mean_row, self.scales, axes)
 
@@ -65,13 +65,13 @@ class Geometry:
         """
         if self._rotated:
             gradient, weights, scores = self._task._expand_by_rows(model)
-            return gradient, self._rotated.weigh(weights), scores
+            return gradient, self._rotated.compute_curvature(weights), scores
         gradient, moments, scores = self._task.expansion(model)
         if self._constant_curvature:
             return gradient, self._constant_curvature, scores
         products, mean_row = centre_moments(moments, self.has_intercept)
         level = moments[-1, -1] * self.has_intercept
-        return gradient, Curvature(*decompose(products, self.scales), mean_row, level), scores
+        return gradient, Curvature(*decompose_products(products, self.scales), mean_row, level), scores
 
     def get_slopes(self, models: Mat) -> Block:
         """Return the slopes (..., p, c) of ``models`` (..., d)."""
@@ -116,7 +116,7 @@ class Geometry:
         cosines: Mat = directions @ directions.T
         return cosines
 
-    def shorten(self, slopes: Block, max_variance: float) -> tuple[Block, Vec]:
+    def clip_slopes(self, slopes: Block, max_variance: float) -> tuple[Block, Vec]:
         """Scale down ``slopes`` (k, p, c) until their scores have at most ``max_variance``.
 
         Return the scaled slopes and the factors (k,).
@@ -131,7 +131,7 @@ class Geometry:
         coordinates a little, and in many dimensions these shifts add up. Distances are measured from half the median,
         which favours shorter slopes.
         """
-        clipped_slopes, _ = self.shorten(slopes, max_variance)
+        clipped_slopes, _ = self.clip_slopes(slopes, max_variance)
         coordinates = self._to_axes @ clipped_slopes
         differences = (coordinates - np.median(coordinates, axis=0) / 2) * (1 - _CHECKED_DISCOUNT * self._checked)
         order = np.square(differences).sum(axis=(1, 2)).argsort(kind="stable")

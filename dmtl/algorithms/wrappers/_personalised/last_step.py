@@ -28,11 +28,11 @@ from dmtl.core.types import Mat, Vec
 
 __all__ = ["personalise"]
 
-_UNRELATED = 0.3
+_UNRELATED_PRIOR = 0.3
 """The prior probability that the neighbours' slopes say nothing about this task."""
 _SPARSE_GAIN = 0.7
 """The approximate log evidence that a ridge gains by choosing its strength. ``LocalFit.log_gain`` has subtracted it."""
-_LONGEST = 2.0
+_MAX_RELATIVE_VARIANCE = 2.0
 """The largest variance of a neighbour's scores, as a multiple of the variance of the rank's targets."""
 _FACTORS = np.array([0.7, 1.0, 1.4])
 _FACTOR_PRIOR = np.array([0.25, 0.6, 0.15])
@@ -45,7 +45,7 @@ _RELATIVE_DEVIATION = 0.2
 """A related task typically deviates from the centre by these shares of the variances of noise and centre together."""
 
 
-def _compute_stake(model_count: int, leverage: float) -> float:
+def _compute_squared_radius(model_count: int, leverage: float) -> float:
     """Return the largest squared move that ``model_count`` models justify, relative to the local model's error.
 
     One attacker is half of two neighbours, so two justify only 6 % of that estimated squared error. It is 100 % with
@@ -63,11 +63,13 @@ def personalise(task: Likelihood, local: LocalFit, models: Mat, ranks: int) -> V
         return local.model
     geometry = own_rows.geometry
     models = own_rows.centre_classes(models)
-    centre = geometry.find_centre(geometry.get_slopes(models), _LONGEST * own_rows.target_variance)
+    centre = geometry.find_centre(geometry.get_slopes(models), _MAX_RELATIVE_VARIANCE * own_rows.target_variance)
     leverage = own_rows.estimate_leverage(len(models), ranks)
     centre = centre - own_rows.estimate_echoes(centre[None], leverage)[0]
     related_posterior = _fit_related(geometry, own_rows.around_local, centre, own_rows.alone.noise_var)
-    return own_rows.conclude(related_posterior, _UNRELATED, models, _compute_stake(len(models), leverage), _SPARSE_GAIN)
+    return own_rows.blend_with_local(
+        related_posterior, _UNRELATED_PRIOR, models, _compute_squared_radius(len(models), leverage), _SPARSE_GAIN
+    )
 
 
 def _fit_related(geometry: Geometry, expansion: Quadratic, centre: Mat, noise_var: float) -> Posterior:

@@ -17,7 +17,7 @@ from dmtl.core.types import Mat, Vec
 
 __all__ = ["limit_model"]
 
-_LARGEST_STAKE = 2.0
+_MAX_SQUARED_RADIUS = 2.0
 """The largest squared move, relative to the local model's estimated squared error. Few neighbours justify only a part.
 """
 
@@ -35,7 +35,7 @@ def limit_model(
     own_rows = examine_own_rows(task, local, neighbours)
     if own_rows is None:
         return local.model
-    max_squared_move = _LARGEST_STAKE * neighbours / (neighbours + 1) * own_rows.error
+    max_squared_move = _MAX_SQUARED_RADIUS * neighbours / (neighbours + 1) * own_rows.error
     (move,) = own_rows.centre_classes((model - local.model)[None])
     limited_model = limit_move(local.model, local.model + move, max_squared_move, own_rows.geometry.measure)
     if first_models is None:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms._alone import LocalFit, LocalFits, fit_once
+from dmtl.algorithms._alone import LocalFit, LocalFits, fit_alone_with_cache
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.limiting_step import limit_model
 from dmtl.algorithms.wrappers._personalised.nearest_step import GroupStep, personalise_by_groups
@@ -21,7 +21,7 @@ from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Task, Vec, View
 
 __all__ = ["Personalised", "State", "watch_last_steps"]
 
-_MOST_SHARED = 2**23
+_MAX_CACHED_PAIRS = 2**23
 """The most pairs of features, over all tasks of a process, whose matrices are cached for the silent twin.
 
 That is the same run with Byzantine ranks that send nothing.
@@ -93,16 +93,16 @@ class Personalised(Wrapped[State]):
 
     def _prepare(self, tasks: Sequence[Task]) -> None:
         if self.starts_alone:  # Least squares is fitted faster for many tasks at once.
-            fit_once(tasks, self.local_fits)
+            fit_alone_with_cache(tasks, self.local_fits)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method."""
         if self.starts_alone:
-            (local,) = fit_once([task], self.local_fits)
+            (local,) = fit_alone_with_cache([task], self.local_fits)
             x0 = local.model.astype(x0.dtype)
-        return self.around(self.inner.init(x0, task, view), task, view)
+        return self.wrap_state(self.inner.init(x0, task, view), task, view)
 
-    def around(self, inner: Any, task: Task, view: View) -> State:
+    def wrap_state(self, inner: Any, task: Task, view: View) -> State:
         """Return this wrapper's state around the method's state ``inner``, before any message has arrived."""
         neighbours = len(view.sources)
         models = np.zeros((neighbours, task.dim), inner.x.dtype)
@@ -142,7 +142,7 @@ class Personalised(Wrapped[State]):
         if self.skips_last_step:
             return state._replace(is_finished=True)
         if nodes := count_nodes((task,)):  # Least squares is fitted faster for many tasks at once.
-            fit_once(from_batch(task, nodes), self.local_fits)
+            fit_alone_with_cache(from_batch(task, nodes), self.local_fits)
         return state._replace(x=each(self._take_last_step, state._replace(inner=None), task), is_finished=True)
 
     def _take_last_step(self, state: State, task: Likelihood) -> Vec:
@@ -151,9 +151,9 @@ class Personalised(Wrapped[State]):
 
     def _fit_alone(self, task: Task) -> LocalFit:
         """Return the task's local fit. If a twin run may follow, attach a cache for the analysis of the rows."""
-        (local,) = fit_once([task], self.local_fits)
+        (local,) = fit_alone_with_cache([task], self.local_fits)
         features = task.dim // max(task.intercepts, 1)
-        if self.has_twin and local.examined is None and len(self.local_fits) * features**2 <= _MOST_SHARED:
+        if self.has_twin and local.examined is None and len(self.local_fits) * features**2 <= _MAX_CACHED_PAIRS:
             local = local._replace(examined=[])
             self.local_fits[id(task)] = (task, local)
         return local
@@ -165,16 +165,18 @@ class Personalised(Wrapped[State]):
         last_models = state.models[state.is_heard].astype(np.float64)
         if self.keeps_model:
             model = limit_model(
-                task._train_on_all(), local, state.x.astype(np.float64), first_models, last_models, self.ranks
+                task._include_held_out_rows(), local, state.x.astype(np.float64), first_models, last_models, self.ranks
             )
             return model.astype(state.x.dtype)
         if state.sends_models and first_models is not None:
-            return self.group_step(task._train_on_all(), local, first_models, last_models, self.ranks).astype(
+            return self.group_step(task._include_held_out_rows(), local, first_models, last_models, self.ranks).astype(
                 state.x.dtype
             )
         # Without neighbours' models, two copies of the method's model stand in. They allow only a small move.
         models = state.models[state.is_heard] if state.sends_models else np.array([state.x, state.x])
-        return personalise(task._train_on_all(), local, models.astype(np.float64), self.ranks).astype(state.x.dtype)
+        return personalise(task._include_held_out_rows(), local, models.astype(np.float64), self.ranks).astype(
+            state.x.dtype
+        )
 
     def _get_iterate(self, state: State) -> Vec:
         return cast(Vec, state.inner.x)

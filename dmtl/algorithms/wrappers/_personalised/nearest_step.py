@@ -29,7 +29,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.evidence import normalise
+from dmtl._mixed.evidence import normalise_log_weights
 from dmtl.algorithms._alone import LocalFit
 from dmtl.algorithms._relay.limit import limit_move
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows, compute_median, examine_own_rows
@@ -51,9 +51,9 @@ _DEVIATION = 0.3
 """A related task's median deviation from a centre has this share of the variances of noise and centre together."""
 _EXPECTED_ATTACKERS = 0.2
 """If this share of the neighbours are echoes, the rank suspects no others."""
-_COPY = 0.2
+_COPY_DISTANCE_SHARE = 0.2
 """A copy of a first model lies within this share of the usual squared distance between independent ones."""
-_RISKED = 0.5
+_RISKED_SHARE = 0.5
 """The largest squared move towards the suspects, as a share of the cautious model's squared move from the local one."""
 _CLIPPING_STEPS = 3
 
@@ -91,14 +91,14 @@ class GroupStep:
             return local.model
         geometry = own_rows.geometry
         neighbours, is_echo = self._examine_neighbours(own_rows, first_models, last_models, ranks)
-        bold_model = self._learn_from(own_rows, neighbours, ~is_echo)
+        bold_model = self._learn_from_neighbours(own_rows, neighbours, ~is_echo)
         if is_echo.mean() >= _EXPECTED_ATTACKERS:
             return bold_model
-        cautious_model = self._learn_from(
+        cautious_model = self._learn_from_neighbours(
             own_rows, neighbours, ~is_echo & ~self._find_suspects(own_rows, neighbours, bold_model, is_echo)
         )
         return limit_move(
-            cautious_model, bold_model, _RISKED * geometry.measure(cautious_model - local.model), geometry.measure
+            cautious_model, bold_model, _RISKED_SHARE * geometry.measure(cautious_model - local.model), geometry.measure
         )
 
     @np.errstate(all="ignore")
@@ -115,11 +115,11 @@ class GroupStep:
         group_weights, selection_cost = _weigh_groups(own_rows, slopes, equal_weights)
         centres = _average_with_clipping(own_rows, np.array([slopes, slopes]), np.array([group_weights, equal_weights]))
         centres *= _FACTORS.mean()
-        log_evidence = own_rows.around_local.compare(centres, _weigh_deviations(own_rows, centres)) - [
+        log_evidence = own_rows.around_local.compare(centres, _compute_deviation_prior(own_rows, centres)) - [
             selection_cost,
             0,
         ]
-        (shares,), _ = normalise((log_evidence + np.log(_CENTRE_PRIOR))[None])
+        (shares,), _ = normalise_log_weights((log_evidence + np.log(_CENTRE_PRIOR))[None])
         return float(np.nan_to_num(shares[0], nan=1.0))
 
     def _examine_neighbours(
@@ -131,8 +131,8 @@ class GroupStep:
         first_slopes = geometry.get_slopes(own_rows.centre_classes(first_models))
         last_slopes = geometry.get_slopes(last_models)
         is_echo = self.find_echoes(own_rows, first_slopes, last_slopes)
-        first_slopes, plausibilities = geometry.shorten(first_slopes, own_rows.target_variance)
-        last_slopes, _ = geometry.shorten(last_slopes, own_rows.target_variance)
+        first_slopes, plausibilities = geometry.clip_slopes(first_slopes, own_rows.target_variance)
+        last_slopes, _ = geometry.clip_slopes(last_slopes, own_rows.target_variance)
         leverage = own_rows.estimate_leverage(len(last_models), ranks)
         return _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage), is_echo
 
@@ -145,7 +145,7 @@ class GroupStep:
         has_echoed: Mask = is_echo[0] | is_echo[1]
         return has_echoed
 
-    def _learn_from(self, own_rows: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
+    def _learn_from_neighbours(self, own_rows: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
         """Return the model (d,) that follows from the slopes of the neighbours in the mask ``is_used`` (k,)."""
         if not is_used.any():
             return own_rows.local.model
@@ -158,14 +158,14 @@ class GroupStep:
         centres[1:] -= own_rows.estimate_echoes(centres[1:], neighbours.leverage)
         related_posterior = _fit_related(own_rows, centres, prior)
         if not own_rows.task.has_noise:
-            related_posterior = _sharpen(own_rows, related_posterior)
+            related_posterior = _sharpen_posterior(own_rows, related_posterior)
         # Averaging k models that are as good as the local one would remove the share k / (k + 1) of its error.
         used_count = len(first_slopes)
-        return own_rows.conclude(
+        return own_rows.blend_with_local(
             related_posterior,
-            unrelated=0.5,
+            unrelated_prior=0.5,
             models=neighbours.last_models,
-            stake=used_count / (used_count + 1),
+            squared_radius=used_count / (used_count + 1),
             ties_level=self.ties_level,
         )
 
@@ -192,7 +192,9 @@ class GroupStep:
         influence = np.maximum(whitened_slopes @ direction, geometry.whiten(neighbours.last_slopes) @ direction)
         main_suspect = np.where(is_echo, -np.inf, influence).argmax()
         distances = np.square(whitened_slopes - whitened_slopes[main_suspect]).sum(axis=1)
-        is_suspect: Mask = distances <= _COPY * self.estimate_spread(own_rows, whitened_slopes[main_suspect], distances)
+        is_suspect: Mask = distances <= _COPY_DISTANCE_SHARE * self.estimate_spread(
+            own_rows, whitened_slopes[main_suspect], distances
+        )
         return is_suspect
 
 
@@ -208,7 +210,7 @@ def compute_echo_limit(own_rows: OwnRows) -> float:
     """Return the misfit up to which a model fits the rank's rows about as well as the local one."""
     task = own_rows.task
     training_misfit = task.misfit(own_rows.local.model)
-    total_weight = task.training_rows * task._mean_weight()
+    total_weight = task.training_rows * task._compute_mean_weight()
     # For classes and counts, the evidence is the probability of predicting each row from the earlier ones.
     new_misfit = own_rows.error * total_weight / 2 if task.has_noise else -own_rows.alone.log_evidence
     return training_misfit + _ECHO_MARGIN * (new_misfit - training_misfit)
@@ -221,10 +223,12 @@ def _weigh_groups(own_rows: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, fl
     memberships *= prior
     memberships /= memberships.sum(axis=1, keepdims=True)
     means = _FACTORS.mean() * (memberships @ slopes.reshape(len(slopes), -1)).reshape(slopes.shape)
-    log_factors = own_rows.around_local.compare(means, _weigh_deviations(own_rows, means)) - own_rows.alone.log_evidence
+    log_factors = (
+        own_rows.around_local.compare(means, _compute_deviation_prior(own_rows, means)) - own_rows.alone.log_evidence
+    )
     # Groups whose Bayes factor is far above k^2 count equally, so that forged evidence cannot displace honest groups.
     log_scores = -np.logaddexp(0, 2 * np.log(len(slopes)) - log_factors)
-    (shares,), (log_total,) = normalise((np.log(prior) + log_scores)[None])
+    (shares,), (log_total,) = normalise_log_weights((np.log(prior) + log_scores)[None])
     divergence = shares @ log_scores - log_total  # The Kullback-Leibler divergence of the shares from the prior.
     return shares @ memberships, float(divergence)
 
@@ -254,10 +258,10 @@ def _fit_related(own_rows: OwnRows, centres: Block, prior: Vec) -> Posterior:
     """Return the posterior of a task whose slopes lie near one of the ``centres`` (a, p, c)."""
     means = np.concatenate([factor * centres for factor in _FACTORS])
     mean_prior = np.concatenate([prior / len(_FACTORS)] * len(_FACTORS))
-    return own_rows.around_local.average(means, mean_prior[:, None] * _weigh_deviations(own_rows, means))
+    return own_rows.around_local.average(means, mean_prior[:, None] * _compute_deviation_prior(own_rows, means))
 
 
-def _sharpen(own_rows: OwnRows, posterior: Posterior) -> Posterior:
+def _sharpen_posterior(own_rows: OwnRows, posterior: Posterior) -> Posterior:
     """Add a share of the difference between the local model and a ridge's mode to the model of the ``posterior``.
 
     The share is the part of the task's uncertainty that the neighbours leave. If classes are nearly separable, the mode
@@ -267,7 +271,7 @@ def _sharpen(own_rows: OwnRows, posterior: Posterior) -> Posterior:
     return posterior._replace(model=posterior.model + remaining_share * (own_rows.local.model - own_rows.alone.model))
 
 
-def _weigh_deviations(own_rows: OwnRows, means: Block) -> Mat:
+def _compute_deviation_prior(own_rows: OwnRows, means: Block) -> Mat:
     """Return the prior probabilities (a, r) of the ``RATIOS`` by which a task deviates from each of the ``means``."""
     signal_ratios = np.fmin(own_rows.geometry.measure_slopes(means) / own_rows.alone.noise_var, RATIOS[-1])
     weights = RATIOS / (_DEVIATION * (1 + signal_ratios[:, None]) + RATIOS) ** 2

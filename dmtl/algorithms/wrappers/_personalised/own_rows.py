@@ -7,7 +7,7 @@ from typing import cast
 
 import numpy as np
 
-from dmtl._mixed.evidence import normalise
+from dmtl._mixed.evidence import normalise_log_weights
 from dmtl.algorithms._alone import LocalFit
 from dmtl.algorithms._relay.limit import limit_move
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
@@ -51,7 +51,7 @@ class OwnRows:
         """Estimate the squared error of the local model on a new row, on the scale of the scores."""
         task = self.task
         if self._lacks_residuals:
-            return 2 * task.misfit(np.zeros(task.dim)) / (task.training_rows * task._mean_weight())
+            return 2 * task.misfit(np.zeros(task.dim)) / (task.training_rows * task._compute_mean_weight())
         # The logarithm of a large count has little noise.
         row_precision = max(float(self.around_local.level_values.sum()) / task.training_rows, 1.0)
         return self.alone.noise_var / row_precision + self.alone.uncertainty
@@ -85,18 +85,18 @@ class OwnRows:
     def _has_classes(self) -> bool:
         if self.task.has_noise:
             return False
-        return cast(Observations, self.task._observations(keeps_sparse=True)).family in ("bernoulli", "categorical")
+        return cast(Observations, self.task._get_observations(keeps_sparse=True)).family in ("bernoulli", "categorical")
 
     @cached_property
     def _around_zero(self) -> Quadratic:
         return Quadratic(self.task, self.geometry, np.zeros(self.task.dim))
 
-    def conclude(
+    def blend_with_local(
         self,
         related_posterior: Posterior,
-        unrelated: float,
+        unrelated_prior: float,
         models: Mat,
-        stake: float,
+        squared_radius: float,
         sparse_gain: float = 0.0,
         ties_level: bool = False,
     ) -> Vec:
@@ -111,8 +111,8 @@ class OwnRows:
         geometry = self.geometry
         local_model = self.local.model
         alone_evidence = self.alone.log_evidence + max(self.local.log_gain + sparse_gain, 0.0)
-        log_prior = np.log([[unrelated, 1 - unrelated]])
-        (shares,), _ = normalise(log_prior + np.array([alone_evidence, related_posterior.log_evidence]))
+        log_prior = np.log([[unrelated_prior, 1 - unrelated_prior]])
+        (shares,), _ = normalise_log_weights(log_prior + np.array([alone_evidence, related_posterior.log_evidence]))
         model = local_model + shares[1] * (related_posterior.model - local_model)
         if task.intercepts:
             offset = compute_median(geometry.compute_levels(models)) - geometry.compute_levels(model)
@@ -122,8 +122,8 @@ class OwnRows:
             expansion = self.around_local if task.has_noise else Quadratic(task, geometry, model)
             # Rows of classes and counts have other levels under other slopes, so only a related task shares its level.
             level_share = 1.0 if task.has_noise and not ties_level else shares[1]
-            model[-task.intercepts :] += level_share * expansion.share_level(offset, noise_var)
-        limited_model = limit_move(local_model, model, stake * self.error, geometry.measure)
+            model[-task.intercepts :] += level_share * expansion.estimate_level_change(offset, noise_var)
+        limited_model = limit_move(local_model, model, squared_radius * self.error, geometry.measure)
         return limited_model if np.isfinite(limited_model).all() else local_model
 
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.alone import CANCELLATION
-from dmtl._mixed.evidence import normalise
+from dmtl._mixed.alone import CANCELLATION_TOLERANCE
+from dmtl._mixed.evidence import normalise_log_weights
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Block, Mat, Vec
@@ -28,10 +28,10 @@ _LEVEL_PRIOR = np.array([0.125, 0.175, 0.125, 0.05, 0.025, 0.5])
 """The prior of ``_LEVEL_VARIANCES``. The last variance, with probability 1/2, stands for an unrelated level."""
 _NEWTON_STEPS = 5
 _HALVINGS = 3
-_SETTLED = 0.3
+_EVIDENCE_TOLERANCE = 0.3
 """A change of the log evidence below which no further step is taken."""
 _TINY = 1e-300
-_MOST_COMPARED = 2**12
+_MAX_COMPARED_SLOPES = 2**12
 """The most slopes, over all means, that are compared at once. Each needs memory for all ``RATIOS``."""
 
 
@@ -66,7 +66,7 @@ class Quadratic:
         self._task = task
         self._geometry = geometry
         self._model = model
-        self._unit = task._mean_weight() if task.has_noise else 1.0
+        self._unit = task._compute_mean_weight() if task.has_noise else 1.0
         self._dof = task.training_rows - geometry.has_intercept
         self._mean_row = curvature.mean_row
         self._feature_axes = curvature.axes
@@ -86,7 +86,7 @@ class Quadratic:
 
     def _rotate(self, slopes: Block) -> Mat:
         """Return the coordinates (..., p c) in the eigenbasis of standardised ``slopes`` (..., p, c)."""
-        coordinates: Block = _multiply(self._feature_axes.T, slopes) @ self._score_axes
+        coordinates: Block = _multiply_blocks(self._feature_axes.T, slopes) @ self._score_axes
         return coordinates.reshape(*slopes.shape[:-2], -1)
 
     def _compute_offsets(self, slopes: Block) -> Mat:
@@ -102,7 +102,7 @@ class Quadratic:
     def _to_slopes(self, coordinates: Mat) -> Block:
         """Return the slopes (..., p, c) with these ``coordinates`` (..., p c)."""
         axis_slopes = self._geometry.get_slopes(coordinates) @ self._score_axes.T
-        return _multiply(self._feature_axes, axis_slopes) / self._geometry.scales[:, None]
+        return _multiply_blocks(self._feature_axes, axis_slopes) / self._geometry.scales[:, None]
 
     def fit_residuals(self, models: Mat) -> Block:
         """Return the slopes (k, p, c) of moderate ridge regressions on the residuals of ``models`` (k, d)."""
@@ -120,43 +120,47 @@ class Quadratic:
         ``prior`` (a, r) is the probability of each mean with each of the ``RATIOS``. For classes and counts, a few
         Newton steps renew the expansion at the posterior mean.
         """
-        posterior = self._average_once(means, prior)
+        posterior = self._compute_posterior_once(means, prior)
         for _ in range(0 if self._task.has_noise else _NEWTON_STEPS - 1):
             if not np.isfinite(self._task.misfit(posterior.model)):
                 break
             previous_posterior = posterior
-            posterior = Quadratic(self._task, self._geometry, previous_posterior.model)._average_once(means, prior)
-            if abs(posterior.log_evidence - previous_posterior.log_evidence) < _SETTLED:
+            posterior = Quadratic(self._task, self._geometry, previous_posterior.model)._compute_posterior_once(
+                means, prior
+            )
+            if abs(posterior.log_evidence - previous_posterior.log_evidence) < _EVIDENCE_TOLERANCE:
                 break
         return posterior
 
     def compare(self, means: Block, prior: Mat) -> Vec:
         """Return the log evidence (a,) of each of the ``means`` (a, p, c) by itself, from this expansion alone."""
-        count = max(_MOST_COMPARED // len(self._values), 1)
+        count = max(_MAX_COMPARED_SLOPES // len(self._values), 1)
         chunks = [slice(start, start + count) for start in range(0, len(means), count)]
         log_weights = np.concatenate([self._solve_grid(means[chunk], prior[chunk]).log_weights for chunk in chunks])
-        return normalise(log_weights)[1]
+        return normalise_log_weights(log_weights)[1]
 
-    def _average_once(self, means: Block, prior: Mat) -> Posterior:
+    def _compute_posterior_once(self, means: Block, prior: Mat) -> Posterior:
         """Return the posterior under the mixture of priors, from this expansion alone."""
         moves, log_weights, noise_vars = self._solve_grid(means, prior)
-        (weights,), (log_evidence,) = normalise(log_weights.reshape(1, -1))
+        (weights,), (log_evidence,) = normalise_log_weights(log_weights.reshape(1, -1))
         new_variances = self._geometry.new_variances.repeat(self._geometry.shape[1])
         uncertainties = noise_vars * (self._variances / (1 + self._variances * self._values) @ new_variances)
-        model = self._apply(weights @ moves.reshape(len(weights), -1))
+        model = self._apply_moves(weights @ moves.reshape(len(weights), -1))
         return Posterior(model, log_evidence, weights @ noise_vars.ravel(), weights @ uncertainties.ravel())
 
     def _solve_grid(self, means: Block, prior: Mat) -> _PosteriorGrid:
         """Return the posterior under each combination of one of the ``means`` (a, p, c) with one of the ``RATIOS``."""
         variances = self._variances
         offsets = self._compute_offsets(means)[:, None]
-        moves, changes, penalties, log_determinants = _solve(self._values, self._gradient, offsets, variances)
+        moves, changes, penalties, log_determinants = _minimise_quadratic(
+            self._values, self._gradient, offsets, variances
+        )
         if self._task.has_noise:
-            squares = np.maximum(2 * self._misfit + changes, CANCELLATION * self._misfit) + penalties + _TINY
+            squares = np.maximum(2 * self._misfit + changes, CANCELLATION_TOLERANCE * self._misfit) + penalties + _TINY
             deviances = self._dof * np.log(squares)
             noise_vars = squares / max(self._dof, 1)
         else:  # The expansion is poor far from its model, so the true misfit of each posterior mean is used.
-            misfits = np.array([self._task._compute_misfits(models) for models in self._apply(moves)])
+            misfits = np.array([self._task._compute_misfits(models) for models in self._apply_moves(moves)])
             if not self._is_exact:
                 self._backtrack(moves, misfits, penalties, offsets[:, 0], variances[:, 0])
             deviances = 2 * np.fmin(misfits, 1 / _TINY) + penalties + np.log1p(LEVEL_VAR * self.level_values).sum()
@@ -177,18 +181,18 @@ class Quadratic:
                 return
             halved_moves = moves[mean_indices, ratio_indices] / 2
             moves[mean_indices, ratio_indices] = halved_moves
-            misfits[mean_indices, ratio_indices] = self._task._compute_misfits(self._apply(halved_moves))
+            misfits[mean_indices, ratio_indices] = self._task._compute_misfits(self._apply_moves(halved_moves))
             penalties[mean_indices, ratio_indices] = (
                 np.square(halved_moves - offsets[mean_indices]).sum(axis=1) / variances[ratio_indices]
             )
 
-    def share_level(self, offset: Vec, noise_var: float) -> Vec:
+    def estimate_level_change(self, offset: Vec, noise_var: float) -> Vec:
         """Return the posterior mean (c,) of the level's change, if the neighbours' level is ``offset`` (c,) away."""
         axes = self._score_axes
         variances = _LEVEL_VARIANCES[:, None]
         offsets = (offset @ axes)[None].repeat(len(variances), axis=0)
         offsets[-1] = 0  # An unrelated level ignores the neighbours, so it prevails if their level is remote.
-        moves, changes, penalties, log_determinants = _solve(
+        moves, changes, penalties, log_determinants = _minimise_quadratic(
             self.level_values, self._level_gradient, offsets, variances
         )
         deviances = changes + penalties
@@ -198,11 +202,11 @@ class Quadratic:
         else:
             shifts = np.pad(moves @ axes.T, ((0, 0), (len(self._values), 0)))
             deviances = 2 * np.fmin(self._task._compute_misfits(self._model + shifts), 1 / _TINY) + penalties
-        (weights,), _ = normalise((np.log(_LEVEL_PRIOR) - (deviances + log_determinants) / 2)[None])
+        (weights,), _ = normalise_log_weights((np.log(_LEVEL_PRIOR) - (deviances + log_determinants) / 2)[None])
         change: Vec = axes @ (weights[:-1] @ moves[:-1])
         return change
 
-    def _apply(self, moves: Mat) -> Mat:
+    def _apply_moves(self, moves: Mat) -> Mat:
         """Return the models (..., d) after ``moves`` of the slopes in the eigenbasis, and a step of the level."""
         slopes = self._to_slopes(moves)
         changes = slopes.reshape(moves.shape)
@@ -213,13 +217,13 @@ class Quadratic:
         return self._model + changes
 
 
-def _multiply(matrix: Mat, blocks: Block) -> Block:
+def _multiply_blocks(matrix: Mat, blocks: Block) -> Block:
     """Return ``matrix @ blocks``, (..., p, c), as one product, which is much faster than one for each block."""
     columns = blocks.mT
     return (columns.reshape(-1, len(matrix)) @ matrix.T).reshape(columns.shape).mT
 
 
-def _solve(curvatures: Vec, gradient: Vec, offsets: Block, variances: Mat) -> tuple[Block, Mat, Mat, Vec]:
+def _minimise_quadratic(curvatures: Vec, gradient: Vec, offsets: Block, variances: Mat) -> tuple[Block, Mat, Mat, Vec]:
     """Minimise a diagonal quadratic under the priors N(offset, variance I), for each of the ``variances`` (r, 1).
 
     Return the minimisers, twice the values of the quadratic and of the priors' exponents there, and log determinants.

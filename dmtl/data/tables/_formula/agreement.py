@@ -13,14 +13,14 @@ import numpy as np
 from msgspec.structs import replace
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import NUMBERS, kind_of
-from dmtl._inputs.text import visible
+from dmtl._inputs.cells import NUMBERS, classify_cell
+from dmtl._inputs.text import escape_controls
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.data._disclosure import SharedError, TableError
-from dmtl.data.tables._formula.coding import code_terms, count_deciding_tasks
-from dmtl.data.tables._formula.expressions import Column, Learner, parse_expression, walk
+from dmtl.data.tables._formula.coding import count_deciding_tasks, encode_terms
+from dmtl.data.tables._formula.expressions import Column, Learner, parse_expression, walk_expression
 from dmtl.data.tables._formula.sample import AgreedSample
 from dmtl.data.tables._formula.syntax import Formula, parse_formula
 from dmtl.data.tables._formula.terms import Terms
@@ -29,24 +29,24 @@ from dmtl.data.tables._sources import Sources
 from dmtl.data.tables.columns import Seen
 from dmtl.data.tables.features import read_cells
 from dmtl.data.tables.survey import Agreed
-from dmtl.data.tables.table import Reading, Table
+from dmtl.data.tables.table import ReadOptions, Table
 from dmtl.data.tables.targets import Targets
 
-__all__ = ["apply_formula", "apply_offset", "read_by_formula", "select_columns"]
+__all__ = ["add_formula_options", "apply_formula", "apply_offset", "select_columns"]
 
 
-def read_by_formula(options: Reading, formula: Formula) -> Reading:
+def add_formula_options(options: ReadOptions, formula: Formula) -> ReadOptions:
     """Return the read options, extended by a formula and the columns that it names."""
     return options._replace(
         formula=formula,
         targets=(formula.target,),
         group=f"{formula.task}:{formula.level}" if formula.level else options.group,
-        names=(*options.names, *formula.declared, *filter(None, [formula.level])),
+        names=(*options.names, *formula.categorical_columns, *filter(None, [formula.level])),
         onehot=True,
     )
 
 
-def select_columns(table: Table, options: Reading) -> Table:
+def select_columns(table: Table, options: ReadOptions) -> Table:
     """Return the table with only the columns that the formula and the settings name.
 
     Raise ConfigError if a column of the formula is missing. Without a formula, the table is returned unchanged.
@@ -55,7 +55,7 @@ def select_columns(table: Table, options: Reading) -> Table:
     if formula is None:
         return table
     if table.unit != "column":
-        raise ConfigError(f"{table.place} holds arrays, and a formula needs named columns. Give a table.")
+        raise ConfigError(f"{table.location} holds arrays, and a formula needs named columns. Give a table.")
     columns = {name: table.get(name, "") for name in formula.columns}
     role_columns = (options.task, options.group, options.test, *options.row_values, *options.text, *options.drop)
     other_columns = tuple(
@@ -63,14 +63,14 @@ def select_columns(table: Table, options: Reading) -> Table:
     )
     dot_columns = parse_formula(formula.text, other_columns).predictors if formula.has_dot else ()
     columns |= {name: column for name, column in table.columns.items() if name in (*role_columns, *dot_columns)}
-    columns |= {name: table.text(name) for name in formula.declared}
+    columns |= {name: table.get_text_column(name) for name in formula.categorical_columns}
     if formula.level:
         columns[options.group] = table.get(formula.level, "")
-    categorical_columns = {*table.categorical, *formula.declared} - {*options.targets}
+    categorical_columns = {*table.categorical, *formula.categorical_columns} - {*options.targets}
     return table._replace(columns=columns, categorical=tuple(sorted(categorical_columns)))
 
 
-def apply_formula(sources: Sources, agreement: Agreed, options: Reading) -> tuple[Agreed, Reading]:
+def apply_formula(sources: Sources, agreement: Agreed, options: ReadOptions) -> tuple[Agreed, ReadOptions]:
     """Return the agreement with the formula's terms and response added, and options that name the response.
 
     All ranks must call this function.
@@ -111,7 +111,7 @@ def apply_formula(sources: Sources, agreement: Agreed, options: Reading) -> tupl
     return agreement._replace(tables=[*map(add_columns, agreement.tables)], counts=counts), response_options
 
 
-def apply_offset(agreement: Agreed, options: Reading, y: Targets) -> Targets:
+def apply_offset(agreement: Agreed, options: ReadOptions, y: Targets) -> Targets:
     """Return the targets minus the formula's offset, unless the offset is an exposure.
 
     Raise ConfigError if the offset does not suit the targets.
@@ -139,8 +139,8 @@ def apply_offset(agreement: Agreed, options: Reading, y: Targets) -> Targets:
         for table, (column,) in zip(agreement.tables, y.y, strict=True):
             if (is_no_count := (column < 0) | (column % 1 > 0)).any():
                 raise TableError(
-                    f"{table.at(options.targets[0], int(is_no_count.argmax()))} is no count, so the logarithm in the "
-                    "offset leaves the loss open. Name it"
+                    f"{table.locate(options.targets[0], int(is_no_count.argmax()))} is no count, so the logarithm in "
+                    f"the offset leaves the loss open. Name it"
                     + advise("loss", "poisson", ": {} if the target is proportional to the exposure")
                     + advise("loss", "least-squares", ", or {} if it is a logarithm itself")
                     + "."
@@ -148,7 +148,7 @@ def apply_offset(agreement: Agreed, options: Reading, y: Targets) -> Targets:
     return y
 
 
-def _agree_on_terms(sources: Sources, agreement: Agreed, options: Reading) -> Agreed:
+def _agree_on_terms(sources: Sources, agreement: Agreed, options: ReadOptions) -> Agreed:
     """Return the agreement with the encoded terms of the formula and the parameters that its functions learn."""
     assert options.formula
     schema = agreement.schema
@@ -158,14 +158,14 @@ def _agree_on_terms(sources: Sources, agreement: Agreed, options: Reading) -> Ag
     factors = [*dict.fromkeys(factor for term in formula.terms for factor in term)]
     predictors = formula.predictors
     categories = {name: levels for name, levels in schema.categories.items() if name in predictors}
-    declared_columns = {*formula.declared} - {*options.text, *agreement.orders}
+    declared_columns = {*formula.categorical_columns} - {*options.text, *agreement.orders}
 
     def is_categorical(tree: object) -> bool:
         if not (isinstance(tree, Column) and tree.name in categories):
             return False
         # In C(day) + day:arm the bare name keeps its numbers.
         is_numeric = tree.name in declared_columns and all(
-            kind_of(level) in NUMBERS for level in schema.get_codes(tree.name)
+            classify_cell(level) in NUMBERS for level in schema.get_codes(tree.name)
         )
         return tree.first_levels is not None or not is_numeric
 
@@ -173,12 +173,12 @@ def _agree_on_terms(sources: Sources, agreement: Agreed, options: Reading) -> Ag
     boolean_columns = {
         name for name, count in agreement.counts.items() if count.truths and not (count.numbers or count.texts)
     }
-    terms = code_terms(formula, categories, columns, boolean_columns)
+    terms = encode_terms(formula, categories, columns, boolean_columns)
     agreement = agreement._replace(schema=replace(schema, columns=predictors, categories=categories))
     texts = [*(factor.text for factor in factors), formula.offset, formula.response.expression]
-    parameters, learner_task_counts = _learn(sources, agreement, options, [*filter(None, texts)])
+    parameters, learner_task_counts = _learn_parameters(sources, agreement, options, [*filter(None, texts)])
     descriptions = {learner.text: learner.basis.describe(parameters[learner.text]) for learner in learner_task_counts}
-    notes = [visible(f"{text} has {description}") for text, description in descriptions.items() if description]
+    notes = [escape_controls(f"{text} has {description}") for text, description in descriptions.items() if description]
     is_exposure = bool(formula.offset and (options.loss in COUNT_LOSSES or options.exposure or options.implies_counts))
     stored_terms = Terms(formula.text, terms, parameters, formula.offset, is_exposure, formula.level)
     deciding_tasks = np.repeat(
@@ -191,12 +191,12 @@ def _agree_on_terms(sources: Sources, agreement: Agreed, options: Reading) -> Ag
     )
 
 
-def _check_level(sources: Sources, tables: Sequence[Table], options: Reading, formula: Formula) -> None:
+def _check_level(sources: Sources, tables: Sequence[Table], options: ReadOptions, formula: Formula) -> None:
     """Raise ConfigError if each group within a task has a single row, or if each task has a single group."""
 
     def report_group_structure(table: Table) -> tuple[bool, bool]:
-        tasks = table.sites(options).codes
-        group_count = len(np.unique(tasks * len(tasks) + table.text(options.group).codes))
+        tasks = table.get_row_tasks(options).codes
+        group_count = len(np.unique(tasks * len(tasks) + table.get_text_column(options.group).codes))
         return group_count < len(tasks), group_count > len(np.unique(tasks))
 
     has_repeats, has_several_groups = np.any(
@@ -205,13 +205,13 @@ def _check_level(sources: Sources, tables: Sequence[Table], options: Reading, fo
     if not (has_repeats and has_several_groups):
         fault = "is the only one of its task" if has_repeats else "has a single row"
         raise SharedError(
-            visible(f"each {formula.level!r} {fault}, so its variance cannot be told from the others. ")
-            + visible(f"Leave that level out: (1 | {formula.task}).")
+            escape_controls(f"each {formula.level!r} {fault}, so its variance cannot be told from the others. ")
+            + escape_controls(f"Leave that level out: (1 | {formula.task}).")
         )
 
 
-def _learn(
-    sources: Sources, agreement: Agreed, options: Reading, texts: Sequence[str]
+def _learn_parameters(
+    sources: Sources, agreement: Agreed, options: ReadOptions, texts: Sequence[str]
 ) -> tuple[dict[str, tuple[float, ...]], dict[Learner, tuple[int, int]]]:
     """Fit the functions such as ``scale`` in some expressions to the data, the innermost first.
 
@@ -219,14 +219,14 @@ def _learn(
     """
     parameters: dict[str, tuple[float, ...]] = {}
     deciding_tasks = {}
-    nodes = [node for text in texts for node in walk(parse_expression(text)[0])]
+    nodes = [node for text in texts for node in walk_expression(parse_expression(text)[0])]
     for learner in dict.fromkeys(node for node in nodes if isinstance(node, Learner)):
 
         def split_values_by_task(table: Table, learner: Learner = learner) -> list[Vec]:
             values = read_cells(table, agreement.schema, options, []).evaluate(
                 learner.text, parameters, learner.argument
             )[:, 0]
-            tasks = table.sites(options).codes
+            tasks = table.get_row_tasks(options).codes
             is_in_bounds = (learner.basis.bounds[0] <= values) & (values <= learner.basis.bounds[1])
             sorted_values = values[is_in_bounds][np.argsort(tasks[is_in_bounds], kind="stable")]
             return np.split(sorted_values, np.cumsum(np.bincount(tasks[is_in_bounds])))
@@ -239,7 +239,7 @@ def _learn(
             raise
         except ValueError:
             raise SharedError(
-                f"{visible(learner.text)} needs more different values than the data have, or has knots outside their "
-                f"range. Lower its degree or df, or change its knots."
+                f"{escape_controls(learner.text)} needs more different values than the data have, or has knots outside "
+                f"their range. Lower its degree or df, or change its knots."
             ) from None
     return parameters, deciding_tasks

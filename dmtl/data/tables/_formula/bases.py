@@ -19,7 +19,7 @@ __all__ = ["BASES", "Basis", "Sample"]
 _Degree = Annotated[int, msgspec.Meta(ge=1, le=8)]
 """Beyond this degree the moments of a column do not determine its polynomials in double precision."""
 _Columns = Annotated[int, msgspec.Meta(ge=1, le=50)]
-_ROUNDING = 1e-9
+_KNOT_TOLERANCE = 1e-9
 """Knots count as equal if they differ by at most this fraction of the range."""
 
 
@@ -174,7 +174,7 @@ class _Splines(Basis, frozen=True, rename={"boundary": "Boundary.knots"}):
             # Where many values are equal, a quantile may be a boundary. R moves it an eighth of the way to the next
             # knot.
             distances = inner_knots - end
-            is_at_end = np.abs(distances) <= _ROUNDING * (knots[-1] - knots[0])
+            is_at_end = np.abs(distances) <= _KNOT_TOLERANCE * (knots[-1] - knots[0])
             if is_at_end.any():
                 inner_knots[is_at_end] = end + min(distances[~is_at_end], key=abs) / 8
         is_continuous = (inner_knots[self.degree :] > inner_knots[: -self.degree]).all()

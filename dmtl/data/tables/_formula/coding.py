@@ -7,17 +7,23 @@ from itertools import product
 from math import prod
 
 from dmtl.data._disclosure import SharedError
-from dmtl.data.tables._formula.expressions import Learner, is_logical, parse_expression, strip_line, walk
-from dmtl.data.tables._formula.syntax import MOST_FEATURES, Factor, Formula, plan_coding
+from dmtl.data.tables._formula.expressions import (
+    Learner,
+    is_logical,
+    parse_expression,
+    strip_linear_transforms,
+    walk_expression,
+)
+from dmtl.data.tables._formula.syntax import MAX_FEATURES, Factor, Formula, plan_coding
 from dmtl.data.tables._formula.terms import Part, Term, name_features
 
-__all__ = ["code_terms", "count_deciding_tasks"]
+__all__ = ["count_deciding_tasks", "encode_terms"]
 
-_MOST_MARGINS = 2**7
+_MAX_MARGINS = 2**7
 """The largest number of lower-order interactions of categorical columns that one term may imply."""
 
 
-def code_terms(
+def encode_terms(
     formula: Formula,
     categories: Mapping[str, Sequence[str]],
     columns: Mapping[Factor, str],
@@ -55,12 +61,12 @@ def code_terms(
 
     # Planning takes long for many terms, and for a term that lacks its lower-order interactions, so cheap bounds are
     # checked first.
-    _check_size(sum(count_features([(term_factor, True) for term_factor in term]) for term in formula.terms))
-    if any(2 ** len(level_counts.keys() & term) > len(formula.terms) + _MOST_MARGINS for term in formula.terms):
+    _check_feature_count(sum(count_features([(term_factor, True) for term_factor in term]) for term in formula.terms))
+    if any(2 ** len(level_counts.keys() & term) > len(formula.terms) + _MAX_MARGINS for term in formula.terms):
         raise SharedError("the formula has a product of too many categorical columns. Combine them into one column.")
-    implied_terms = _list_implied_lines(formula)
+    implied_terms = _list_implied_main_effects(formula)
     codings = plan_coding([*implied_terms, *formula.terms], level_counts)[len(implied_terms) :]
-    _check_size(sum(count_features(factors) for coding in codings for factors in coding))
+    _check_feature_count(sum(count_features(factors) for coding in codings for factors in coding))
     terms = []
     for term, coding in zip(formula.terms, codings, strict=True):
         products = tuple(
@@ -72,22 +78,23 @@ def code_terms(
     return tuple(terms)
 
 
-def _list_implied_lines(formula: Formula) -> list[tuple[Factor]]:
+def _list_implied_main_effects(formula: Formula) -> list[tuple[Factor]]:
     """Return the main effects that the formula has only in another form, such as x in ``poly(x, 2) + x:arm``."""
     main_effects = [term[0] for term in formula.terms if len(term) == 1]
     linear_parts = {
-        strip_line(main.tree.argument if isinstance(main.tree, Learner) else main.tree) for main in main_effects
+        strip_linear_transforms(main.tree.argument if isinstance(main.tree, Learner) else main.tree)
+        for main in main_effects
     }
     interaction_factors = dict.fromkeys(
         factor for term in formula.terms for factor in term if factor.width == 1 and factor not in main_effects
     )
-    return [(factor,) for factor in interaction_factors if strip_line(factor.tree) in linear_parts]
+    return [(factor,) for factor in interaction_factors if strip_linear_transforms(factor.tree) in linear_parts]
 
 
-def _check_size(feature_count: int) -> None:
-    if feature_count > MOST_FEATURES:
+def _check_feature_count(feature_count: int) -> None:
+    if feature_count > MAX_FEATURES:
         raise SharedError(
-            f"the formula makes at least {feature_count:,} features, and {MOST_FEATURES:,} are allowed. Name fewer "
+            f"the formula makes at least {feature_count:,} features, and {MAX_FEATURES:,} are allowed. Name fewer "
             "interactions, or merge some levels."
         )
 
@@ -101,10 +108,15 @@ def count_deciding_tasks(formula: Formula, learner_task_counts: Mapping[Learner,
     """
     counts: dict[frozenset[Factor], list[int]] = {frozenset(term): [] for term in ((), *formula.terms)}
     response_and_offset_nodes = [
-        node for text in (formula.response.expression, formula.offset) if text for node in walk(*parse_expression(text))
+        node
+        for text in (formula.response.expression, formula.offset)
+        if text
+        for node in walk_expression(*parse_expression(text))
     ]
     for learner, (zero_tasks, shape_tasks) in learner_task_counts.items():
-        learner_factors = {factor for term in formula.terms for factor in term if learner in walk(factor.tree)}
+        learner_factors = {
+            factor for term in formula.terms for factor in term if learner in walk_expression(factor.tree)
+        }
         learner_terms = [term for term in counts if term & learner_factors]
         is_linear = all(factor.tree == learner and factor.width == 1 for factor in learner_factors)
         for term, term_counts in counts.items():

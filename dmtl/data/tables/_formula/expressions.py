@@ -15,13 +15,23 @@ from typing import Any, NamedTuple
 import msgspec
 import numpy as np
 
-from dmtl._inputs.text import tidy, visible
+from dmtl._inputs.text import escape_controls, normalise_name
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables._formula.bases import BASES, Basis
 
-__all__ = ["Call", "Column", "Learner", "Node", "is_logical", "list_columns", "parse_expression", "strip_line", "walk"]
+__all__ = [
+    "Call",
+    "Column",
+    "Learner",
+    "Node",
+    "is_logical",
+    "list_columns",
+    "parse_expression",
+    "strip_linear_transforms",
+    "walk_expression",
+]
 
-_LONGEST = 500
+_MAX_EXPRESSION_LENGTH = 500
 """The largest number of characters in an expression, which also bounds its depth."""
 _FUNCTIONS: dict[tuple[str, int], Callable[..., Any]] = {
     **{(name, 1): getattr(np, name) for name in ("log", "log2", "log10", "log1p", "exp", "sqrt", "abs", "sin", "cos")},
@@ -51,10 +61,18 @@ _OPERATORS: dict[type, Callable[..., Any]] = {
     ast.UAdd: np.positive,
     **_CONDITIONS,
 }
-_CATEGORIES = ("C", "factor", "as.factor", "relevel")
+_FACTOR_FUNCTIONS = ("C", "factor", "as.factor", "relevel")
 _TREATMENTS = ("Treatment", "contr.treatment")
-_WORDS = {"^": "**", "&": " and ", "|": " or ", "TRUE": "True", "FALSE": "False", "True": "True", "False": "False"}
-_WORDS["pi"] = repr(np.pi)
+_PYTHON_TOKENS = {
+    "^": "**",
+    "&": " and ",
+    "|": " or ",
+    "TRUE": "True",
+    "FALSE": "False",
+    "True": "True",
+    "False": "False",
+}
+_PYTHON_TOKENS["pi"] = repr(np.pi)
 _TOKENS = re.compile(r""""[^"]*"|'[^']*'|\.?\d[\w.]*|`(?P<quoted>[^`]+)`|(?P<name>[^\W\d][\w.]*)|[&|^]""")
 _PLACEHOLDERS = re.compile(r"\b_\d+_\b")
 
@@ -93,33 +111,33 @@ Node = Column | Call | Learner | float
 def parse_expression(text: str) -> tuple[Node, ...]:
     """Return the tree of each comma-separated expression; raise ConfigError for anything that is not allowed."""
     try:
-        if len(text) > _LONGEST:
-            raise ValueError(f"it has more than {_LONGEST} characters")
+        if len(text) > _MAX_EXPRESSION_LENGTH:
+            raise ValueError(f"it has more than {_MAX_EXPRESSION_LENGTH} characters")
         return _Translator(text).translate_all()
     except (SyntaxError, RecursionError, MemoryError, OverflowError):
         reason = "it is no expression"
     except ValueError as error:
         reason = str(error).replace("`$.", "`")
-    function_names = ", ".join([*(name for name, _ in _FUNCTIONS), *BASES, *_CATEGORIES])
+    function_names = ", ".join([*(name for name, _ in _FUNCTIONS), *BASES, *_FACTOR_FUNCTIONS])
     raise ConfigError(
-        visible(f"the formula cannot have {text[:80]!r}: {reason}. It takes columns, numbers, arithmetic, ")
+        escape_controls(f"the formula cannot have {text[:80]!r}: {reason}. It takes columns, numbers, arithmetic, ")
         + f"comparisons and the functions {function_names}. Put a name with other characters into backticks."
     )
 
 
-def walk(node: Node) -> Iterator[Node]:
+def walk_expression(node: Node) -> Iterator[Node]:
     """Yield all nodes of a tree, each after its arguments."""
     if isinstance(node, Call):
         for argument in node.arguments:
-            yield from walk(argument)
+            yield from walk_expression(argument)
     elif isinstance(node, Learner):
-        yield from walk(node.argument)
+        yield from walk_expression(node.argument)
     yield node
 
 
 def list_columns(*texts: str) -> tuple[str, ...]:
     """Return the names of the columns in some expressions, each once."""
-    nodes = [node for text in texts if text for tree in parse_expression(text) for node in walk(tree)]
+    nodes = [node for text in texts if text for tree in parse_expression(text) for node in walk_expression(tree)]
     return tuple(dict.fromkeys(node.name for node in nodes if isinstance(node, Column)))
 
 
@@ -132,9 +150,9 @@ def is_logical(node: Node, logical_columns: Collection[str]) -> bool:
     return isinstance(node, Column) and node.name in logical_columns
 
 
-def strip_line(node: Node) -> Node:
+def strip_linear_transforms(node: Node) -> Node:
     """Return the innermost subexpression of which the first feature of ``node`` is a linear function."""
-    return strip_line(node.argument) if isinstance(node, Learner) and node.basis.begins_with_line else node
+    return strip_linear_transforms(node.argument) if isinstance(node, Learner) and node.basis.begins_with_line else node
 
 
 class _Translator:
@@ -153,13 +171,13 @@ class _Translator:
         return tuple(map(self._translate, trees))
 
     def _replace_token(self, match: re.Match[str]) -> str:
-        if match[0] in _WORDS or not match.lastgroup:
-            return _WORDS.get(match[0], match[0])
+        if match[0] in _PYTHON_TOKENS or not match.lastgroup:
+            return _PYTHON_TOKENS.get(match[0], match[0])
         placeholder = f"_{len(self._names)}_"
-        self._names[placeholder] = tidy(match[match.lastgroup])
+        self._names[placeholder] = normalise_name(match[match.lastgroup])
         return placeholder
 
-    def _spell(self, tree: ast.expr) -> str:
+    def _unparse_tree(self, tree: ast.expr) -> str:
         """Return the text of a syntax tree, with the original names in place of the placeholders."""
         return _PLACEHOLDERS.sub(lambda match: self._names.get(match[0], match[0]), ast.unparse(tree))
 
@@ -170,20 +188,20 @@ class _Translator:
             case ast.Constant(int() | float() as number):
                 return float(number)
             case ast.Compare(ast.Name() as name, [ast.Eq() | ast.NotEq() as test], [ast.Constant(str() as level)]):
-                return Call(_OPERATORS[type(test)], (Column(self._spell(name), level=level), 1.0))
+                return Call(_OPERATORS[type(test)], (Column(self._unparse_tree(name), level=level), 1.0))
             case ast.UnaryOp(operator, operand) if type(operator) in _OPERATORS:
-                return self._call(_OPERATORS[type(operator)], operand)
+                return self._make_call(_OPERATORS[type(operator)], operand)
             case ast.BinOp(left, sign, right) if type(sign) in _OPERATORS:
-                return self._call(_OPERATORS[type(sign)], left, right)
+                return self._make_call(_OPERATORS[type(sign)], left, right)
             case ast.Compare(left, [comparison], [right]) if type(comparison) in _OPERATORS:
-                return self._call(_OPERATORS[type(comparison)], left, right)
+                return self._make_call(_OPERATORS[type(comparison)], left, right)
             case ast.BoolOp(connective, operands):
                 return self._translate(reduce(lambda left, right: ast.BinOp(left, connective, right), operands))  # type: ignore[arg-type]
             case ast.Call(ast.Name() as name):
-                return self._translate_call(tree, re.sub(r"^np\.", "", self._spell(name)))
-        raise ValueError(f"{self._spell(tree)} is not allowed")
+                return self._translate_call(tree, re.sub(r"^np\.", "", self._unparse_tree(name)))
+        raise ValueError(f"{self._unparse_tree(tree)} is not allowed")
 
-    def _call(self, function: Callable[..., Any], *arguments: ast.expr) -> Call:
+    def _make_call(self, function: Callable[..., Any], *arguments: ast.expr) -> Call:
         return Call(function, tuple(map(self._translate_number, arguments)))
 
     def _translate_number(self, tree: ast.expr) -> Node:
@@ -191,14 +209,14 @@ class _Translator:
         node = self._translate(tree)
         is_wide = isinstance(node, Learner) and node.basis.width > 1
         if is_wide or (isinstance(node, Column) and node.first_levels is not None):
-            raise ValueError(f"{self._spell(tree)} has several columns, so it must be a term of its own")
+            raise ValueError(f"{self._unparse_tree(tree)} has several columns, so it must be a term of its own")
         return node
 
     def _translate_call(self, call: ast.Call, name: str) -> Node:
         if (name, len(call.args)) in _FUNCTIONS and not call.keywords:
-            return self._call(_FUNCTIONS[name, len(call.args)], *call.args)
-        if not call.args or name not in (*BASES, *_CATEGORIES):
-            is_listed = name in (*BASES, *_CATEGORIES, *(function_name for function_name, _ in _FUNCTIONS))
+            return self._make_call(_FUNCTIONS[name, len(call.args)], *call.args)
+        if not call.args or name not in (*BASES, *_FACTOR_FUNCTIONS):
+            is_listed = name in (*BASES, *_FACTOR_FUNCTIONS, *(function_name for function_name, _ in _FUNCTIONS))
             raise ValueError(f"{name} takes other arguments" if is_listed else f"{name} is no function of formulas")
         positional_values = [*map(self._read_constant, call.args[1:])]
         keyword_values = {
@@ -209,7 +227,7 @@ class _Translator:
             if len(positional_values) > len(fields):
                 raise ValueError(f"{name} takes at most {1 + len(fields)} arguments")
             basis = msgspec.convert(dict(zip(fields, positional_values, strict=False)) | keyword_values, BASES[name])
-            return Learner(self._spell(call), basis, self._translate_number(call.args[0]))
+            return Learner(self._unparse_tree(call), basis, self._translate_number(call.args[0]))
         column = self._translate(call.args[0])
         if (
             not isinstance(column, Column)
@@ -230,15 +248,15 @@ class _Translator:
         match tree:
             case ast.Constant(int() | float() | str() as value):
                 return value
-            case ast.Name() if self._spell(tree) in ("T", "F"):
-                return self._spell(tree) == "T"
+            case ast.Name() if self._unparse_tree(tree) in ("T", "F"):
+                return self._unparse_tree(tree) == "T"
             case ast.UnaryOp(ast.USub(), ast.Constant(int() | float() as number)):
                 return -number
             case ast.List(items) | ast.Tuple(items):
                 return [*map(self._read_constant, items)]
-            case ast.Call(name, items, []) if self._spell(name) == "c":
+            case ast.Call(name, items, []) if self._unparse_tree(name) == "c":
                 return [*map(self._read_constant, items)]
             case ast.Call(name, [level], []) | ast.Call(name, [], [ast.keyword(value=level)]):
-                if self._spell(name) in _TREATMENTS:
+                if self._unparse_tree(name) in _TREATMENTS:
                     return self._read_constant(level)
-        raise ValueError(f"{self._spell(tree)} is no number, text or list of these")
+        raise ValueError(f"{self._unparse_tree(tree)} is no number, text or list of these")

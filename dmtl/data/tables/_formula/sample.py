@@ -20,23 +20,23 @@ from math import fsum
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.core.types import Mat, Vec
 from dmtl.data._dictionary import GRID
 from dmtl.data._disclosure import SharedError
-from dmtl.data.scale import Statistics, common_scale
+from dmtl.data.scale import Statistics, compute_common_scale
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables.table import Table
 
 __all__ = ["AgreedSample"]
 
-_FAR = 20.0
+_MAX_DISTANCE = 20.0
 """A task is ignored if its values lie more than this many typical standard deviations from the typical mean."""
-_LARGEST = 20.0
+_MAX_SIZE_RATIO = 20.0
 """The weight of a task is at most this multiple of the median number of rows."""
-_ROUNDING = 1e-10
+_CONSTANT_TOLERANCE = 1e-10
 """Values count as constant if their standard deviation is below this fraction of their mean."""
-_MOVED = 0.15
+_NOTABLE_SHIFT = 0.15
 """A shift of the mean or the standard deviation is notable if it exceeds this fraction of the standard deviation."""
 _SEARCH_RANGE = 1e6
 _SEARCH_POINTS = 65
@@ -62,11 +62,11 @@ class AgreedSample:
 
     def find_scale(self) -> tuple[float, float, float]:
         """Return the number of values, their mean and their standard deviation; raise ValueError if all are equal."""
-        counts, means, variances = self._ask_scales()
+        counts, means, variances = self._gather_scales()
         count = fsum(counts)
         mean = fsum(counts * means) / count
         variance = fsum(counts * (variances + (means - mean) ** 2)) / count
-        if not variance > (_ROUNDING * mean) ** 2:
+        if not variance > (_CONSTANT_TOLERANCE * mean) ** 2:
             raise ValueError
         return count, mean, variance**0.5
 
@@ -77,7 +77,7 @@ class AgreedSample:
         for either statistic and in either direction.
         """
         _, mean, deviation = self.find_scale()
-        counts, means, variances = self._ask_scales()
+        counts, means, variances = self._gather_scales()
         shifts = (means - mean) / deviation
         sums = counts * np.array([np.ones(len(counts)), shifts, variances / deviation**2 + shifts**2])
         influence = np.array([sums[1], sums[2] - counts])
@@ -87,19 +87,21 @@ class AgreedSample:
         centres = totals / rows
         deviations = np.sqrt(np.maximum(squares / rows - centres**2, 0.0))
         centre_tasks, scale_tasks = (
-            (np.abs([centres, deviations - 1]) > _MOVED * deviations).any(axis=1).argmax(axis=1).tolist()
+            (np.abs([centres, deviations - 1]) > _NOTABLE_SHIFT * deviations).any(axis=1).argmax(axis=1).tolist()
         )
         return centre_tasks, scale_tasks
 
-    def _ask_scales(self) -> tuple[Vec, Vec, Vec]:
+    def _gather_scales(self) -> tuple[Vec, Vec, Vec]:
         """Return the weight, the mean and the variance of each task, except for tasks far from all others."""
-        reports = self._ask("mean and variance", 0, 3, lambda x: [len(x), x.mean(), x.var()])
+        reports = self._gather_reports("mean and variance", 0, 3, lambda x: [len(x), x.mean(), x.var()])
         reports = reports[reports[:, 2] >= 0]
-        scale = common_scale([Statistics(report[1:2], report[2:]) for report in reports]) if len(reports) else None
+        scale = (
+            compute_common_scale([Statistics(report[1:2], report[2:]) for report in reports]) if len(reports) else None
+        )
         if scale is None:
-            raise self._refuse_small_sites()
+            raise self._make_small_sites_error()
         distances = np.hypot(reports[:, 1] - scale.mean[0], np.sqrt(reports[:, 2])) / scale.deviation[0]
-        counts, means, variances = reports[distances <= _FAR].T
+        counts, means, variances = reports[distances <= _MAX_DISTANCE].T
         return _limit_counts(counts), means, variances
 
     def find_moments(self, order: int) -> Vec:
@@ -109,17 +111,17 @@ class AgreedSample:
         def report_moments(x: Vec) -> list[float]:
             return [len(x), *np.vander((x - mean) / deviation, order + 1, increasing=True).mean(axis=0)[1:]]
 
-        reports = self._ask(f"{order} moments", order, order + 1, report_moments)
-        reports = reports[(np.abs(reports[:, 1:]) <= _FAR ** np.arange(1, order + 1)).all(axis=1)]
+        reports = self._gather_reports(f"{order} moments", order, order + 1, report_moments)
+        reports = reports[(np.abs(reports[:, 1:]) <= _MAX_DISTANCE ** np.arange(1, order + 1)).all(axis=1)]
         if not len(reports):
-            raise self._refuse_small_sites()
+            raise self._make_small_sites_error()
         counts = _limit_counts(reports[:, 0])
         return np.array([1.0, *(fsum(counts * moments) / fsum(counts) for moments in reports[:, 1:].T)])
 
     def find_quantiles(self, probabilities: Vec) -> Vec:
         """Return the quantiles at the given probabilities, which lie between 0 and 1."""
         _, mean, deviation = self.find_scale()
-        if not self._sources.gate.active:
+        if not self._sources.gate.is_active:
             return self._search_quantiles(probabilities, mean + _SEARCH_RANGE * deviation * np.array([-1, 1]))
         points = mean + deviation * GRID
 
@@ -127,9 +129,9 @@ class AgreedSample:
             steps = len(x) // self._sources.gate.min_count
             return [len(x), *np.round(np.searchsorted(np.sort(x), points) / len(x) * steps) / steps]
 
-        reports = self._ask("shares below fixed points", 0, 1 + len(GRID), report_cdf)
+        reports = self._gather_reports("shares below fixed points", 0, 1 + len(GRID), report_cdf)
         if not len(reports):
-            raise self._refuse_small_sites()
+            raise self._make_small_sites_error()
         counts = _limit_counts(reports[:, 0])
         means = [fsum(counts * column) / fsum(counts) for column in np.clip(reports[:, 1:], 0.0, 1.0).T]
         cdf = np.maximum.accumulate([0.0, *means[1:-1], 1.0])
@@ -164,7 +166,9 @@ class AgreedSample:
         quantiles: Vec = lower_values + positions % 1 * (upper_values - lower_values)
         return quantiles
 
-    def _ask(self, topic: str, parameter_count: int, length: int, make_report: Callable[[Vec], list[float]]) -> Mat:
+    def _gather_reports(
+        self, topic: str, parameter_count: int, length: int, make_report: Callable[[Vec], list[float]]
+    ) -> Mat:
         """Return the valid reports (tasks, length) of all tasks with enough values to disclose a statistic.
 
         Each report begins with the number of the task's values.
@@ -172,7 +176,9 @@ class AgreedSample:
 
         def report_tasks(table: Table) -> list[list[float]]:
             disclosable_samples = [
-                x for x in self._values[id(table)] if len(x) and self._sources.gate.allows(len(x), parameter_count)
+                x
+                for x in self._values[id(table)]
+                if len(x) and self._sources.gate.can_disclose(len(x), parameter_count)
             ]
             return [[*map(float, make_report(x))] for x in disclosable_samples]
 
@@ -181,14 +187,15 @@ class AgreedSample:
         valid_reports: Mat = reports[np.isfinite(reports).all(axis=1) & (reports[:, 0] >= 1)]
         return valid_reports
 
-    def _refuse_small_sites(self) -> SharedError:
+    def _make_small_sites_error(self) -> SharedError:
         return SharedError(
-            f"no site has enough values to tell the statistics that {visible(self._text)} learns from. Write it out "
+            f"no site has enough values to tell the statistics that {escape_controls(self._text)} learns from. Write "
+            f"it out "
             f"with fixed numbers, as in I((age - 50)^2)" + advise("data.min_count", None, ", or lower {}") + "."
         )
 
 
 def _limit_counts(counts: Vec) -> Vec:
     """Return the tasks' row counts, capped at a multiple of their median."""
-    capped_counts: Vec = np.minimum(counts, _LARGEST * np.median(counts))
+    capped_counts: Vec = np.minimum(counts, _MAX_SIZE_RATIO * np.median(counts))
     return capped_counts

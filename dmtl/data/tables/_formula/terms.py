@@ -9,10 +9,10 @@ from typing import NamedTuple
 import msgspec
 import numpy as np
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import escape_controls
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data._disclosure import TableError
-from dmtl.data.tables._formula.expressions import Call, Column, Learner, Node, parse_expression, walk
+from dmtl.data.tables._formula.expressions import Call, Column, Learner, Node, parse_expression, walk_expression
 
 __all__ = ["Cells", "Part", "Term", "Terms", "name_features"]
 
@@ -123,7 +123,7 @@ class Cells(NamedTuple):
         A value is NaN where one of the columns is missing. Raise ConfigError if any other value is not finite.
         """
         tree = parse_expression(text)[0] if tree is None else tree
-        columns = {node: self.read_numbers(node) for node in walk(tree) if isinstance(node, Column)}
+        columns = {node: self.read_numbers(node) for node in walk_expression(tree) if isinstance(node, Column)}
 
         def evaluate_node(node: Node) -> Mat:
             if isinstance(node, Call):
@@ -138,7 +138,7 @@ class Cells(NamedTuple):
         is_invalid = ~(np.isfinite(values).all(axis=1) | has_gap)
         if is_invalid.any():
             raise TableError(
-                f"{self.describe_row(int(is_invalid.argmax()))}: {visible(text)} has no finite value there. Correct or "
-                f"remove the row, or change the formula, as in log(x + 1) for a column with zeros."
+                f"{self.describe_row(int(is_invalid.argmax()))}: {escape_controls(text)} has no finite value there. "
+                f"Correct or remove the row, or change the formula, as in log(x + 1) for a column with zeros."
             )
         return np.where(has_gap[:, None], np.nan, values)

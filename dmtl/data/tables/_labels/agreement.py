@@ -10,20 +10,20 @@ import numpy as np
 from msgspec.structs import replace
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import NUMBERS, kind_of
-from dmtl._inputs.text import folded, tidy, visible
+from dmtl._inputs.cells import NUMBERS, classify_cell
+from dmtl._inputs.text import escape_controls, fold_name, normalise_name
 from dmtl.data._disclosure import Gate, SharedError
 from dmtl.data.tables._labels.codebook import Codebook, MissingCodes
-from dmtl.data.tables._notes import list_names
+from dmtl.data.tables._notes import quote_names
 from dmtl.data.tables.columns import Seen, as_names
 from dmtl.data.tables.schema import Schema
-from dmtl.data.tables.table import Reading, Table, shown
+from dmtl.data.tables.table import ReadOptions, Table, quote_cell
 
 __all__ = [
     "Declarations",
-    "declare",
     "describe_labels",
     "find_labelled_columns",
+    "make_declarations",
     "merge_codebooks",
     "name_categories",
     "name_classes",
@@ -42,7 +42,9 @@ class Declarations(msgspec.Struct, frozen=True, omit_defaults=True):
     """The columns in which every value has a non-numeric label."""
 
 
-def declare(table: Table, names: Sequence[str], source_name: str, gate: Gate, options: Reading) -> Declarations:
+def make_declarations(
+    table: Table, names: Sequence[str], source_name: str, gate: Gate, options: ReadOptions
+) -> Declarations:
     """Return the report of a table on the codebooks of the named columns.
 
     A label may be a patient's name, so the disclosure rules apply to labels as they do to cells.
@@ -52,22 +54,26 @@ def declare(table: Table, names: Sequence[str], source_name: str, gate: Gate, op
         if book := table.codebooks.get(name):
             used_codes = []
             if book.labels:
-                column = table.text(name)
+                column = table.get_text_column(name)
                 frequent_codes = gate.select_frequent(column.values, np.bincount(column.codes).tolist())
                 used_codes = [code for code in frequent_codes if code in book.labels and code not in options.gaps]
-            labels = {code: book.labels[code] for code in used_codes} if gate.active else book.labels
+            labels = {code: book.labels[code] for code in used_codes} if gate.is_active else book.labels
             codebooks[name] = replace(book, labels=labels, levels=tuple(used_codes))
     if options.task in table.columns and table.get_codebook(options.task).labels:
         codebooks[options.task] = table.codebooks[options.task]
     labelled_columns = tuple(
-        name for name in names if options.labelled == "categories" and _has_only_words(table, name, options)
+        name for name in names if options.labelled == "categories" and _has_only_text_labels(table, name, options)
     )
-    return Declarations(codebooks, tuple(table.sites(options).values), table.number, source_name, labelled_columns)
+    return Declarations(
+        codebooks, tuple(table.get_row_tasks(options).values), table.number, source_name, labelled_columns
+    )
 
 
-def _has_only_words(table: Table, name: str, options: Reading) -> bool:
+def _has_only_text_labels(table: Table, name: str, options: ReadOptions) -> bool:
     """Return whether every value of a column has a non-numeric label."""
-    labelled_codes = {code for code, label in table.get_codebook(name).labels.items() if kind_of(label) not in NUMBERS}
+    labelled_codes = {
+        code for code, label in table.get_codebook(name).labels.items() if classify_cell(label) not in NUMBERS
+    }
     return bool(labelled_codes) and labelled_codes.issuperset(filter(None, as_names(table, name, options).values))
 
 
@@ -87,19 +93,19 @@ def find_labelled_columns(
     return [name for name, book in codebooks.items() if book.measure != "scale" and is_labelled(name)]
 
 
-def merge_codebooks(answers: Sequence[Declarations], options: Reading, notes: list[str]) -> dict[str, Codebook]:
+def merge_codebooks(answers: Sequence[Declarations], options: ReadOptions, notes: list[str]) -> dict[str, Codebook]:
     """Return the codebooks of a run; raise ConfigError if its files give one label different codes."""
     files = {answer.number: answer for answer in answers}
     codebooks = {}
     for name in sorted({name for answer in answers for name in answer.codebooks}):
         books = [answer.codebooks.get(name, Codebook()) for answer in files.values()]
         if name == options.task:
-            codebooks[name] = _merge_tasks(name, books, answers)
+            codebooks[name] = _merge_task_labels(name, books, answers)
             continue
         _check_same_codes(name, answers)
         measure, votes = Counter(book.measure for book in books).most_common(1)[0]
         labels = _merge_labels(name, books, notes)
-        missing_codes = _merge_missing(name, answers, notes)
+        missing_codes = _merge_missing_codes(name, answers, notes)
         codebooks[name] = Codebook(labels, missing_codes, measure if 2 * votes > len(books) else "")
     return codebooks
 
@@ -109,12 +115,12 @@ def _count_labels(books: Sequence[Codebook]) -> dict[str, Counter[str]]:
     votes = defaultdict[str, Counter[str]](Counter)
     for book in books:
         for code, label in book.labels.items():
-            if code and tidy(label):
-                votes[visible(code)][tidy(label)] += 1
+            if code and normalise_name(label):
+                votes[escape_controls(code)][normalise_name(label)] += 1
     return votes
 
 
-def _merge_tasks(name: str, books: Sequence[Codebook], answers: Sequence[Declarations]) -> Codebook:
+def _merge_task_labels(name: str, books: Sequence[Codebook], answers: Sequence[Declarations]) -> Codebook:
     """Return the codebook of the task column, with the codes that have the same label in all files that label them.
 
     Raise ConfigError if only some files label a code.
@@ -124,8 +130,8 @@ def _merge_tasks(name: str, books: Sequence[Codebook], answers: Sequence[Declara
     for code, names in votes.items():
         if (code in unlabelled_tasks or code in names) and names.keys() != {code}:
             raise SharedError(
-                f"only some files label the code {shown(code)} of {name!r}, which would make two tasks of one. Give "
-                "all files the same labels."
+                f"only some files label the code {quote_cell(code)} of {name!r}, which would make two tasks of one. "
+                f"Give all files the same labels."
             )
     return Codebook({code: min(names) for code, names in votes.items() if len(names) == 1})
 
@@ -133,10 +139,10 @@ def _merge_tasks(name: str, books: Sequence[Codebook], answers: Sequence[Declara
 def _merge_labels(name: str, books: Sequence[Codebook], notes: list[str]) -> dict[str, str]:
     """Return the most common label of each code, and add a note if the files disagree."""
     votes = _count_labels(books)
-    if disputed_code := next((code for code, labels in votes.items() if len({*map(folded, labels)}) > 1), ""):
+    if disputed_code := next((code for code, labels in votes.items() if len({*map(fold_name, labels)}) > 1), ""):
         notes.append(
-            f"the files label the code {shown(disputed_code)} of {name!r} differently, and it is read as one value: "
-            f"{list_names(votes[disputed_code], 3)}"
+            f"the files label the code {quote_cell(disputed_code)} of {name!r} differently, and it is read as one "
+            f"value: {quote_names(votes[disputed_code], 3)}"
         )
     return {code: labels.most_common(1)[0][0] for code, labels in votes.items()}
 
@@ -151,15 +157,17 @@ def _check_same_codes(name: str, answers: Sequence[Declarations]) -> None:
             other_code, other_answer = first_uses.setdefault(label, (code, answer))
             if label not in (book.labels.get(other_code), other_answer.codebooks[name].labels.get(code)):
                 fault = f"has the code {other_code} in {other_answer.source_name} and {code} in {answer.source_name}"
-                raise _explain_other_codes(name, label, visible(fault))
+                raise _make_code_conflict_error(name, label, escape_controls(fault))
 
 
-def _explain_other_codes(name: str, label: str, fault: str) -> SharedError:
+def _make_code_conflict_error(name: str, label: str, fault: str) -> SharedError:
     advice = advise("data.by_codes", "false", ", or read the labels as texts with {}")
-    return SharedError(f"the label {shown(label)} of {name!r} {fault}. Give all files the same codes" + advice + ".")
+    return SharedError(
+        f"the label {quote_cell(label)} of {name!r} {fault}. Give all files the same codes" + advice + "."
+    )
 
 
-def _merge_missing(name: str, answers: Sequence[Declarations], notes: list[str]) -> tuple[MissingCodes, ...]:
+def _merge_missing_codes(name: str, answers: Sequence[Declarations], notes: list[str]) -> tuple[MissingCodes, ...]:
     """Return the missing-value codes of all files. A code applies only to the tasks whose files declare it."""
     files_by_codes = defaultdict[MissingCodes, set[int]](set)
     for answer in answers:
@@ -204,29 +212,29 @@ def name_classes(schema: Schema, targets: Sequence[str], codes: tuple[str, ...])
 
 def _name_levels(name: str, codes: Sequence[str], book: Codebook) -> tuple[str, ...]:
     """Return the names of some codes; raise ConfigError if a label also occurs as a text in the column."""
-    texts = {code for code in codes if kind_of(code) not in NUMBERS}
+    texts = {code for code in codes if classify_cell(code) not in NUMBERS}
     for code in codes:
         if code not in texts and book.labels.get(code) in texts:
-            raise _explain_other_codes(name, book.labels[code], "is a text in some files and a code in others")
+            raise _make_code_conflict_error(name, book.labels[code], "is a text in some files and a code in others")
     return tuple(book.name_codes(codes).values())
 
 
 def describe_labels(
-    schema: Schema, labelled_columns: Collection[str], has_classes: bool, options: Reading
+    schema: Schema, labelled_columns: Collection[str], has_classes: bool, options: ReadOptions
 ) -> Iterator[str]:
     """Yield notes on how columns with value labels are read.
 
     ``labelled_columns`` names those with a label for every value.
     """
     books = schema.codebooks
-    declared_columns = {*options.text, *(options.formula.declared if options.formula else ())}
+    declared_columns = {*options.text, *(options.formula.categorical_columns if options.formula else ())}
     declared_columns.update(name for name, book in books.items() if book.measure)
     if inferred_columns := [
         name for name in schema.categories if name in labelled_columns and name not in declared_columns
     ]:
         numbers_advice = advise("data.labelled", "numbers", "; {} reads their codes as numbers")
         yield (
-            f"columns whose values all have labels are read as categories: {list_names(inferred_columns)}"
+            f"columns whose values all have labels are read as categories: {quote_names(inferred_columns)}"
             + numbers_advice
         )
     features = [name for name in schema.columns if name in books]
@@ -242,7 +250,7 @@ def describe_labels(
         )
         gaps_advice = advise("data.gaps", None, "; name labels that mean no value in {}")
         yield (
-            f"columns with value labels are read as numbers: {list_names(numeric_columns)}"
+            f"columns with value labels are read as numbers: {quote_names(numeric_columns)}"
             + categories_advice
             + gaps_advice
         )

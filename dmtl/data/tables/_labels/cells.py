@@ -9,47 +9,47 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from dmtl._inputs.cells import NUMBERS, kind_of
-from dmtl._inputs.text import folded, name_order
+from dmtl._inputs.cells import NUMBERS, classify_cell
+from dmtl._inputs.text import fold_name, make_name_key
 from dmtl.core.types import Mask
 from dmtl.data._disclosure import TableError
 from dmtl.data.tables._labels.codebook import Codebook, MissingCodes
-from dmtl.data.tables.columns import blank_cells, likeness
-from dmtl.data.tables.table import Reading, Table, Text, shown
+from dmtl.data.tables.columns import blank_cells, normalise_category
+from dmtl.data.tables.table import ReadOptions, Table, Text, quote_cell
 
 __all__ = ["attach_codebooks", "make_task_order", "recode_for_model"]
 
 
-def attach_codebooks(table: Table, codebooks: Mapping[str, Codebook], options: Reading) -> Table:
+def attach_codebooks(table: Table, codebooks: Mapping[str, Codebook], options: ReadOptions) -> Table:
     """Return the table with its codebooks attached, its missing-value codes blanked and its tasks named by label."""
     columns = dict(table.columns)
     table_codebooks = {}
-    gap_labels = {gap for gap in options.gaps if kind_of(gap) not in NUMBERS}
+    gap_labels = {gap for gap in options.gaps if classify_cell(gap) not in NUMBERS}
     for name, book in codebooks.items():
         column = columns.get(name)
-        if column is None or not _holds_codes(column):
+        if column is None or not _can_hold_codes(column):
             continue
         codes = [code for code, label in book.labels.items() if label in gap_labels]
         values = [code if isinstance(column, Text) else float(code) for code in codes]
         book = replace(book, missing=(*book.missing, *map(MissingCodes, values, values)))
         for missing_codes in book.missing:
-            column = blank_cells(column, _find_rows(column, missing_codes))
+            column = blank_cells(column, _find_missing_rows(column, missing_codes))
         if name == options.task and book.labels:
-            tasks = Text.of(column)
+            tasks = Text.from_column(column)
             book = Codebook(_name_tasks(tasks.values, book, options))
-            column = _translate(tasks, book.labels)
+            column = _replace_cells(tasks, book.labels)
         columns[name] = column
         if book != Codebook():
             table_codebooks[name] = book
     return table._replace(columns=columns, codebooks=table_codebooks, holds_codes=True)
 
 
-def _name_tasks(codes: Sequence[str], book: Codebook, options: Reading) -> dict[str, str]:
+def _name_tasks(codes: Sequence[str], book: Codebook, options: ReadOptions) -> dict[str, str]:
     """Return the name of each task's code. A task that the model knows by its code keeps the code as its name."""
     model_labels = options.model.get_codebook(options.task).labels if options.model else {}
     model_tasks = {*options.model_names.get(options.task, ())}
     labels = {code: book.labels[code] for code in codes if code in book.labels}
-    if not model_labels and _knows_codes(model_tasks, codes, labels):
+    if not model_labels and _is_named_by_codes(model_tasks, codes, labels):
         labels = {}
     unlabelled_tasks = model_tasks - {*model_labels.values()}
     labels = {code: label for code, label in labels.items() if label in model_tasks or code not in unlabelled_tasks}
@@ -59,7 +59,7 @@ def _name_tasks(codes: Sequence[str], book: Codebook, options: Reading) -> dict[
     return Codebook(labels).name_codes(filter(None, codes))
 
 
-def _knows_codes(names: Collection[str], codes: Sequence[str], labels: Mapping[str, str]) -> bool:
+def _is_named_by_codes(names: Collection[str], codes: Sequence[str], labels: Mapping[str, str]) -> bool:
     """Return whether the ``names`` of a model without a codebook match more of the codes than of their labels."""
     return len({*codes}.intersection(names)) > len({labels.get(code, code) for code in codes}.intersection(names))
 
@@ -70,12 +70,12 @@ def make_task_order(tables: Sequence[Table], task_column: str) -> Callable[[str]
 
     def make_sort_key(name: str) -> Any:
         task, slash, target = (name, "", "") if name in codes else name.rpartition("/")
-        return name_order(codes.get(task, task) + slash + target), name_order(name)
+        return make_name_key(codes.get(task, task) + slash + target), make_name_key(name)
 
-    return make_sort_key if codes else name_order
+    return make_sort_key if codes else make_name_key
 
 
-def recode_for_model(table: Table, options: Reading) -> Table:
+def recode_for_model(table: Table, options: ReadOptions) -> Table:
     """Return new rows, which may hold codes or labels, with the model's codes and missing values."""
     if not options.model or table.unit == "array":
         return table
@@ -84,13 +84,13 @@ def recode_for_model(table: Table, options: Reading) -> Table:
     notes = list(table.notes)
     task_book = options.model.get_codebook(options.task)
     if task_book.labels and options.task in columns and not table.get_codebook(options.task).labels:
-        columns[options.task] = _translate(
-            Text.of(_read_codes(table, options.task, task_book, notes)), task_book.labels
+        columns[options.task] = _replace_cells(
+            Text.from_column(_read_codes(table, options.task, task_book, notes)), task_book.labels
         )
         codebooks[options.task] = task_book
     needed_columns = {*options.model.columns, *options.row_values, *(() if options.features else options.targets)}
     for name, column in table.columns.items():
-        if name not in needed_columns or not _holds_codes(column):
+        if name not in needed_columns or not _can_hold_codes(column):
             continue
         book = options.model.get_codebook(name)
         if table.get_codebook(name).labels:
@@ -101,16 +101,16 @@ def recode_for_model(table: Table, options: Reading) -> Table:
         if column is not table.columns[name]:
             codebooks[name] = book
         for missing_codes in book.missing:
-            rows = _find_rows(column, missing_codes)
+            rows = _find_missing_rows(column, missing_codes)
             if missing_codes.tasks and rows.any():
                 tasks = (
-                    Text.of(columns[options.task])
+                    Text.from_column(columns[options.task])
                     if options.task in columns
-                    else Text.repeated(options.site, len(rows))
+                    else Text.from_constant(options.site, len(rows))
                 )
-                is_declared = tasks.where({*missing_codes.tasks}.__contains__)
+                is_declared = tasks.match_rows({*missing_codes.tasks}.__contains__)
                 if (undeclared_rows := rows & ~is_declared).any():
-                    location = table.at(name, int(undeclared_rows.argmax()))
+                    location = table.locate(name, int(undeclared_rows.argmax()))
                     notes.append(f"{location} is read as a value, although other tasks of the run had it as a gap")
                 rows &= is_declared
             column = blank_cells(column, rows)
@@ -120,7 +120,7 @@ def recode_for_model(table: Table, options: Reading) -> Table:
 
 def _match_labels(table: Table, name: str, book: Codebook, levels: Collection[str], notes: list[str]) -> Any:
     """Translate a column that has its own labels into the model's codes, matching the labels that the model knows."""
-    column = table.text(name)
+    column = table.get_text_column(name)
     file_labels = table.get_codebook(name).labels
     labels = {
         code: file_labels[code]
@@ -128,33 +128,33 @@ def _match_labels(table: Table, name: str, book: Codebook, levels: Collection[st
         if code in file_labels and file_labels[code] != book.labels.get(code)
     }
     if not book.labels:  # The model may have learnt the labels as texts.
-        keeps_codes = not levels or _knows_codes(levels, column.values, labels)
-        return table.columns[name] if keeps_codes else _translate(column, labels)
+        keeps_codes = not levels or _is_named_by_codes(levels, column.values, labels)
+        return table.columns[name] if keeps_codes else _replace_cells(column, labels)
     code_by_label = book.index_labels()
     codes = {code: code_by_label[label] for code, label in labels.items() if label in code_by_label}
     if relabelled_code := next((code for code in labels if code in book.labels and code not in codes), ""):
         notes.append(
-            f"{table.at(name)} labels a code {shown(file_labels[relabelled_code])} that was "
-            f"{shown(book.labels[relabelled_code])} in the run, and it is read as the latter"
+            f"{table.locate(name)} labels a code {quote_cell(file_labels[relabelled_code])} that was "
+            f"{quote_cell(book.labels[relabelled_code])} in the run, and it is read as the latter"
         )
     if not codes:
         return table.columns[name]
-    notes.append(f"{table.at(name)} has the labels of the run on other codes, and is read by its labels")
-    return _translate(column, codes)
+    notes.append(f"{table.locate(name)} has the labels of the run on other codes, and is read by its labels")
+    return _replace_cells(column, codes)
 
 
 def _read_codes(table: Table, name: str, book: Codebook, notes: list[str]) -> Any:
     """Return a column of codes or labels as codes; raise ConfigError if its cells could be either."""
     column = table.columns[name]
     code_by_label = {label: code for label, code in book.index_labels().items() if label != code}
-    ambiguous_labels = {label for label in code_by_label if label in book.labels or kind_of(label) in NUMBERS}
+    ambiguous_labels = {label for label in code_by_label if label in book.labels or classify_cell(label) in NUMBERS}
     if not isinstance(column, Text):
         if (
             ambiguous_labels
             and not table.holds_codes
-            and ambiguous_labels.difference(book.labels) & {*table.text(name).values}
+            and ambiguous_labels.difference(book.labels) & {*table.get_text_column(name).values}
         ):
-            notes.append(f"{table.at(name)} holds numbers, which are read as codes; if they are labels, give texts")
+            notes.append(f"{table.locate(name)} holds numbers, which are read as codes; if they are labels, give texts")
         return column
     cells = {*column.values}
     if ambiguous_labels & cells and name not in table.orders:  # A Categorical holds labels.
@@ -163,36 +163,40 @@ def _read_codes(table: Table, name: str, book: Codebook, notes: list[str]) -> An
         if has_labels == has_codes:
             advice = "Give the rows as a file of Stata or SPSS, or as a frame with the codes as numbers."
             raise TableError(
-                f"{table.at(name)} has {shown(min(ambiguous_labels & cells))}, which may be a code or a label. "
-                f"{advice}",
-                f"{table.at(name)} may hold codes or labels. {advice}",
+                f"{table.locate(name)} has {quote_cell(min(ambiguous_labels & cells))}, which may be a code or a "
+                f"label. {advice}",
+                f"{table.locate(name)} may hold codes or labels. {advice}",
             )
         if has_codes:
             code_by_label = {label: code for label, code in code_by_label.items() if label not in ambiguous_labels}
-    spelling_counts = Counter(map(folded, code_by_label))
+    spelling_counts = Counter(map(fold_name, code_by_label))
     code_by_spelling = {
-        folded(label): code for label, code in code_by_label.items() if spelling_counts[folded(label)] == 1
+        fold_name(label): code for label, code in code_by_label.items() if spelling_counts[fold_name(label)] == 1
     }
     unknown_cells = cells.difference(book.labels, book.levels)
-    code_by_cell = {cell: code_by_spelling[folded(cell)] for cell in unknown_cells if folded(cell) in code_by_spelling}
-    return _translate(column, code_by_cell | {f"{code}.0": code for code in book.labels} | code_by_label)
+    code_by_cell = {
+        cell: code_by_spelling[fold_name(cell)] for cell in unknown_cells if fold_name(cell) in code_by_spelling
+    }
+    return _replace_cells(column, code_by_cell | {f"{code}.0": code for code in book.labels} | code_by_label)
 
 
-def _holds_codes(column: Any) -> bool:
+def _can_hold_codes(column: Any) -> bool:
     return isinstance(column, Text) or (column.ndim == 1 and column.dtype.kind in "iuf")
 
 
-def _translate(column: Text, replacements: Mapping[str, str]) -> Text:
-    return column.mapped(lambda cell: replacements.get(cell, cell))
+def _replace_cells(column: Text, replacements: Mapping[str, str]) -> Text:
+    return column.map_values(lambda cell: replacements.get(cell, cell))
 
 
-def _find_rows(column: Any, missing_codes: MissingCodes) -> Mask:
+def _find_missing_rows(column: Any, missing_codes: MissingCodes) -> Mask:
     """Return the mask of the rows that hold one of the given missing-value codes."""
     low = missing_codes.low
     high = missing_codes.high
     if isinstance(low, str) or isinstance(high, str):
-        return Text.of(column).where(lambda cell: cell == low)
+        return Text.from_column(column).match_rows(lambda cell: cell == low)
     if isinstance(column, Text):
-        return column.where(lambda cell: isinstance(number := likeness(cell), float) and low <= number <= high)
+        return column.match_rows(
+            lambda cell: isinstance(number := normalise_category(cell), float) and low <= number <= high
+        )
     rows: Mask = (np.float64(low) <= column) & (column <= np.float64(high))
     return rows

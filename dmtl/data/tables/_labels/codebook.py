@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from dmtl._inputs.text import folded
+from dmtl._inputs.text import fold_name
 
 __all__ = ["Codebook", "MissingCodes"]
 
@@ -22,7 +22,7 @@ class MissingCodes(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Codebook(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The meaning of a column's codes, which are spelt as ``Text.of`` spells them."""
+    """The meaning of a column's codes, which are spelt as ``Text.from_column`` spells them."""
 
     labels: dict[str, str] = {}
     """The label of each code that has one."""
@@ -36,8 +36,8 @@ class Codebook(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return a distinct name for each code, which is its label, followed by the code if labels coincide."""
         names = {code: self.labels.get(code, code) for code in codes}
         while True:
-            name_counts = Counter(map(folded, names.values()))
-            clashing_codes = [code for code, name in names.items() if name_counts[folded(name)] > 1 and name != code]
+            name_counts = Counter(map(fold_name, names.values()))
+            clashing_codes = [code for code, name in names.items() if name_counts[fold_name(name)] > 1 and name != code]
             names |= {code: f"{names[code]} ({code})" for code in clashing_codes}
             if len({*names.values()}) == len(names):
                 return names

@@ -10,12 +10,12 @@ from typing import Any
 from dmtl._inputs.advice import advise
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.data.tables.frames import frame_table
-from dmtl.data.tables.table import Reading, Table, Text
+from dmtl.data.tables.table import ReadOptions, Table, Text
 
 __all__ = ["replace_codes"]
 
 
-def replace_codes(path: Path, frame: Any, labels: Mapping[str, Mapping[Any, str]], options: Reading) -> Table:
+def replace_codes(path: Path, frame: Any, labels: Mapping[str, Mapping[Any, str]], options: ReadOptions) -> Table:
     """Return a table with labels in place of codes in each column that is fully labelled or declared as text."""
     numeric_columns = {
         *options.row_values,
@@ -25,8 +25,8 @@ def replace_codes(path: Path, frame: Any, labels: Mapping[str, Mapping[Any, str]
     }
     if options.stored or options.loss in ("least-squares", *COUNT_LOSSES):
         numeric_columns.update(options.targets)
-    names = options.spell_names(frame.columns)
-    skipped_columns = {*options.list_unused(names), *(numeric_columns - options.as_text)}
+    names = options.normalise_names(frame.columns)
+    skipped_columns = {*options.list_unused(names), *(numeric_columns - options.text_columns)}
     has_target = frame.loc[:, [name in options.targets for name in names]].notna().any(axis=1)
     notes = []
     for column, name in zip(frame.columns, names, strict=True):
@@ -34,11 +34,11 @@ def replace_codes(path: Path, frame: Any, labels: Mapping[str, Mapping[Any, str]
             continue
         series = frame[column].astype("category").cat.as_ordered()
         codes = series.cat.categories
-        texts = dict(zip(codes, Text.of(codes.to_numpy()).values, strict=True))
+        texts = dict(zip(codes, Text.from_column(codes.to_numpy()).values, strict=True))
         texts = {
             code: text for code, text in texts.items() if not {text, label_by_code.get(code)} & {"", *options.gaps}
         }
-        if name in options.as_text or texts.keys() & {*series[has_target].unique()} <= label_by_code.keys():
+        if name in options.text_columns or texts.keys() & {*series[has_target].unique()} <= label_by_code.keys():
             label_counts = Counter(label_by_code.values())
             for code in texts.keys() & label_by_code.keys():
                 texts[code] = (
