@@ -15,7 +15,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks.harness import parser, table
-from dmtl.algorithms._alone import learn_alone
+from dmtl.algorithms._alone import fit_baseline_models
 from dmtl.attacks._directions import normalise_vector
 from dmtl.attacks._echo import iterate_victims
 from dmtl.attacks._harm import find_harmful_direction, refit_model
@@ -104,7 +104,7 @@ def measure_ratios(data: dict[str, Any], method: str, seed: int) -> list[float]:
     """Return the error in each situation over that of learning alone."""
     plan = dmtl.plan(dmtl.load(data | {"algorithm": method, "seed": seed}))
     tasks = [plan.node(rank).task for rank in range(RANKS)]
-    error_alone = measure_error(tasks, learn_alone(tasks))
+    error_alone = measure_error(tasks, fit_baseline_models(tasks))
     ratios = []
     for graph, attack, settings in SITUATIONS.values():
         byzantine = dict.fromkeys(BYZANTINE, attack) if attack else {}
