@@ -129,6 +129,23 @@ def fit(
     UserWarning
         If tasks do not fit the others, and for whatever else may make the result other than expected.
 
+    Notes
+    -----
+    By default a target has classes if it is text, two whole numbers, or consecutive codes from 0 to at most 9 or from 1
+    to at most 4. Among five tasks or more, the rows with a third value of a binary target are left out if only one task
+    has such values. If one task alone has most levels of a categorical column, and more than 20, those levels get no
+    effects.
+
+    A formula may produce at most 5,000 features. A Categorical or Enum keeps its order. Transforms take their centre,
+    scale or knots from incomplete rows too, and sites that cannot see each other's rows only approximate the quantiles
+    for knots. With ``(1 | site/patient)``, a patient's rows stay in one fold, and predictions are for a new patient.
+
+    There are no other link functions and no ``REML = FALSE``. The result's ``effects`` correspond to lme4's ``fixef``,
+    its ``task_effects`` to ``coef``, and ``summary().between`` to ``VarCorr``.
+
+    Rows of weight 0 are ignored, and errors are weighted means. The training loss is the weighted sum divided by the
+    number of rows, so larger weights weaken a fixed ``l2``.
+
     Examples
     --------
     >>> import dmtl

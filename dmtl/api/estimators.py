@@ -335,6 +335,11 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
     --------
     MultiTaskClassifier : The corresponding estimator for classification.
 
+    Notes
+    -----
+    With a matrix ``y`` under ``mpirun``, all processes pass the same ``X`` and ``y``, and each predicts the columns in
+    its ``tasks_``.
+
     Examples
     --------
     >>> import numpy as np

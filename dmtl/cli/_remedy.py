@@ -6,6 +6,9 @@ Theory of operation
 applied to the command as it was typed, and the result is planned. If that is refused for another reason, the new error
 is followed in turn. Only a command whose plan passes all checks is shown, and many refusals have none. Nothing is run
 or written, none of the user's code is loaded, and no check is ever switched off.
+
+There is no hint for a command with the user's code, a configuration file, a table above 16 MiB, or under ``mpirun`` any
+table.
 """
 
 from __future__ import annotations

@@ -45,6 +45,12 @@ class Algorithm(Method, Generic[S]):
     if it sends more than its model. Its state is a NamedTuple of arrays whose field ``x`` is the current model. In each
     round every rank calls `send`, exchanges messages with its neighbours, and calls `step`.
 
+    Notes
+    -----
+    A trial finds out whether the messages of your method are models. To skip it, define
+    ``_read_models(state, messages, view)``, which returns the neighbours' models as rows. So that the simulator can
+    step many ranks as one batch, create arrays that you write into with NumPy's argument ``like=``.
+
     Examples
     --------
     Decentralised gradient descent works with every screen, because it averages by calling ``mix``:

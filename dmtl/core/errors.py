@@ -38,6 +38,12 @@ class DmtlError(Exception):
     advice : tuple
         The settings that the message proposes, each with a ``setting`` such as ``"data.drop"`` and a ``value``.
 
+    Notes
+    -----
+    A loss that rises but stays bounded is no error. The exit code is then 0, usually with a warning if the loss has
+    more than doubled. Warnings arrive through `warnings.warn`, and those that cannot wait for the end of a run go to
+    the logger ``dmtl``.
+
     Examples
     --------
     >>> import dmtl

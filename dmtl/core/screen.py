@@ -139,7 +139,10 @@ class Screen(_Rule):
 
     @default
     def anchored(self) -> bool:
-        """Whether the result stays near a point that no message can move, so that a method must not damp it."""
+        """Whether the result stays near a point that no message can move, so that a method must not damp it.
+
+        Declaring this gives no guarantee, because it states no distance.
+        """
         return False
 
     @default

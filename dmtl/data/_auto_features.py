@@ -23,6 +23,9 @@ class AutoFeatures(FeatureMap):
     Before round 0 the ranks agree on the distribution of each standardised column, so that the curves are finest where
     most rows lie. Every feature is bounded, and constant far outside the training range. Use it with the method
     'auto', which learns how much each curve and product matters.
+
+    The number of basis functions is limited, so with dozens of columns nonlinear effects may be missed. The curves use
+    rows with filled gaps too. --standardise none is refused.
     """
 
     def drawn(self, columns: int, seed: int) -> Callable[[Mat], Mat]:

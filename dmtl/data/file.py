@@ -51,6 +51,16 @@ class File(Data):
     Iceberg or Hudi. So it is if its first file has the column that ``task`` names, unless min_count is above 1.
     Value labels of Stata and SPSS only name tasks, categories and classes; the codes decide the model.
 
+    A table of Delta Lake, Iceberg or Hudi is read in its current version by the library of its format. A folder with
+    two such tables is refused; the path of a log, such as visits/_delta_log, chooses one. Of these tables, and of
+    Parquet, Feather, Stata and SPSS files, only the columns in use are loaded. A merged cell of a workbook applies to
+    all its rows, and a year of Stata (%ty) is a number. Classes such as 01 keep their spelling.
+    If most files declare a feature nominal or ordinal, it is categorical with categories=onehot. A nominal target has
+    classes if it has at most ten values. A column that is declared a scale is a number, unless it is a target with two
+    values. The missing codes that a file declares hold only for its own rows. The levels in a formula may be labels or
+    codes.
+    If a task has several known values of a feature and all are equal, that value fills its gaps.
+
     Several targets, target=y1+y2 or an array y (m, k), are several tasks over the same rows; a row without one of them
     is left out of that task alone.
     A column or array ``group`` has the same value for rows that must not be divided between training and test, and

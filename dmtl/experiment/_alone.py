@@ -1,4 +1,9 @@
-"""Local training without communication: the planner of the method ``local``, and the baseline of linear tasks."""
+"""Local training without communication: the planner of the method ``local``, and the baseline of linear tasks.
+
+A large run scores the baseline on a random sample of 100 honest ranks, or more for least squares. The baseline does not
+depend on the run's method, held-out rows or attackers, nor on ``--standardise`` unless the model has a feature map or
+no intercept. Sites that limit what they disclose get it only on their agreed scale, and with no rows held out.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Expand the options that are shorthands for a setting: synonyms, the columns of a table, and a method's steps."""
+"""Expand the options that are shorthands for a setting: synonyms, the columns of a table, and a method's steps.
+
+A shorthand that disagrees with the value in ``--algorithm`` or ``--data`` is refused. If an option is repeated, also
+under another name such as ``--lr``, the last value counts, but ``--drop`` and ``--categories`` add their columns.
+"""
 
 from __future__ import annotations
 

@@ -249,8 +249,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         Whether a run of linear tasks records in its folder the test errors of learning alone.
     personalise : bool, optional
         Whether each rank ends by weighing its neighbours' models against learning alone, on its own training rows. The
-        rounds stay as they are. By default ``screen="auto"`` turns this on for linear tasks, except equal tasks
-        of classes.
+        rounds stay as they are, but ``anchored-median`` then starts them at the locally learnt models. By default
+        ``screen="auto"`` turns this on for linear tasks, except equal tasks of classes.
     tune_folds : int, optional
         The folds of cross-validation for `tune`; 1 is a single split. By default penalties on linear tasks have 5,
         unless the run has Byzantine ranks, a screen, `held_out` or few `rounds`.
@@ -282,6 +282,18 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     ------
     ConfigError
         If a number is out of range, or a component is given in an unknown form.
+
+    Notes
+    -----
+    An asynchronous `transport` refuses methods that need every message in its own round. It also refuses `join`,
+    `splits`, `time_varying` and the age of a `link`, which count common rounds. ``"simulated-async"`` has no
+    checkpoints. With a simulated transport under ``mpirun``, each process simulates a whole run by itself. In one
+    process and under ``dmtl launch``, a rank that is to attack the transport sends nothing instead.
+
+    With `personalise`, one linear model replaces a mixture such as that of ``fedem``, and a rank with one neighbour
+    learns alone. If a method sends no models, a rank may move only as far as on a ring, so ``personalise=False`` can
+    gain more. Heavy-tailed features can raise the error. With many classes and fewer rows than features, the log loss
+    can rise although fewer rows are misclassified.
 
     Examples
     --------

@@ -1,4 +1,8 @@
-"""Assign ranks to processes. That changes no result, only the running time and which process reads which rows."""
+"""Assign ranks to processes. That changes no result, only the running time and which process reads which rows.
+
+With more tasks than processes, each process gets about the same number of rows, and the graph partitioner METIS puts
+neighbours in the same process where it can. On Linux for ARM, ``pymetis`` must be installed separately for that.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,11 @@ Some methods cannot simply continue: their ranks must *regroup*, which means to 
 on it. So must runs with --stop or --tune, because all ranks have to vote in the same rounds. Ranks can regroup only if
 a missing message means that its sender is gone, and if they trust each other. Otherwise such a method stops when a rank
 dies, and no rank may rejoin.
+
+After regrouping, each connected part learns by itself. Regrouping is impossible with a screen, Byzantine ranks,
+compression, streams, --join, lost or late messages, changing or directed links, or too few rounds left. A run that must
+stop has the exit code 4, and keeps the models from before the first missing message. In a part of only two ranks,
+'dirty' and 'dsml' can end worse than learning alone, because two tasks are too few to select features.
 """
 
 from __future__ import annotations

@@ -6,6 +6,11 @@ fixed number of rounds.
 Ranks cannot detect convergence together if some are Byzantine, because an attacker that sends its neighbours different
 votes could make some leave while others still need them. So the number is agreed before round 0, from the steps that
 the ranks need to converge alone, and no later message can change it.
+
+A fixed length is at least 300 rounds, unless the method has a length of its own. A criterion does not change the steps
+of a method that the user names, but the rounds in which ranks test it count towards ``--rounds`` and for the timing of
+attacks. ``scores=4%``, the default of 'mocha' and 'dmtrl' with the hinge loss, is met when no rank's linear scores have
+changed by more than that share of their size in the last third of the run. ``gap`` has no proof once a rank has died.
 """
 
 from __future__ import annotations

@@ -1,4 +1,18 @@
-"""The hyperparameters that ``--tune`` searches, and the candidate values of each."""
+"""The hyperparameters that ``--tune`` searches, and the candidate values of each.
+
+Ranks compare two values by bounded votes on their validation losses; see ``wrappers.voted``. The search goes from
+strong to weak penalties, and the first value within 2 % of the best wins. A setting that changes the number of
+parameters cannot be tuned.
+
+Penalties and 'laplacian' use five-fold cross-validation on linear tasks. Each trial starts from the previous one of its
+fold, and may use a faster solver of the same problem. Other methods take folds only with ``--tune-folds``. Otherwise
+they, and runs with ``--held-out`` or few ``--rounds``, judge a coarser grid on one split, by default a quarter of the
+training rows. With few rows, one split can choose much worse than the default.
+
+Runs with Byzantine ranks or a screen always have one split. Their trials take about 200 rounds for each value, and
+ranks may choose differently. Methods with exact sums refuse ``--tune`` with Byzantine ranks. A screened penalty keeps
+its defence, and warns that it is not tuned.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,5 @@
-"""The formats of stored files, with the code that writes the current format and reads the earlier ones."""
+"""The formats of stored files, with the code that writes the current format and reads the earlier ones.
+
+A configuration file that a user has written gets the current defaults, unless it has a line ``format = N`` or nearly
+all the settings that dmtl writes.
+"""

@@ -112,6 +112,11 @@ def join(
     --------
     spawn : Run all ranks in one process, without MPI.
 
+    Notes
+    -----
+    Layers may be unfrozen or added during training if all ranks do the same at the same point of the loop. Averages of
+    16-bit models travel in 16 bits. A site that has finished stays in the exchange until all have finished.
+
     Examples
     --------
     Three sites take gradient steps towards their own targets 0, 1 and 2, and learn the mean.

@@ -474,6 +474,11 @@ class Peer:
         ConfigError
             If a part was not saved or does not fit, or the rank has exchanged already.
 
+        Notes
+        -----
+        A rank that died early gets its own last state and the others' counters, such as the epoch, with a warning. Each
+        rank keeps its two newest checkpoints in a folder such as ``saved-rank-0003``.
+
         Examples
         --------
         >>> import numpy as np

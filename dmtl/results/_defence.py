@@ -1,6 +1,6 @@
 """Reads from a run the weight that the honest ranks gave each rank, the reason, and the outcome of the attack.
 
-The weights are the ``trust`` values that a method or its screen reports. The module ``_to_former_status`` judges the
+The weights are the ``trust`` values that a method or its screen reports. The module ``_verdict`` judges the
 attack by these weights, by any weakness of the defence that the plan records, and by the influence on each honest rank,
 which ``runtime._silent_twin`` measures.
 """

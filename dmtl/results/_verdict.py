@@ -1,4 +1,9 @@
-"""The verdict on an attack. Its effect is measured on the models, and the guarantee comes from the plan."""
+"""The verdict on an attack. Its effect is measured on the models, and the guarantee comes from the plan.
+
+The effect is not measured after a lost rank, in asynchronous runs or under ``dmtl launch``. Nor is it under ``mpirun``
+with privacy noise, an attack on the transport, or an attack that makes ranks stop in different rounds. The use of
+messages is known only for the logged rounds, which are about 50 unless ``--eval-every`` is given.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""The folder of a run: its configuration and graph, and the files of its hosts (``formats.host_files``)."""
+"""The folder of a run: its configuration and graph, and the files of its hosts (``formats.host_files``).
+
+The hash in the default name ``runs/NAME-HASH`` covers every setting that can change a number. The folder also holds
+
+config.toml                  the effective configuration
+graph.json                   the topology as node-link data
+fit-0003.json                the cross-validated errors and the notes of one process of a fit
+.node07-3f2a.contacts        addresses and keys for ranks that return
+rank-0003.trace.jsonl        with --trace, every message of a rank
+"""
 
 from __future__ import annotations
 

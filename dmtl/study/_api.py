@@ -213,6 +213,12 @@ def run_study(
     DmtlError
         If no run has results.
 
+    Notes
+    -----
+    In the folder ``out``, the column ``beyond_guarantee`` of ``results.csv`` marks the runs without a guarantee.
+    ``runs.jsonl`` keeps the warnings and the resolved settings of each run, and ``curves/`` the numbers for its
+    figures.
+
     Examples
     --------
     Two screens face one attacker among six states:

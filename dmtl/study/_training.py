@@ -4,6 +4,10 @@ A round is no measure of training, because one method takes ten steps in it and 
 A built-in method with a step size takes the steps that its settings ``steps`` and ``epochs`` say, or else one in each
 round. The exceptions are named here. If a method trains several models, the steps of one model are counted. A test
 compares these counts with the gradients that each registered method asks of its task.
+
+The steps are a mean over the ranks, without the trials of ``--tune``. They are not counted for solvers that do more
+than gradient steps, with ``--stop gap``, or for a user's method that lacks ``steps_taken``. A warm start is one from
+the model of learning alone, from an earlier run, or from the trials of ``--tune``.
 """
 
 from __future__ import annotations

@@ -9,8 +9,9 @@ the targets as they are. A screen is given only the number of Byzantine ranks th
 it gets the one in ``REQUIRED_SETTINGS``, tuned on other seeds with equal effort for all. The seeds here are reserved
 for the comparison. The score of a screen in a setting is the mean test error of the honest ranks under the worst
 attack, and screens are ordered by the mean of their places. Attacks that need real messages, and ``line-search``, which
-takes minutes, are left out. So are ``forge``, ``hug``, ``mirror`` and ``push``, which aim at methods for tasks that
-differ, and ``nan`` and ``extreme``, whose messages are discarded before any screen sees them.
+takes minutes, are left out. So are ``forge``, ``hug``, ``lure``, ``mirror``, ``push``, ``backdoor``, ``creep``,
+``edge`` and ``teach``, which aim at particular methods and not at screens, and ``nan`` and ``extreme``, whose messages
+are discarded before any screen sees them.
 """
 
 from __future__ import annotations

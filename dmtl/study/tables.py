@@ -1,4 +1,14 @@
-"""The table of a study as text, Markdown, LaTeX, CSV and JSON."""
+"""The table of a study as text, Markdown, LaTeX, CSV and JSON.
+
+A table averages over the settings that are neither its rows nor its columns. If a run fails on one seed, the other
+cells still use that seed. If a combination of the averaged settings fails on all seeds for one row, the rows that are
+compared with it leave that combination out too.
+
+The mark (!) means that at least one run has no guarantee, and (u) that at least one has not converged. In LaTeX they
+are a dagger and a double dagger, and in CSV the columns ``beyond_guarantee`` and ``unconverged``. A number in brackets
+is the error before personalising, which is ``method_mean`` in CSV. If nearly all cells share a mark, one sentence
+replaces it.
+"""
 
 from __future__ import annotations
 

@@ -44,6 +44,8 @@ class CNN(RidgeSettings, Rescalable):
     A method that would take its step size from the curvature of the loss gets the step size 0.1, or less if its
     momentum adds up gradients. With mini-batches, the reported training loss is that of a fixed sample of 256 training
     rows. Final test errors use all test rows.
+    Methods that need a smooth or convex loss are refused. A table of flattened images is scaled column by column, like
+    any table, which slows learning.
     Differences from the paper: a quarter of the width, and no padding unless a side has fewer than 16 pixels.
 
     McMahan, Moore, Ramage, Hampson, Aguera y Arcas, Communication-Efficient Learning of Deep Networks from

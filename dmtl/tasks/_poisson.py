@@ -64,6 +64,9 @@ class Poisson(RidgeSettings):
 
     Predictions are expected counts. For test rows and new rows, the rate is limited to about twice the largest one in
     the rank's training rows. That limit is higher with few rows, and rises along trends such as time.
+    It follows evenly spaced columns for about ten standard deviations, constant or clearly log-linear ones for about
+    four, and long-tailed ones never. A new task gets the highest limit of the tasks, or none if the folder holds at
+    most half of them. A method with privacy noise runs without the limit, and warns.
     Metrics, as weighted means: deviance, loss (half of it, as in f), rmse, and limited (the share of test rows at the
     limit).
 

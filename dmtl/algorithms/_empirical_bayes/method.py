@@ -131,6 +131,9 @@ class EmpiricalBayes(Algorithm[State]):
     features of its own by the evidence of its rows. Unsealed information, such as the result of the primal-dual method,
     which then runs only up to 128 features, can cost a rank part of the gain of the sealed records.
 
+    Records cannot be sealed with compression, --stream, --tune, --private, --stop gap, or ranks that join at any time.
+    Several targets of the same rows share only their choice of features.
+
     In a user's own loop, ``dmtl.join`` runs 'bounded-pull' under this name, and says so.
 
     Message: all copies and eight votes, f = F (1 + r) + 1 from d = 8 on; 36 by default. With sealed=true also three

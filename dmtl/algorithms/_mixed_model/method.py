@@ -36,6 +36,10 @@ class MixedModel(Method):
     Byzantine ranks: impossible summaries are rejected, overweight ones are cut to the upper quartile, and outlying or
     colluding ones lose weight. docs/auto.md explains them, and SECURITY.md what a summary discloses.
 
+    A rank becomes cautious, and limits its move, if over a quarter of the tasks were rejected or lie outside the
+    largest camp, or if over a fifth of the summaries are missing or invalid. A camp is a group of tasks with an m and S
+    of its own; there are at most four. With many rows, learning alone has a prior weight of a tenth.
+
     Message: a few summaries of d (d + 3) / 2 + 2 numbers each.
     Ours. That summaries suffice is shown by Luo et al., "DLMM as a lossless one-shot algorithm for collaborative
     multi-site distributed linear mixed models", Nature Communications 13, 2022.
@@ -94,6 +98,10 @@ class Auto(EmpiricalBayes):
     random, robust, nearest and certify ask for 'mixed-model'.
     'empirical-bayes' gets sealed=true wherever it can have that. Neural networks, your own loops, and
     your own losses without a likelihood get 'median-pull'.
+
+    For a neural network, up to 25 ranks try the step sizes 0.001, 0.003, 0.007 and 0.015 in short trials. Their median
+    vote decides, or with trust_majority=false the smallest. Where the targets differ far more between tasks than within
+    them, 'auto' also chooses --standardise own.
 
     Message: that of the chosen method.
     Ours.

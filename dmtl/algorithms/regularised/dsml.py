@@ -70,6 +70,9 @@ class DSML(Screenable, Scaled):
     d such features is at most 5 %. That is proven only for linear tasks with n > d and normal noise. The lasso and M_t
     are computed from Hessians, so logistic tasks work as well as linear ones; their noise is 1.
 
+    With screened=true, features are selected at a gap in the sorted sizes of the coefficients, and not by the
+    threshold. Where the dropped effects are small but not 0, selecting can raise the error.
+
     Message: the sum in the exact average, d numbers, f = 1.
     Wang, Kolar and Srebro, "Distributed multi-task learning", AISTATS 2016.
     """

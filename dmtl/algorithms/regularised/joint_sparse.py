@@ -43,6 +43,9 @@ class JointSparse(Screenable, Formed, Scaled):
     W is 0 if the strength is at least max_j |g^j|_2, with g^j the rows of [grad f_t(0)]_t, intercepts being free. A
     strength such as 5% is relative to that value.
 
+    With screened=true, features are selected at a gap in the sorted sizes of the coefficients, and not by the strength.
+    Where the dropped effects are small but not 0, selecting can raise the error.
+
     Message: replicated: the average in progress and the restart criterion, d + 1 numbers, f = 1; lifted: z, or z
     extrapolated ('nids'), d numbers, f = 1; asynchronous: a record of each task, 2 T (d + 1) numbers, f = 1.
     Obozinski, Taskar and Jordan, "Joint covariate selection and joint subspace selection for multiple classification

@@ -85,6 +85,9 @@ class RMTFL(Screenable, Formed, Scaled):
     Relative strengths compare ``features`` with max_j |g^j|_2 and ``outliers`` with max_t |g_t|_2, the rows and columns
     of G = [grad f_t(0)]_t, intercepts being free.
 
+    With screened=true, features are selected at a gap in the sorted sizes of the coefficients, and not by the strength.
+    Where the dropped effects are small but not 0, selecting can raise the error.
+
     Message: replicated: the average in progress and the restart criterion, d + 1, f = 1; lifted: z, d numbers, f = 1.
     Gong, Ye and Zhang, "Robust multi-task feature learning", KDD 2012.
     """

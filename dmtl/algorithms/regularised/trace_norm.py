@@ -58,7 +58,8 @@ class TraceNorm(Screenable, Formed, Scaled):
     screened=true, which --screen auto chooses, replaces every form and withstands Byzantine ranks. Ranks relay signed
     records (z, y) in four passes, and take such steps with the other tasks' columns clipped to the median length. The
     resulting directions are a prior, which each rank weighs against learning alone by its local data. So the models do
-    not minimise the problem above, have no exact rank, and depend little on the strength. See "How it works".
+    not minimise the problem above, have no exact rank, and depend little on the strength. They rest on the assumption
+    that the noise of different tasks is independent. See "How it works".
 
     W is 0 if the strength is at least |G|_2, with G = [grad f_t(0)]_t, intercepts being free. A strength such as 5% is
     relative to that value.

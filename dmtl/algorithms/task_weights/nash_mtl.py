@@ -30,6 +30,7 @@ class NashMTL(GraphMethod):
     t, and scaling a loss does not change the direction.
     alpha is the minimum of alpha'G alpha / 2 - sum_t log alpha_t, a convex problem that Newton's steps solve.
     The length of u, the exchange and its rounds are those of 'upgrad', and so is c_t, which affects the length alone.
+    If one task starts at the minimum of its loss, the method can stop early; use 'cagrad' then.
     Differences from the paper: c_t, the length of u, the exchange, and Newton's method in place of a sequence of convex
     approximations. The paper's u has the length sqrt(T), also where the tasks are about to stop. On mini-batches
     nothing holds for the full losses. There is no defence against Byzantine ranks.

@@ -47,6 +47,8 @@ def launch(
     It starts 'dmtl run ARGUMENTS' on each rank; give the ARGUMENTS after --. Ranks are connected by TCP. They outlive
     the loss of any host, and of this launcher. --port, --workdir and --python hold for all hosts, or with HOST= for
     one, and may be repeated.
+
+    If the file of --config or the run of --resume is missing here, each host reads its own.
     """
     from dmtl.cli._launch import has_missing_settings_files, resolve_hosts
     from dmtl.cli.hosts import start_network
@@ -77,6 +79,10 @@ def slurm(arguments: tuple[str, ...], **options: Any) -> None:
     After -- comes what the job is to do: 'fit', 'run' or 'study' with their options, or any command for all ranks. At
     its time limit a fit or a run saves a checkpoint, is queued again and resumes. Cores, GPUs and memory are those of
     each node.
+
+    After a failure the job is queued again if it has a new checkpoint; a fit can save one only once its table is read.
+    The job ends with exit code 5 if another experiment has taken its folder meanwhile. Time in which the scheduler
+    suspends it does not count against --patience.
     """
     _print_script("slurm", arguments, options)
 

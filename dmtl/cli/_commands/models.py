@@ -220,6 +220,9 @@ def predict(
 
     A task that was not in a run of 'dmtl fit' is predicted by the population model.
 
+    New rows may have codes or value labels. A text that could be either is refused, unless other cells of its column
+    decide. A file with other codes for the same labels is matched by label.
+
     \b
       dmtl predict model --data new.csv --interval 0.9
     """

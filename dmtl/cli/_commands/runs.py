@@ -151,6 +151,11 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
     """Show and compare the results of runs, or of a study.
 
     RUNS are their folders. The result is a table, or with --html a page with figures.
+
+    Among the figures, disagreement is the root mean square distance between the messages of honest neighbours. The
+    objective is the function that the method minimises, restricted to the honest ranks. To compute it, the report
+    repeats the run, which needs the unchanged data, built-in components, a smooth linear loss, and neither --tune nor a
+    screened penalty. The figures relations, features and trust show the first seed, for up to 200 ranks.
     """
     from pathlib import Path
 
@@ -218,6 +223,14 @@ def unpack(run_folder: str, ranks: tuple[int, ...], out: str) -> None:
 
     These are the events, the state and the model: rank-0003.jsonl, .npz and .safetensors. Without a RANK, those of
     all ranks are written.
+
+    The state has the round and the arrays of the method, with the model in model.x. The trained model has model.0, the
+    mean and deviation of the features, and the settings and schema as metadata. Each event has a rank and a time, and
+    NaN and infinity are null. A damaged file is left out with a warning.
+
+    In an event 'round', the status of a message is kept, clipped or rejected. Its reason may be absent, invalid, far
+    (from the rank's model or the other messages), extreme (among the largest or smallest coordinates), useless (no help
+    on the rank's rows) or unchosen (other messages agreed better with each other).
     """
     from dmtl.results.unpack import unpack
 

@@ -36,6 +36,8 @@ def study(**options: Any) -> int:
           --over topology=ring,complete
 
     A study that was stopped goes on where it was, and one with a further value computes only what is new.
+
+    A job that cannot start, or a worker that is killed, ends the study with exit code 4 and is not stored as a result.
     """
     from dmtl.cli.study import start_study
 

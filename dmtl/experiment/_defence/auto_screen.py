@@ -6,6 +6,11 @@ not use a screen, it gets none and holds out no rows. A run stores the chosen sc
 A real network does not know its attackers, so the choice does not depend on the attackers that a benchmark injects. The
 chosen screen either needs no count of attackers, or has a budget (the number of attackers that it withstands) of a
 fifth of the neighbours. ``_neural_screen`` chooses for neural networks.
+
+For least squares, ``auto`` gives 'laplacian' the setting ``solver=proximal``, unless it falls back to a screen without
+an anchor. A screen that the user names keeps gradient steps, and so do all cells of a study in which one needs them.
+Without personalising, such steps can stall unnoticed on nearly collinear features. The guarantee then rests on held-out
+rows, and tasks with few rows can end far worse than learning alone.
 """
 
 from __future__ import annotations

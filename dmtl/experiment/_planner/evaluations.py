@@ -2,6 +2,10 @@
 
 One evaluation of a neural network passes over all test rows, and a round over a single mini-batch. The interval follows
 from counts of rows and never from a clock, so it is the same in every process and in every repetition of a run.
+
+For images, and for PyTorch modules on more than 1,000 rows a rank, evaluations take at most a fifth of the work. If
+fewer than ten would fit, a neural network's learning curve is scored on fixed samples of at least 200 rows a rank.
+Final figures use all test rows. They, or the five points that even a short run has, can take more than a fifth.
 """
 
 from __future__ import annotations

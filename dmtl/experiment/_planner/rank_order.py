@@ -5,6 +5,10 @@ to ranks by number must keep its meaning, in which these numbers count the nodes
 follow the nodes. The test rows of a task, and whether it is drawn as Byzantine, still depend on its position in the
 data.
 
+Ranks are referred to by number in ``--byzantine 3,7``, ``--slow``, ``--join``, ``--split`` and a schedule of links. The
+numbers count the tasks with ``rank_order=tasks``, in a study of several topologies, and if each rank brings its own
+file. Draws other than test rows and attackers, such as mini-batches, follow the rank.
+
 The planner stores this decision, because a stored configuration lists even randomly drawn Byzantine ranks by number.
 """
 

@@ -1,4 +1,8 @@
-"""Decide how features and targets are scaled."""
+"""Decide how features and targets are scaled.
+
+``data.scale`` computes the scales. A feature that is constant on some ranks takes its scale from those on which it
+varies. Filled gaps and rounding errors do not count as variation.
+"""
 
 from __future__ import annotations
 

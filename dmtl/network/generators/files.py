@@ -44,6 +44,10 @@ class File(GraphGenerator):
     that match no names take the tasks in order. Self-loops are dropped, and of a repeated link the first is kept. The
     "weight" of a link couples two tasks; it is finite and above 0. A column with a name such as distance_km is no
     weight.
+    A first line 0,1 above numbered nodes is a link. A # between blanks also begins a comment, but ward#1 is a name. A
+    name with blanks needs quotes, unless commas, semicolons or tabs divide the line. A matrix may be as R writes it,
+    with columns such as X104 or V1, with TRUE and FALSE, or with NA on its diagonal. A Pajek file is directed if it has
+    an arc. A Matrix Market file has links from rows to columns, unless its entries are symmetric.
     Reference: Himsolt, GML, 1997; Brandes et al., GraphML progress report, Graph Drawing, 2001.
     """
 

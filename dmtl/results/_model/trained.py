@@ -226,6 +226,21 @@ class Trained:
             ``print`` shows it as tables, ``plot()`` draws a forest plot, and ``to_dict()`` returns plain values. Its
             ``notes`` say which figures the method cannot give. With ``features="auto"`` it has ``curves`` in place of
             effects: each column's importance and partial dependence, which ``plot()`` then draws.
+
+        Notes
+        -----
+        Standard errors are cluster-robust, except in the classical model. Among five tasks or more, the default
+        reference level is the first that two tasks have. The intercept refers to those levels, with all numeric
+        features at 0.
+
+        An effect is not certified against k lying tasks if these could outvote the others that inform it. Nor is it if
+        they could move a knot, centre or unit of a transform by 0.15 standard deviations, which you avoid by writing
+        these numbers into the formula. There is also no certificate if the effect rests on filled-in values, more than
+        k summaries are missing, the model has over 64 parameters, or there are fewer than five tasks and no
+        ``certify``.
+
+        The cross-validated error weights tasks by their rows, up to a limit. A small site is tested in fewer folds or
+        in none. Methods other than ``mixed-model`` have no such error in fault-tolerant or asynchronous MPI jobs.
         """
         from dmtl.results._model.summarise import summarise_models
 
@@ -319,6 +334,17 @@ class Trained:
         UserWarning
             For a task or a category that the run has not seen, and for rows that lie far from those on which ``auto``
             has fitted the linear model of their task.
+
+        Notes
+        -----
+        Intervals are for a row of weight 1. Unless they are conformal, they use Student's t for numbers, a negative
+        binomial distribution for counts, and a normal one for log odds. A missing value widens them, except with
+        ``softmax`` or a feature map.
+
+        A row is far if a value lies over eight standard deviations from its mean in the task's training rows. There is
+        no such warning with a feature map, compression or sparse training rows.
+
+        The folder of one site does not predict for the other sites, unless the method has trained one model for all.
         """
         check_interval(self, interval, conformal)
         rows = self._read_new_rows(x, task)
