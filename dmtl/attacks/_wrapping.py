@@ -24,7 +24,7 @@ class Wrapping(Attack):
 
     @property
     def knowledge(self) -> str:
-        """The level of knowledge that the inner attack needs."""
+        """What its inner attack must know."""
         return self.inner.knowledge
 
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
