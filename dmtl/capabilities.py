@@ -44,6 +44,7 @@ __path__: list[str] = []  # it was a package, and ``legacy.paths`` finds its mod
 
 
 def __getattr__(name: str) -> Any:
+    """Return the protocol ``name``, or the class ``Layer``, with a deprecation warning that names its successor."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     warn_deprecated(f"dmtl.capabilities.{name}", "dmtl.core.task.Layer" if name == "Layer" else _PROTOCOLS[name][1])

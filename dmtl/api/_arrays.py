@@ -80,6 +80,10 @@ class Arrays(Data):
         return self._build_pool(self._index_tasks(self.tasks), self.tasks, sources)
 
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
+        """Return the rows of this process's ranks, once all processes have agreed on the columns and classes.
+
+        Raises ConfigError unless all processes have the same tasks, or each is one rank with one task.
+        """
         own_layout = _Layout(self.tasks, self._x.width, self._x.names, self._x.numbers is None)
         layouts = own.ask("arrays", lambda _: own_layout, _Layout)
         _check_widths(layouts)
@@ -176,6 +180,7 @@ class TargetColumns(Arrays):
         return False
 
     def load(self, ranks: int, seed: int) -> Pool:
+        """Return a pool with one row for each target that is not NaN, whose task is the target's column."""
         tasks, rows = np.nonzero(~np.isnan(self._targets.T))
         return replace(super().load(ranks, seed).take_rows(rows), y=self._targets[rows, tasks], task=tasks)
 

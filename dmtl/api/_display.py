@@ -44,7 +44,7 @@ class Display(NamedTuple):
     """The report of the run. It is None for a run without a folder, whose report is computed when it is needed."""
 
     def tabulate(self) -> Any:
-        """Return a frame with a row for each task."""
+        """Return a data frame with each task's final loss, test error and gain over learning alone, where known."""
         pandas = import_optional_module("summary", "pandas", "pandas")
         report = self._summarise()
         rows = [
@@ -128,6 +128,7 @@ def build_display(plan: Plan, nodes: Sequence[Node], outcome: Outcome, remarks: 
 
 
 def _describe_loss(run: Run) -> str:
+    """Return a line with the mean final training loss of the honest ranks, or an empty string if it is unknown."""
     loss = average_known(rank.get_last("loss") for rank in run.honest)
     return (
         ""
@@ -137,7 +138,7 @@ def _describe_loss(run: Run) -> str:
 
 
 def _build_rank_run(plan: Plan, node: Node, history: Mapping[str, NDArray[Any]]) -> RankRun:
-    """Return the record of one rank, as a run folder would give it, from the ``history`` of a run in memory."""
+    """Return the results of one rank, as a run folder would give them, from the ``history`` of a run in memory."""
     rank = node.view.rank
     columns = {name: values if name == "round" else values[:, rank] for name, values in history.items()}
     return RankRun(

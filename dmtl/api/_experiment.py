@@ -38,7 +38,7 @@ class NoteLogger(Observer):
 
 
 def is_data(argument: Any) -> bool:
-    """Return whether an argument stands for the rows of all ranks, as opposed to a sequence of tasks."""
+    """Return whether an argument is a data source (a name, path, spec, ``Data`` or frame), and not a list of tasks."""
     is_spec = isinstance(argument, Mapping) and "name" in argument
     return is_spec or isinstance(argument, str | os.PathLike | Data) or hasattr(argument, "columns")
 

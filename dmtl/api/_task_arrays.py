@@ -47,7 +47,10 @@ class TaskArrays(Data):
 
 
 def is_arrays(task: Any) -> bool:
-    """Return whether a task is given as a tuple or list of arrays. A named tuple with ``grad`` is a task object."""
+    """Return whether ``task`` is a tuple or list, whose items are not checked.
+
+    A named tuple with ``grad`` is a task object, and gives False.
+    """
     return isinstance(task, tuple | list) and not hasattr(task, "grad")
 
 

@@ -134,7 +134,11 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         return coefficients if isinstance(self, ClassifierMixin) else coefficients[:, 0]
 
     def _read_rows(self, x: Any, tasks: ArrayLike | None, reset: bool) -> tuple[Features, NDArray[np.str_] | None]:
-        """Return the features and the name of each row's task, or None if nothing names the tasks."""
+        """Return the features and the name of each row's task, or None if nothing names the tasks.
+
+        With ``reset`` the number and names of the columns are stored, and otherwise they are checked against those of
+        ``fit``.
+        """
         feature_columns = x
         if self.task is not None:
             if tasks is not None:
@@ -198,7 +202,10 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         return is_rank(merge_options(self.settings or {}).get("transport"))
 
     def _configure(self, data: Arrays) -> Config:
-        """Return the configuration of a run on these data."""
+        """Return the configuration of a run on these data.
+
+        Outside MPI, a single task with the natural partition learns alone, whatever method is given.
+        """
         parameters = {
             "algorithm": self.algorithm,
             "topology": self.topology,

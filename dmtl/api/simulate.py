@@ -190,6 +190,7 @@ class Result:
         return "\n".join(map(fold, self._get_display().lines))
 
     def _get_display(self) -> Display:
+        """Return the stored results for printing and plotting. Raise ConfigError if there are none."""
         display: Display | None = vars(self).get("_display")
         if display is None:
             raise ConfigError("this result has no record of its run. Call simulate again, or read result.history.")
@@ -401,7 +402,10 @@ def _is_default(key: str, value: Any) -> bool:
 
 
 def _simulate_data(settings: Mapping[str, Any], curves: bool) -> Result:
-    """Run the experiment of ``dmtl run`` with these settings."""
+    """Run the experiment of ``dmtl run`` with these settings, and return its result.
+
+    The run folder is temporary unless the setting ``out`` names one.
+    """
     with TemporaryDirectory(prefix="dmtl-") as temporary:
         plan = plan_for_runner(parse_config({**settings, "out": settings.get("out") or Path(temporary, "run")}))
         log_inferences(plan.notes)
@@ -513,7 +517,10 @@ class _StateWithFirstModels(NodeState):
 
 
 def _wrap_state(node: Node, state: NodeState) -> NodeState:
-    """Wrap a method's state in the states of the stopping criterion and of personalisation, if the node has them."""
+    """Wrap a method's state in the states of the stopping criterion and of personalisation, if the node has them.
+
+    The neighbours' first models that ``_unwrap_state`` has kept are restored if the new run can use them.
+    """
     outer_method = node.algorithm
     earlier_state = state.personalising if isinstance(state, _StateWithFirstModels) else None
     state = NodeState(*state)
@@ -527,7 +534,10 @@ def _wrap_state(node: Node, state: NodeState) -> NodeState:
 
 
 def _unwrap_state(state: NodeState) -> NodeState:
-    """Return a method's state without its wrappers, so that a run with any stopping criterion can continue from it."""
+    """Return a method's state without its wrappers, so that a run with any stopping criterion can continue from it.
+
+    If personalisation has stored the neighbours' first models, its state is kept as the attribute ``personalising``.
+    """
     if isinstance(state.model, PersonalisedState):
         inner_state = _unwrap_state(state._replace(model=state.model.inner))
         if state.model.first_models is None:

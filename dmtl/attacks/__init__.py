@@ -1,7 +1,9 @@
 """Attacks, which define the messages that Byzantine ranks send in place of the honest ones.
 
-Omniscient attacks receive the graph, the rules and all data before round 0, and composite attacks pass this knowledge
-on. Attacks see vectors and not compressed bytes, so a Byzantine rank can only send what its compressor can represent.
+An attacker's targets are the ranks to which it sends, and its colluders are the Byzantine ranks. A rushing attack
+receives the messages of a round before it sends its own. Omniscient attacks receive the graph, the rules and all data
+before round 0, and composite attacks pass this knowledge on. Attacks see vectors and not compressed bytes, so a
+Byzantine rank can only send what its compressor can represent.
 """
 
 from __future__ import annotations

@@ -16,5 +16,5 @@ def normalise_vector(vector: Vec) -> Vec:
 
 
 def draw_common_direction(view: View, d: int) -> Vec:
-    """Return a random unit vector (d,) that is the same for all colluders and in all rounds."""
+    """Return a random unit vector (d,) that is the same for all Byzantine ranks and in all rounds."""
     return normalise_vector(view._replace(round=0).plan().standard_normal(d))

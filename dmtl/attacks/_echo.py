@@ -1,4 +1,7 @@
-"""Helpers for attacks that return a target's own message, shifted in proportion to the honest messages' spread."""
+"""Helpers for attacks that return a target's own message, shifted in proportion to the honest messages' spread.
+
+A target is a rank to which the attacker sends. The outbox (k_out, f, d) holds the attacker's honest message to each.
+"""
 
 from __future__ import annotations
 

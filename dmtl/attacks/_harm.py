@@ -1,4 +1,7 @@
-"""Fits and harmful directions that an omniscient attacker computes from a target's training and test rows."""
+"""Fits and harmful directions that an omniscient attacker computes from a target's training and test rows.
+
+A target is a rank to which the attacker sends, and the colluders are the Byzantine ranks.
+"""
 
 from __future__ import annotations
 

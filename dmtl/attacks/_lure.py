@@ -40,6 +40,7 @@ class Lure(Omniscient):
         check_factor("lure", "drift", self.drift)
 
     def prepare(self, view: View, known: Knowledge) -> Any:
+        """Return the overfitted model for each target, encoded as the method's messages would carry it."""
         models = TargetVectors.from_tasks(view, known, lambda task: self._make_model(task, view))
         return TargetVectors(known.algorithm._encode_models(models.rows, view))
 

@@ -1,4 +1,7 @@
-"""The neighbourhoods of an attack's targets, with the messages and weights that each target averages."""
+"""The neighbourhoods of an attack's targets, with the messages and weights that each target averages.
+
+A target is a rank to which the attacker sends. A rank's neighbours are here the ranks from which it receives.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +54,7 @@ class Observation(NamedTuple):
 
     @classmethod
     def from_inbox(cls, outbox: Block, inbox: Inbox, view: View, knowledge: Knowledge | None) -> Observation:
-        """Collect the honest messages of a round."""
+        """Return the observation of a round. The attacker's own honest message is the mean of its ``outbox``."""
         messages = {view.sources[row]: inbox.messages[row] for row in np.flatnonzero(mark_honest_sources(inbox, view))}
         return cls(messages, outbox.sum(axis=0) / max(len(outbox), 1), view, knowledge)
 
@@ -88,7 +91,10 @@ class Observation(NamedTuple):
         return sources, weights.astype(self.view.weights.dtype)
 
     def _list_substitutes(self, rank: int, sources: tuple[int, ...]) -> list[Mat]:
-        """Return the messages that may replace unseen ones, preferably from non-neighbours of the target."""
+        """Return the received messages that may stand in for those which only the target ``rank`` receives.
+
+        They are those from outside its ``sources``, or else all but the target's own, or else the attacker's own.
+        """
         other_senders = [source for source in self.messages if source != rank]
         non_neighbours = [source for source in other_senders if source not in sources]
         return [self.messages[source] for source in non_neighbours or other_senders] or [self.local]

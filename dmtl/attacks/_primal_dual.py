@@ -1,7 +1,8 @@
 """The variants of the attack 'forge' that exploit the layout of a message of 'empirical-bayes'.
 
-Such a message has F folds of 1 + r vectors, which are a mean and r directions. They are followed by the votes, which
-are the sender's proposals for the shared hyperparameters.
+Such a message has 1 + r vectors for each of F folds: the mean of the tasks' models, and r directions in which they
+differ. They are followed by the votes, which are the sender's proposals for the shared hyperparameters. A target is a
+rank to which the attacker sends.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The honest messages that a Byzantine rank receives and their senders, for use by rushing attacks."""
+"""The honest messages that a Byzantine rank receives and their senders, for use by rushing attacks.
+
+A rank's sources are the ranks from which it receives, and its targets those to which it sends. The colluders are the
+Byzantine ranks. In a simulation, the arguments may hold the values of a batch of attackers at once.
+"""
 
 from __future__ import annotations
 
@@ -112,6 +116,6 @@ def list_honest_targets(inbox: Inbox, view: View) -> list[tuple[int, int]]:
 
 
 def count_colluders(view: View) -> int:
-    """Return the number of Byzantine ranks in the attacker's neighbourhood, itself included."""
+    """Return the number of Byzantine ranks among the attacker's sources, plus one for itself."""
     count: int = mark_colluders(view.sources, view).sum().tolist()
     return 1 + count

@@ -1,7 +1,9 @@
 """The variants of the attack 'forge' against methods that relay signed records of each rank's model.
 
-These methods are 'empirical-bayes' with sealed=true, and penalties with screened=true. An edition is one of the
-successive versions of a rank's record.
+These methods are 'empirical-bayes' with sealed=true, and penalties with screened=true. A record is a signed message
+with a rank's model, which other ranks relay, and an edition is one of its successive versions. Each rank seals its
+first record: it commits to it before it has seen any other. The aim is the setting of 'forge' that selects the kind of
+forgery: 'erase', 'mislead', 'pull', 'flatten' or 'echo'. The colluders are the Byzantine ranks.
 """
 
 from __future__ import annotations
@@ -32,25 +34,27 @@ class RelaysRecords(Protocol):
         """Return whether ranks exclude an author that has signed two versions of the same record."""
 
     def _has_fresh_records(self, view: View) -> bool:
-        """Return whether this is the one round of an edition that follows the arrival of the neighbours' records."""
+        """Return whether this is the one round of an edition in which the neighbours' records have just arrived."""
 
     def _list_latest_records(self, state: Any) -> dict[int, tuple[int, Vec]]:
         """Return the edition and the slopes (d,) of each author's latest record, by the author's rank."""
 
     def _forge_records(self, state: Any, slopes: Vec | None, relays: bool, task: Task, view: View) -> Mat:
-        """Return the forged records that end a message.
+        """Return the vectors that end the attacker's message, into which its forged records are packed.
 
-        They are the rank's first record, a signed record with ``slopes`` unless that is None, and the records of other
-        ranks if ``relays`` is true.
+        The records are the rank's sealed first record, a signed record with ``slopes`` unless that is None, and the
+        records of other ranks if ``relays`` is true.
         """
 
 
 def forge_first_records(
     records: Mapping[int, Sequence[Vec]], aims: Mapping[int, str], seed: int
 ) -> dict[int, tuple[Vec, Vec]]:
-    """Return the forged slopes and z-scores that each colluder seals, computed from their true ``records``.
+    """Return the forged slopes and z-scores of each colluder's first record, by rank.
 
-    ``aims`` has the aim of each colluder. One with the aim 'echo' is left out, because it seals its true record.
+    ``records`` has the colluders' true slopes and z-scores. The forged z-scores promote decoys, which are features just
+    below the strongest ones. ``aims`` has the aim of each colluder. One with the aim 'echo' is left out, because it
+    seals its true record.
     """
     if not records:
         return {}
@@ -70,9 +74,11 @@ def forge_first_records(
 
 
 def forge_penalty_record(aim: str, first_records: Block, latest_records: Block, view: View) -> Mat:
-    """Return a forged record for a screened penalty, from the first and the latest true ones (k, vectors, p).
+    """Return a forged record (vectors, p) for a screened penalty.
 
-    All its vectors have the median length, so that none is clipped, and point in one false direction.
+    ``first_records`` and ``latest_records`` (k, vectors, p) are the true records of k ranks, each beginning with the
+    model. All forged vectors have the median length, so that none is clipped, and point in one false direction, which
+    ``aim`` selects.
     """
     models = first_records[:, 0]
     key = (view.rank + 1) * (aim in ("flatten", "echo"))
@@ -102,9 +108,9 @@ def _normalise_vectors(vectors: Mat) -> Mat:
 
 
 def _draw_direction(models: Mat, seed: int, key: int = 0) -> Vec:
-    """Return a random unit vector (d,) with entries in proportion to those of ``models`` (k, d).
+    """Return Gaussian noise (d,), scaled by each coordinate's mean magnitude in ``models`` (k, d) and normalised.
 
-    The proportions keep a receiver from clipping any entry.
+    The scaling keeps a receiver from clipping any coordinate. Colluders with the same ``key`` draw the same noise.
     """
     return _normalise_vectors(
         make_rng(seed, Purpose.COLLUSION, key).standard_normal(models.shape[1]) * np.abs(models).mean(axis=0)
@@ -112,7 +118,11 @@ def _draw_direction(models: Mat, seed: int, key: int = 0) -> Vec:
 
 
 def _forge_slopes(aim: str, models: Mat, rank: int, seed: int) -> Vec:
-    """Return false slopes (d,) for ``aim`` that have the median norm of the true ``models`` (k, d)."""
+    """Return false slopes (d,) that have the median norm of the true ``models`` (k, d).
+
+    Their direction is noise, minus the mean true direction for the aim 'erase', or plus it for 'pull'. The colluders
+    share the noise, except for the aim 'flatten'.
+    """
     mean = _normalise_vectors(_normalise_vectors(models).mean(axis=0))
     noise = _draw_direction(models, seed, (rank + 1) * (aim == "flatten"))
     direction = {"erase": noise - mean, "pull": noise + mean}.get(aim, noise)
@@ -134,6 +144,11 @@ class RecordForger(Rushing):
     state: Any
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
+        """Return the messages with the forged records at their ends, and the memory of ``leading``.
+
+        With the aim 'echo', the slopes send the targets' own deviations from the honest mean back to them. Each target
+        then gets slopes of its own if ``relay`` is 'equivocate' or the method cannot expose that.
+        """
         malicious, memory = self.leading(outbox, inbox, memory, task, view) if self.leading else (outbox.copy(), memory)
         latest_records = self.method._list_latest_records(self.state)
         edition = latest_records[view.rank][0] if view.rank in latest_records else 0

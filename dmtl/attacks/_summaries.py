@@ -1,4 +1,9 @@
-"""The search for forged summaries that change the honest ranks' models most, as an attack on 'mixed-model'."""
+"""The search for forged summaries that change the honest ranks' models most, as an attack on 'mixed-model'.
+
+A summary holds the sufficient statistics of one task. The colluders, which are the Byzantine ranks, try forgeries on a
+rehearsal, which is a trial fit of the honest summaries. The aim is the setting of 'forge' that selects the kind of
+forgery. A task's deviation is the shift from the mean model that its rows would cause.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +34,7 @@ class SummarySearch:
     aim: str
 
     def __call__(self, rehearsal: Rehearsal, seed: int) -> Mapping[int, Forgery]:
-        """Return the forgery of each colluder."""
+        """Return the most harmful forgery that the search finds for each colluder, by rank."""
         candidates = _Candidates(rehearsal, make_rng(seed, Purpose.COLLUSION, NETWORK))
         trials = [
             (rehearsal.measure_harm(forgeries), forgeries) for forgeries in candidates.generate_forgeries(self.aim)
@@ -54,7 +59,10 @@ class SummarySearch:
 
 
 def _choose_withheld(rehearsal: Rehearsal, forgeries: Mapping[int, Forgery]) -> frozenset[int]:
-    """Return the honest ranks that contradict the forgeries most, as many as can be dropped without an alarm."""
+    """Return the honest ranks that contradict the forgeries most, whose summaries a selective relay drops.
+
+    They are a fifth of all ranks, which is too few to raise an alarm.
+    """
     shift = np.mean([forgery.shift for forgery in forgeries.values()], axis=0)
     order = np.argsort(rehearsal.deviations @ rehearsal.curvature @ shift, kind="stable")
     count = (len(rehearsal.honest) + len(rehearsal.colluders)) // 5
@@ -107,7 +115,10 @@ class _Candidates:
         keeps_noise: bool = False,
         stiffness: float = 0.0,
     ) -> dict[int, Forgery]:
-        """Return each colluder's forgery, which shifts along ``directions`` by ``length`` median deviations."""
+        """Return each colluder's forgery, which shifts along ``directions`` by ``length`` median deviations.
+
+        The other arguments become the fields of ``Forgery`` with the same names.
+        """
         colluders = self.rehearsal.colluders
         shifts = np.broadcast_to(length * self._scale_to_median(directions), (len(colluders), len(self.rehearsal.mean)))
         return {rank: Forgery(shifts[index], weight, keeps_noise, stiffness) for index, rank in enumerate(colluders)}
@@ -131,4 +142,5 @@ class _Candidates:
 
     @cached_property
     def _median_deviation(self) -> float:
+        """The median length of the honest tasks' deviations, which is never exactly 0."""
         return float(np.median(self._compute_lengths(self.rehearsal.deviations))) + 1e-100

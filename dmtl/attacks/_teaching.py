@@ -1,4 +1,7 @@
-"""Attacks on neural networks: messages that look like honest models, and teach the target something wrong."""
+"""Attacks on neural networks: messages that look like honest models, and teach the target something wrong.
+
+A target is a rank to which the attacker sends. The lesson is what it is taught: wrong labels, or ascent of the loss.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,8 @@ def find_attack_direction(lesson: Lesson, target_message: Mat, own_message: Mat,
     """Return a direction (f, d) in which moving the target's model harms it.
 
     For the lesson 'labels' on a classifier, it is the descent direction for wrong labels. Otherwise it is the gradient
-    of the attacker's loss. ``own_message`` is the message that the attacker would send if it were honest.
+    of the attacker's loss. Without a usable gradient it is ``target_message - own_message``, where ``own_message`` is
+    the message that the attacker would send if it were honest.
     """
     # Without a usable gradient, the direction away from the attacker's own trained model takes its role.
     fallback: Mat = target_message - own_message
@@ -98,7 +102,10 @@ class Steer(Rushing):
         return malicious, TargetVectors(history.reshape(-1, outbox.shape[2]))
 
     def _choose_goal(self, target: Mat, others: Mat, step: Mat, rank: int) -> Mat:
-        """Return the point towards which the message to ``rank`` moves, given that rank's model ``target``."""
+        """Return target + disguise (others - target) + scale step, towards which the message to ``rank`` moves.
+
+        ``target`` is that rank's model, and ``others`` is the mean of the other honest models.
+        """
         return target + self.disguise * (others - target) + self.scale * step
 
 

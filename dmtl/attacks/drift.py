@@ -45,6 +45,7 @@ class Drift(Omniscient):
             )
 
     def prepare(self, view: View, known: Knowledge) -> Any:
+        """Return the minimiser of each target's loss, or nothing with away=plan."""
         if self.away == "plan":
             return ()
         return TargetVectors.from_tasks(view, known, lambda task: find_minimiser(task, view.weights.dtype))

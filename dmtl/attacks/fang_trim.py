@@ -56,6 +56,9 @@ class FangTrim(Rushing):
         return malicious, ()
 
     def _exceed_maximum(self, maxima: NDArray[np.float64], share: NDArray[np.float64]) -> NDArray[np.float64]:
-        """Return values above ``maxima``, at ``share`` of the way to the limit that ``factor`` sets."""
+        """Return the values at ``share`` of the way from ``maxima`` to ``factor`` times them.
+
+        For a negative maximum the way ends at the maximum divided by ``factor``.
+        """
         end = np.where(maxima > 0, maxima * self.factor, maxima / self.factor)
         return maxima + share * (end - maxima)

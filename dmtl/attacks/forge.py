@@ -1,4 +1,8 @@
-"""Forged means, directions and votes, as far from the victim's own as its screen accepts."""
+"""Forged means, directions and votes, as far from the victim's own as its screen accepts.
+
+A message of 'empirical-bayes' holds the mean of the tasks' models, directions in which they differ, and votes, which
+are proposals for the shared hyperparameters. The aim selects the kind of forgery.
+"""
 
 from __future__ import annotations
 
@@ -91,6 +95,10 @@ class Forge(Rushing):
         return TargetVectors(np.zeros((0, 0)))
 
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
+        """Return the variant of the attack that suits ``method``, whose honest copy at the attacker has ``state``.
+
+        If the method relays signed records of the models, the variant forges these too.
+        """
         if not isinstance(method, RelaysRecords):
             return self._choose_model_attack(method, state)
         model_attack = self._choose_model_attack(method, state) if method._message_folds() else None

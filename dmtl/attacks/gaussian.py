@@ -45,7 +45,7 @@ class Gaussian(Attack):
 
     @property
     def knowledge(self) -> str:
-        """The knowledge that the attack needs: its own state, or with around=mean this round's messages."""
+        """The level of knowledge: "rushing" (this round's messages) with around=mean, or else "own" (its state)."""
         return "rushing" if self.rushing else "own"
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
@@ -55,6 +55,6 @@ class Gaussian(Attack):
         return malicious, ()
 
     def _compute_centre(self, outbox: Block, inbox: Inbox, view: View) -> Any:
-        """Return the centre of the noise, which is the honest mean (f, d) or the outbox (k_out, f, d)."""
+        """Return the honest mean (f, d) with around=mean if a message arrived, or else the outbox (k_out, f, d)."""
         messages = copy_honest_messages(inbox, view) if self.around == "mean" else ()
         return np.mean(messages, axis=0) if len(messages) else outbox

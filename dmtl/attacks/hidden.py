@@ -58,6 +58,7 @@ class Hidden(Rushing):
         return malicious, ()
 
     def _choose_coordinate(self, d: int, view: View) -> int:
+        """Return the index to change: ``coordinate`` modulo ``d``, or else a random one that all colluders share."""
         if self.coordinate is not None:
             return self.coordinate % d
         return int(view._replace(round=0).plan().integers(d))  # The stream of round 0 gives the same draw every round.

@@ -47,6 +47,7 @@ class Hug(Omniscient):
         check_factor("hug", "reach", self.reach)
 
     def prepare(self, view: View, known: Knowledge) -> Any:
+        """Return, for each target, the harmful unit direction that fitting its training rows does not undo."""
         return TargetVectors.from_tasks(view, known, lambda task: _find_unconstrained_direction(task, view))
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:

@@ -76,6 +76,7 @@ class LineSearch(Omniscient):
             raise ConfigError(f"'line-search' has most={self.most}. most is the largest strength, above 0.")
 
     def prepare(self, view: View, known: Knowledge) -> Any:
+        """Return the minimiser of each target's loss for the direction 'away', and nothing for the others."""
         if self.direction != "away":
             return ()
         return TargetVectors.from_tasks(view, known, lambda task: find_minimiser(task, view.weights.dtype))

@@ -1,4 +1,7 @@
-"""The minimiser of a target's loss and the directions in which that loss is flat, for omniscient attacks."""
+"""The minimiser of a target's loss and the directions in which that loss is flat, for omniscient attacks.
+
+A target is a rank to which the attacker sends.
+"""
 
 from __future__ import annotations
 
@@ -98,4 +101,5 @@ def find_flattest_direction(task: Task, optimum: Vec, start: Vec) -> Vec:
 
 
 def _get_smoothness(task: Task) -> float:
+    """Return the Lipschitz constant of the task's gradient, or 1 if it has none."""
     return task.smoothness if isinstance(task, Smooth) else 1.0

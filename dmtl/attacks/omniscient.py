@@ -50,7 +50,7 @@ class Omniscient(Rushing):
         return ()
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
-        """Return the malicious messages (k_out, f, d).
+        """Return the malicious messages (k_out, f, d). ``memory`` is the result of ``prepare``.
 
         If ``known`` is None, the attack relies on the messages that it receives, or raises ConfigError if it cannot
         work without knowledge of the run.

@@ -60,7 +60,7 @@ class Push(Omniscient):
 
 
 def compute_push(task: Task, view: View) -> Vec:
-    """Return the push (d,) for a target, along the flattest direction of its loss and as long as its fitted slopes."""
+    """Return a vector (d,) along the flattest direction of the task's loss, as long as its fitted slopes."""
     fit = refit_model(task, task.start(view.plan()).astype(view.weights.dtype))
     v = find_flattest_direction(task, find_minimiser(task, fit.dtype), find_harmful_direction(task, fit, view))
     return float(np.linalg.norm(fit[: task.dim - task.intercepts])) * v

@@ -42,7 +42,7 @@ class SignFlip(Attack):
 
     @property
     def knowledge(self) -> str:
-        """The knowledge that the attack needs: its own state, or with of=mean this round's messages."""
+        """The level of knowledge: "rushing" (this round's messages) with of=mean, or else "own" (its state)."""
         return "rushing" if self.rushing else "own"
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:

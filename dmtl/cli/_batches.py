@@ -1,4 +1,7 @@
-"""The section of ``dmtl check`` about batching, which lists the work that runs task by task and the reasons."""
+"""The section of ``dmtl check`` about batching, which lists the work that runs task by task and the reasons.
+
+A batch is a group of tasks in one process whose rounds are computed together, as operations on stacked arrays.
+"""
 
 from __future__ import annotations
 

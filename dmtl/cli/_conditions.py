@@ -56,6 +56,7 @@ def _describe_imposed_conditions(conditions: Conditions) -> list[Line]:
 
 
 def _describe_link(link: Link) -> str:
+    """Return the delay, jitter, loss rate and lateness of a link's messages in words."""
     parts = [
         f"delay {link.delay:g} s" if link.delay else "",
         f"jitter up to {link.jitter:g} s" if link.jitter else "",
@@ -78,5 +79,6 @@ def _list_groups(split: Split) -> list[list[int]]:
 
 
 def _describe_split(split: Split) -> str:
+    """Return the groups and the rounds of a network split, as in ``0-3 | 4-7 in rounds 10 .. 19``."""
     groups = " | ".join(format_ranks(group) for group in _list_groups(split))
     return f"{groups} in rounds {split.first} .. {split.end - 1}"

@@ -1,4 +1,7 @@
-"""The traffic, memory and start-up time of each rank, measured on its node object before the run."""
+"""The traffic, memory and start-up time of each rank, measured on its node object before the run.
+
+A ``Share`` holds the costs of one rank. Its mailbox is the buffers for its own, incoming and outgoing messages.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The section of ``dmtl check`` that shows which information a site would disclose to the others before round 0."""
+"""The section of ``dmtl check`` that shows which information a site would disclose to the others before round 0.
+
+A site is a rank that keeps its rows private. Its ``Gate`` withholds any text or statistic that covers fewer rows than
+the minimum count.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,10 @@ def describe_site_disclosure(pool: Pool, config: Config) -> list[Line]:
 
 
 def describe_run_disclosure(plan: Plan) -> list[Line]:
-    """Return the lines about the disclosures of a run's first sites, or none if its tasks withhold nothing."""
+    """Return the lines about the disclosures of a run's first twelve sites.
+
+    There are none if the minimum count is 1, so that nothing is withheld, or if the ranks all have the same task.
+    """
     if plan.pool.min_count == 1 or not plan.several_tasks:
         return []
     get_parts = get_datasets(plan).parts
@@ -64,7 +71,7 @@ def describe_run_disclosure(plan: Plan) -> list[Line]:
 
 
 def _describe_common_disclosure(pool: Pool) -> list[Line]:
-    """Return the lines that apply to every site, with the minimum count and the facts that are always sent."""
+    """Return the lines that apply to every site, with the minimum count and the information that is always sent."""
     schema = pool.schema
     columns = [*schema.columns, *schema.targets, *filter(None, (schema.row_weights, schema.exposure))] if schema else []
     constant_facts = (

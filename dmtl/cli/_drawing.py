@@ -91,6 +91,7 @@ def _set_axis_limits(axes: Any, points: Points) -> None:
 
 
 def _format_title(spec: Spec) -> str:
+    """Return the topology's name with its settings, or the stem of its path if it comes from a file."""
     settings_text = ", ".join(
         str(value) if not key else f"{key}={value}" for key, value in spec.items() if key != "name"
     )
@@ -108,6 +109,7 @@ def _is_wraparound(link: tuple[int, int], sides: list[int]) -> bool:
 
 
 def _draw_arrows(axes: Any, points: Points, links: list[tuple[int, int]], style: dict[str, Any]) -> None:
+    """Draw each link as an arc, with the ``FancyArrowPatch`` arguments in ``style``."""
     from matplotlib.patches import FancyArrowPatch
 
     bend = "arc3,rad=0.18"

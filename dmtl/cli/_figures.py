@@ -1,4 +1,8 @@
-"""Writes the figures of ``dmtl report``, both those that its options request and those for its HTML pages."""
+"""Writes the figures of ``dmtl report``, both those that its options request and those for its HTML pages.
+
+A ``Source`` is one run in a figure. Some figures need curves that a run has not stored, and repeat
+the run to get them.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,10 @@ class Request(NamedTuple):
     labels: Sequence[str] = ()
 
     def read_labels(self, names: Collection[str]) -> dict[str, str]:
-        """Return the label of each of the ``names``. Both a name and its label may contain an equals sign."""
+        """Return the label of each of the ``names``, which is the name itself unless ``--label NAME=LABEL`` is given.
+
+        Both a name and its label may contain an equals sign.
+        """
         labels = {name: name for name in names}
         for text in self.labels:
             name = max((name for name in names if text.startswith(f"{name}=")), key=len, default="")
@@ -56,7 +63,8 @@ class Request(NamedTuple):
     def write(self, sources: Sequence[Source], folder: Path) -> None:
         """Write the requested figures into the ``--figure`` file, or else as PNG and PDF into ``folder``.
 
-        Raises ConfigError if the options contradict each other or a figure cannot be drawn.
+        Raises ConfigError if the options contradict each other. If a figure cannot be drawn, the others are written
+        before it is raised.
         """
         kinds = self.plots or ["convergence"]
         if self.figure and len(kinds) > 1:
@@ -108,7 +116,8 @@ class Request(NamedTuple):
     ) -> Plot:
         """Draw one figure, write it to ``paths`` with its numbers and caption, and return it.
 
-        If ``is_limited``, drawing may take only a limited amount of time and memory.
+        If ``is_limited``, drawing may take only a limited amount of time and memory. Raises ConfigError if the numbers
+        would replace a CSV file that belongs to no figure.
         """
         check_suffix(paths[0])
         csv_path = paths[0].with_suffix(".csv")

@@ -40,7 +40,7 @@ _LIST_ARGUMENTS = ("drop", "categories", "random")
 
 
 class _BriefConsole(Console):
-    """A console that prints only the reading of the target, the method and urgent messages before the result.
+    """A console that prints only the kind of target, the method, and urgent messages before the result.
 
     It appends the other messages to a list, so that they can be printed after the result.
     """
@@ -140,7 +140,11 @@ def _print_result(fit_result: Fitted, quiet: bool) -> None:
 
 
 def fit_new_tasks(run: str, data: str, column: str | None, out: str | None, overwrite: bool, quiet: bool) -> None:
-    """Write a model for each new task in ``data`` into ``out``, from the population of the finished ``run``."""
+    """Write a model for each new task in ``data`` into ``out``, from the population of the finished ``run``.
+
+    The population is the distribution of the tasks' models that the run has fitted. ``column`` names the task of each
+    row.
+    """
     if not out:
         raise ConfigError("fit --from needs a folder for the new models. Add --out DIR.")
     finished_run = Trained(Path(run))

@@ -1,4 +1,8 @@
-"""The connections of the launcher to its hosts. No host can make the launcher wait indefinitely."""
+"""The connections of ``dmtl launch`` to its hosts. No host can make the launcher wait indefinitely.
+
+An agent, such as ssh, starts one process on each host. That process receives its ``Orders`` and later ``Answers``, and
+sends back reports, all as lines of JSON.
+"""
 
 from __future__ import annotations
 

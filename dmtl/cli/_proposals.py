@@ -63,7 +63,7 @@ def propose_corrections(
 
 
 def _correct_option(command: click.Command, words: list[str], flag: str) -> Iterator[list[str]]:
-    """Yield the commands in which the unknown option ``flag`` is replaced by its equivalent in dmtl."""
+    """Yield the commands in which the unknown option ``flag`` is replaced by its equivalent or correct spelling."""
     value = _get_option(words, flag)
     other_words = _remove_option(words, flag)
     if flag == "--data":  # The table of a fit is an argument.
@@ -118,7 +118,10 @@ def _find_close_names(typed_name: str, names: Iterable[str]) -> list[str]:
 
 
 def _follow_advice(command: click.Command, words: list[str], error: DmtlError) -> Iterator[list[str]]:
-    """Yield the command with each advised setting that it does not have yet, or with a folder that is still free."""
+    """Yield the command with each setting that the error advises and the command lacks.
+
+    If the error advises overwriting the results, the command with a free folder for ``--out`` comes first.
+    """
     if ("overwrite", True) in error.advice and (folder := _get_option(words, "--out")):
         from dmtl.results._new_folder import find_free_folder
 

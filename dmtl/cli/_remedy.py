@@ -78,7 +78,7 @@ def suggest_command(
 
 
 def _suggest_report(arguments: Sequence[str]) -> str:
-    """Return a hint to report the newest run in the default folder, or an empty string if there is none."""
+    """Return " Try: " and the command that reports the newest run in ``runs``, or an empty string if there is none."""
     with suppress(OSError, ValueError):
         folder = max(Path("runs").glob("*/config.toml"), key=lambda path: path.stat().st_mtime).parent
         return f" Try: {shlex.join(['dmtl', 'report', str(folder), *[word for word in arguments if word == '--html']])}"
@@ -105,7 +105,8 @@ def _refuse_code(import_path: str) -> None:
 def _search_corrections(command: click.Command, words: list[str], deadline: float, processes: int) -> list[str]:
     """Return the accepted arguments of ``dmtl`` that need the fewest corrections, or an empty list.
 
-    The search is breadth-first, and stops at the processor time ``deadline``.
+    The search is breadth-first, and stops after ``_MAX_PLANS`` plans or at the processor time ``deadline``. The result
+    is also empty if ``words`` are accepted as they are.
     """
     corrections = deque([words])
     tried_candidates: list[list[str]] = []

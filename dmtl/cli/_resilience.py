@@ -1,7 +1,8 @@
 """Compares the number of Byzantine neighbours of each honest rank with the number that its screen tolerates.
 
 A screen's capacity is the number of Byzantine neighbours whose influence on one rank's average in one round is bounded.
-The verdict is about the whole run, and comes from ``experiment._defence.guarantee``.
+A rank's neighbours are here the ranks from which it receives. The verdict is about the whole run, and comes from
+``experiment._defence.guarantee``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The tables of ``dmtl check`` that show which screens bring the honest ranks of a graph to agreement.
 
-They are about mixing alone, without gradient steps. Agreement is the aim if all ranks have the same task. If their
-tasks differ, the aim is to bound the influence of Byzantine ranks, on which ``_resilience`` reports.
+They are about mixing alone, without gradient steps. Throughout, b is the number of Byzantine neighbours that an honest
+rank may have. Agreement is the aim if all ranks have the same task. If their tasks differ, the aim is to bound the
+influence of Byzantine ranks, on which ``_resilience`` reports.
 """
 
 from __future__ import annotations
@@ -179,7 +180,7 @@ def make_honest_graph(plan: Plan, b: int | None) -> HonestGraph | None:
 
 
 def judge_screen(name: str, graph: HonestGraph, screen_spec: Spec | None = None) -> ScreenVerdict:
-    """Return the verdict on the registered screen ``name``, configured for the b of the graph.
+    """Return the verdict on the registered screen ``name``, configured for the graph's b Byzantine neighbours.
 
     The settings in ``screen_spec`` are used only if they belong to the screen of that name.
     """
@@ -241,6 +242,7 @@ def _describe_min_degree(graph: HonestGraph) -> str:
 
 
 def _describe_robustness(graph: HonestGraph) -> str:
+    """Return the graph's r-robustness in words, with the r that agreement needs and the r that suffices."""
     b = graph.b
     if graph.placed:
         return f"{graph.robust}; b + 1 = {b + 1} between honest ranks is needed, and is enough for trimming"

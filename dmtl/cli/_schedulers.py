@@ -1,4 +1,7 @@
-"""The resources that a job requests from a cluster, and the directives for them in Slurm, PBS and LSF."""
+"""The resources that a job requests from a cluster, and the directives for them in Slurm, PBS and LSF.
+
+A node is here a machine of the cluster.
+"""
 
 from __future__ import annotations
 
@@ -121,7 +124,7 @@ class Job:
 
     @property
     def slots(self) -> int:
-        """The number of ranks on a node for which there are cores."""
+        """The number of process slots that the job requests on a node: one for each rank, but at most ``cores``."""
         return min(self.ranks_per_node, self.cores or self.ranks_per_node)
 
     @property
@@ -252,6 +255,7 @@ def parse_time_limit(time: str) -> int:
 
 
 def _format_slurm_directives(job: Job, resumes: bool) -> list[str]:
+    """Return the job's #SBATCH lines. If it ``resumes``, they ask for the signal USR1 before the time limit."""
     options = {
         "job-name": job.job_name,
         "time": job.time,
@@ -273,6 +277,7 @@ def _format_slurm_directives(job: Job, resumes: bool) -> list[str]:
 
 
 def _format_pbs_directives(job: Job, resumes: bool) -> list[str]:
+    """Return the job's #PBS lines, which do not depend on ``resumes``."""
     node_resources = {"ngpus": job.gpus, "mem": job.memory and f"{job.memory.lower()}b"}
     chunk = [f"select={job.nodes}:ncpus={job.slots * job.threads}:mpiprocs={job.slots}"]
     chunk += [f"{key}={value}" for key, value in node_resources.items() if value is not None]
@@ -294,6 +299,7 @@ def _format_pbs_directives(job: Job, resumes: bool) -> list[str]:
 
 
 def _format_lsf_directives(job: Job, resumes: bool) -> list[str]:
+    """Return the job's #BSUB lines. If it ``resumes``, they name the exit code after which it is queued again."""
     minutes = -(-parse_time_limit(job.time or "0") // 60)
     cores_per_node = job.slots * job.threads
     throttle = f"%{job.throttle}" if job.throttle else ""

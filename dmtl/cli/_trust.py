@@ -77,7 +77,7 @@ class Trust:
         )
 
     def _accept_code(self, import_path: str, source: str) -> None:
-        """Record the code as accepted. The first time, rank 0 prints a notice that ``source`` names it."""
+        """Record the code as accepted. The first time, unless quiet, rank 0 prints that ``source`` names it."""
         if import_path not in self._accepted_paths and not self._quiet and detect_launcher().rank == 0:
             print_notice(f"runs the code {_describe_code(import_path)}, which {source} names")
         self._accepted_paths.add(import_path)

@@ -267,7 +267,10 @@ def _build_command_script(scheduler: Scheduler, options: dict[str, Any], command
 
 
 def _check_command(job: Job, command: Sequence[str]) -> None:
-    """Raise ConfigError for a command that would fail only after its time in the queue."""
+    """Raise ConfigError if the command is itself an MPI launcher, or its program or Python script is missing.
+
+    Such a command would fail only after its time in the queue.
+    """
     program = command[0]
     name = Path(command[0]).name
     if name in _LAUNCHERS:
@@ -369,7 +372,7 @@ def _check_resumable(config: Config, processes: int) -> None:
 
 
 def _check_folder(config: Config) -> None:
-    """Raise ResultsError if the job would resume another run."""
+    """Raise ResultsError if the run folder holds another experiment, which the job would resume."""
     check_experiment(locate_run_folder(config), hash_experiment(config))
 
 
@@ -378,7 +381,8 @@ def _build_header(
 ) -> list[str]:
     """Return the lines of a script before its command, with the shell comments ``comments`` at the top.
 
-    ``resumes`` says whether the job is stopped before its time limit and queued again.
+    ``resumes`` says whether the job is stopped before its time limit and queued again. A ``study`` has one thread per
+    process, and needs no MPI on a single rank.
     """
     threads = 1 if study else job.threads  # A study has a process for each core.
     uses_mpi = job.ranks > 1 or not study

@@ -99,8 +99,8 @@ def print_check(
 def _make_forced_plan(config: Config, ranks: int, is_forced: bool) -> Plan:
     """Return the plan under ``--force``, but with the screen's budget that the run would infer without it.
 
-    By itself, ``--force`` keeps the default budget of a screen. ``is_forced`` says whether the user has given that
-    option.
+    The budget is the number of Byzantine neighbours for which a screen is set. By itself, ``--force`` keeps the default
+    budget of a screen. ``is_forced`` says whether the user has given that option.
     """
     if config.byzantine and not (is_forced or is_screen_auto(config)) and any(list_unset_budgets(config.screen)):
         with suppress(ConfigError):
@@ -111,7 +111,7 @@ def _make_forced_plan(config: Config, ranks: int, is_forced: bool) -> Plan:
 
 
 def _make_plan(config: Config, ranks: int) -> Plan:
-    """Return the plan of a run. The file of a single site is partitioned at random, even without a task column."""
+    """Return the plan of a run. If that fails for a single site's file without tasks, its rows are split at random."""
     try:
         return plan_for_runner(config, ranks)
     except ConfigError:

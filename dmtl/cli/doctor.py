@@ -46,7 +46,7 @@ _UNREPORTED_EXTRAS = ("dev", "mpi")
 
 
 def print_doctor(as_json: bool) -> int:
-    """Print the report, on rank 0 only, and return the exit code."""
+    """Print the report, on rank 0 only, and return the exit code, which is 4 if there is a problem and otherwise 0."""
     launch = detect_launcher()
     checks = run_diagnostics(launch, os.environ)
     problems = sum(check.status == "problem" for check in checks)
@@ -157,4 +157,5 @@ def _get_rank(launch: Launch) -> int:
 
 
 def _read_versions(names: Iterable[str]) -> dict[str, str]:
+    """Return the installed version of each package, or an empty string for one that is missing."""
     return {name: get_installed_version(name) for name in names}

@@ -2,9 +2,11 @@
 
 Theory of operation
 -------------------
-Each value of a setting is compared with the one next to it on its path. A rank's vote is the logarithm of the ratio of
-its two held-out losses, cut off at ``VOTE``. So neither the size of its targets nor any number that it makes up gives
-it more say. The score of a value is the sum of the results of all comparisons that lead to it.
+A path lists the values of one setting in the order in which they are tried. The method makes one run for each tried
+value, and then a final run with the chosen values. Each value is compared with the one next to it on its path. A rank's
+vote is the logarithm of the ratio of its two held-out losses, cut off at ``VOTE``. So neither the size of its targets
+nor any number that it makes up gives it more say. The score of a value is the sum of the results of all comparisons
+that lead to it.
 
 A rank without events, such as a site where nobody died, can halve its tiny loss again and again by ignoring the others.
 Ratios would let such ranks decide. But losses of classes and counts have a natural unit, below which the vote is the
@@ -108,7 +110,7 @@ class Voted(Tuned):
         return self._start_fold(state, folds, view)
 
     def done(self, state: Any) -> bool:
-        """Return whether the final run has ended."""
+        """Return whether the final run has ended, or has reached the limit of ``rounds``."""
         return bool(state.over or (state.stage == len(state.losses) and 0 < self.rounds <= state.round))
 
     def ending(self, state: Any) -> str:
@@ -191,7 +193,10 @@ class Voted(Tuned):
         return state if mean is None else self._record_score(state, mean, view)
 
     def _record_score(self, state: State, mean_vote: float, view: View) -> State:
-        """Record the ``mean_vote`` on the current value as its score, and start the next run."""
+        """Score the current value as its reference's score plus ``mean_vote``, and start the next run.
+
+        The reference is the nearest scored value on the same path. The first value of a path scores 0.
+        """
         scores = state.scores.copy()
         reference = self._find_reference(state)
         span = self._find_span(state.stage)
@@ -223,6 +228,7 @@ class Voted(Tuned):
         return state._replace(x=inner.x, inner=inner)
 
     def _get_indices(self, state: Any) -> tuple[int, ...]:
+        """Return the current index on each path, followed during cross-validation by the index of the current fold."""
         if self.folds == 1 or state.stage == len(state.losses):
             return tuple(state.places)
         return (*state.places, 0 if state.folds is None else state.folds.current)

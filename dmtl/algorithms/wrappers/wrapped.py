@@ -172,7 +172,7 @@ class Wrapped(Algorithm[O]):
         return self._get_method(state).evaluate(state.inner, task)
 
     def message_task(self, state: O, task: Task) -> Task:
-        """Return the wrapped method's task for messages."""
+        """Return the task of which the vectors in the wrapped method's messages are models."""
         return self.inner.message_task(state.inner, task)
 
     def judging_tasks(self, state: O, task: Task, view: View) -> Sequence[Task]:

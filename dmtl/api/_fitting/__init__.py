@@ -15,6 +15,7 @@ A fit passes through these modules::
     results/_model/validation.py        computes the errors on the folds
     results/_model/summarise.py         builds the summary from the models in memory
 
-One record carries a task's sufficient statistics of all subsets, so a fit is one run with one checkpoint. Only methods
+A record is the signed summary of one task that ranks relay, and a seal is the commitment by which they verify it. One
+record carries a task's sufficient statistics of all subsets, so a fit is one run with one checkpoint. Only methods
 without sufficient statistics make further runs for their folds, in ``runs.py``.
 """

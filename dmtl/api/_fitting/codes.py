@@ -50,7 +50,8 @@ def _find_codes(values: Vec) -> Vec:
 def _find_repeated_codes(values: Vec) -> Vec:
     """Return the minimum and the maximum, each if it is a usual code, recurs, and is far from the other values.
 
-    The distance must be more than one standard deviation of these other values.
+    Each must fill at least three cells, and at most a fifth of all. The distance must be more than one standard
+    deviation of these other values.
     """
     distinct_values, counts = np.unique(values, return_counts=True)
     if len(distinct_values) < 4:

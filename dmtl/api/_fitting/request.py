@@ -110,6 +110,7 @@ class Request:
         return isinstance(self.data, str | os.PathLike)
 
     def _check_arguments(self) -> None:
+        """Raise ConfigError for a wrong type of data, folds, calibration or weights, or an option that fit lacks."""
         if not (self._is_path or hasattr(self.data, "columns")):
             raise ConfigError(
                 f"the data are of type {type(self.data).__name__}. Give a frame of pandas or polars, or a path; "

@@ -1,9 +1,10 @@
 """Planning and running one fit, and the further runs of its cross-validation.
 
-The mixed model fits all rows, the complete rows and the folds in one run; see ``experiment._row_subsets``. Any other
-method has no sufficient statistics, so each of its folds is a further run on the rows that the first plan has read. The
-first run writes its files before the further runs begin, so that the model survives their failure. Under MPI all
-processes make these runs together.
+A fit's record (``FitRecord``) holds its notes and each task's errors on held-out rows. The mixed model fits all rows,
+the rows without missing values, and the folds in one run; see ``experiment._row_subsets``. Any other method has no
+sufficient statistics, so each of its folds is a further run on the rows that the first plan has read. The first run
+writes its files before the further runs begin, so that the model survives their failure. Under MPI all processes make
+these runs together.
 """
 
 from __future__ import annotations
@@ -139,7 +140,10 @@ class Fitter:
         return copy_plan(plan, warnings=warnings, notes=(*plan.notes, *_describe_large_weights(plan)))
 
     def _plan_on_new_backend(self, make_plan: Callable[[Collective | None], Plan], is_first: bool = False) -> Plan:
-        """Make a new backend, and return the plan for it."""
+        """Replace ``backend`` with a new one, and return the plan that ``make_plan`` makes for it.
+
+        With ``is_first``, the first process also starts to show the progress.
+        """
         self.backend = MpiBackend(self._owns_job, self._settings, self._comm) if self._on_mpi else Local()
         if is_first and self.backend.first:
             self._stages.show()

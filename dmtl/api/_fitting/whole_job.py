@@ -1,4 +1,8 @@
-"""Sharing the cross-validated errors and the events of an attack among all processes of ``dmtl.fit``."""
+"""Sharing the cross-validated errors and the events of an attack among all processes of ``dmtl.fit``.
+
+A fit's record holds each task's errors on held-out rows. The events are a rank's trust in its neighbours, their
+influence on it, and the warnings, from which the verdict on an attack is derived.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,11 @@ def can_share_errors(plan: Plan) -> bool:
 
 
 def gather_results(fitted: Fitted, trust_log: TrustLog, backend: Backend) -> tuple[FitRecord, dict[int, list[Event]]]:
-    """Return the record of the fit and each rank's events for judging an attack, merged over all processes."""
+    """Return the record of the fit, and each rank's events for judging an attack.
+
+    Both are merged over all processes if the backend shares results. The errors are merged only if ``can_share_errors``
+    allows it, and never those of Byzantine ranks.
+    """
     plan = fitted.plan
     outcome = fitted.outcome
     events = list_events(plan, trust_log.rounds, outcome.influences, outcome.warnings) if plan.byzantine else {}

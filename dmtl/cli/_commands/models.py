@@ -167,9 +167,9 @@ def _refuse_other_options(*allowed_names: str) -> None:
 
 
 def _guard_run_code(run_folder: str, is_trusted: bool) -> None:
-    """Require consent to any code that the models in a folder name, unless this user has made the run.
+    """Make later imports of code that a run's models name need consent, unless this user has made the run.
 
-    Raises ResultsError if there is no such folder.
+    ``is_trusted`` gives that consent in advance. Raises ResultsError if there is no such folder.
     """
     if not Path(run_folder).expanduser().is_dir():
         raise ResultsError(f"{run_folder}: there is no run in it. Give the folder of a run.")

@@ -52,7 +52,7 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
 
 
 def _suggest_mpi_command() -> str:
-    """Return a command that the processes of this MPI job would accept, as the end of an error message."""
+    """Return " Try: " and a corrected command that this MPI job would accept, or an empty string if none is found."""
     from dmtl.cli._remedy import suggest_command
     from dmtl.runtime.mpi.world import detect_launcher
 
