@@ -16,7 +16,7 @@ __all__ = ["show_warnings"]
 def show_warnings() -> None:
     """Make each warning about a deprecated interface print once, on rank 0. Python would hide these by default.
 
-    Filters that the user has set, by -W or PYTHONWARNINGS, take precedence.
+    With ``--quiet`` none is printed. Nothing is changed if the user has set filters by -W or PYTHONWARNINGS.
     """
     if sys.warnoptions:
         return

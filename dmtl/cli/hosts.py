@@ -1,5 +1,8 @@
 """``dmtl launch``: start a network without MPI, which outlives any of its hosts and this launcher.
 
+A question is a message from a rank to the launcher, usually the rank's part (``fact``) of an all-gather. A vote is such
+a part that is sent during the rounds. A site is a rank, and a ``Site`` is its final report.
+
 Theory of operation
 -------------------
 Before round 0 the launcher relays the questions that the ranks ask each other (``runtime.tcp.relay``), and gives each
@@ -173,9 +176,9 @@ class _Network:
             connection.send_answers(answers)
 
     def relay_setup(self) -> Closing | None:
-        """Relay the questions of the ranks until round 0 begins.
+        """Relay the questions of the ranks until round 0 begins, and from then on catch signals to pass them on.
 
-        Returns the facts that the closing lines need, or None if there is nothing to run.
+        Returns the description of the run that the closing lines need, or None if there is nothing to run.
         """
         while True:
             questions = self._collect_questions()
@@ -248,7 +251,7 @@ class _Network:
         return None
 
     def _name_stragglers(self, questions: Mapping[int, Question]) -> str:
-        """Name the hosts that are silent, or else the ranks that have not asked."""
+        """Name the hosts that are silent, or else the ranks that have no entry in ``questions`` yet."""
         if silent_hosts := [
             str(connection.host)
             for connection in self.connections
@@ -370,7 +373,11 @@ class _Network:
 
 
 def _choose_exit_code(codes: Sequence[int], has_finished_rank: bool) -> int:
-    """Return the most informative exit code. A cause takes precedence over the loss of edges that follows from it."""
+    """Return the most informative of the ranks' exit codes, or 0 if there is none.
+
+    That of ResultsError comes first, then that of a signal, then any other, and last that of lost edges, which follow
+    from the other causes. If a rank has finished, codes from 128 up count as lost edges.
+    """
     causes = [code for code in codes if code != TransportError.exit_code and not (has_finished_rank and code >= 128)]
     if ResultsError.exit_code in causes:
         return ResultsError.exit_code

@@ -1,4 +1,8 @@
-"""``dmtl leaderboard``: ranks a screen or a method among the others."""
+"""``dmtl leaderboard``: ranks a screen or a method among the others.
+
+A board is a leaderboard, and each of its rows is a screen or a method. A cell is a row in one setting under one attack,
+with an error for each seed. The errors of the built-in rows are published with dmtl.
+"""
 
 from __future__ import annotations
 
@@ -38,11 +42,12 @@ def print_leaderboard(
     board: Board | None = None,
     data: str = "",
 ) -> None:
-    """Compute the errors of ``screens``, and print all rows of the board from best to worst.
+    """Compute the errors of ``screens``, and print them among the published rows, from best to worst.
 
     ``board`` is the board of screens by default. On the board of methods, ``screens`` names methods, and ``data`` is
     the folder of the real data sets. ``seeds`` is the number of seeds to use, or None for all. If ``table`` is given,
-    all errors are written to that file.
+    the published errors are ignored, an empty ``screens`` means all rows, and the computed errors are written to that
+    file.
     """
     board = board or SCREENS
     if table and (Path(table).is_dir() or not Path(table).parent.is_dir()):
@@ -77,7 +82,10 @@ def print_leaderboard(
 
 
 def _measure_methods(board: Kept, rows: Sequence[str], seeds: int | None, data: str, jobs: int) -> Errors:
-    """Return the errors of some rows of the board of methods, on as many seeds as the other rows have."""
+    """Run some rows of the board of methods in every setting, with each attack and with none; return their errors.
+
+    Without ``seeds``, as many seeds are used as for the published rows.
+    """
     cells = [*product(rows, board.settings, (NONE, *board.list_attacks()))]
     errors: Errors = {}
     for batch in measure_errors(cells, board.seeds[: seeds or BOARD_SEEDS], data, jobs or count_workers()):
@@ -101,7 +109,8 @@ def _format_number(value: float, digits: int) -> str:
 def run_board(runs: Iterable[tuple[Place, dict[str, Any]]], folder: Path, jobs: int) -> Errors:
     """Return the mean test error of the honest ranks for each seed of each cell of the board.
 
-    ``runs`` has the cell and the options of each run. Runs that are already in ``folder`` are not computed again.
+    ``runs`` has the cell and the options of each run. Runs that are already in ``folder`` are not computed again. A run
+    that has diverged has an infinite error.
     """
     runs_by_key = {}
     for cell, options in runs:

@@ -1,4 +1,7 @@
-"""``dmtl list``: an overview of the kinds of components, or one line for each component."""
+"""``dmtl list``: an overview of the kinds of components, or one line for each component.
+
+A ``Page`` is the manual page of a component, with its summary and settings.
+"""
 
 from __future__ import annotations
 
@@ -149,6 +152,7 @@ def _read_pages(kind: str) -> list[Page]:
 
 
 def _page_as_json(page: Page) -> dict[str, Any]:
+    """Return a component's name, summary, family and settings, and a method's recommendation and options."""
     entry: dict[str, Any] = {"name": page.name, "summary": page.summary}
     if family := get_family_name(page.kind, page.name):
         entry["family"] = family

@@ -95,6 +95,7 @@ class Sectioned(click.Command):
 
 
 def _print_all_help(context: click.Context, _: click.Parameter, is_requested: bool) -> None:
+    """Print the help with all options and exit, if ``--help-all`` was given."""
     if is_requested and not context.resilient_parsing:
         context.meta[_HELP_ALL_KEY] = True
         click.echo(context.get_help())
@@ -157,7 +158,11 @@ _BATCH_OPTIONS = [
 
 
 def make_settings_reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
-    """Return a function that reads the settings of a command, and asks for consent to code that files name."""
+    """Return a function that turns the command-line options ``flags`` into the settings of a run.
+
+    The function also reads the configuration file and the settings of a resumed run, and requires consent to any code
+    that these files name.
+    """
     from pathlib import Path
 
     from dmtl.experiment.settings import merge_options

@@ -185,7 +185,8 @@ def _select_predictable_rows(
 ) -> dict[str, NDArray[np.int64]]:
     """Return the row indices of each task that has a model, and append remarks on the tasks to ``notes``.
 
-    Raises ConfigError for a task without a model, unless the run or this folder is known to have only some tasks.
+    Raises ConfigError for a task without a model, unless another task has one and the run or this folder is known to
+    have only some tasks.
     """
     rows = group_rows_by_task(tasks)
     has_partial_models = run.facts.chosen or len(run.tasks) < run.facts.ranks
@@ -215,7 +216,7 @@ def _make_columns(run: Trained, target: str, outputs: Mat, has_several_targets: 
     """Return the output columns, with the prediction and, for a classifier, the probability of each class.
 
     ``has_several_targets`` says whether the run has several targets, so that a probability's heading must name its
-    target.
+    target. For counts of successes out of totals, the only column is the probability of success.
     """
     if not run.classes:
         return {target: outputs}
@@ -232,7 +233,8 @@ def _choose_columns_to_copy(
 ) -> list[str]:
     """Return the names of the input columns to copy to the output.
 
-    These are the ``requested_columns``, the ``unused_columns`` that the run dropped or grouped by, and identifiers.
+    These are the ``requested_columns`` and, unless the run reads tables by the rules of an earlier release, identifiers
+    and the ``unused_columns`` that the run dropped or grouped by.
     """
     available_columns = dict.fromkeys(
         name for table in tables for name, column in table.columns.items() if column.ndim == 1

@@ -2,8 +2,8 @@
 
 The JSON document has four keys: ``version`` (2; it rises when a key is removed or changes its meaning), ``warnings``
 (sentences), ``runs`` (in the order given, with the keys of ``results.report.summary.RunReport``, and ``flagged``: the
-name and reason of each task that does not fit) and ``build_grid`` (errors by screen and attack, with the keys of
-``results.report.build_grid.Grid``; null if no two runs share a screen or an attack).
+name and reason of each task that does not fit) and ``grid`` (errors by screen and attack, with the keys of
+``results.report.grid.Grid``; null if no two runs share a screen or an attack).
 ``legacy.keys`` adds the keys of version 1.
 """
 
@@ -129,7 +129,7 @@ def print_report(
 
 
 def _average_metric(run: Run, summary: RunReport, metric: str) -> float | None:
-    """Return the mean of a metric's last values over the honest ranks, or None if there is no such value."""
+    """Return the mean of a metric's last values over the honest ranks, or None if it is missing or per link."""
     if metric == "disagreement":
         return summary.disagreement
     if metric == "accuracy" and summary.metric == "test_error":
@@ -244,6 +244,7 @@ def _tabulate_overview(summaries: Sequence[RunReport]) -> list[Column]:
 
 
 def _colour_gain(gain: float | None, log_loss_gain: float | None = None) -> Text:
+    """Format a gain over the baseline in green if it is judged good, and in red if it is judged bad."""
     from rich.text import Text
 
     return Text(

@@ -33,7 +33,7 @@ Key = tuple[str, int]
 
 
 def list_studies() -> None:
-    """Print the names of all studies."""
+    """Print the name, title, paper and duration of each study, and the data that it needs."""
     rows = []
     for name in STUDIES:
         study = find_study(name)
@@ -156,7 +156,7 @@ def _format_study(
 
 
 def _format_cell(figure: Figure, values: Sequence[float] | None) -> str:
-    """Return our number with its interval, and the published one in brackets."""
+    """Return the mean of ``values`` with its interval, or "diverged" if empty, and the published number in brackets."""
     published_text = f" ({figure.published})" if figure.published else ""
     if not values:
         return f"diverged{published_text}"

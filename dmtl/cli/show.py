@@ -120,7 +120,7 @@ def print_page(name: str, kind: str | None) -> None:
 
 
 def format_example(page: Page) -> str:
-    """Return a command that runs a component with the settings of its ``format_example``.
+    """Return a command that runs a component with the settings in its attribute ``example``.
 
     A required setting without an example value is written in capitals, for the user to replace.
     """
@@ -136,6 +136,7 @@ def format_example(page: Page) -> str:
 
 
 def _print_manual_page(page: Page) -> None:
+    """Print a component's purpose, example, definition, settings and properties."""
     click.secho(f"{page.name} ({page.kind})", bold=True)
     purpose, _, definition = page.doc.partition("\n\n")
     click.echo(f"\n{rewrap_docstring(purpose, get_line_width())}" if purpose else "")
@@ -210,7 +211,7 @@ def read_knowledge(page: Page) -> str:
 
 
 def _describe_method(page: Page) -> list[tuple[str, str]]:
-    """Return rows with a method's family and, by default, its accepted options and its reaction to a dead rank."""
+    """Return rows with a method's family, and with its accepted options and reaction to a dead rank at its defaults."""
     family = get_family_name(page.kind, page.name)
     rows = [("family", f"{family}; recommended" if is_recommended(page.kind, page.name) else family)]
     if (options := list_supported_options(page.name)) is not None:
@@ -223,7 +224,7 @@ def _describe_method(page: Page) -> list[tuple[str, str]]:
 def _describe_capacity(page: Page) -> list[tuple[str, str]]:
     """Return rows with the neighbours that a screen needs and the Byzantine ones that it tolerates.
 
-    The screen has the settings of its ``format_example``.
+    The screen has the settings in its attribute ``example``. There are no rows if these lack a required setting.
     """
     example_settings = dict(page.component.example)
     if any(setting.required and setting.name not in example_settings for setting in page.settings):

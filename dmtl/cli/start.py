@@ -68,7 +68,10 @@ class Console(Observer):
         self._must_announce_length = has_open_length and not has_stages and plan.config.rounds > _MANY_ROUNDS
 
     def on_begin(self) -> None:
-        """Print the method and the plan's notes, and warn if the user's own tasks run with the default method."""
+        """Print the method, the plan's notes and warnings, and advice on the choice of method.
+
+        Only the first process prints, and not in quiet mode.
+        """
         if self._quiet or not self._backend.first:
             return
         from dmtl.results._advice import advise_on_one_model  # Only the rank that prints needs this module.
@@ -102,7 +105,10 @@ class Console(Observer):
             print_notice(message.text, message.warning)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
-        """Print a plain line of progress every few seconds, since a bar's control characters clutter a batch log."""
+        """Print a plain line of progress every few seconds, unless a terminal shows a progress bar.
+
+        Also say, once each, that the run may be long and that its progress has reached a plateau.
+        """
         if self._quiet or not self._backend.first:
             return
         self._time_left.update(evaluation.round, monotonic())

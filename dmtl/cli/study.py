@@ -270,6 +270,7 @@ def report_study(
 
 
 def _warn_of_missing_runs(folder: Path, grid: Grid, results: Mapping[str, Done]) -> None:
+    """Print a warning if ``results`` lacks any of the study's runs or reference runs."""
     keys = {name.partition("#")[0] for name in grid.runs}.union(grid.references.values())
     if gaps := keys - results.keys():
         print_notice(
@@ -296,7 +297,10 @@ def _parse_part(text: str) -> tuple[int, int]:
 
 
 def count_workers() -> int:
-    """Return the number of workers that fit on this process's share of the machine, if each grows to its size."""
+    """Return the number of worker processes that fit on this process's share of the machine, at least 1.
+
+    Each worker is assumed to need as much memory as this process.
+    """
     workers = limit_processes(
         count_cores() // count_threads(), files_per_process=3, bytes_per_process=measure_resident_memory()
     )

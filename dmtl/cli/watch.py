@@ -170,7 +170,10 @@ class Watcher:
         return [self._build_state(rank, latest_round) for rank in range(count_run_ranks(self.config, self._ranks))]
 
     def _build_state(self, rank: int, latest_round: int) -> RankState:
-        """Return the state of one rank. The rank is late if it lags too far behind ``latest_round``."""
+        """Return the state of one rank, which is late if it is more than one evaluation behind ``latest_round``.
+
+        Without a fixed interval between evaluations, the allowed lag is a fifth of ``latest_round``.
+        """
         progress = self._ranks.get(rank)
         if progress is None or not progress.start or rank in self._outdated_ranks:
             return RankState(rank, f"rank {rank}", False, -1, nan, nan, None, 0, nan, "waiting")
@@ -240,6 +243,7 @@ def _read_change_time(path: Path) -> float:
 
 
 def _get_round(evaluation: Mapping[str, Any]) -> int:
+    """Return the round of an evaluation event, or -1 if it has none."""
     return int(evaluation.get("round", -1) or 0)
 
 
@@ -251,7 +255,7 @@ def _to_float(value: Any) -> float:
 def _find_least_trusted(
     sources: Sequence[int], trust: Sequence[float | None], rank_round: int
 ) -> tuple[int, float] | None:
-    """Return the least trusted neighbour and its trust, or None before round 1 or if all are trusted fully."""
+    """Return the least trusted neighbour and its trust, or None before round 1 or if none has a trust below 1."""
     if rank_round <= 0 or len(trust) != len(sources):
         return None
     trust_pairs = [(float(value), source) for source, value in zip(sources, trust, strict=True) if value is not None]
@@ -277,6 +281,7 @@ def _select_ranks(states: Sequence[RankState]) -> list[RankState]:
 
 
 def _format_caption(watcher: Watcher, states: Sequence[RankState], shown_count: int) -> str:
+    """Return a line with the number of ranks in each state and the mean error of the honest ones."""
     count = Counter(state.state for state in states)
     counts = ", ".join(f"{count[name]} {name}" for name in sorted(count))
     errors = [state.error for state in states if not state.byzantine and not isnan(state.error)]
@@ -305,6 +310,7 @@ def _render_table(watcher: Watcher, states: Sequence[RankState], max_width: int)
 
 
 def _format_row(watcher: Watcher, state: RankState, byzantine_ranks: set[int]) -> list[str]:
+    """Return the cells of one rank's row in the table."""
     trust_text = ""
     rounds = watcher.config.get("rounds", "?")
     if state.least_trusted:

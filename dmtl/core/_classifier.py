@@ -1,4 +1,7 @@
-"""The interface by which attacks poison the training rows of a neural network for classification."""
+"""The interface by which attacks poison the training rows of a neural network for classification.
+
+A trigger is the pattern that a backdoor attack writes into the features of a row.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The facts of a run that the planner passes to a method, and the record of a setting that either one decides."""
+"""The facts of a run that the planner passes to a method, and the decisions on settings that either one makes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ METHOD_PREFIX = "algorithm."
 
 
 class Notice(Enum):
-    """The places in which the user sees the reason for a decision."""
+    """How prominently the user is shown the reason for a decision."""
 
     CHECK = auto()
     """The reason is shown only by ``dmtl check``."""

@@ -2,7 +2,8 @@
 
 Screens are pure and return new vectors. For a model of many gigabytes each copy counts, so a caller that no longer
 needs its rows, nor the screen's last state, can donate them with ``donate_rows``. The functions here then reuse the
-memory of the rows. For all other rows they allocate.
+memory of the rows. For all other rows they allocate. The rows are a screen's input: the rank's own vector, followed by
+those of its neighbours.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""A method's results beyond a rank's model: population effects, their uncertainty, and the outlying tasks."""
+"""A method's results beyond a rank's model: population effects, their uncertainty, and the outlying tasks.
+
+A summary is a task's sufficient statistics, and a record is the signed message in which ranks relay it. A record is
+sealed if its rank has committed to it before seeing any other. A pass is one exchange of all summaries, and a liar is a
+Byzantine task.
+"""
 
 from __future__ import annotations
 

@@ -156,7 +156,7 @@ class Method(Component, ABC):
         return []
 
     def _unwrap(self) -> Method:
-        """Return the method inside the wrappers for private layers and streams."""
+        """Return the method inside any wrappers, such as those for private layers and streams; by default this one."""
         return self
 
     def _screened_form(self) -> Self | None:

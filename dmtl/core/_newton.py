@@ -92,7 +92,10 @@ def _compute_norm(w: Vec) -> float:
 def _backtrack(
     objective: Callable[[Vec], float], p: Vec, step: Vec, ceiling: float, slope: float, is_active: Any
 ) -> tuple[Vec, float, Any]:
-    """Take the longest of the lengths 1, 1/2, 1/4, ... at which the value is at most ``ceiling - length * slope``.
+    """Search along ``-step`` from ``p`` for the longest acceptable length among 1, 1/2, 1/4, ...
+
+    A length is acceptable if the value there is at most ``ceiling - length * slope``. Only tasks for which
+    ``is_active`` is true move.
 
     Returns the new point, its value, and whether there is such a step.
     """
@@ -113,7 +116,7 @@ def _backtrack(
 
 
 def solve_by_conjugate_gradients(product: Callable[[Vec], Vec], b: Vec, tolerance: float) -> Vec:
-    """Solve A s = b until |A s - b| <= tolerance |b|.
+    """Solve A s = b until |A s - b| <= tolerance |b|, in at most 2 d + 10 iterations.
 
     A (d, d) is symmetric and positive definite, and ``product`` multiplies a vector by it.
 

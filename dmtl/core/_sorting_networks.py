@@ -1,4 +1,8 @@
-"""Sorting networks reduced to the wanted order statistics: programs of minima, maxima and sums of whole rows."""
+"""Sorting networks reduced to the wanted order statistics: programs of minima, maxima and sums of whole rows.
+
+Each column is sorted separately. A rank is here a position in the sorted order, counted from 0. Values are numbered
+with the input rows first, followed by the result of each operation.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The summary that a task sends to the others in the mixed model, and the forgeries of an attacker."""
+"""The summary that a task sends to the others in the mixed model, and the forgeries of an attacker.
+
+A record is the signed message in which ranks relay a summary. A rank seals its summary by committing to it before it
+sees any other.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The public interface for attacks on the summaries of ``mixed-model``."""
+"""The public interface for attacks on the summaries of ``mixed-model``.
+
+A rank seals its summary by committing to it before it sees any other. A pass is one exchange of all summaries.
+"""
 
 from __future__ import annotations
 
@@ -145,9 +148,11 @@ class SummaryAttack(Attack):
 
     @property
     def _alters_messages(self) -> bool:
+        """Whether a subclass overrides ``__call__``, and so also attacks methods without summaries."""
         return type(self).__call__ is not SummaryAttack.__call__
 
     def _conduct_with_summaries(self) -> Conduct:
+        """Return the conduct that forges by ``forge`` and relays by ``relay``; raise ConfigError for an invalid one."""
         relay: Any = self.relay
         allowed_relays = [name for name in get_args(Relay) if name != "select"]  # 'select' needs the search of 'forge'.
         if relay not in allowed_relays:
@@ -155,6 +160,7 @@ class SummaryAttack(Attack):
         return Conduct(self._list_forgeries, relay)
 
     def _list_forgeries(self, rehearsal: Rehearsal, seed: int) -> dict[int, Forgery]:
+        """Return a forgery for each colluder, by rank, which passes its true summary to ``forge``."""
         no_shift = np.zeros(len(rehearsal.mean))
         return {rank: Forgery(no_shift, rewrite=partial(self._rewrite, rank, seed)) for rank in rehearsal.colluders}
 

@@ -1,8 +1,9 @@
 """The slots of missing messages, which a rank fills with its own vector so that its screen does not become weaker.
 
-A rank cannot tell why a message is missing. If it came from an honest neighbour, the attackers have a larger share of
-the remaining ones: the median of a rank's own vector and one malicious message is their mean. The own vector is
-certainly honest, so a screen that gets it in place of a missing message keeps the bound that it has on perfect links.
+A slot is the row that one neighbour has in the screen's input. A rank cannot tell why a message is missing. If it came
+from an honest neighbour, the attackers have a larger share of the remaining ones: the median of a rank's own vector and
+one malicious message is their mean. The own vector is certainly honest, so a screen that gets it in place of a missing
+message keeps the bound that it has on perfect links.
 
 Each copy also holds the rank back. So only as many slots are filled as the screen needs to withstand as many attackers
 as it does with all neighbours. A screen that bounds any number of attackers needs no copies. An invalid message counts
@@ -39,11 +40,17 @@ class Vacancies:
         self._copies: dict[tuple[int, int], int] = {}
 
     def count_slots(self, active_links: int, links: int) -> int:
-        """Count the slots of a rank in a round in which ``active_links`` of its ``links`` were drawn."""
+        """Return the number of slots of a rank in a round in which ``active_links`` of its ``links`` were drawn.
+
+        That is ``active_links``, raised to the screen's least number of neighbours, but at most ``links``.
+        """
         return min(max(active_links, self._least), links)
 
     def count_copies(self, neighbours: int, message_count: int) -> int:
-        """Count the copies of the rank's own vector that the screen needs beside ``message_count`` valid messages."""
+        """Count the copies of the rank's own vector that the screen needs beside ``message_count`` valid messages.
+
+        Without any valid message the count is 0.
+        """
         key = neighbours, message_count
         if key not in self._copies:
             # A screen without the base class states nothing, so all its slots are filled.
@@ -53,7 +60,10 @@ class Vacancies:
         return self._copies[key]
 
     def choose_slots(self, valid: Mask, weights: Vec) -> Mask | None:
-        """Return a mask (k,) of the slots that one rank fills, or None. ``weights`` are the round's mixing weights."""
+        """Return a mask (k,) of the slots that one rank fills, or None if it fills none.
+
+        ``weights`` are the round's mixing weights.
+        """
         slots = len(valid)
         if self._follows_draws:
             is_drawn = weights[1:] != 0
@@ -67,7 +77,11 @@ class Vacancies:
         return is_filled
 
     def choose_slots_in_batch(self, valid: Mask, weights: Vec, links: Layout) -> Mask | None:
-        """Return a mask of the slots that a batch of ranks fills, or None. ``valid`` has all their links in a row."""
+        """Return a mask of the slots that a batch of ranks fills, or None if it fills none.
+
+        The mask and ``valid`` are flat, with the links of one rank after those of the other, as ``links`` lays them
+        out.
+        """
         vacant_slots = np.flatnonzero(~valid)
         if not len(vacant_slots):
             return None

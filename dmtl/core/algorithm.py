@@ -139,7 +139,7 @@ class Algorithm(Method, Generic[S]):
         return 1, task.dim
 
     def _message_folds(self) -> int:
-        """Return the number of folds of a message laid out like that of 'empirical-bayes', or else 0."""
+        """Return the number of cross-validation folds in a message laid out as in 'empirical-bayes', or else 0."""
         return 0
 
     def message_votes(self, task: Task) -> int:

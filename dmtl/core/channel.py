@@ -250,7 +250,11 @@ class Channel:
         return inbox, state
 
     def mix(self, mixer: Mixer, state: ChannelState) -> Mix:
-        """Return the function with which the method averages: the mixer itself, or a damped one."""
+        """Return the function with which the method averages.
+
+        That is a ``Damped`` mixer if a consensus method sends one compressed message with error feedback to all
+        targets, and otherwise ``mixer`` itself.
+        """
         if self.gamma is None or not isinstance(state.copies, Copies) or not len(state.copies.own):
             return mixer
         return Damped(mixer, state.copies.sent[0], state.copies.own[0], self.gamma)
@@ -265,7 +269,7 @@ class Channel:
         return find_layout(value, count_nodes(self.view.rank))
 
     def _find_ages(self, view: View) -> Integers:
-        """Return the age of the message on each link, or -1 if it is lost.
+        """Return the age of the message on each incoming link, or -1 if it is lost or the link is inactive.
 
         Ages are a function of round and link, so ranks need not communicate about lost messages.
         """

@@ -45,8 +45,8 @@ class Growth:
     def check(self, state: NodeState, loss: float) -> None:
         """Raise DivergedError if this evaluation shows that an honest rank has diverged.
 
-        That is the case if the loss is beyond the limit and has grown much further, or still grows at the end of the
-        run.
+        That is the case if the loss is beyond the limit, and either is ``_GROWTH_FACTOR`` times its lowest value since
+        it passed the limit or still grows at the end of the run.
         """
         view = state.view
         last_loss = self._last

@@ -38,6 +38,7 @@ def make_lazy_exports(
     get_former = vars(sys.modules[package]).get("__getattr__")  # The loader of a package with former names sets it.
 
     def load_name(name: str) -> Any:
+        """Import an exported name and cache it in the package. Other names go to the loader of former names, if any."""
         if name not in modules and get_former:
             return get_former(name)
         if name not in modules:

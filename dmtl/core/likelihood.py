@@ -56,7 +56,10 @@ class Likelihood(Task):
         return np.array([self.misfit(model) for model in models])
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
-        """Return the ``expansion`` with the weights (m,) of the rows of ``_get_observations`` as its first factor."""
+        """Return the ``expansion``, with a weight (m,) for each row in place of the first Kronecker factor.
+
+        The rows are those of ``_get_observations``.
+        """
         raise NotImplementedError
 
     def _compute_hessian(self, w: Vec) -> Mat:

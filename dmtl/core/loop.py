@@ -136,7 +136,7 @@ def run_rushing_round(node: Node, exchange: Exchange, state: NodeState) -> NodeS
 
 
 def is_record_due(completed_rounds: int, every: int, rounds: int) -> bool:
-    """Return whether to record the state after ``completed_rounds`` of ``rounds`` rounds.
+    """Return whether to record the state after ``completed_rounds``: every ``every`` rounds, and after the last.
 
     ``every=0`` is for runs of unknown length: a record is due whenever the run has grown by a tenth.
     """

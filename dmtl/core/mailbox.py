@@ -73,7 +73,7 @@ def list_silent_rows(block: Block) -> list[int]:
 
 
 def find_silent(block: Block) -> Mask:
-    """Return a mask of the rows of ``block`` (k, f, d) that hold no message."""
+    """Return a mask that is true for the rows of ``block`` (k, f, d) that hold no message."""
     if not block.size:
         return np.zeros(len(block), bool)
     is_silent: Mask = block.reshape(len(block), -1)[:, -1].view(f"u{block.itemsize}") == _SILENCE[block.itemsize]
@@ -178,6 +178,7 @@ def make_inbox(block: Block, age: NDArray[np.int64]) -> Inbox:
 
 
 def _make_batched_inbox(block: Any, age: Any) -> Inbox:
+    """Return the result of ``make_inbox`` for the blocks of a batch of nodes."""
     layout = find_layout(block, count_nodes(block))
     entries = layout.flatten(block).view()
     entries.flags.writeable = False
@@ -280,7 +281,7 @@ def expand_outbox(outbox: Outbox, targets: int, shape: tuple[int, int], dtype: n
 
 
 def restrict_view(view: View, valid: Mask, renormalises: bool = False) -> View:
-    """Restrict a view to the neighbours selected by ``valid``.
+    """Restrict a view to the sources for which ``valid`` is true. Its targets stay as they are.
 
     The weight of the other neighbours goes to the local vector, or with ``renormalises`` to all remaining rows in
     proportion.
@@ -295,7 +296,10 @@ def restrict_view(view: View, valid: Mask, renormalises: bool = False) -> View:
 
 
 def rebalance_weights(weights: Vec, renormalises: bool) -> Vec:
-    """Make the weights (..., 1 + k) of the remaining rows sum to one, in place; see ``restrict_view``."""
+    """Make the weights (..., 1 + k) sum to one in place, and return them.
+
+    The missing weight goes to the first entry, the rank's own, or with ``renormalises`` to all in proportion.
+    """
     if renormalises:
         total = weights.sum(axis=-1, keepdims=True)
         weights /= total + (total == 0)

@@ -58,6 +58,7 @@ def find_description_indices(
 
 
 def _describe_outcome(share: float, status: Status) -> str:
+    """Return 'kept', or 'clipped' or 'rejected' with any reason, for a message of which ``share`` was used."""
     if status in (Status.ABSENT, Status.INVALID):
         share = 0.0  # A method that calls no screen reports full trust in all neighbours.
     if share >= 1:

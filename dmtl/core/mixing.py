@@ -1,10 +1,11 @@
 """The function ``mix`` that methods call: the screen, bound to the messages of one round.
 
-An averaging method calls ``mix(row)`` and never reads its neighbours' messages itself, so it works with every screen.
-Before the screen runs, invalid messages are rejected: those that are missing, not finite, or larger than the cap. The
-local vector fills as many of their slots as the screen needs to keep its strength; see ``_vacancies``. The weight of
-the other slots is added to the local vector's, which preserves the sum over all ranks on which many methods rely. For a
-method that ``renormalises``, it is spread over all remaining rows instead.
+An averaging method calls ``mix(row)``, where ``row`` is the index of a vector within a message. It never reads its
+neighbours' messages itself, so it works with every screen. Before the screen runs, invalid messages are rejected: those
+that are missing, not finite, or larger than the cap. The local vector fills as many of their slots as the screen needs
+to keep its strength; see ``_vacancies``. The weight of the other slots is added to the local vector's, which preserves
+the sum over all ranks on which many methods rely. For a method that ``renormalises``, it is spread over all remaining
+rows instead.
 
 The plain average takes a shortcut. A NaN, an infinity or a row beyond the cap shows in the weighted sum, unless two
 such rows cancel, and then they do no harm. So the squared norm of the sum is compared with a limit, and the rows are
@@ -149,7 +150,10 @@ class Mixer(Mix):
         return self.out is not None
 
     def trust(self, row: int = 0, own: Vec | None = None) -> Vec:
-        """Return the screen's trust in each neighbour, with 0 for a rejected message."""
+        """Return the screen's trust in each neighbour, with 0 for a rejected message.
+
+        A linear screen is not run, and gives 1 for every valid message.
+        """
         if self.rule.linear:
             trust: Vec = self.inbox.valid.astype(self.rule.dtype)
             self.trusted = trust
@@ -157,14 +161,14 @@ class Mixer(Mix):
         return self._run_screen(row, own).trust
 
     def reject(self, rows: Mask) -> None:
-        """Treat the messages selected by ``rows`` as missing."""
+        """Treat the messages for which the mask ``rows`` is true as missing."""
         if rows.any():
             self.linear = False
             # An age of -1 is how every later step recognises a missing message.
             self.inbox = self.inbox._replace(age=np.where(rows, -1, self.inbox.age))
 
     def use(self, messages: Block, there: Mask, weights: Vec) -> None:
-        """Average other messages in place of the received ones, with other weights."""
+        """Average ``messages`` in place of the received ones, with other weights. ``there`` marks those present."""
         # The limit of the shortcut holds only for the usual weights and messages.
         self.linear = False
         self.sums = None
@@ -176,7 +180,10 @@ class Mixer(Mix):
         self.view = view
 
     def _run_screen(self, row: int, own: Vec | None) -> Mixed:
-        """Reject invalid messages, and let the screen aggregate the rest."""
+        """Reject invalid messages, fill the slots that the screen needs, and let it aggregate vector ``row``.
+
+        ``own`` replaces the local vector. The result is recorded, and has a trust for every neighbour.
+        """
         rule = self.rule
         rows = self.inbox.rows[row]
         view = self.view
@@ -206,6 +213,7 @@ class Mixer(Mix):
         return self._record_result(row, Mixed(screen_result.value, trust, screen_result.memory, screen_result.status))
 
     def _get_task(self, row: int) -> Task:
+        """Return the task on which the screen judges vector ``row``."""
         # Creating the tasks may be costly, and a plain average does not need them.
         if self.tasks is None:
             self.tasks = self.rule.tasks(self.model, self.view)
@@ -258,7 +266,7 @@ class Damped(Mix):
         return self.mixer.trust(row, own)
 
     def reject(self, rows: Mask) -> None:
-        """Treat the messages selected by ``rows`` as missing."""
+        """Treat the messages for which the mask ``rows`` is true as missing."""
         self.mixer.reject(rows)
 
     def use(self, messages: Block, there: Mask, weights: Vec) -> None:

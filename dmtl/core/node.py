@@ -264,6 +264,7 @@ class Node:
         return NodeState(view, model, memory, attack_state, inbox, None, channel_state)
 
     def _choose_initial_model(self) -> Vec:
+        """Return the attribute ``first`` if it is set, or else the task's own start, which is zero by default."""
         if self.first is not None:
             return self.first
         if type(self.task).start is Task.start:  # Creating a random stream would take longer than all the rest.

@@ -47,7 +47,10 @@ class Purpose(enum.IntEnum):
 
 
 def make_rng(seed: int, purpose: Purpose, rank: int = NETWORK, round: int = 0) -> np.random.Generator:
-    """Create the generator of one seed, purpose, rank and round. The same arguments give the same draws."""
+    """Create the generator of one seed, purpose, rank and round. The same arguments give the same draws.
+
+    For the ranks of a batch of nodes the result is a ``Streams``, or BatchError is raised if that cannot be used.
+    """
     if type(rank) is not int and type(cast(Any, rank)) is Batched:
         if not can_reproduce_numpy(seed):
             raise BatchError("the random streams of this seed or this numpy cannot be batched")

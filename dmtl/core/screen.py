@@ -1,7 +1,8 @@
 """The base classes of screens, the robust aggregation rules, and of pre-screens, which run before them.
 
 A screen states how many Byzantine neighbours it withstands, and on which graphs agreement is proven, so that
-``dmtl check`` needs no table of screens.
+``dmtl check`` needs no table of screens. The rows are the vectors that a rule receives: the rank's own, followed by one
+for each neighbour.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ class _Rule(Component, ABC):
         return 0
 
     def _holds_with(self, rows: int, neighbours: int, suspects: int) -> bool:
-        """Return whether the rule is as strong with ``rows`` rows as with one for each of its ``neighbours``.
+        """Return whether the rule is as strong with ``rows`` rows, besides the local one, as with ``neighbours``.
 
         At most ``suspects`` of the rows can be malicious, because the others are copies of the local vector.
         """
@@ -287,7 +288,7 @@ class PreScreen(_Rule):
     """Whether the output rows stand for groups of neighbours; see `groups`."""
 
     def _count_confined(self, neighbours: int) -> int:
-        """Return the most malicious rows with which the honest rows stay bounded, so later rules can rely on them."""
+        """Return the largest number of malicious input rows with which the honest output rows stay bounded."""
         return neighbours
 
     def spread(self, rows: int) -> float:

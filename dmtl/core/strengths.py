@@ -101,7 +101,10 @@ def resolve_relative_strengths(component: P, gradients: Mat, models: Callable[[]
 
 
 def _find_relative_strengths(component: Component, kind: str) -> dict[str, tuple[float, Callable[[Mat], float]]]:
-    """Return the fraction and the norm of each relative strength that is listed in the attribute ``kind``."""
+    """Return the fraction and the norm of each setting that is a percentage, by its name.
+
+    ``kind`` is "norms" or "dual_norms", the attribute of ``Scaled`` that lists the settings to look at.
+    """
     norms = getattr(component, kind) if isinstance(component, Scaled) else {}
     strengths = {name: getattr(component, name) for name in norms}
     return {

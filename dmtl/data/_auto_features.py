@@ -1,4 +1,8 @@
-"""The component ``--features auto``, a feature map that is fitted to the marginal distributions of the columns."""
+"""The component ``--features auto``, a feature map that is fitted to the marginal distributions of the columns.
+
+The feature map is called a dictionary. A report holds one rank's distribution function of each column at the points of
+``GRID``, and in its last row the numbers of distinct values.
+"""
 
 from __future__ import annotations
 

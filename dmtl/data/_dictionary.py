@@ -52,7 +52,7 @@ def describe_marginals(x: Mat) -> Mat:
     """Return a site's report (len(GRID) + 1, p) on the marginal distributions of its standardised rows (m, p).
 
     The report holds the share of the rows below each point of ``GRID``. Its last row holds the number of distinct
-    values of each column.
+    values of each column, up to ``MAX_DISTINCT_VALUES``.
     """
     sorted_x = np.sort(x, axis=0)
     shares = np.array([np.searchsorted(column, GRID) for column in sorted_x.T]).reshape(-1, len(GRID)).T / len(x)
@@ -61,7 +61,11 @@ def describe_marginals(x: Mat) -> Mat:
 
 
 def agree_on_marginals(reports: Sequence[Mat]) -> Mat:
-    """Combine the sites' reports into common marginals by a trimmed mean. Reports that are not finite are ignored."""
+    """Combine the sites' reports into common marginals, by the interquartile mean of their shares.
+
+    The numbers of distinct values are the upper quartile of the reported ones. Reports that are not finite are ignored,
+    and if none is left, the marginals are about those of a standard normal distribution.
+    """
     finite_reports = [report for report in reports if np.isfinite(report).all()]
     if not finite_reports:
         return np.tile(np.append((1 + np.tanh(0.8 * GRID)) / 2, MAX_DISTINCT_VALUES)[:, None], reports[0].shape[1])
@@ -135,7 +139,8 @@ class Dictionary:
 def _find_limits(marginals: Mat) -> Mat:
     """Return the bounds (2, p) at which each column's linear term is clipped, a little outside the column's range.
 
-    Within the range a linear term and the cosines may cancel each other, so its slope must not be extrapolated.
+    Within the range a linear term and the cosines may cancel each other, so its slope must not be extrapolated. A
+    column with at most two values is clipped only at ``LARGEST_VALUE``.
     """
     lowest = GRID[np.argmax(marginals[:-1] > 0, axis=0)] - MARGIN
     highest = GRID[np.minimum((marginals[:-1] < 1).sum(axis=0), len(GRID) - 1)] + MARGIN

@@ -4,8 +4,8 @@ Theory of operation
 -------------------
 All rules depend on one threshold, the minimum count. A text value is sent only if that many rows of the site have it,
 and a statistic is sent only if it covers that many rows. The rules depend on the site's own rows alone, so a simulation
-of the same files withholds the same information and has bitwise equal results. With a minimum count of 1 nothing is
-withheld.
+of the same files withholds the same information and has bitwise equal results. A ``Gate`` applies these rules. With a
+minimum count of 1 it is inactive, and nothing is withheld.
 
 Errors fail safe. The text of an error stays at its site, and the others get its ``public`` attribute: the summary of a
 ``TableError``, or else only that the site has a fault. A ``SharedError`` contains only information that all sites
@@ -64,7 +64,7 @@ class Gate(NamedTuple):
         return not self.is_active or rows >= self.count_required_rows(parameters)
 
     def count_required_rows(self, parameters: int) -> int:
-        """Return the number of rows that the sufficient statistics of a model of this size must cover."""
+        """Return the number of rows that the sufficient statistics of a model must cover, or 1 for an inactive gate."""
         return max(self.min_count, ROWS_PER_PARAMETER * parameters) if self.is_active else 1
 
     def select_frequent(self, values: Sequence[T], counts: Sequence[int]) -> list[T]:
@@ -72,7 +72,10 @@ class Gate(NamedTuple):
         return [value for value, count in zip(values, counts, strict=True) if count >= self.min_count]
 
     def redact(self, note: str) -> str:
-        """Return a note from a file reader, without any quoted cell values if disclosure control is active."""
+        """Return a file reader's note without the text from its first to its last quotation mark.
+
+        That text may quote cells of the table. An inactive gate returns the note unchanged.
+        """
         return re.sub(r"""(, )?['"].*['"],?""", "", note, flags=re.DOTALL) if self.is_active else note
 
     @staticmethod
@@ -89,7 +92,10 @@ class Gate(NamedTuple):
 
     @contextmanager
     def keep_errors_private(self, site: str) -> Iterator[None]:
-        """Apply ``mark_private`` to a ConfigError that arises while a site reads its own file."""
+        """Mark any ConfigError raised in the block by ``mark_private``, so that other sites get only its summary.
+
+        The error is left as it is if the gate is inactive or if it is a ``SharedError``.
+        """
         try:
             yield
         except ConfigError as error:

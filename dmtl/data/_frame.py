@@ -55,6 +55,11 @@ class Frame(File):
         options: ReadOptions,
         target_options: Asked,
     ) -> Pool:
+        """Return the pool of this process's ranks. All processes must call it.
+
+        If the frame has several tasks, all processes must have the same rows, and each keeps those of its own tasks.
+        Otherwise each process is one rank, whose frame is its task and is subject to disclosure control.
+        """
         table = self._read_table(options)
         sort_key = make_task_order([table], options.task)
         tasks = (

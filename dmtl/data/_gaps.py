@@ -79,7 +79,10 @@ def describe_observed_values(x: Mat) -> KnownValues:
 
 
 def estimate_population(tasks: Sequence[KnownValues]) -> Population:
-    """Estimate the population of the tasks. False reports of a minority move it by a few deviations at most."""
+    """Estimate each feature's mean, and its variances within and between tasks, from the tasks' statistics.
+
+    Tasks with outlying means are left out, so false reports of a minority move the mean by a few deviations at most.
+    """
     means, variances, counts = (np.array(part, np.float64) for part in zip(*tasks, strict=True))
     means[~(counts > 0)] = np.nan
     scale = compute_common_scale([Statistics(*pair) for pair in zip(means, variances, strict=True)])

@@ -16,7 +16,10 @@ __all__ = ["seed_globally"]
 
 @contextmanager
 def seed_globally(seed: int, draw: int = 0) -> Iterator[None]:
-    """Seed Python, numpy, and PyTorch if it is loaded, and restore their states afterwards."""
+    """Seed Python, numpy, and PyTorch if it is loaded, and restore their states afterwards.
+
+    Each value of ``draw`` gives other random numbers for the same ``seed``.
+    """
     python_seed, numpy_seed, torch_seed = make_rng(seed, Purpose.DATA, round=draw).integers(2**32, size=3).tolist()
     with ExitStack() as stack:
         stack.callback(random.setstate, random.getstate())

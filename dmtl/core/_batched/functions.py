@@ -1,7 +1,10 @@
 """The batched forms of numpy's functions.
 
-Each takes the number of nodes as its first argument. A function that is missing here, or whose batched form returns
-NotImplemented, is called node by node.
+A batched value holds the arrays of many nodes in ``rows``, whose first axis runs over the nodes. A batched form does to
+each node's array what numpy's function would do to it alone.
+
+Each form takes the number of nodes as its first argument. A function that is missing here, or whose batched form
+returns NotImplemented, is called node by node.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ def _to_batch_axes(axis: Any, ndim: int) -> Any:
 
 
 def _is_each_an_array(*operands: Any) -> bool:
+    """Return whether every operand is a plain or batched array with at least one axis."""
     return all(type(value) in (Batched, np.ndarray) and value.ndim for value in operands)
 
 
@@ -117,6 +121,7 @@ def _outer(nodes: int, left: Any, right: Any) -> Any:
 
 @_register(np.ufunc.reduce)
 def _reduce(nodes: int, ufunc: np.ufunc, array: Any, axis: Any = 0, **settings: Any) -> Any:
+    """Compute ``ufunc.reduce`` for each node. Floats are added or multiplied as a batch only if the bits agree."""
     if ufunc is np.add and array.dtype == bool and axis == array.ndim - 1 and array.shape[-1] < 256 and not settings:
         return Batched(np.einsum("...i->...", array.rows.view(np.uint8)).astype(np.intp))  # four times as fast
     reduce_batch = partial(ufunc.reduce, axis=_to_batch_axes(axis, array.ndim), **settings)
@@ -266,6 +271,7 @@ def _clip(nodes: int, array: Any, lower_bound: Any, upper_bound: Any) -> Any:
 
 @_register(np.concatenate, np.stack)
 def _join_arrays(function: Any, nodes: int, parts: Sequence[Any], axis: int = 0, **settings: Any) -> Any:
+    """Compute ``np.concatenate`` or ``np.stack`` for each node, or return NotImplemented for column-major parts."""
     rows = [get_node_rows(part, nodes) for part in parts]
     result = function(rows, axis=axis + (axis >= 0), **settings)
     # With a value that all nodes share, numpy may put the axis of the nodes last in memory.

@@ -1,4 +1,8 @@
-"""Call a function for a batch of nodes in as few groups as possible, and join the groups' results."""
+"""Call a function for a batch of nodes in as few groups as possible, and join the groups' results.
+
+A batched value holds the values of many nodes, and a plain value that of one. A tree is a nest of tuples, lists and
+dicts, whose other values are its leaves.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,10 @@ def make_pieces(values: Sequence[Any]) -> list[Piece]:
 
 
 def split_after_error(error: Exception, indices: Indices) -> tuple[list[Indices], Indices]:
-    """Divide the nodes of a failed computation into groups to retry as batches, and nodes to compute singly."""
+    """Divide the nodes of a failed computation into groups to retry as batches, and nodes to compute singly.
+
+    Only a SplitError gives groups, and only those of at least ``MIN_BATCH_NODES`` nodes are kept.
+    """
     if not (isinstance(error, SplitError) and len(error.keys) == len(indices)):
         return [], indices
     groups = []
@@ -121,6 +128,7 @@ def join_pieces(pieces: Sequence[Piece], select: Callable[[Any], Any] = lambda v
 
 
 def _join_trees(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
+    """Join the trees of several groups of nodes, leaf by leaf. Raises BatchError if their structures differ."""
     first = trees[0]
     if all(tree is first for tree in trees):
         return first
@@ -134,6 +142,7 @@ def _join_trees(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
 
 
 def _join_leaves(leaves: Sequence[Any], groups: Sequence[Indices]) -> Any:
+    """Join one leaf of each group into a batched value, which is ``Ragged`` if the arrays differ in length."""
     pieces = []
     singles_by_shape: dict[Any, dict[int, Any]] = {}
     for leaf, indices in zip(leaves, groups, strict=True):
@@ -152,6 +161,10 @@ def _join_leaves(leaves: Sequence[Any], groups: Sequence[Indices]) -> Any:
 
 
 def _join_ragged(pieces: Sequence[Piece]) -> Any:
+    """Join arrays whose first axes differ in length. Raises BatchError if other axes or the types differ.
+
+    Column-major matrices are refused too.
+    """
     lengths = np.empty(sum(len(piece.indices) for piece in pieces), np.intp)
     arrays = []
     for indices, value in pieces:

@@ -1,8 +1,9 @@
 """The function ``mix`` of a batch whose members have received different numbers of valid messages.
 
-A screen sees only the valid messages and the slots that ``_vacancies`` has filled. The nodes of the batch, its members,
-are grouped by the number of these rows, and the screen runs once for each group. The method then continues with the
-whole batch.
+A screen sees only the valid messages, and copies of the node's own vector that ``_vacancies`` puts in the slots of
+missing ones. The nodes of the batch, its members, are grouped by the number of these rows, and the screen runs once for
+each group. The method then continues with the whole batch. The argument ``row`` is the index of a vector within a
+message.
 """
 
 from __future__ import annotations
@@ -94,14 +95,14 @@ class BatchedMixer(Mixer):
             self.trusted = layout.tail.unflatten(trust)
 
     def reject(self, rows: Mask) -> None:
-        """Treat the messages selected by ``rows`` as missing."""
+        """Treat the messages for which the mask ``rows`` is true as missing."""
         if self.linear:
             super().reject(rows)
         else:  # Without the shortcut of the plain average it makes no difference whether a member rejects anything.
             self.inbox = self.inbox._replace(age=np.where(rows, -1, self.inbox.age))
 
     def use(self, messages: Block, there: Mask, weights: Vec) -> None:
-        """Average other messages in place of the received ones, with other weights."""
+        """Average ``messages`` in place of the received ones, with other weights. ``there`` marks those present."""
         inbox_layout = find_layout(self.inbox.flat, self.rule.nodes)
         layout = find_layout(weights, self.rule.nodes)
         local_vectors = inbox_layout.flatten(self.inbox.flat)[inbox_layout.starts]
@@ -117,6 +118,7 @@ class BatchedMixer(Mixer):
         self.view = self.view._replace(weights=weights)
 
     def _run_screen(self, row: int, own: Vec | None) -> Mixed:
+        """Screen vector ``row`` group by group, and record and return the joined result of all members."""
         # A task that a method has wrapped cannot be divided into groups, so the caller divides the whole step instead.
         task: object = self._get_task(row)
         if type(task) is not BatchedTask and not self.rule.linear:
@@ -207,7 +209,7 @@ def _has_ragged(tree: Any) -> bool:
 
 
 def _restrict_views(view: View, links: Layout, group: _Group) -> Any:
-    """Return the batched view of a group, restricted to the senders of valid messages."""
+    """Return the batched view of a group, restricted to the senders of the messages that its screen sees."""
     sources, couplings, trust = (
         Batched(links.flatten(values)[group.links]) for values in (view.sources, view.couplings, view.trust)
     )

@@ -28,7 +28,7 @@ MergeMethods = Callable[[Sequence[Node]], Algorithm[Any]]
 
 
 def merge_nodes(members: Sequence[Node], merge_methods: MergeMethods, report: Report) -> BatchedNode:
-    """Return one node that stands for all members."""
+    """Return one node that stands for all ``members``, with their views, tasks and limits batched."""
     views = [member.view for member in members]
     first_view = views[0]
     stripped_views = [view._replace(sources=(), targets=(), colluders=()) for view in views]
@@ -106,7 +106,7 @@ class BatchedNode(Node, PerNode):
         return NodeState(view, model, memory, attack, inbox, status, channel)
 
     def at_round(self, view: View) -> View:
-        """Give a view the mixing weights of its round."""
+        """Return the view with the mixing weights of its round, or unchanged if the graph does not vary in time."""
         if self.channel is None or self.channel.schedule is None:
             return view
         schedule = self.channel.schedule
@@ -115,6 +115,7 @@ class BatchedNode(Node, PerNode):
         return view._replace(weights=layout.unflatten(np.concatenate(weights).astype(self.dtype)))
 
     def _expand(self, outbox: Outbox) -> Block:
+        """Return a read-only block for each member, with its message to each of its targets."""
         layout = find_layout(self.view.targets, len(self.members))
         if outbox.edges is None:
             messages = layout.repeat(tuple(outbox.common)).astype(self.dtype, copy=False)
@@ -125,7 +126,10 @@ class BatchedNode(Node, PerNode):
         return honest_messages
 
     def _forge(self, outbox: Outbox, inbox: Inbox, model: Any, memory: Any, view: View) -> tuple[Block, Any]:
-        """Run the attack in groups of its own, so that the method stays batched whatever the attack does."""
+        """Return the attack's messages and new memory for all members.
+
+        The attack runs in groups of its own, so that the method stays batched whatever the attack does.
+        """
         arguments = (self, outbox, inbox, model, memory, view)
         report = partial(self._report, "the attack")
         if type(memory) is Unjoined or not self._has_one_attack:

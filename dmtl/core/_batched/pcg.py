@@ -45,6 +45,7 @@ def hash_keys(seed: int, key: Sequence[Any]) -> Seeds:
 
 @lru_cache(maxsize=16)
 def _hash_seed(seed: int) -> Any:
+    """Return the entropy pool of ``SeedSequence(seed)`` as a column."""
     return np.random.SeedSequence(seed).pool[:, None]
 
 
@@ -55,6 +56,7 @@ def _list_factors(first: int, ratio: int, start: int, count: int) -> NDArray[np.
 
 
 def _hash_words(words: NDArray[np.uint32], factors: NDArray[np.uint32]) -> NDArray[np.uint32]:
+    """Hash 32-bit words as ``SeedSequence`` does, with one pair of consecutive ``factors`` for each row."""
     hashes = words ^ factors[:-1]
     hashes *= factors[1:]
     hashes ^= hashes >> 16

@@ -1,8 +1,9 @@
 """Batched arrays whose first axis differs in length between nodes, as that of their neighbours does.
 
-The entries of all nodes are stored one after the other, like the rows of a compressed sparse matrix. Nothing is padded,
-because zeros would change the order of a sum and so its last bits. Element-wise operations run on all entries at once.
-Any other operation raises a ``SplitError``, after which nodes with equally many entries repeat the work together.
+An entry is an element along that first axis, such as one neighbour's message. The entries of all nodes are stored one
+after the other, like the rows of a compressed sparse matrix. Nothing is padded, because zeros would change the order of
+a sum and so its last bits. Element-wise operations run on all entries at once. Any other operation raises a
+``SplitError``, after which nodes with equally many entries repeat the work together.
 """
 
 from __future__ import annotations
@@ -168,6 +169,10 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
         self._raise_split_error()
 
     def __getitem__(self, index: Any) -> Any:
+        """Index each node's array, or raise SplitError if the index is not supported.
+
+        The first axis takes ``:``, ``1:``, or a batched vector of integers with no further index.
+        """
         first_index, *other_indices = index if type(index) is tuple else (index,)
         if (
             type(first_index) is Batched
@@ -186,6 +191,7 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
         return self._raise_split_error()
 
     def __setitem__(self, index: Any, value: Any) -> None:
+        """Assign to ``[:]`` of each node's array. Any other index raises SplitError."""
         if type(index) is not slice or index != slice(None) or self._positions is not None:
             self._raise_split_error()
         Batched(self.buffer)[...] = self._expand_to_entries(value)
@@ -218,7 +224,7 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
         return select_nodes(operand, self.layout.owners)
 
     def _reduce(self, ufunc: np.ufunc, axis: int | None = None, initial: Any = None) -> Any:
-        """Reduce by an operation whose order does not matter."""
+        """Reduce each node's array along ``axis`` by an operation whose order does not matter."""
         if axis is not None and axis % self.ndim:
             reduction: Any = Ragged(ufunc.reduce(self.entries, axis), self.layout)
         elif (axis is None and self.ndim > 1) or not self.layout.lengths.all():

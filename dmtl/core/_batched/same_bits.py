@@ -59,6 +59,7 @@ def _is_equal_on_random_numbers(
     arrays: Sequence[Any],
     is_batched: Sequence[bool],
 ) -> bool:
+    """Return whether both functions give the same bits on random operands with the types and strides of ``arrays``."""
     rng = np.random.default_rng(0)
     comparisons = 0
     while comparisons < _MIN_COMPARISONS:

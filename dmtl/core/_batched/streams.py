@@ -42,6 +42,10 @@ class Streams(PerNode):
         return subset
 
     def _unbatch_nodes(self, indices: Indices) -> list[np.random.Generator]:
+        """Return numpy's generator for each of these nodes, advanced past the words that the batch has drawn for it.
+
+        These nodes make all later draws from their real generators.
+        """
         nodes = self._nodes[indices]
         new_nodes = nodes[self._used_words[nodes] >= 0]
         for node, generator in zip(new_nodes.tolist(), make_generators(self._seeds[:, new_nodes]), strict=True):
@@ -64,6 +68,7 @@ class Streams(PerNode):
         return self.__getattr__("choice")(population, size, **settings)
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
+        """Return a function that calls the generators' method ``name`` node by node, and batches the results."""
         method = getattr(np.random.Generator, name)
 
         def draw(*arguments: Any, **settings: Any) -> Any:

@@ -79,6 +79,10 @@ class BatchedTask(Alike):
         return prepare(self._members)  # type: ignore[no-any-return]
 
     def _compute_gradients(self, function: Callable[..., Any], w: Any, rng: Any = None) -> Any:
+        """Return the gradients of all tasks at ``w``, by ``_uneven_gradients`` if it applies, or else in groups.
+
+        It applies only to full gradients in double precision.
+        """
         if rng is None and type(w) is Batched and w.dtype == np.float64 and self._uneven_gradients:
             return Batched(self._uneven_gradients(w.rows))
         return self._call_in_groups(function, w, rng)
@@ -92,7 +96,10 @@ class BatchedTask(Alike):
         return self._subsets[key]
 
     def _call_in_groups(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Call a method of all tasks, in as few groups as possible, and remember the groups for the next call."""
+        """Call a method of all tasks, in as few groups as possible, and remember the groups for the next call.
+
+        Raises BatchError if a failed attempt has drawn random numbers, since it cannot be repeated.
+        """
         count = len(self._members)
         cached_groups, singles = self._divisions.get(function) or ([np.arange(count)], np.arange(0))
         pending_groups = list(cached_groups)
@@ -125,6 +132,7 @@ class BatchedTask(Alike):
         return join_batches([*results, self._call_singly(function, args, kwargs, singles)], [*groups, singles])
 
     def _call_singly(self, function: Callable[..., Any], args: Any, kwargs: Any, indices: Indices) -> Any:
+        """Call a method for each of the tasks at these indices, and batch the results."""
         calls = zip(
             self._unbatch_nodes(indices), unbatch_nodes(args, indices), unbatch_nodes(kwargs, indices), strict=True
         )

@@ -3,7 +3,8 @@
 A ``Batched`` holds an array with one row for each node and hides that axis. Its ``shape`` is that of one node's value,
 and every operation does to each row what numpy would do to that value alone. Methods, screens and tasks therefore need
 only one implementation. A Python number that differs between nodes is a ``Batched`` too, and is weakly typed like a
-Python number: it does not widen float32. A value that is the same on all nodes stays a plain object.
+Python number: it does not widen float32. A value that is the same on all nodes stays a plain object. A tree is a nest
+of tuples, lists and dicts with such values as its leaves.
 
 If nodes would take different branches, or get arrays of different shapes, a ``SplitError`` says which of them agree. An
 operation without a batched form is computed node by node, or raises a ``BatchError``. The caller then repeats the work
@@ -509,6 +510,7 @@ class Alike(PerNode):
         return value
 
     def _batch_attribute(self, name: str) -> Any:
+        """Return one attribute of all objects as a batched value, selected from the larger batch if possible."""
         if self._origin and name not in self._origin[0]._uneven_attributes:
             parent_batch, indices = self._origin
             try:
@@ -585,7 +587,7 @@ def _apply_python_operator(ufunc: np.ufunc, left: Any, right: Any) -> Batched:
 
 
 def _call_by_node(function: Callable[..., Any], arguments: Any, settings: Any) -> Any:
-    """Call a function of numpy for each node."""
+    """Call a function of numpy for each node. Raises BatchError if it returns None, as those that work in place do."""
     result = each(lambda args, kwargs: function(*args, **kwargs), arguments, settings)
     if result is None:
         raise BatchError(f"{function.__name__} writes into its argument")

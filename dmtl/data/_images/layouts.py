@@ -108,7 +108,10 @@ def read_images(path: Path) -> ImageArrays:
 
 
 def find_reader(path: Path) -> Callable[[], ImageArrays] | None:
-    """Return the function that reads the images at a path, or None if it has none in a known layout."""
+    """Return the function that reads the images at a path, or None if it has none in a known layout.
+
+    Raises ConfigError for a folder with several sets of images.
+    """
     if not path.is_dir():
         return partial(_read_npz, path) if path.suffix == ".npz" and path.exists() else None
     readers = _list_readers(path)
@@ -131,6 +134,7 @@ def _list_readers(root: Path) -> dict[Path, Callable[[], ImageArrays]]:
 
 
 def _is_pattern(path: Path) -> bool:
+    """Return whether a path contains {rank}, {host} or {task}, and no file or folder has that literal name."""
     return bool(_PLACEHOLDER.search(str(path))) and not path.exists()
 
 
@@ -172,6 +176,7 @@ def _guard_reading(path: Path, advice: str) -> Iterator[None]:
 
 
 def _read_npz(path: Path) -> ImageArrays:
+    """Read a .npz file with the arrays x (or X) and y, or with x_train and y_train and perhaps x_test and y_test."""
     advice = "Save the arrays x and y, or x_train, y_train, x_test and y_test, with numpy.savez."
     with _guard_reading(path, advice):
         check_archive(path)
@@ -205,6 +210,7 @@ def _find_idx_file(folder: Path, part: str, content: str, axes: int) -> Path:
 
 
 def _read_idx_files(folder: Path) -> ImageArrays:
+    """Read the four IDX files of MNIST in a folder, and join the training and test images."""
     parts = [
         (
             _read_idx(_find_idx_file(folder, part, "images", 3), 3),
@@ -229,6 +235,7 @@ def _read_idx(path: Path, axes: int) -> NDArray[np.uint8]:
 
 
 def _read_batches(folder: Path, names: Sequence[str]) -> ImageArrays:
+    """Read and join the CIFAR batches with these ``names``, of which the last is the test set."""
     parts = []
     for name in names:
         with (
@@ -268,6 +275,10 @@ def _as_vector(labels: NDArray[Any]) -> NDArray[Any]:
 
 
 def _check_arrays(path: Path, images: ImageArrays) -> None:
+    """Raise ConfigError unless the images have three or four axes, and each other array one value for each image.
+
+    All numbers must be finite, and ``test`` may hold only 0 and 1.
+    """
     x = images.x
     quoted_path = repr(str(path))
     if x.ndim not in (3, 4) or not x.size or x.dtype.kind not in "buif":

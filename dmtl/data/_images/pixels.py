@@ -134,6 +134,7 @@ def format_pixel_bounds(bounds: Bounds) -> str:
 
 
 def _find_extremes(images: NDArray[Any]) -> Bounds:
+    """Return the smallest and the largest finite pixel, or two zeros if there is none."""
     if not images.size:
         return 0.0, 0.0
     extremes = float(images.min()), float(images.max())

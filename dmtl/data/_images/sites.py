@@ -74,6 +74,7 @@ class SiteImages(Data):
     loss: str = ""
 
     def load(self, ranks: int, seed: int) -> Pool:
+        """Read the files of all sites, and return their images as one pool."""
         listing_ranks = range(ranks if "{rank}" in self.path else 1)
         sites = {name: _read_site(file) for rank in listing_ranks for name, file in self._list_files(rank).items()}
         return self._join_sites(
@@ -81,6 +82,10 @@ class SiteImages(Data):
         )
 
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
+        """Read only the files of this process's ranks, exchange descriptions with all others, and return the pool.
+
+        All processes must call it.
+        """
         labels, files = self._assign_files(own, arranged)
         sites = {}
         for rank in own.ranks:
@@ -134,6 +139,7 @@ class SiteImages(Data):
         return labels, {rank: {labels[rank]: path} for rank, path in paths.items()}
 
     def _describe_images(self, images: ImageArrays) -> _Description:
+        """Return the description of a site's images for the other sites, without rare text labels."""
         has_texts = images.y.dtype.kind == "U"
         labels = None
         if (targets := find_labels(images.y, self.loss)) is not None:
@@ -201,6 +207,7 @@ class SiteImages(Data):
 
 
 def _read_site(file: Path) -> ImageArrays:
+    """Read one site's file, with narrowed pixels and decoded labels. Raises TableError if it names several tasks."""
     try:
         images = read_images(file)
     except ConfigError as error:
@@ -214,11 +221,15 @@ def _read_site(file: Path) -> ImageArrays:
 
 
 def _hash_images(file: Path) -> str:
+    """Return the SHA-256 of the pixels in a site's file, as hexadecimal text."""
     return hashlib.sha256(np.ascontiguousarray(_read_site(file).x).data).hexdigest()
 
 
 def _agree_on_shape(descriptions: Mapping[str, _Description]) -> tuple[tuple[int, ...], dict[str, tuple[int, int]]]:
-    """Return the commonest shape, and for each site the arguments of ``moveaxis`` that lead to it."""
+    """Return the commonest shape, and for each site the arguments of ``moveaxis`` that lead to it.
+
+    Raises ConfigError if a site's images differ in more than the position of the channels.
+    """
     shape = mode(site.shape for site in descriptions.values())
     moves = {}
     for name, site in descriptions.items():
@@ -235,7 +246,10 @@ def _agree_on_shape(descriptions: Mapping[str, _Description]) -> tuple[tuple[int
 
 
 def _agree_on_range(descriptions: Mapping[str, _Description]) -> tuple[Bounds, list[str], list[str]]:
-    """Return the range of all pixels, the sites that must divide theirs by 255 to reach it, and notes."""
+    """Return the range of all pixels, the sites that must divide theirs by 255 to reach it, and notes.
+
+    Raises ConfigError if a site is then still on another scale than the commonest range.
+    """
     ranges = {name: site.bounds for name, site in descriptions.items()}
     has_unit_range = UNIT_RANGE in [site.bounds for site in descriptions.values() if site.dtype != "uint8"]
     sites_to_rescale = [name for name, bounds in ranges.items() if has_unit_range and bounds == BYTE_RANGE]

@@ -87,6 +87,10 @@ class _KnownImages(Data):
     """The numbers of pixel values and of classes."""
 
     def load(self, ranks: int, seed: int) -> Pool:
+        """Find the data set under ``path``, or else in the usual folders, and return it as a pool.
+
+        Raises ConfigError if it is not found, or if the size of its images or its number of classes does not fit.
+        """
         user_path = Path(self.path).expanduser()
         keras_cache = Path(os.environ.get("KERAS_HOME") or "~/.keras", "datasets")
         roots = (
