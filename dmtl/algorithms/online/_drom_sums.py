@@ -68,7 +68,7 @@ class WithSums(Serving[Any]):
     def step(self, state: Any, inbox: Inbox, mix: Mix, task: Task, view: View) -> Any:
         """Continue the sum, learn from this round's rows, and contribute to the next sum."""
         state = self.receive(state, inbox, view)
-        return self.contribute(self.learner.learn(state, state.relation.pull, task, view), view)
+        return self.contribute(self.learner.learn(state, state.relation.mix_duals, task, view), view)
 
     def serve(self, state: Any, inbox: Inbox, view: View) -> Any:
         """Take part in the sums without learning."""
