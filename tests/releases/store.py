@@ -73,6 +73,8 @@ PERSONAL_RUNS = {
     "learned-relations": f"{DRAWN.replace('=3', '=3,classes=2')} --loss hinge --algorithm mocha:relations=learned",
 }
 """of 23 rounds, from 0.8.0 on"""
+LEARNT_RUNS = {"learnt-strength": f"{ATTACKED} --algorithm laplacian:strength=auto --screen median --attack hug"}
+"""of 23 rounds, from 0.11.0 on"""
 FITS = {"fit": "", "fit-curves": "--features auto"}
 FORMULAS = {"fit-formula": "y~a*b+I(a^2)", "fit-classical": "y~a+b+(a|site) --no-robust"}
 """from 0.5.0 on"""
@@ -186,6 +188,8 @@ def _store() -> None:
         runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in TRUSTING_RUNS.items()}
     if hasattr(dmtl.Config, "personalise"):
         runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in PERSONAL_RUNS.items()}
+    if hasattr(dmtl, "run_study"):
+        runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in LEARNT_RUNS.items()}
     Path("known.json").write_text(json.dumps({**known, "runs": runs}))
 
 

@@ -27,6 +27,7 @@ from tests.releases.store import (
     FORMULAS,
     GUARDED_RUNS,
     LATER_RUNS,
+    LEARNT_RUNS,
     MIXED_RUNS,
     NAMED_ROWS,
     NETWORK_RUNS,
@@ -118,6 +119,7 @@ def test_every_release_has_all_runs():
     assert set(known("0.7.0")["runs"]) == {*known("0.6.0")["runs"], *TRUSTING_RUNS}
     assert set(known("0.8.0")["runs"]) == {*known("0.7.0")["runs"], *PERSONAL_RUNS}
     assert set(known("0.10.0")["runs"]) == set(known("0.9.0")["runs"]) == set(known("0.8.0")["runs"])
+    assert set(known("0.11.0")["runs"]) == {*known("0.10.0")["runs"], *LEARNT_RUNS}
     assert {*FITS, *FORMULAS} <= set(known("0.5.0"))
 
 
