@@ -653,4 +653,5 @@ def _describe_too_few_rounds(plan: Plan, outcome: Outcome) -> str:
         return ""  # The run has judged its convergence itself, or its losses are not comparable.
     two_thirds_index = int(np.searchsorted(outcome.history["round"], 2 * config.rounds // 3, side="right")) - 1
     losses = zip(plan.held, outcome.history["loss"][[0, two_thirds_index, -1]].T.tolist(), strict=True)
-    return describe_unconverged(config.rounds, [curve for rank, curve in losses if rank not in plan.byzantine])
+    honest_losses = [curve for rank, curve in losses if rank not in plan.byzantine]
+    return describe_unconverged(config.rounds, honest_losses, bool(plan.byzantine))

@@ -43,6 +43,7 @@ __all__ = [
     "MIN_FIXED_ROUNDS",
     "NOT_CONVERGED",
     "TRIAL_STOP",
+    "advise_on_rounds",
     "choose_robust_rounds",
     "count_steps_to_converge",
     "describe_change",
@@ -116,7 +117,7 @@ def count_steps_to_converge(task: Task, config: Config) -> int:
     return count_local_steps_to_converge(task, x, parse_stop(TRIAL_STOP).limit, MAX_RUN_ROUNDS)
 
 
-def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]]) -> str:
+def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]], is_attacked: bool = False) -> str:
     """Return a warning if a run whose length the user did not choose has not converged, or an empty string.
 
     ``losses`` has each honest rank's loss at the start, before the last third and at the end. Each rank counts with its
@@ -124,10 +125,17 @@ def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]]) -> str:
     """
     if abs(_average_change(losses, INITIAL_LOSS_SHARE, VOTE)) <= MAX_CONVERGED_CHANGE:
         return ""
+    change = measure_change(losses)
+    advice = advise_on_rounds(change, is_attacked, f"Give more, as --rounds {3 * rounds}.")
     return (
-        f"the models have {NOT_CONVERGED} after {rounds} rounds: the training losses "
-        f"{describe_change(measure_change(losses))} in the last third. Give more, as --rounds {3 * rounds}."
+        f"the models have {NOT_CONVERGED} after {rounds} rounds: the training losses {describe_change(change)} in the "
+        f"last third. {advice}"
     )
+
+
+def advise_on_rounds(change: float, is_attacked: bool, usual_advice: str = "Try more --rounds.") -> str:
+    """Return the advice for losses that still ``change``, which is not to run longer if they rise under attack."""
+    return "Under attack, more rounds can add to the harm." if is_attacked and change > 0 else usual_advice
 
 
 def find_trend(losses: Sequence[Sequence[float]]) -> int:

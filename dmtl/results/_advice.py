@@ -61,7 +61,7 @@ def advise_on_neural_network(config: Mapping[str, Any]) -> str:
     is_already_tried = config.get("algorithm", {}).get("name") == "median-pull" or is_learning_alone(config)
     if not is_neural_network or is_already_tried or config.get("test_set") == "common" or config.get("stream"):
         return ""
-    return "For a neural network, try --algorithm auto, which keeps a model for each task and withstands steady pulls."
+    return "For a neural network, try --algorithm auto, which keeps a model for each task and limits each pull."
 
 
 def advise_on_one_model(config: Mapping[str, Any], is_directed: bool) -> str:

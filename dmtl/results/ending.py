@@ -10,7 +10,14 @@ from typing import Any, NamedTuple
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
 from dmtl.experiment._planner.rank_order import has_former_order
-from dmtl.experiment.termination import NOT_CONVERGED, describe_change, describe_unconverged, find_trend, measure_change
+from dmtl.experiment.termination import (
+    NOT_CONVERGED,
+    advise_on_rounds,
+    describe_change,
+    describe_unconverged,
+    find_trend,
+    measure_change,
+)
 from dmtl.formats._run_files import MAX_EVENT_FILE_BYTES, choose_files
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
@@ -227,17 +234,18 @@ def judge_losses(
     if rise_warning := describe_loss_rise(config, _align_losses(first_losses, last_losses)):
         return Ending(risen=rise_warning)
     losses = _align_losses(first_losses, earlier_losses, last_losses)
+    is_attacked = bool(config.get("byzantine"))
     should_warn = should_converge and not config.get("personalise")
-    if should_warn and (convergence_warning := describe_unconverged(config["rounds"], losses)):
+    if should_warn and (convergence_warning := describe_unconverged(config["rounds"], losses, is_attacked)):
         return Ending(unconverged=convergence_warning)
     # A stopping criterion reports on convergence itself, and the losses of streams and of trials are not comparable.
     is_comparable = should_converge or not any(map(config.get, ("stop", "stream", "tune")))
     if not (earlier_round and is_comparable and find_trend(losses) < 0):
         return Ending()
     models = "before personalising, the models had" if config.get("personalise") else "the models have"
-    change = describe_change(measure_change(losses))
-    falling_note = f"{models} {NOT_CONVERGED}: the losses {change} after round {earlier_round}. Try more --rounds."
-    return Ending(falling=falling_note)
+    change = measure_change(losses)
+    finding = f"{models} {NOT_CONVERGED}: the losses {describe_change(change)} after round {earlier_round}."
+    return Ending(falling=f"{finding} {advise_on_rounds(change, is_attacked)}")
 
 
 def _find_unfinished_ranks(folder: Path, ranks: int) -> set[int]:

@@ -1,5 +1,8 @@
 """The last lines of a run that has lost to learning alone name a way out, even before it has converged."""
 
+import pytest
+
+from dmtl.results.ending import judge_losses
 from tests.support import commands
 
 
@@ -19,3 +22,16 @@ def test_a_network_that_loses_to_a_run_beside_it_is_advised_the_automatic_method
     assert "--algorithm auto" not in run(f"{network} --algorithm diffusion:0.1", tmp_path / "first")
     run(f"{network} --algorithm local", tmp_path / "alone")
     assert "--algorithm auto" in run(f"{network} --algorithm diffusion:0.1", tmp_path / "second")
+
+
+@pytest.mark.parametrize("should_converge", [True, False])
+@pytest.mark.parametrize("byzantine", [[], [{"count": 1}]])
+def test_more_rounds_are_not_advised_if_losses_rise_under_attack(byzantine, should_converge):
+    first_losses = dict.fromkeys(range(5), 9.0)
+    earlier_losses = dict.fromkeys(range(5), 1.0)
+    last_losses = {**dict.fromkeys(range(4), 0.9), 4: 5.0}
+    config = {"rounds": 300, "byzantine": byzantine, "algorithm": {"name": "laplacian"}}
+    ending = judge_losses(config, first_losses, earlier_losses, last_losses, should_converge, 200)
+    text = ending.unconverged or ending.falling
+    assert "rose by" in text
+    assert ("--rounds" in text) == (not byzantine)

@@ -123,7 +123,7 @@ def _advise_on_neural_network(plan: Plan) -> str:
     """
     if (plan.config.task or {}).get("name") not in NEURAL_LOSSES or plan.config.test_set == "common":
         return ""
-    return "A steady pull can ruin a screened neural network, and --algorithm auto withstands it."
+    return "A steady pull can ruin a screened neural network, and --algorithm auto resists it longer."
 
 
 def _format_screen(screen: Spec) -> str:
