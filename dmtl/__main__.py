@@ -50,7 +50,11 @@ def main() -> None:
 
 
 def _fail(error: BaseException, began: float | None = None) -> int:
-    """Print one line for an error of the user, a traceback for other errors; return the exit code, or end the job."""
+    """Print an error, and then return its exit code or, if MPI has started, end the whole job.
+
+    An error of the user gets one line, and an unexpected one a traceback. ``began`` is the processor time at which the
+    command began; with it, a refused command may also get a suggestion.
+    """
     import click
 
     from dmtl.core.errors import DmtlError, RevokedError
@@ -77,7 +81,10 @@ def _fail(error: BaseException, began: float | None = None) -> int:
 
 
 def _suggest(error: Exception, began: float) -> str:
-    """Return an accepted command that is like the refused one, which ``began`` at that processor time."""
+    """Return a hint that names an accepted command like the refused one, or an empty string if there is none.
+
+    ``began`` is the processor time at which the refused command began.
+    """
     import click
 
     from dmtl.cli._remedy import suggest_command
@@ -92,7 +99,10 @@ def _suggest(error: Exception, began: float) -> str:
 
 
 def _fail_together(error: click.ClickException | DmtlError) -> int:
-    """Print an error once that all ranks have: before MPI has started, they fail on the same configuration."""
+    """Print, on one rank only, an error that all ranks have met before MPI has started, and return the exit code.
+
+    The ranks start MPI to compare their errors, unless the error is that MPI cannot be used.
+    """
     from dmtl.core.errors import ConfigError, DmtlError, TransportError
     from dmtl.runtime.mpi.handshake import compare_ranks
     from dmtl.runtime.mpi.world import detect_launcher, has_started, start_mpi

@@ -165,6 +165,7 @@ def _format_advice(advice: Advice) -> str:
 
 
 def _format_setting(name: str, value: Value) -> str:
+    """Return ``name=value`` as in ``--data``, quoted if it has a comma or a blank, or the name alone for None."""
     if value is None:
         return name
     text = join_names(value) if isinstance(value, tuple) else str(value)
@@ -172,6 +173,7 @@ def _format_setting(name: str, value: Value) -> str:
 
 
 def _format_flag(name: str, value: Value) -> str:
+    """Return ``--name value``, quoted for a shell, or the flag alone if the value is None or True."""
     flag = f"--{name.replace('_', '-')}"
     if value is None or value is True:
         return flag
@@ -181,6 +183,7 @@ def _format_flag(name: str, value: Value) -> str:
 
 
 def _format_keyword(name: str, value: Value) -> str:
+    """Return ``name=value`` as a Python keyword argument, or the name alone if the value is None."""
     if value is None:
         return name
     if isinstance(value, tuple) and len(value) == 1:

@@ -136,6 +136,8 @@ def read_regular(path: str | Path, max_bytes: int = MAX_TEXT_BYTES) -> bytes:
 def read_input(path: str | Path) -> str:
     """Return the text of a settings file that the user has named. It may be a pipe into which a program writes.
 
+    Markdown code fences are dropped, and no-break spaces around keys become ordinary ones.
+
     Raises OSError for a folder, UnicodeDecodeError, or ConfigError beyond a limit.
     """
     handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # A pipe without a writer is read as empty.

@@ -1,4 +1,7 @@
-"""Tags for the warnings and errors on which code branches, so that their wording is free to change."""
+"""Tags for the warnings and errors on which code branches, so that their wording is free to change.
+
+A sentence is the text of one warning or error.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,7 @@ def tag_sentence(kind: Kind, sentence: str) -> str:
 
 
 def find_kind(sentence: str) -> Kind:
-    """Return the kind of a sentence, from its tag or else from its wording."""
+    """Return the kind of a sentence, from its tag or else from its wording, or ``Kind.OTHER`` if neither tells it."""
     if isinstance(sentence, _Marked):
         return sentence.kind
     return next((kind for kind, pattern in _RELEASED_PATTERNS.items() if re.match(pattern, sentence)), Kind.OTHER)

@@ -102,7 +102,10 @@ def make_name_key(name: str) -> tuple[Any, ...]:
 
 
 def escape_csv_cell(value: Any) -> Any:
-    """Return a value for a CSV file: an apostrophe marks text that a spreadsheet would take for a formula."""
+    """Return a value for a CSV file, with the control characters of a text escaped.
+
+    A text that a spreadsheet would take for a formula also gets a leading apostrophe.
+    """
     if not isinstance(value, str):
         return value
     return f"'{escape_controls(value)}" if _FORMULA.match(value) else escape_controls(value)

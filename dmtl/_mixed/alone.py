@@ -3,7 +3,7 @@
 A ridge penalty treats all columns alike, so it depends on their scale. The common scale of all tasks is the better one
 for few rows, but a majority of Byzantine tasks, or of tasks in other units, can decide it. So a task averages three
 equally probable models by the evidence of its rows: a ridge regression on the common scale, one on the task's own
-scale, and a sparse model.
+scale, and a sparse model. These three are the task's own models. A summary holds the task's sums X'X, X'y and y'y.
 """
 
 from __future__ import annotations

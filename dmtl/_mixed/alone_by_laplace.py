@@ -1,4 +1,8 @@
-"""Learning alone for classes and counts: the models of ``alone``, with Laplace's approximation of their evidence."""
+"""Learning alone for classes and counts: the models of ``alone``, with Laplace's approximation of their evidence.
+
+To learn alone is to fit a task to its own rows only. The common ridge is the ridge model on the scale of the columns
+that all tasks share, and the own-scale ridge is that on the task's own standard deviations.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,11 @@ MIN_SCALE_RATIO = 3.0
 
 
 def average_own_models(rows: Observations, common_ridge: Alone, design: Design) -> Alone:
-    """Average the ``common_ridge`` with the task's own-scale ridge and sparse model, weighted by their evidence."""
+    """Average the ``common_ridge`` with the task's own-scale ridge and sparse model, weighted by their evidence.
+
+    The ``common_ridge`` is returned unchanged if fewer than two columns vary, if neither other model is worth fitting,
+    or if the arithmetic fails.
+    """
     if common_ridge.varies.sum() < 2:
         return common_ridge
     design = design._replace(groups=(), random=None)

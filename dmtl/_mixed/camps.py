@@ -1,5 +1,8 @@
 """The search for camps: clusters of tasks, of any size, that resemble each other more than the population implies.
 
+Each task is given by its pseudo-rows, a few artificial rows with the same quadratic loss as its real ones. A start is
+one initial guess of a camp's members, and a width is a factor of the population's variances.
+
 Theory of operation
 -------------------
 The screen trusts the majority. If the majority is Byzantine, or uses other units, the remaining tasks still have common
@@ -108,7 +111,10 @@ class _Step(NamedTuple):
 
 
 def find_camp(fit: Fitted) -> Mask | None:
-    """Return a mask (n,) of the members of the camp with the most evidence, or None if the tasks have no camp."""
+    """Return a mask (n,) of the members of the camp with the most evidence, or None if the tasks have no camp.
+
+    If a gap in a column's standard deviations shows other units, the tasks above it are returned without a search.
+    """
     task_count = len(fit.noises)
     if task_count <= MIN_CAMP_SIZE or not fit.design.is_slope.any():
         return None
@@ -185,7 +191,10 @@ def is_scaled_copy(tasks: Tasks, design: Design, models: Mat, noises: Vec, all_t
 
 
 def _divide_by_units(fit: Fitted) -> Mask | None:
-    """Return a mask of the tasks above the widest gap in a column's standard deviations, if it implies other units."""
+    """Return a mask (n,) of the tasks above the widest gap in any column's standard deviations.
+
+    The result is None if that gap is below ``UNITS_GAP``, and so implies no other units.
+    """
     variances = fit.column_variances
     log_sizes = np.log(np.where((variances > 0) & (fit.tasks.rows > MIN_CAMP_SIZE)[:, None], variances, np.nan)) / 2
     sorted_sizes = np.sort(log_sizes, axis=0)
@@ -262,6 +271,8 @@ def _list_starts(rows: _Rows, scores: Mat, population_evidence: Vec) -> Mask:
 
 def _improve_camps(rows: _Rows, population_evidence: Vec, step: _Step, share: float | None = None) -> _Step:
     """Take one EM step: fit each camp's mean, predict each task from the other members, and update width and members.
+
+    ``share`` is the prior probability of membership, by default the share of the tasks that are members now.
 
     With the hat block H of a task, its whitened residual e has the covariance I + H if it is no member. For a member,
     (I - H)^-1 is the covariance of its residual from the others' mean, and that matrix times e is this residual.

@@ -1,5 +1,8 @@
 """The certified interval: a confidence interval for an effect that is valid whatever k Byzantine tasks have sent.
 
+An effect is a linear combination of the population's mean parameters, and its direction is that combination in the
+basis of the regression. A reach is the distance from the estimate from all tasks to one end of a subset's interval.
+
 Theory of operation
 -------------------
 Without the Byzantine tasks, the cluster-robust interval of the others covers the effect in 95 % of all studies. It is
@@ -196,7 +199,10 @@ class _Search:
         return reach
 
     def _compute_intervals(self, directions: Block, model_dof: Mat, is_included: Mask) -> _Intervals:
-        """Return the intervals of effects (s, m, p) in the subsets ``is_included`` (s, n); see ``effects``."""
+        """Return the cluster-robust intervals of the ``directions`` (s, m, p) in s subsets of the tasks.
+
+        Each row of ``is_included`` (s, n) marks one subset. The module ``effects`` gives the formula of the variance.
+        """
         task_count, size = self._scores.shape
         shares = is_included.astype(np.float64)
         inverses = np.linalg.inv(np.tensordot(shares, self._grams, 1) + np.eye(size) / UNDETERMINED)

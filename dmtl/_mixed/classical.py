@@ -1,8 +1,9 @@
 """The classical mixed model: user-specified random effects with an unstructured covariance, and one noise variance.
 
 For least squares the criterion is restricted maximum likelihood. For classes and counts it is maximum likelihood of
-the summaries, which after a few passes is Laplace's approximation. The covariance is written as L L', relative to the
-noise, so that the optimiser needs no constraints.
+the summaries, which are quadratic approximations of the tasks' losses. Once the tasks have renewed these a few times,
+that is Laplace's approximation. The covariance is written as L L', relative to the noise, so that the optimiser needs
+no constraints.
 
 Bates, Maechler, Bolker and Walker, "Fitting linear mixed-effects models using lme4", JSS 67, 2015.
 """
@@ -121,6 +122,7 @@ class _Criterion:
     """The deviance as a function of L, with the effects and the noise profiled out."""
 
     def __init__(self, tasks: Tasks, design: Design, scales: Scales) -> None:
+        """Compute the sums of products of the random columns, the orthonormalised fixed columns and the targets."""
         all_rows = tasks.x.reshape(-1, design.parameters)
         eigenvalues, eigenvectors = np.linalg.eigh(all_rows.T @ all_rows)
         is_nonzero = eigenvalues > 1e-10 * eigenvalues[-1]  # Columns may add up to the constant.

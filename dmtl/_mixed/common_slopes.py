@@ -126,7 +126,7 @@ def compute_common_slope_moves(
     alone, alone_covariances
         The models and covariances of learning alone. The other parameters compensate for the shift of a slope according
         to these covariances, which no Byzantine task can influence.
-    rows
+    row_counts
         (n,) The number of rows of each task.
     means
         (n, d) The mean of the population, as each task sees it.
@@ -163,6 +163,7 @@ def compute_common_slope_moves(
 
 
 def _get_slope_variances(covariances: Block) -> Mat:
+    """Return the diagonals (n, p) of the ``covariances`` without the intercept, raised to a tiny positive floor."""
     variances: Mat = np.maximum(np.diagonal(covariances, axis1=1, axis2=2)[:, :-1], np.sqrt(TINY))
     return variances
 

@@ -24,14 +24,17 @@ _NEARLY_POISSON = 1e-4
 
 
 def compute_half_deviances(y: Vec, scores: Vec, dispersion: float) -> Vec:
-    """Return the negative log-likelihood (m,) of the means exp(``scores``), minus that of the saturated model."""
+    """Return each row's negative log-likelihood (m,) at the mean exp(``scores``), minus that at the mean ``y``."""
     log_ratios = np.log1p(dispersion * y) - np.log1p(dispersion * np.exp(scores))
     deviances: Vec = y * (np.log(np.where(y > 0, y, 1)) - scores) - (y + 1 / dispersion) * log_ratios
     return deviances
 
 
 def compute_loss_offsets(y: Vec, dispersion: float) -> Vec:
-    """Return the terms (m,) of each row's negative log-likelihood that depend on the dispersion and its loss omits."""
+    """Return the terms (m,) of each row's negative log-likelihood that ``compute_half_deviances`` omits.
+
+    Terms that do not depend on the dispersion are left out, and the result is 0 for Poisson counts.
+    """
     from scipy.special import gammaln, xlogy
 
     if not dispersion:

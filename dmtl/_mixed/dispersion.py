@@ -1,5 +1,8 @@
 """The dispersion that all tasks share: alpha of counts (see ``counts``), or the ratio rho of ``groups``.
 
+A summary is a quadratic approximation of one task's loss. A pass is one exchange of summaries among all ranks, followed
+by a fit.
+
 Theory of operation
 -------------------
 A summary is valid for one value of the dispersion. So it comes with that value, and with sums that give the score (the
@@ -38,6 +41,8 @@ START_Z = 3.0
 def compute_dispersion_sums(rows: Observations, model: Vec, covariance: Mat, dispersion: float) -> Vec:
     """Return a task's three ``dispersion_sums``: a dispersion, and the score and the information at that value.
 
+    If the rows' dispersion is given, the sums are that dispersion and two zeros.
+
     ``model`` and ``covariance`` are the task's posterior. A ``dispersion`` of 0 is replaced by a starting value.
     """
     if rows.is_dispersion_given:
@@ -54,7 +59,11 @@ def compute_dispersion_sums(rows: Observations, model: Vec, covariance: Mat, dis
 
 
 def estimate_dispersion(sums: Mat, strata: Strata | None, row_counts: Vec, weights: Vec, design: Design) -> float:
-    """Return the dispersion of the next pass, from the ``dispersion_sums`` of n tasks with the screen's ``weights``."""
+    """Return the dispersion of the next pass, by one step of Fisher scoring from the median of those of n tasks.
+
+    ``sums`` are the tasks' ``dispersion_sums``, and ``weights`` those of the screen. With ``strata`` the result is rho.
+    Otherwise it is alpha, or 0 if the Poisson model is not rejected and the design's dispersion is not "estimated".
+    """
     task_dispersions = sums[:, 0].clip(0)
     scores, informations = (strata.scores, strata.information[:, 1, 1]) if strata else sums[:, 1:].T
     median_dispersion = float(np.median(task_dispersions))

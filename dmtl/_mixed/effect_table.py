@@ -1,4 +1,8 @@
-"""The table of the effects that the user asks for, with their standard errors, certified intervals and caveats."""
+"""The table of the effects that the user asks for, with their standard errors, certified intervals and caveats.
+
+An effect is a linear combination of the population's mean parameters. A certified interval is valid whatever a given
+number of Byzantine tasks have sent. A flagged task is one that does not fit the population.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,9 @@ That is about the step of an indicator.
 
 
 def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
-    """Return an ``EffectRow`` for each effect of the design's coding, if it has one.
+    """Return a matrix with one row for each effect, whose columns are the fields of ``EffectRow``.
+
+    It has no rows if the design has no ``coding``.
 
     ``missing_count`` is the number of announced summaries that have not arrived.
     """
@@ -98,7 +104,10 @@ def _estimate_with_all_tasks(findings: Findings, combinations: Mat) -> Vec:
 def _compute_certificate_columns(
     findings: Findings, combinations: Mat, offsets: Vec, missing_count: int
 ) -> dict[str, Vec]:
-    """Return the columns (m,) of the table that concern the certified intervals."""
+    """Return the columns (m,) of the table that concern the certified intervals, by the names of their fields.
+
+    An effect that cannot be certified gets infinite ends, and the first reason that applies as its ``certification``.
+    """
     fit = findings.fit
     design = fit.design
     effect_count = len(offsets)
@@ -145,7 +154,8 @@ def _find_outvoted_effects(findings: Findings, combinations: Mat, byzantine_coun
     """Return a mask (m,) of the effects for which a Byzantine majority may have caused honest tasks to be flagged.
 
     A fifth of all tasks can be most of those that have a rare treatment. So the part of an effect that the flagged
-    tasks inform is taken, and each task has a vote by its information about that part, up to that of a flagged task.
+    tasks inform is taken, and each task has a vote by its information about that part, up to that of a flagged task. An
+    effect is marked if ``byzantine_count`` unflagged tasks can hold more than half of the votes.
     """
     fit = findings.fit
     is_flagged = ~findings.included[fit.used]

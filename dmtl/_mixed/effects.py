@@ -1,5 +1,8 @@
 """The population effects: generalised least squares without shrinkage, with their covariance and degrees of freedom.
 
+Each task is given by its pseudo-rows, a few artificial rows with the same quadratic loss as its real ones. A flagged
+task is one that does not fit the population.
+
 Theory of operation
 -------------------
 An effect is a difference of means, so the weight of a task must not depend on its outcomes. With skewed targets the
@@ -105,7 +108,10 @@ class Regression:
         return is_determined
 
     def compute_effects(self, to_model: Mat, target_variance: float) -> Effects:
-        """Return the effects in the coordinates to which ``to_model`` (d, d) takes the parameters."""
+        """Return the effects in the coordinates to which ``to_model`` (d, d) takes the parameters.
+
+        Directions that no row determines get a huge multiple of ``target_variance`` as their variance.
+        """
         covariance = np.eye(self.x.shape[2])
         if not self.design.is_classical:
             leverages = self.x @ self.x.mT * self.weights[:, None, None]
@@ -118,7 +124,10 @@ class Regression:
         return Effects(basis @ self.coefficients, (covariance + covariance.T) / 2, self.measure(to_model).dof)
 
     def measure(self, combinations: Mat) -> Errors:
-        """Return the uncertainty of ``combinations`` (m, d) of parameters."""
+        """Return the variances and the degrees of freedom of the estimates of ``combinations`` (m, d) of parameters.
+
+        The variances are cluster-robust, unless the model is classical.
+        """
         directions = (combinations @ self.basis).T
         # An estimate is sum_k a_k'e_k, with independent errors e_k of variance 1 and these influences a_k (n, r, m).
         influences = self.x @ directions * np.sqrt(self.weights)[:, None, None]

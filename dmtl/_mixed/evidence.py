@@ -11,7 +11,8 @@ log(1 / s_alone) / m a row. No majority enters this: a thousand tasks that agree
 The bound is about the rows at hand. It says something about new rows only under these conditions.
 
 * No candidate depends on the rank's targets. One that copies them has a high evidence and may predict anything on new
-  rows. So candidates are made from the summaries of other tasks, which were sealed before their authors saw the rank's.
+  rows. So candidates are made from the summaries of other tasks, to which their authors committed by a hash before they
+  saw the rank's.
 * New rows are like the old ones. Rows cannot refute a prior about a column that has not varied in them.
 * The loss is the log loss, averaged over the sizes of the training set from 0 to m - 1. The squared error of the final
   model is not bounded by it, and with a handful of rows the bound is weak.
@@ -33,8 +34,9 @@ __all__ = ["measure_support", "normalise_log_weights", "weigh_candidates"]
 def weigh_candidates(log_evidence: Mat, alone_shares: Vec) -> Mat:
     """Return the posterior probabilities (n, c) of c candidates at each of n tasks.
 
-    The first candidate is learning alone, and the others divide the rest of the prior equally. A candidate whose
-    evidence is not finite, because hostile numbers have broken the arithmetic, gets no weight.
+    The first candidate is learning alone, with the prior probabilities ``alone_shares`` (n,), and the others divide the
+    rest of the prior equally. A candidate whose evidence is not finite, because hostile numbers have broken the
+    arithmetic, gets no weight.
     """
     log_posterior = np.where(np.isfinite(log_evidence), log_evidence, -np.inf)
     log_posterior[:, 0] = np.maximum(log_posterior[:, 0], -1e300) + np.log(alone_shares)

@@ -1,5 +1,7 @@
 """The results of a fit beyond its predictions: flags and effects. Each is computed on first use.
 
+A flag names the reason why a task does not fit the population. The effects are the population's mean parameters.
+
 Slopes may differ between honest tasks although the user has named no random slope. Against such a model honest tasks in
 the tails would be outliers, and a few large tasks would decide an effect with too small an error. So where the data
 show such differences, the robust fit takes its flags and the weights of its effects from a population in which every
@@ -39,7 +41,7 @@ class Findings:
 
     @cached_property
     def _is_omitted_slope(self) -> Mask:
-        """(d,) The slopes that could differ between tasks, and that the robust fit takes to be the same."""
+        """(d,) Whether a slope could differ between tasks but is fitted as common; all False without the screen."""
         fit = self.fit
         may_vary = np.repeat((fit.columns.variances[fit.used] > 0).sum(axis=0) >= 2, fit.design.scores)
         is_omitted: Mask = np.pad(may_vary, (0, fit.design.parameters - len(may_vary))) & ~fit.scales.varying
@@ -64,7 +66,10 @@ class Findings:
 
     @cached_property
     def regression(self) -> Regression:
-        """The regression that gives the effects."""
+        """The regression of the included tasks that gives the effects.
+
+        If a test shows that omitted slopes differ between tasks, it uses the variances of ``_fit_with_all_slopes``.
+        """
         from scipy.special import chdtri
 
         fit = self.fit
@@ -87,7 +92,8 @@ class Findings:
         """Return each task's effects (n, d) and their standard errors, after the map ``expansion`` of the models.
 
         They are posterior means around the population's effects, and not around the shrunk mean that predicts best.
-        Each task gets the width of the prior that suits it best, so that an outlier is shown where it lies.
+        Each task gets the factor (width) of the prior's covariance that suits it best, so that an outlier is shown
+        where it lies.
         """
         fit = self.fit
         estimate = fit.estimate

@@ -1,5 +1,9 @@
 """The fit of the population to the summaries that a rank holds.
 
+A summary is the quadratic form of one task's loss, given as a few pseudo-rows. The used tasks are those that were not
+rejected for their units. A camp is a cluster of tasks that resemble each other more than the population implies, and
+the rivals of a prior are the priors from such clusters. ``WIDTHS`` are factors of the covariance between tasks.
+
 The fit is a pure function of the summaries. So ranks that hold the same summaries get bitwise equal results, and in one
 process they share the computation.
 """
@@ -131,6 +135,7 @@ class Fit:
         self.independent, self.estimate = estimate_population(self.screened, design, self.scales)
 
     def _change_coordinates(self, transform: Mat | None) -> None:
+        """Multiply the tasks' pseudo-rows and ``to_model`` by a ``transform`` (d, d), unless it is None."""
         if transform is not None:
             self.to_model = self.to_model @ transform
             self.tasks = self.tasks._replace(x=self.tasks.x @ transform)
@@ -156,6 +161,7 @@ class Fit:
         return self._build_prior_without(None)
 
     def _build_prior_without(self, task: int | None) -> Prior:
+        """Return the prior without ``task`` and without rivals, in the coordinates of the ranks' models."""
         estimate = self.estimate
         other_fit = self if task is None else self._refit_without(task)
         mean, between_covariance, mean_covariance = other_fit.leave_task_out(task if other_fit is self else None)
@@ -183,6 +189,7 @@ class Fit:
 
     @cached_property
     def _attested_sizes(self) -> Vec:
+        """(d,) The size of each slope that over a fifth of the tasks find, or a huge number if the screen is off."""
         if not self.design.robust:
             return np.full(self.design.parameters, LARGEST_NUMBER)
         from_columns = _make_standardising_map(self.given_columns, self.design)
@@ -192,7 +199,10 @@ class Fit:
 
     @cached_property
     def _common_slopes(self) -> Mat:
-        """(3, p) The common slopes, their cost ratios and their log Bayes factors; see ``common_slopes``."""
+        """(3, p) The slopes of a model in which only intercepts differ, their cost ratios and their log Bayes factors.
+
+        All are 0 where the fit offers no such candidate; see ``common_slopes``.
+        """
         design = self.design
         # Probabilities and mapped features are bounded, and a user who names the random slopes has chosen the model.
         is_bounded = design.family in ("bernoulli", "categorical") or design.groups
@@ -221,7 +231,8 @@ class Fit:
     def leave_task_out(self, task: int | None) -> tuple[Vec, Mat, Mat]:
         """Return the mean, the covariance between tasks and the covariance of the mean, all without ``task``.
 
-        The task is removed by Woodbury's identity, without a new fit.
+        The task is removed by Woodbury's identity, without a new fit. The classical model leaves out no task, and takes
+        the mean as known.
         """
         estimate = self.estimate
         mean = estimate.mean
@@ -291,12 +302,13 @@ class Fit:
 
     @cached_property
     def _clearest_camp(self) -> Mask | None:
+        """(n,) Whether each task belongs to the camp with the most evidence, or None if there is no camp."""
         noises = self.expand_to_all_tasks(self.estimate.noises, 0.0)
         population = noises, self.estimate.diagonal, self.width_shares, self.leave_task_out
         return find_camp(Fitted(self.tasks, self.given_columns.variances, self.design, *population))
 
     def _split_group(self, group: _Group, new_camp: int) -> list[_Group]:
-        """Return the clearest camp of a ``group`` and its other tasks as groups, or an empty list if it has no camp.
+        """Return the clearest camp of a ``group`` and its other tasks as groups, or an empty list if none is found.
 
         The smaller part gets the number ``new_camp``, unless it consists of a few outliers or differs only in scale. A
         part with a single task is dropped.
@@ -397,6 +409,8 @@ def _make_standardising_map(columns: screen.Columns, design: Design) -> Mat:
 
 def _make_rescaling_map(tasks: Tasks, units: Units, design: Design) -> Mat | None:
     """Return a map (d, d) that divides each column by its root mean square over the tasks, where that is above 1.
+
+    The result is None for mapped features and for the classical model.
 
     The slopes of all columns share a prior. On the scale of the typical task, that prior would allow absurd predictions
     at the few tasks where a skewed column is large. A task whose size lies beyond a gap does not count.

@@ -1,5 +1,7 @@
 """The flags of tasks that do not fit the population, each of which names a reason.
 
+Each task is given by its summary, a few pseudo-rows with the same quadratic loss as its real rows.
+
 A flagged task is left out of the effects, so a false flag would bias them. The limits are therefore set for all tasks
 together, and allow for skewed targets. A reason that names a repair, such as swapping two columns, is given only if the
 task fits after that repair.
@@ -55,7 +57,10 @@ Indices = NDArray[np.int64]
 
 
 def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
-    """Return the ``Flag`` (n,) of each task of a fit, and the features (n, 2) that it concerns, or -1."""
+    """Return the ``Flag`` (n,) of each task of a fit, or 0, and the features (n, 2) that it concerns, or -1.
+
+    No task is flagged if fewer than three have entered the fit.
+    """
     task_count = len(fit.used)
     flags = np.zeros(task_count, np.int64)
     columns = np.full((task_count, 2), -1)
@@ -123,6 +128,7 @@ class _Judge:
     """The outlier test of tasks. It uses the diagonal covariance, because principal axes would absorb outliers."""
 
     def __init__(self, fit: Fit) -> None:
+        """Estimate a robust centre and scale of the tasks' z-scores, and set the ``misfit`` of all tasks."""
         estimate = fit.independent
         self._fit = fit
         # A noisy task may deviate more, unless its noise is so large that it suggests other units.

@@ -1,5 +1,8 @@
 """One level of groups within each task, such as the patients of a site, for least squares.
 
+A summary holds a task's sums of products. A pass is one exchange of summaries among all ranks, followed by a fit. The
+strata are the three sources of variance: the noise, the groups and the tasks.
+
 Theory of operation
 -------------------
 The rows of group j share a random intercept whose variance is rho times that of the noise. For a given rho a task
@@ -103,7 +106,9 @@ class Strata(NamedTuple):
 
 
 def measure_strata(tasks: Tasks, sums: Mat, estimate: Estimate, to_model: Mat, origin: Vec) -> Strata:
-    """Return the ``Strata`` of the tasks of an ``estimate``, whose parameters v stand for origin + to_model v.
+    """Return each task's score for rho and its information on the three variances, under an ``estimate``.
+
+    ``sums`` are those of ``pack_sums``. The estimate's parameters v stand for the model origin + to_model v.
 
     In units of a task's noise its rows have the precision M = (I + XBX')^-1, and the three derivatives of their
     covariance are I, A and XBX', where X'AX is the part of T without the targets. Information is tr(M . M .) / 2.

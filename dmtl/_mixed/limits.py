@@ -1,5 +1,8 @@
 """Limits on how far a candidate without a trusted majority may move a task's model away from learning alone.
 
+To learn alone is to fit a task to its own rows only. A candidate is a prior that other tasks propose, its move is the
+change of the model that it suggests, and its support is log(1 + its posterior odds against learning alone).
+
 A few rows cannot refute a prior that is wrong in directions in which they have hardly varied, and attacks aim at these
 directions. But a true prior only corrects the error of learning alone, whose size the task knows from its own
 posterior. So a move may be as long as that error only if the evidence is strong. Cutting a true move by a fifth loses a
@@ -39,7 +42,9 @@ def measure_reliability(row_counts: Vec) -> Vec:
 
 
 def measure_extrapolation(variances: Mat, alone: Alone, usual_variances: Vec, design: Design) -> Vec:
-    """Return the factor (n,) by which each own model's terms vary more in a typical task's rows than in its own.
+    """Return the factor (n,), at least 1, by which each task's own model would vary more on a typical task's rows.
+
+    It is the sum of the squared slopes times the ``usual_variances``, over that sum with the task's ``variances``.
 
     A steep slope of a column that has hardly varied explains one outlying target, and predicts badly on new rows. Only
     other tasks can show that the column usually varies more. They may be Byzantine, so the common scale bounds their

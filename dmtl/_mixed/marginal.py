@@ -1,5 +1,8 @@
 """The likelihood of the population mean, with each task's own deviation integrated out.
 
+A task's pseudo-rows are a few artificial rows with the same quadratic loss as its real ones. Here ``ranks`` are their
+numbers, and not MPI ranks.
+
 With pseudo-rows R and z, a noise s^2 and a covariance S between tasks, z ~ N(R mean, s^2 I + R S R'). Multiplied by the
 inverse Cholesky factor of that covariance, the rows of all tasks are one ordinary regression.
 

@@ -1,5 +1,9 @@
 """The candidate models of least-squares tasks, computed from their summaries for many tasks at once.
 
+A candidate is a task's posterior under one prior, with its evidence. The prior comes from the other tasks, or from the
+task's own rows if it learns alone. A summary is given as a few pseudo-rows with the same quadratic loss as the real
+rows.
+
 Every operation works on one task's numbers at a time, along the last axes. So a task gets bitwise equal results in any
 batch, and the models do not depend on how the tasks are divided among processes.
 """
@@ -86,7 +90,10 @@ def _rotate_residuals(tasks: Tasks, means: Mat, covariances: Block) -> tuple[Mat
 
 
 def _list_noises(prior: Prior, design: Design) -> tuple[Vec, Vec]:
-    """Return residual variances and the logarithms of their prior probabilities."""
+    """Return a grid of residual variances around the prior's typical one, and their log prior probabilities.
+
+    The classical model has only the typical variance.
+    """
     if design.is_classical:
         return np.array([prior.noise]), np.zeros(1)
     intervals = np.gradient(NOISE_STEPS)

@@ -1,4 +1,8 @@
-"""The candidate models for classes and counts, by Laplace's approximation. For regression see ``own_least_squares``."""
+"""The candidate models for classes and counts, by Laplace's approximation. For regression see ``own_least_squares``.
+
+A candidate is a task's posterior under one prior, with its evidence. The prior comes from the other tasks, or from the
+task's own rows if it learns alone. A width is a factor of the prior's covariance.
+"""
 
 from __future__ import annotations
 
@@ -96,6 +100,8 @@ def fit_cooperative_by_laplace(rows: Observations, prior: Prior, design: Design)
 def _average_over_dispersions(find_mode: Callable[[Observations], _Mode], rows: Observations, design: Design) -> _Mode:
     """Return the mode from ``find_mode``, for counts averaged over the common dispersion and a larger one.
 
+    There is no average if the dispersion is given, if the design has none, or if the model is classical.
+
     Without the larger dispersion, only steep slopes could explain a burst of counts, and they extrapolate badly. The
     average is also the defence against a majority that denies the dispersion.
     """
@@ -138,7 +144,9 @@ def moderate_confidence(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
 
 
 def _find_mode_at_best_width(rows: Observations, prior: Prior, design: Design) -> _Mode:
-    """Return the mode under the prior whose covariance is widened as the rows suggest.
+    """Return the mode under the prior whose covariance is scaled by the geometric posterior mean of ``WIDTHS``.
+
+    The classical model keeps the covariance as it is.
 
     The intercept (level) of counts has a width of its own, since tasks often differ in that alone.
     """

@@ -1,4 +1,8 @@
-"""A rank's own task: the summaries of its rows, and its posterior model."""
+"""A rank's own task: the summaries of its rows, and its posterior model.
+
+A summary is a quadratic approximation of the task's loss, which is exact for least squares. A pass is one exchange of
+summaries among all ranks, followed by a fit. To learn alone is to fit the task to its own rows only.
+"""
 
 from __future__ import annotations
 
@@ -139,6 +143,7 @@ def make_tasks_from_sums(summaries: Sequence[Summary], design: Design) -> list[O
 
 
 def _make_grouped_tasks(grouped_rows: Sequence[GroupedRows], ratio: float | None, design: Design) -> list[OwnTask]:
+    """Return an ``OwnTask`` for each task with groups of rows, whose variance is ``ratio`` times that of the noise."""
     tasks = make_tasks_from_sums([rows.summarise(ratio) for rows in grouped_rows], design)
     return [replace(task, grouped_rows=rows) for task, rows in zip(tasks, grouped_rows, strict=True)]
 
@@ -146,7 +151,10 @@ def _make_grouped_tasks(grouped_rows: Sequence[GroupedRows], ratio: float | None
 def fit_own_tasks(
     tasks: Sequence[OwnTask], priors: Sequence[Prior], arrived_share: float, is_last: bool = True
 ) -> list[OwnModel]:
-    """Return the posterior of each task, under priors of one fit that has the ``arrived_share`` of the summaries.
+    """Return the posterior of each task under its prior. All ``priors`` come from one fit.
+
+    ``arrived_share`` is the share of the announced summaries that this fit has; below ``MIN_ARRIVED_SHARE`` no majority
+    is trusted. ``is_last`` says whether this is the last pass.
 
     Before the last pass, counts keep the common dispersion, since the next summaries must measure it near their models.
     For the same reason no slope is flattened yet.

@@ -1,4 +1,8 @@
-"""One ridge model for the rows of all tasks, from sums over these rows. It is a baseline, and has no defence."""
+"""One ridge model for the rows of all tasks, from sums over these rows. It is a baseline, and has no defence.
+
+A table is one task's rows or their summary, which is the quadratic form of their loss. A fold is a set of tables that
+gets a model of its own.
+"""
 
 from __future__ import annotations
 

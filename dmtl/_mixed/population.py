@@ -1,5 +1,8 @@
 """The robust fit of the population: its mean, the covariance between tasks, and the noise of each task.
 
+Each task is given by its pseudo-rows, a few artificial rows with the same quadratic loss as its real ones. A task's
+score is the gradient of its marginal log-likelihood by the mean.
+
 Theory of operation
 -------------------
 The model of task k is mean + b_k, with b_k ~ N(0, D + U A U'). The first stage learns the diagonal D by restricted
@@ -152,7 +155,10 @@ class _Moments(NamedTuple):
 
 
 def estimate_population(tasks: Tasks, design: Design, scales: Scales) -> tuple[Estimate, Estimate]:
-    """Return the estimates of the population from both stages: first without axes, and then with them."""
+    """Return the estimates of the population from both stages: first without axes, and then with them.
+
+    With too few tasks, or fewer than two parameters that differ between tasks, the first is returned twice.
+    """
     fit = _Fit(tasks, design, scales)
     diagonal_estimate = fit.iterate(screening=design.robust and len(tasks.x) >= screen.MIN_TASKS)
     if len(tasks.x) < screen.MIN_TASKS or scales.varying.sum() < 2:
@@ -188,7 +194,10 @@ class _Fit:
         self.axis_variances: Variances | None = None
 
     def iterate(self, screening: bool) -> Estimate:
-        """Update all variances, and with ``screening`` the weights, until they have converged."""
+        """Update all variances, and with ``screening`` the weights, and return the estimate.
+
+        The iteration ends at convergence or at its limit of steps.
+        """
         batches = list_batches(self.tasks.ranks, self.tasks.x.shape[1])
         for _ in range(MAX_ITERATIONS if self.design.parameters <= MANY_PARAMETERS else FEW_ITERATIONS):
             estimate = self._compute_estimate()
@@ -207,7 +216,10 @@ class _Fit:
         return self._compute_estimate()
 
     def add_axes(self, estimate: Estimate) -> None:
-        """Find the principal directions of the deviations, without each fold of tasks in turn."""
+        """Add the direction of the mean and the principal directions of the deviations as axes of the covariance.
+
+        They are found without each fold of tasks in turn, and last from all tasks.
+        """
         task_count = len(self.tasks.x)
         fold_count = min(task_count, MAX_FOLDS)
         is_training = np.arange(task_count) % fold_count != np.arange(fold_count + 1)[:, None]
@@ -237,6 +249,7 @@ class _Fit:
 
     @property
     def _log_noise_excess(self) -> Vec:
+        """(n,) The logarithm of each task's noise variance over the typical one, or 0 where it is below that."""
         excess: Vec = np.log(np.maximum(self.noises / self.noise, 1.0))
         return excess
 
@@ -408,7 +421,11 @@ class _Fit:
 
 
 def _assign_terms(design: Design) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
-    """Return the term of each parameter and the kind of each term. The intercepts are the last of both."""
+    """Return the term of each parameter and the kind of each term. The intercepts are the last of both.
+
+    A term is a set of parameters that share a variance, such as those of one column. A kind is a set of terms whose
+    variances share a prior, such as all slopes.
+    """
     slope_count = design.features - design.has_intercept
     groups = list(design.groups or [(0, feature) for feature in range(slope_count)])
     if design.has_intercept:

@@ -1,5 +1,8 @@
 """A rank's posterior model: the average, by evidence, of learning alone and of its fits under the other tasks' priors.
 
+To learn alone is to fit a task to its own rows only. A camp is a cluster of similar tasks, and the rivals of a prior
+are the priors from such clusters. A slope is attested up to the size that over a fifth of the tasks find.
+
 Every operation works on one task's numbers at a time. So a task gets bitwise equal results in any batch.
 """
 
@@ -47,6 +50,7 @@ def find_posteriors(
     posteriors: dict[int, OwnModel] = {}
 
     def fit_and_store(batch: Sequence[int], uses_priors: bool = True) -> None:
+        """Fit the tasks with these indices and store their posteriors, except those for which the arithmetic fails."""
         parts = (
             [rows[task] for task in batch],
             stack_alone_models([alone[task] for task in batch]),
@@ -77,7 +81,8 @@ def _fit_batch(
 ) -> Iterator[OwnModel]:
     """Yield the posteriors of a batch of least-squares tasks, or of a single task of classes or counts.
 
-    Without ``uses_priors`` the tasks learn alone.
+    Each prior's move away from learning alone is bounded where the task's rows cannot refute it, and is also shortened
+    unless a trusted majority backs it. Without ``uses_priors`` the tasks learn alone.
     """
     offered_priors = list(zip(*((prior, *prior.rivals) for prior in priors), strict=True)) if uses_priors else []
     has_alone_candidate = not (design.is_classical and uses_priors)

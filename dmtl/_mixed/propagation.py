@@ -2,7 +2,8 @@
 
 An expansion at the mode sees no curvature where a model separates a task's few rows, and so loses nearly all their
 information. Expectation propagation gives each row the quadratic term with which the posterior of its scores has the
-right mean and covariance. With many rows the two agree.
+right mean and covariance. With many rows the two agree. A row's scores are its linear predictors, and its cavity is
+their posterior without that row.
 
 Minka, "Expectation propagation for approximate Bayesian inference", UAI 2001.
 """

@@ -1,5 +1,8 @@
 """The screen of summaries: the robust weights with which tasks enter the fit of the population.
 
+A summary is the quadratic form of one task's loss, given as a few pseudo-rows. A task's score is the gradient of its
+log-likelihood by the population mean, and its influence is that score in units of the mean's covariance.
+
 Every rule compares a task with the median or the upper quartile of all tasks, so that it has no units and a quarter of
 the tasks cannot move it beyond the honest ones. Impossible summaries never get here; see ``summary.factorise``.
 """
@@ -131,7 +134,10 @@ def find_tolerances(tasks: Tasks, design: Design) -> Mat:
 
 
 def cap_information(tasks: Tasks, design: Design) -> Tasks:
-    """Return the tasks with their information capped, since large Byzantine tasks would otherwise set the variances."""
+    """Return the tasks, scaled down so that none has over ``INFORMATION_CAP`` times the upper quartile of information.
+
+    Large Byzantine tasks would otherwise set the variances.
+    """
     sizes = describe_columns(tasks, design).information
     cap = INFORMATION_CAP * float(compute_upper_quartile(sizes)) + TINY
     factors = np.sqrt(cap / np.maximum(sizes, cap))[:, None]
@@ -139,7 +145,7 @@ def cap_information(tasks: Tasks, design: Design) -> Tasks:
 
 
 def weigh_leverage(leverages: Vec) -> Vec:
-    """Return weights (n,) that cut each task's share of the information about the population."""
+    """Return weights (n,), at most 1, that cap each task's leverage at ``MARGIN`` times the upper quartile."""
     cap = MARGIN * float(compute_upper_quartile(leverages)) + TINY
     weights: Vec = cap / np.maximum(leverages, cap)
     return weights
@@ -192,7 +198,7 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
 
 
 def weigh_collusion(influence: Block, dof: float) -> Vec:
-    """Return weights (n,) that let tasks whose ``influence`` (n, d) points the same way count as one.
+    """Return weights (n,) that fall for unusually large groups of tasks whose ``influence`` (n, d) points one way.
 
     Independent vectors with many degrees of freedom ``dof`` are nearly orthogonal. Where most tasks come in groups,
     no group is suspect.

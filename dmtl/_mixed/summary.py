@@ -152,7 +152,10 @@ def split_into_batches(items: Sequence[T], item_size: int) -> Iterator[Sequence[
 
 
 def factorise(summary: Summary, design: Design) -> PseudoRows | None:
-    """Return the pseudo-rows of a summary, or None if no real rows can have that summary."""
+    """Return the pseudo-rows of a summary, or None if no real rows can have that summary.
+
+    The result is also None if the curvature is zero, or if a number exceeds ``LARGEST_NUMBER``.
+    """
     return factorise_all([summary], design)[0]
 
 

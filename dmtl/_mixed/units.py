@@ -1,4 +1,7 @@
-"""The detection of tasks whose features or targets have different units from those of the remaining tasks."""
+"""The detection of tasks whose features or targets have different units from those of the remaining tasks.
+
+A spread is a standard deviation within a task, and a size a root mean square distance from the typical value.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,10 @@ class Units(NamedTuple):
 
 
 def find_other_units(tasks: Tasks, design: Design) -> Units:
-    """Compare the sizes of the features and targets of each task with those of all; both are centred already."""
+    """Return the log factors by which each task's features and targets are unusual in spread or size.
+
+    The result also marks the features that are out of range. Features and targets must be centred already.
+    """
     columns = screen.describe_columns(tasks, design)
     variances = columns.variances
     # A column that is constant within tasks has no size at the task whose value is the typical one.

@@ -44,7 +44,9 @@ class UnseenSpace(NamedTuple):
     """(n, q, p) The map from a move of the slopes to its unseen part, whose intercept keeps the rows' predictions."""
 
     def divide_budget(self, reaches: Vec, scores: int) -> Mat:
-        """Return the slopes (n, d) that divide an unseen effect of about length 1 equally among the unseen dimensions.
+        """Return slopes (n, d) with which all unseen dimensions together change a prediction by about 1.
+
+        Each is 1 / (sqrt(number of unseen dimensions) * reach).
 
         The columns have the ``reaches`` (d,) of ``measure_reaches``.
 
@@ -83,7 +85,7 @@ def find_unseen_space(x: Block, alone: Alone, design: Design) -> UnseenSpace:
 
 
 def measure_reaches(columns: Columns, design: Design) -> Vec:
-    """Return (d,) how far the values of each parameter's column reach from the typical one.
+    """Return the reach (d,) of each parameter's column: how far its values lie from the typical one, and at least 1.
 
     The indicator of a rare category is many standard deviations high. That height is the mean square of its values over
     their mean, at any task that has the category. Byzantine tasks cannot lower the largest of these ratios.

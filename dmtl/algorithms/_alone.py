@@ -41,7 +41,10 @@ class LocalFit(NamedTuple):
     log_gain: float = 0.0
     """The log evidence of all local models together, minus that of a ridge. It is large if few features matter."""
     examined: list[Any] | None = None
-    """A cache, or None. Personalising stores its analysis of the rows here, for reuse by the twin without messages."""
+    """A cache, or None.
+
+    Personalising stores its analysis of the rows here, for reuse by the copy of the method that runs without messages.
+    """
 
 
 LocalFits = dict[int, tuple[Task, LocalFit]]
@@ -103,7 +106,10 @@ def _fit_wide_task(task: Likelihood, design: Design) -> LocalFit:
 
 
 def complete_baselines(tasks: Sequence[OwnTask]) -> list[Vec]:
-    """Return the local baseline of each task of the mixed model, whose classical form has fitted only a ridge."""
+    """Return the local baseline (d,) of each task of the mixed model.
+
+    For classes and counts the classical model has fitted only a ridge, so the task's other models are averaged in here.
+    """
     from dmtl._mixed.alone_by_laplace import average_own_models
     from dmtl._mixed.own_task import OwnTask
 

@@ -1,5 +1,8 @@
 """Bayesian model averaging of a task's slopes, over many priors and over a few task-specific features.
 
+A record holds the slopes that another task has sent, and a score is a linear predictor. A family is a set of priors
+that share the variances of the features, and a support is a prior on a subset of the features.
+
 Under one prior, the slopes are w = U'g + v + b. The components g along the common directions U are normal, and so is
 the dense deviation v, whose variances are those of a ``Family`` times a factor, the spread. Both g and v are measured
 in units of the noise, and are integrated out together with the noise variance. The sparse part b holds the task's own
@@ -287,6 +290,7 @@ class _OwnFeatures:
         self._set_pool(self._eligible[: 2 * _POOL_SIZE])
 
     def _set_pool(self, pool: NDArray[np.intp]) -> None:
+        """Make the features ``pool`` the candidates for the slots, and clear the cache of their solved columns."""
         self.pool = pool
         self._columns = self._rows.take(pool)
         self._solved: dict[tuple[int, int], Mat] = {}

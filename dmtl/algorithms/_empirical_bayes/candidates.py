@@ -1,8 +1,9 @@
 """The candidate priors of a rank: two local ridges, and the priors that the records of other tasks propose.
 
-A record holds the slopes and the z-scores of one task. Nothing here reads the rank's targets, so its rows can evaluate
-the priors as if they were held out. Each group of similar records proposes priors of its own, with a probability that
-does not grow with the size of the group. Shapes count k records, p features, c scores of a row and r directions.
+A record holds the slopes and the z-scores that one task has sent, and a score is a linear predictor. Nothing here reads
+the rank's targets, so its rows can evaluate the priors as if they were held out. Each group of similar records proposes
+priors of its own, with a probability that does not grow with the size of the group. Shapes count k records, p features,
+c scores of a row and r directions.
 """
 
 from __future__ import annotations
@@ -143,7 +144,11 @@ def estimate_relevance(z_scores: Mat) -> Vec:
 
 
 def add_directions(rows: Rows, supports: list[Family], models: Block, probability: float) -> list[Family]:
-    """Return the ``supports`` with priors under which the task is near a span of ``models`` (k, p, c) on them."""
+    """Return a family for each of the ``supports``, whose priors have 0, 1 or 3 common directions.
+
+    These are the principal axes of the ``models`` (k, p, c) on the support's features. ``probability`` scales the prior
+    probabilities.
+    """
     clipped_models = _clip_rare_entries(
         normalise_vectors(_shrink_unseen_weights(rows, models).reshape(len(models), -1))
     ).reshape(models.shape)
@@ -194,7 +199,7 @@ def _find_principal_axes(models: Mat) -> Mat:
 
 
 def _find_groups(unit_models: Mat) -> Mat:
-    """Return the membership (groups, k) of each hierarchical cluster of ``unit_models`` and of its complement.
+    """Return the membership (groups, k), as 0 or 1, of each hierarchical cluster of ``unit_models`` and its complement.
 
     The first group contains all models.
     """

@@ -10,8 +10,10 @@ whichever direction it pulls. A ball in the units of the weights would let a nei
 The two ends of an edge have different frames, so their duals are not opposite numbers. That weights the ranks and
 biases nothing, and no rank has to trust another's metric.
 
-Shapes count k neighbours, F folds, 1 + r rows (the mean, then the directions) and d parameters. The field names of
-``Frame`` are stored in checkpoints.
+The common part has F copies, the folds, and each rank withholds its data from one of them. A spectrum is the
+eigendecomposition of a rank's Hessian, and a vote is the set of hyperparameters that a rank proposes. Shapes count k
+neighbours, F folds, 1 + r rows (the mean, then the directions) and d parameters. The field names of ``Frame`` are
+stored in checkpoints.
 """
 
 from __future__ import annotations
@@ -140,9 +142,10 @@ def update_duals(duals: Block, differences: Block, trust: Vec, common_part: Bloc
 
 
 def compute_primal_step(common_part: Block, mean_slopes: Mat, duals: Block, fold: int, frame: Frame) -> Block:
-    """Return the primal step for the ``common_part`` (F, 1 + r, d), whose means without intercepts are ``mean_slopes``.
+    """Return the primal step (F, 1 + r, d) for the ``common_part``, in the coordinates of the frame.
 
-    These have the shape (F, d). A rank contributes no rows to its own ``fold``, where it only follows its neighbours.
+    ``mean_slopes`` (F, d) are the means without their intercepts. A rank contributes no data to its own ``fold``, where
+    it only follows its neighbours.
     """
     folds, rows, _ = common_part.shape
     quadratic_gradients = common_part * frame.curvature

@@ -1,5 +1,7 @@
 """The weight with which a rank mixes the posterior under the common prior into its best local model.
 
+A vote is the set of hyperparameters that a rank proposes, and a spectrum is the eigendecomposition of its Hessian.
+
 Theory of operation
 -------------------
 The evidence alone is a poor criterion in two cases. For many classes it rests on a Kronecker factorisation of the
@@ -29,7 +31,7 @@ KRONECKER_SHARE = 0.5
 
 
 def fit_baseline(task: Likelihood, ridge_model: Vec) -> tuple[Vec, float]:
-    """Return the model of ``local:best=true``, and the amount by which its log evidence exceeds that of a ridge.
+    """Return the model of ``local:best=true``, and the excess of its log evidence over that of a ridge, at least 0.
 
     For a user-defined likelihood the baseline is ``ridge_model``.
     """
@@ -47,8 +49,9 @@ def choose_posterior_share(
 ) -> float:
     """Return the share s in [0, 1] of the posterior that minimises misfit / noise - s (saved_dof + log odds).
 
-    The log odds are ``POSTERIOR_LOG_ODDS``. The misfit, or negative log-likelihood, is interpolated by a parabola,
-    which is exact for least squares.
+    The model is (1 - s) local + s posterior, ``saved_dof`` is the local model's degrees of freedom minus the
+    posterior's, and the log odds are ``POSTERIOR_LOG_ODDS``. The misfit, or negative log-likelihood, is interpolated by
+    a parabola, which is exact for least squares.
     """
     local_misfit = task.misfit(local_model)
     midpoint_misfit = task.misfit((local_model + posterior_model) / 2)

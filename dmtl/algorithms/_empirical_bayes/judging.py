@@ -1,5 +1,8 @@
 """The computation of a rank's own records and of its model, from its rows and the records of other ranks.
 
+A record holds one task's slopes and the z-scores of its features, and ranks relay it to each other. Each rank issues a
+first record and renews it twice. A family is a set of priors that share the variances of the features.
+
 Theory of operation
 -------------------
 First records were sealed, or committed to by a hash, before round 0. So no prior that they propose depends on this
@@ -72,7 +75,8 @@ class Judge:
         """Reduce the task's rows to a least-squares problem.
 
         If ``shares_rows`` is true, the other tasks are further targets of the same rows, and may have the same noise.
-        ``is_former`` is true for a run of format 6, which treats the rows of a group as independent.
+        ``is_former`` is true for a run that an earlier release has stored in format 6. Such a run treats the rows of a
+        group as independent.
         """
         self._shares_rows = shares_rows
         self._task = task
@@ -85,7 +89,10 @@ class Judge:
         return propose_local_ridges(self.rows)
 
     def fit_without_records(self) -> tuple[Vec, float]:
-        """Return the model (d,) of informative rows, which needs no record or seed, and its log Bayes factor."""
+        """Return the model (d,) of the rank's rows alone, and its log Bayes factor against a ridge.
+
+        The rows must be informative. The result does not depend on the run's seed.
+        """
         average = average_priors(self.rows, self._local_families, make_rng(0, Purpose.INIT, 0))
         return self._to_model(average), average.log_bayes_factor
 
@@ -94,7 +101,7 @@ class Judge:
         return self.rows.estimate_slopes(self.rows.y), self.rows.compute_z_scores()
 
     def prefers_few_features(self, rng: np.random.Generator) -> bool:
-        """Return whether the rank's rows alone give a ridge without own features less than 5 % of the probability."""
+        """Return whether the rank's rows favour a few strong features over a ridge by a log Bayes factor above 3."""
         return (
             self.rows.is_informative and average_priors(self.rows, self._local_families[:1], rng).log_bayes_factor > 3
         )
@@ -120,7 +127,10 @@ class Judge:
         return self.rows.compute_z_scores(estimate_relevance(self._read_z_scores(latest_records)))
 
     def fit_sealed_model(self, first_records: Mat, view: View) -> SealedModel:
-        """Return the posterior mean m from the sealed records, with the distance by which the rank may leave it."""
+        """Return the posterior mean m from the first records, with the squared distance by which the rank may leave it.
+
+        If the rank's rows are not informative, m is its local model.
+        """
         rows = self.rows
         if not rows.is_informative:
             # One or two targets give no estimate of the noise. More targets that are all equal show that it is 0.
@@ -151,6 +161,9 @@ class Judge:
         view: View,
     ) -> Vec:
         """Return the final model (d,), which stays within the allowance around the ``sealed_model``.
+
+        It mixes the posterior mean from the latest records with the rival by their evidence. If the tasks share their
+        rows, it is the sealed model.
 
         ``rival`` is the model of the primal-dual method and its log Bayes factor, or None.
         """

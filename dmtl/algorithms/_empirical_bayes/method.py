@@ -1,4 +1,9 @@
-"""The method ``empirical-bayes``, in which tasks learn a common prior together although some ranks are Byzantine."""
+"""The method ``empirical-bayes``, in which tasks learn a common prior together although some ranks are Byzantine.
+
+The common part is the prior's mean and its directions. It has several copies, the folds, and each rank withholds its
+rows from one of them. A vote is the set of hyperparameters that a rank proposes. A spectrum is the eigendecomposition
+of a rank's Hessian, and its frame is that eigenbasis after preconditioning.
+"""
 
 from __future__ import annotations
 
@@ -374,7 +379,10 @@ def _compute_upper_median(values: Vec) -> float:
 
 
 def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihood) -> State:
-    """Begin a stage: expand the likelihood at the present model, and convert the duals to the new frame."""
+    """Return the state at the start of a stage, with ``hyper`` clipped to the rank's plausible range.
+
+    The likelihood is expanded at the present model, and the duals are converted to the new frame.
+    """
     hyper = each(clip_hyperparameters, hyper, Hyperparameters(*state.own), task.dim, task.has_noise)
     spectrum = Spectrum.expand(task, state.x.astype(np.float64), hyper, state.spectrum.reflector)
     frame = Frame.build(spectrum, hyper, len(state.duals))
@@ -417,7 +425,10 @@ def _update_common_part(
 
 
 def _clip_noise_var(log_typical_var: float, log_local_var: float) -> float:
-    """Return the typical noise variance, clipped to within a factor of ``MAX_NOISE_RATIO`` of the rank's own."""
+    """Return the typical noise variance, clipped to within a factor of ``MAX_NOISE_RATIO`` of the rank's own.
+
+    Both arguments are logarithms, and the result is not. A rank that has no estimate of its own does not clip.
+    """
     if log_local_var == ABSTAIN:
         return exp(log_typical_var)
     return exp(min(max(log_typical_var, log_local_var - log(MAX_NOISE_RATIO)), log_local_var + log(MAX_NOISE_RATIO)))

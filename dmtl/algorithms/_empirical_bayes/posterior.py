@@ -1,4 +1,8 @@
-"""The posterior of a task's own model given the common part, averaged over a grid of priors."""
+"""The posterior of a task's own model given the common part, averaged over a grid of priors.
+
+The common part is the mean and the directions that all tasks share. A spectrum is the second-order expansion of the
+task's negative log-likelihood, in the eigenbasis of its Hessian.
+"""
 
 from __future__ import annotations
 
@@ -162,7 +166,10 @@ def compute_local_log_evidence(
 
 
 def backtrack(spectrum: Spectrum, model: Vec, task: Likelihood) -> Vec:
-    """Halve the step from the point of expansion to ``model`` (d,) until the expansion holds, and return its end."""
+    """Return the point of expansion plus the step to ``model`` (d,), halved until the expansion predicts the loss.
+
+    If 20 lengths fail, the result is the point of expansion.
+    """
     step = model - spectrum.at
     step_coordinates = spectrum.to_eigenbasis(step)
     allowed_change = number(spectrum.slope @ step_coordinates + 0.75 * spectrum.values @ step_coordinates**2)

@@ -1,9 +1,10 @@
 """The records that ranks relay: a model and the z-scores of the features, sealed or signed by their author.
 
-A record is a ``Letter`` encoded as a single-precision vector. It holds, in this order, the author's rank plus 1, the
-edition, 64 numbers whose low bytes are the signature and whose high bytes the nonce, the slopes and the z-scores. An
-edition is one of the successive versions of a rank's record. Edition 0 is sealed by a hash before its author has seen
-any other record. A later edition is signed, and its author may know all earlier ones.
+A ``Letter`` is a payload of bytes with its author (origin), edition, nonce and signature, and a record is a letter
+encoded as a single-precision vector. It holds, in this order, the author's rank plus 1, the edition, 64 numbers whose
+low bytes are the signature and whose high bytes the nonce, the slopes and the z-scores. An edition is one of the
+successive versions of a rank's record. Edition 0 is sealed by a hash before its author has seen any other record. A
+later edition is signed, and its author may know all earlier ones.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ def count_record_numbers(task: Task) -> int:
 
 
 class FormerSeals(Seals):
-    """The seals of a run of format 6, whose stored records were hashed without a nonce and signed without the run."""
+    """The seals of a run stored in format 6, which hashed without a nonce and signed without the run's identity."""
 
     def accept(self, announcements: Sequence[bytes]) -> None:
         """Keep the announcements of all ranks, and leave the identity of the run out of the signatures."""
@@ -58,6 +59,7 @@ class FormerSeals(Seals):
         return super().is_authentic(letter if letter.pass_number else letter._replace(signature=b""))
 
     def _digest(self, letter: Letter) -> bytes:
+        """Return the SHA-256 hash of a letter's origin plus 1, its edition and its payload."""
         numbers = np.array([letter.origin + 1, letter.pass_number], "<f4")
         return hashlib.sha256(numbers.tobytes() + letter.payload).digest()
 
@@ -122,7 +124,12 @@ class Store(NamedTuple):
         return self.records[first_rows], self.records[latest_rows]
 
     def add(self, candidates: list[Vec], seals: Seals) -> Store:
-        """Return the store after adding those ``candidates`` that are new and authentic."""
+        """Return the store after adding those ``candidates`` that are new and authentic.
+
+        An unknown author's record is new only if it is edition 0 and there is room. A later edition replaces the
+        previous one, but never edition 0. A second version of the latest edition is kept beside it, and ends that
+        author's updates.
+        """
         records = list(self.records)
         send_counts = self.sent.tolist()
         rows_by_origin: dict[float, list[int]] = {}

@@ -1,7 +1,8 @@
 """A task's rows as a least-squares problem without an intercept, whose matrices have the size of the rows.
 
-Classes and counts enter by their working responses. A task with more rows than features is first reduced to one row
-for each feature. Shapes count m rows of the task, n rows of the problem, p features and c free scores of a row.
+A score is a linear predictor, and a record is the estimate of the slopes that a rank sends to others. Classes and
+counts enter by their working responses. A task with more rows than features is first reduced to one row for each
+feature. Shapes count m rows of the task, n rows of the problem, p features and c free scores of a row.
 """
 
 from __future__ import annotations
@@ -217,7 +218,10 @@ def _solve_shifted_systems(matrix: Mat, vectors: Mat, factors: Vec) -> tuple[Vec
 
 
 def build_least_squares_rows(task: Likelihood, local_model: Vec, counts_repeats: bool = True) -> Rows:
-    """Build the least-squares problem of a task. Counts are linearised at its ``local_model`` (d,)."""
+    """Build the least-squares problem of a task. Counts are linearised at its ``local_model`` (d,).
+
+    Without ``counts_repeats``, the rows of a group count as independent observations.
+    """
     observations = task._get_observations(keeps_sparse=True)
     assert observations is not None
     has_intercept = bool(task.intercepts)
@@ -330,6 +334,7 @@ def fit_classifier(observations: Observations, rows: Rows, mean: Mat, variances:
         start[-1] = np.diff(intercepts) if observations.family == "bernoulli" else to_classes @ intercepts
 
     def to_parameters(standard_coordinates: Vec) -> Mat:
+        """Return the parameters, for uncentred columns, that lie so many prior standard deviations from the start."""
         parameters: Mat = start + deviations * standard_coordinates.reshape(start.shape)
         parameters[-1] -= centres @ parameters
         return parameters

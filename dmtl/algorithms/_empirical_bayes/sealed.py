@@ -1,9 +1,10 @@
 """The rounds of ``empirical-bayes`` with sealed=true, in which ranks relay records and evaluate them on their rows.
 
 A record holds a rank's slopes and z-scores. The first is sealed by a hash before round 0, and the rank renews it twice.
-Records have O(p) numbers, and a message has three records. For tasks with few features a message begins with that of
-the primal-dual method, which runs alongside. For wide tasks it begins with the rank's local model, by which a screen
-can judge the sender.
+These three versions are its editions, and a stage is the run of rounds that belongs to one edition. Records have O(p)
+numbers, and a message has three records. For tasks with few features a message begins with that of the primal-dual
+method, which runs alongside. For wide tasks it begins with the rank's local model, by which a screen can judge the
+sender.
 """
 
 from __future__ import annotations
@@ -170,7 +171,10 @@ class Sealed(Algorithm[State]):
         return self._end_stage(state, stage_count, cast(Likelihood, task), view)
 
     def _end_stage(self, state: State, stage_count: int, task: Likelihood, view: View) -> State:
-        """Return the state at the end of a stage, with the rank's next record or, after the last, its final model."""
+        """Return the state at the end of a stage, with the rank's next record or, after the last, its final model.
+
+        A rank issues no further record if it sends none, has received none, or shares its rows with the other tasks.
+        """
         first_records, latest_records = state.store.get_first_and_latest(excluded_origin=view.rank)
         caution = self._choose_caution(len(first_records) + 1)
         judge = Judge(task, state.alone, self.shares_rows, isinstance(self.seals, FormerSeals))
@@ -202,7 +206,11 @@ class Sealed(Algorithm[State]):
         return state._replace(store=state.store.add([record], self.seals), steps=all_steps)
 
     def _choose_caution(self, author_count: int) -> Caution:
-        """Return the reason why the rank limits its move, given the number of authors whose records have arrived."""
+        """Return the reason why the rank limits its model's move towards those of other tasks.
+
+        It is ``ASKED`` without trust_majority, ``CUT`` if ``author_count``, the number of authors whose records have
+        arrived, is too low, and otherwise ``UNSCREENED``.
+        """
         if not self.primal_dual.trust_majority:
             return Caution.ASKED
         is_cut_off = author_count < MIN_ARRIVED_SHARE * min(len(self.seals.origins), MAX_ORIGINS)
@@ -216,6 +224,7 @@ class Sealed(Algorithm[State]):
         return encode_record(self.seals.issue(self.authors[rank], encode_payload(task, slopes, z_scores), edition))
 
     def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
+        """Take each rank's first record from its saved state, and restore the hashes that seal these records."""
         for rank in self.first_records.keys() & states.keys():
             if len(states[rank].store.sent):
                 self.first_records[rank] = states[rank].store.records[0]
@@ -230,14 +239,21 @@ class Sealed(Algorithm[State]):
         return not isinstance(self.seals, FormerSeals)
 
     def _has_fresh_records(self, view: View) -> bool:
+        """Return whether this is the third round of a stage, by which the neighbours' new records have arrived."""
         return view.round % EDITION_ROUNDS == 2 and view.round < ROUNDS
 
     def _list_latest_records(self, state: State) -> dict[int, tuple[int, Vec]]:
+        """Return the edition and the slopes (d,) of each author's latest record, by the author's rank."""
         slopes = state.store.records[:, HEADER_LENGTH : HEADER_LENGTH + len(state.x)].astype(np.float64)
         editions = state.store.records[:, 1].astype(np.int64).tolist()
         return dict(zip(state.store.origins.tolist(), zip(editions, slopes, strict=True), strict=True))
 
     def _forge_records(self, state: State, slopes: Vec | None, relays: bool, task: Task, view: View) -> Mat:
+        """Return the last vectors of a Byzantine rank's message, which hold up to three records.
+
+        They are taken from its first record, a new one with ``slopes`` unless that is None, and those of others if
+        ``relays``.
+        """
         store = state.store
         own_records = [self.first_records[view.rank]] if view.rank in self.first_records else []
         if own_records and slopes is not None:
@@ -257,7 +273,7 @@ class Sealed(Algorithm[State]):
         return _pack_records(np.array(records[:RECORDS_PER_MESSAGE]).reshape(-1, count_record_numbers(task)), state.x)
 
     def _shorten_final(self, state: State) -> State:
-        """Leave the records of other sites out of the folder of a finished run."""
+        """Return the state to be saved at the end of a run, without any records if the last stage has ended."""
         if not state.editions:
             return state
         return state._replace(store=Store(state.store.records[:0], state.store.sent[:0]), editions=1)

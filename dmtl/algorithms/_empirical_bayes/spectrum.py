@@ -1,5 +1,7 @@
 """The second-order expansion of a task's likelihood, in a basis in which its Hessian is diagonal.
 
+A model is a matrix of q features by c scores (linear predictors), with d = q c entries.
+
 Theory of operation
 -------------------
 The Hessian of a task with m rows of q features has the rank m at most. Where the rows are fewer, one reflection maps
@@ -76,7 +78,10 @@ class Spectrum(NamedTuple):
         return spectrum._replace(slope=spectrum.to_eigenbasis(gradient * scale**2))
 
     def match_checkpoint(self, read_field: Callable[[str], Any]) -> Spectrum:
-        """Return this spectrum with the structure of a stored one, which up to format 10 has all eigenvectors."""
+        """Return this spectrum with the array shapes of a stored one, whose fields ``read_field`` returns by name.
+
+        Checkpoints up to format 10 have all eigenvectors and no reflector.
+        """
         if self.reflector is None or read_field("reflector") is not None:
             return self
         q = len(self.reflector)

@@ -1,9 +1,9 @@
 """The weights of columns that are constant in a rank's rows, such as the treatment at a site with one arm.
 
-The rank's rows carry no information on these weights, so the priors keep them small. A rank that trusts the majority
-takes significant effects from the ranks in which the column varies. The ridge of a record would understate such an
-effect, so these ranks put the weight of their model into their last record. Shapes count k records, p features and c
-scores.
+A record holds the slopes that one task sends to the others, and a score is a linear predictor. The rank's rows carry no
+information on these weights, so the priors keep them small. A rank that trusts the majority takes significant effects
+from the ranks in which the column varies. The ridge of a record would understate such an effect, so these ranks put the
+weight of their model into their last record. Shapes count k records, p features and c scores.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The eight hyperparameters of the prior, on which ranks agree by gossip of bounded votes."""
+"""The eight hyperparameters of the prior, on which ranks agree by gossip of bounded votes.
+
+A vote is one rank's proposal for all eight. The common part is the mean and the directions that all tasks share.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,7 @@ _MAX_LOG_DIRECTION_VAR = 0.5
 
 
 def mark_valid_votes(votes: Mat) -> Mask:
-    """Return a mask (k,) of the ``votes`` (k, 8) that an honest rank could have sent."""
+    """Return a mask (k,) of the ``votes`` (k, 8) with a ``mean_scale`` in [0, 2] and a ``log_dof`` of at least 0."""
     columns = Hyperparameters(*votes.T)
     is_scale_valid = np.logical_and(columns.mean_scale >= 0, columns.mean_scale <= _MAX_MEAN_SCALE)
     is_valid: Mask = is_scale_valid & (columns.log_dof >= 0)

@@ -1,4 +1,8 @@
-"""The method ``median-pull``: a bounded step towards the median of the neighbours that learn a similar task."""
+"""The method ``median-pull``: a bounded step towards the median of the neighbours that learn a similar task.
+
+That step is the pull. A projected pull is one whose component against the rank's last update is limited. A probe holds
+the statistics of one block of the model, and the record is the history of the neighbours' losses on the rank's rows.
+"""
 
 from __future__ import annotations
 
@@ -121,6 +125,7 @@ class MedianPull(Algorithm[State]):
         check_schedule(self.step_size, "'median-pull' step_size")
 
     def _decide_settings(self, run: MethodFacts) -> list[Decision]:
+        """Refuse hold_out together with a stream. The method decides no settings."""
         if self.hold_out and run.has_stream:
             raise CompatibilityError(
                 f"{run.name!r} keeps some rows out of its training, and --stream trains on each row once. "
@@ -161,7 +166,7 @@ class MedianPull(Algorithm[State]):
         )
 
     def choose_model(self, sent: Vec, pulled: Vec, trained: Vec) -> Vec:
-        """Return the ``trained`` model if a projected pull has moved the ``sent`` one, or else the ``pulled`` one.
+        """Return ``trained`` if trust_majority is set and the pull has moved the ``sent`` model, or else ``pulled``.
 
         A projected pull can spoil the fit to the rank's rows until the next local training.
         """
@@ -171,6 +176,9 @@ class MedianPull(Algorithm[State]):
         self, state: State, inbox: Inbox, mix: Mix, view: View, judge: Task | None, losses: Callable[[Mat], Mat] | None
     ) -> State:
         """Return the state whose model is ``psi`` pulled towards the median of the neighbours.
+
+        A rank that most neighbours have misled is pulled towards its initial model for a while instead, and then not at
+        all.
 
         The held-out rows of the task ``judge`` decide how much of the pull is applied. ``losses`` maps models (m, d) to
         their losses on a sample of the training rows.
@@ -219,7 +227,10 @@ class MedianPull(Algorithm[State]):
         return state._replace(x=x, probes=restarted_probes, trust=trust, record=record)
 
     def _choose_pull_share(self, psi: Vec, pull: Vec, task: Task, probe: Probe) -> float:
-        """Return the share of a pull that the held-out rows support, by comparing half of it with staying."""
+        """Return the share of a pull that the held-out rows support, by comparing half of it with staying.
+
+        Without held-out rows the share is 1, or 0 if trust_majority is false.
+        """
         needs_evidence = self.trust_majority is False
         if not task.held_out_rows:
             return float(not needs_evidence)
@@ -277,6 +288,8 @@ def compute_gains(own_losses: Vec, other_losses: Vec) -> Vec:
 
 def choose_adam_epsilon(method: MedianPull, task: Task, step_size: float, moments: Moments) -> float:
     """Return the epsilon of Adam with which the ridge takes at most the share 1 / (2 n) of a weight in step n.
+
+    It is at least the default ``EPSILON``, and equal to it if trust_majority is unset or lasting is false.
 
     Adam divides by the size of the gradient. Once the rank's rows are fitted, the gradient is mostly that of the ridge,
     however small. Weights that only the neighbours' rows need would then fall by a whole step in every step.

@@ -1,5 +1,8 @@
 """The statistics that a rank of 'median-pull' keeps for one block of the models, and the pull that follows from them.
 
+These statistics are the block's probe. The pull is the step towards the neighbours' median, and an update is the change
+of the model by local training.
+
 Theory of operation
 -------------------
 Two mechanisms prevent two kinds of harm. The agreement, a cosine between the updates of the rank and of a neighbour,
@@ -142,9 +145,9 @@ class Probe(NamedTuple):
         return trust * (self.passes_checks if self.copies is None else self.passes_checks & ~self.copies)
 
     def count_own_votes(self, voter_count: int) -> int:
-        """Return the number of the rank's own votes for staying.
+        """Return the number of the rank's own votes for staying: 1, or for a projected pull a quarter of the voters.
 
-        With several, a bare majority of voters cannot move it.
+        It is never below 1. With several, a bare majority of voters cannot move the rank.
         """
         return 1 if self.whole_start is None else max(voter_count // 4, 1)
 
@@ -194,7 +197,11 @@ class Probe(NamedTuple):
         return min(RADIUS_IN_MEAN_UPDATES * mean_update, max_last_updates * last_update) / sqrt(len(self.start))
 
     def compute_pull(self, own_block: Vec, neighbour_blocks: Mat, is_present: Mask, trust: Vec, strength: float) -> Vec:
-        """Return the limited step of the just observed block towards the median of the trust-weighted differences."""
+        """Return the limited step of the just observed block towards the median of the trust-weighted differences.
+
+        The neighbours that are present and pass the checks have a vote. One without trust, or with checks one that
+        trains too slowly, votes for a difference of 0, as the rank itself does.
+        """
         pull = np.zeros_like(own_block)
         if not (strength and self.rounds and trust.any()):
             return pull

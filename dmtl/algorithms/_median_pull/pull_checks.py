@@ -65,6 +65,8 @@ class Checks(NamedTuple):
     def find_copies(self, is_related: Mask, update_sum: Vec) -> Mask:
         """Return a mask (k,) of the related neighbours that lag much less than others along the rank's ``update_sum``.
 
+        Their models already contain the rank's updates, as copies of its own model would.
+
         More than a third of the neighbours, and at least two, must lag more. So the honest ones need not be a majority,
         and fewer Byzantine ones cannot raise the threshold.
         """

@@ -1,5 +1,8 @@
 """The history of the losses of the neighbours' models on a rank's rows, and of the rank's trust in them.
 
+This history is the rank's record in the method 'median-pull', whose pull is a step towards the neighbours' median. A
+score is a mean of bounded losses, so lower is better.
+
 Theory of operation
 -------------------
 A rank's own neural network fits its training rows whatever else it is taught, so its loss shows no harm. The
@@ -151,7 +154,11 @@ class Record(NamedTuple):
         )
 
     def end_round(self, trust: Vec, is_present: Mask, probes: Sequence[Probe]) -> Record:
-        """Return the record after a pull with this ``trust`` (k,)."""
+        """Return the record with one more round, in which the pull has had this ``trust`` (k,).
+
+        It updates the mean of the median trust, the count of rounds with copies, and the most common obstacle among the
+        neighbours that are present.
+        """
         rounds = self.rounds + 1
         if self.misled_rounds:
             return self._replace(rounds=rounds, followed=0.0, obstacle=int(Obstacle.REFUTED))

@@ -1,5 +1,8 @@
 """'median-pull' with hold_out, where a rank's held-out rows decide how far its model follows the cooperative one.
 
+The pull is a bounded step towards the neighbours' models. A probe holds the statistics of one block of the model, and
+the record is the history of the neighbours' losses. A neighbour's slope is that of the held-out loss towards its model.
+
 Theory of operation
 -------------------
 A rank trains three neural networks. The *cooperative* one is sent and pulled, and the *control* receives no messages.
@@ -154,7 +157,11 @@ class ValidatedPull(Algorithm[State]):
         return {**metrics, "trust": state.followed * state.trust, "followed": state.followed}
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Pull the cooperative network, train all three, and choose the model."""
+        """Pull the cooperative network, train all three, and choose the model.
+
+        Without hold_out only the cooperative network is trained. With hold_out and strength=0 only the one that learns
+        alone is.
+        """
         if not self.method.hold_out:
             sent_model = state.cooperative.w
             state = self._pull_to_median(state, inbox, mix, task, view)
@@ -274,13 +281,20 @@ class ValidatedPull(Algorithm[State]):
 
 
 def split_for_trial(task: Divisible, share: float, start: Vec) -> tuple[Weighted, Weighted, float]:
-    """Return the task without a ``share`` of its rows, the task of these rows, and the loss's size at ``start``."""
+    """Return the task without a ``share`` of its rows, the task of these rows, and a unit for their losses.
+
+    The unit is the absolute mean loss of the model ``start``, or 1 if that is 0.
+    """
     training_task, held_out_task = task._divide_rows(share, by_groups=True)
     return training_task, held_out_task, abs(float(task._sample_losses(start[None]).mean())) or 1.0
 
 
 def _mix_in_cooperative(state: State, task: Task, held_out_task: Weighted, view: View) -> State:
-    """Return the state whose model has as large a share of the cooperative network as the held-out rows support."""
+    """Return the state whose model has as large a share of the cooperative network as the held-out rows support.
+
+    The model stays that of learning alone without held-out rows, if the cooperative network is not finite or has been
+    misled, or if a mixture is worse than both networks on the training loss or than the control on the held-out rows.
+    """
     local_model = state.alone.w
     cooperative_model = state.cooperative.w
     if state.record and state.trust.any():

@@ -1,4 +1,4 @@
-"""The method ``mixed-model``, which seals and relays the tasks' summaries.
+"""The method ``mixed-model``, in which ranks commit to their tasks' summaries by hashes, and then relay them.
 
-Its statistics are in ``dmtl._extend_mixed``.
+A summary is the quadratic form of one task's loss. The statistics are in ``dmtl._mixed``.
 """

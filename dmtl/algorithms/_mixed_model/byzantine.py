@@ -1,4 +1,9 @@
-"""Simulated Byzantine ranks in the gossip of summaries. Their forgeries are correctly sealed and signed."""
+"""Simulated Byzantine ranks in the gossip of summaries. Their forgeries are correctly sealed and signed.
+
+A summary is the quadratic form of one task's loss, and a record is a summary as ranks relay it. A rank seals its first
+record by announcing its hash before it sees any other, and signs later ones. To equivocate is to send different
+neighbours different summaries.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +34,8 @@ MAX_REHEARSED_TASKS = 32
 
 def falsify_summary(summary: Summary, forgery: Forgery, mean: Vec, noise: float, design: Design) -> Summary:
     """Return a forged summary that real rows could have produced, but that supports another model.
+
+    If the forgery has a function ``rewrite``, the result is whatever that makes of the summary.
 
     ``mean`` and ``noise`` are the mean model and the noise variance of the population.
     """
@@ -72,6 +79,7 @@ class FitRehearsal(Rehearsal):
     """A simulated fit of the true first summaries, on which the colluders measure the harm of candidate forgeries."""
 
     def __init__(self, summaries: Mapping[int, Summary], colluders: tuple[int, ...], design: Design) -> None:
+        """Fit the population to the ``summaries`` of the honest ranks, at most ``MAX_REHEARSED_TASKS`` of them."""
         self.colluders = colluders
         self.is_slope = design.is_slope
         self._design = design
@@ -102,7 +110,10 @@ class FitRehearsal(Rehearsal):
         self._clean_models = self._fit_honest_models(self._clean_fit)
 
     def measure_harm(self, forgeries: Mapping[int, Forgery]) -> float:
-        """Return the mean squared change of the honest ranks' scores that the ``forgeries`` cause."""
+        """Return the mean of c'Hc over the changes c that the ``forgeries`` cause in the honest ranks' models.
+
+        H is the mean curvature of the honest summaries.
+        """
         forged_summaries = (
             falsify_summary(true_summary, forgeries[rank], self.mean, self.noise, self._design)
             for rank, true_summary in self._own.items()
@@ -178,7 +189,11 @@ class ByzantineGossip(Gossip):
         return messages
 
     def summarise_subset(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
-        """Return a new forgery around the current population, and also the true summary if the rank equivocates."""
+        """Return a new forgery around the current population, and also the true summary if the rank equivocates.
+
+        ``index`` names the subset of the rows. Without a ``posterior`` or a forgery for it, the rank's first summary is
+        repeated.
+        """
         (true_summary,) = super().summarise_subset(rank, index, posterior)
         forged_summary = self.session.first_summaries[rank][index]
         if posterior and (forgery := self.forgeries[index]):

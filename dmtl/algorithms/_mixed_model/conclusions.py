@@ -1,4 +1,8 @@
-"""The results of the records that a rank holds: the valid records, the population's fit and the report on all tasks."""
+"""The results of the records that a rank holds: the valid records, the population's fit and the report on all tasks.
+
+A record is the summary of one task's loss that ranks relay to each other, and a pass is one exchange of records. Those
+of the first pass are sealed: their authors have announced their hashes before seeing any other record.
+"""
 
 from __future__ import annotations
 
@@ -64,6 +68,8 @@ class Conclusions:
     @property
     def safe_conclusions(self) -> Conclusions:
         """These conclusions, or those of the sealed first summaries alone if there is no reliable majority.
+
+        They stay these if the screen is off, if there is only one pass, or if the first summaries give no fit.
 
         A later summary may copy a rank's own, and so inflate the evidence on that rank's rows. Only the screen prevents
         this, and the screen needs a majority.
@@ -186,7 +192,11 @@ class Conclusions:
 
 
 def _choose_records(records: Sequence[Record]) -> tuple[dict[int, Record], dict[int, Flag]]:
-    """Return the record that counts for each task, by ascending rank, and the flag of each task that is refused."""
+    """Return the latest record of each valid task, by ascending rank, and the flag of each task that is refused.
+
+    A task is refused if it has two records of one pass, or if its first or latest summary is impossible. A task without
+    a record of the first pass is in neither result.
+    """
     records_by_origin: dict[int, list[Record]] = defaultdict(list)
     for record in sorted(records, key=lambda record: (record.origin, record.pass_number)):
         records_by_origin[record.origin].append(record)
