@@ -19,7 +19,7 @@ def make_data_key(raw_config: Mapping[str, Any]) -> str:
 
 
 def has_common_reference(planned_config: Config) -> bool:
-    """Return whether a run's baseline of learning alone is independent of the method.
+    """Return whether a run's baseline of learning alone is ``local:best=true``, which does not depend on the method.
 
     One plan then provides the baseline for all runs on the same data.
     """

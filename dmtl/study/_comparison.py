@@ -1,5 +1,7 @@
 """Compare the resolved plans of a study's runs, and report the differences that the labels of its cells do not show.
 
+The labels of a run are its values of the settings that the study varies. A cell is the runs with the same labels.
+
 Theory of operation
 -------------------
 A run stores an *outline* of its plan: every setting as text, under the component that owns it. The study stores the
@@ -115,7 +117,10 @@ def outline_config(config: Config, **measurements: Any) -> dict[str, dict[str, s
 
 
 def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], rounds: int) -> Outline:
-    """Return the outline of a run that has ended in ``states`` after the given number of ``rounds``."""
+    """Return the outline of a run that has ended in ``states`` after the given number of ``rounds``.
+
+    Besides the settings, it has the planner's overruling decisions and, if there are ``states``, the training.
+    """
     outline = outline_config(plan.config, rounds=rounds)
     if replacements := {
         decision.setting: decision.describe() for decision in plan.decisions if decision.overruled is not None
@@ -137,7 +142,7 @@ def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], 
 
 
 def drop_common_settings(outlines: Mapping[str, Outline]) -> dict[str, Outline]:
-    """Return the outlines without the settings that all of them have with the same value."""
+    """Return the outlines, under the same keys, without the settings that all of them have with the same value."""
     entries = [
         {(owner, *item) for owner, owner_settings in outline.items() for item in owner_settings.items()}
         for outline in outlines.values()
@@ -163,7 +168,7 @@ def list_replacements(outline: Outline) -> list[str]:
 
 
 def describe_differences(runs: Sequence[Planned]) -> list[Note]:
-    """Return a note for each setting in which the runs differ from the user's request, or from each other."""
+    """Return notes on overruled settings, on unrequested differences between the runs, and on unequal training."""
     notes = [*_describe_replacements(runs)]
     names = dict.fromkeys(
         (owner, key) for run in runs for owner, owner_settings in run.taken.items() for key in owner_settings
@@ -193,7 +198,10 @@ def _describe_replacements(runs: Sequence[Planned]) -> Iterator[Note]:
 
 
 def name_affected_cells(affected_labels: Iterable[Labels], unaffected_labels: Iterable[Labels]) -> str:
-    """Return a short description of the cells of the affected runs, which distinguishes them from the other cells."""
+    """Return a short description, such as "screen=median", that sets the cells of the affected runs apart.
+
+    It is "all cells" if every cell has an affected run, and ends in "on some seeds" if a cell has runs of both kinds.
+    """
     affected_cells = [tuple(labels.items()) for labels in affected_labels]
     unaffected_cells = [tuple(labels.items()) for labels in unaffected_labels]
     texts = dict.fromkeys(unaffected_cells, "") | dict.fromkeys(affected_cells, "concerned")
@@ -202,7 +210,7 @@ def name_affected_cells(affected_labels: Iterable[Labels], unaffected_labels: It
 
 
 def _describe_training(runs: Sequence[Planned]) -> Iterator[Note]:
-    """Yield a note for each respect in which the runs have trained unequally.
+    """Yield a note if the runs differ in their gradient steps, and likewise for optimiser, step size and warm start.
 
     If all runs use the same method, its settings and the rounds have been compared already, and are not reported again.
     """
@@ -311,7 +319,11 @@ def _join_values(values: set[str]) -> str:
 
 
 def _name_cells(cells: Sequence[_Cell], texts: Mapping[_Cell, str]) -> str:
-    """Return a short description by labels that covers the ``cells``, and no cell with another entry in ``texts``."""
+    """Return a text such as "a=1 and b=2, or a=3" that covers the ``cells`` with as few labels for each as possible.
+
+    ``texts`` has a text for every cell. The result covers no cell whose text differs from that of the first of
+    ``cells``.
+    """
     excluded_cells = [set(cell) for cell, text in texts.items() if text != texts[cells[0]]]
     parts: list[_Cell] = []
     for cell in cells:

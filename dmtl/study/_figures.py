@@ -1,4 +1,8 @@
-"""The table of a study as a figure for a paper."""
+"""The table of a study as a figure for a paper.
+
+A row's place is its position when the rows are ranked on one data set, where 1 is the best. A ring around a point marks
+a cell with a run beyond the guarantee of its screen or method.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +73,11 @@ def write_table_figure(table: Table, path: Path, columns: int, results: Sequence
 
 
 def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> Figure:
-    """Return the figure that ``write_table_figure`` writes."""
+    """Return the figure of a table, ``columns`` columns of a paper wide.
+
+    It shows mean places if the rows can be ranked over data sets, curves if the table's columns are numbers of
+    Byzantine ranks, and otherwise a point for each cell.
+    """
     import_optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
 
@@ -82,18 +90,22 @@ def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> F
 
 
 def choose_width(table: Table) -> int:
-    """Return the width of the figure in columns of a paper, which is two if the figure has several panels."""
+    """Return the figure's width in columns of a paper: 2 for several panels of curves, and otherwise 1."""
     panels = {table.layout.get_group(row) for row in table.rows}
     return 2 if table.layout.columns == "byzantine" and len(panels) > 1 else 1
 
 
 def has_common_unit(metric: str, varied_settings: Iterable[str]) -> bool:
-    """Return whether panels that differ in the ``varied_settings`` can share their axis. Rates always can."""
+    """Return whether panels that differ in the ``varied_settings`` can share the axis of a ``metric``.
+
+    They can if the metric is a rate, or if none of these settings concerns the data, the targets or the loss.
+    """
     is_rate = metric in ("test_error", "held_out_error", "accuracy", "backdoor_success", "test_auc")
     return is_rate or not any(name.partition(".")[0] in _UNIT_SETTINGS for name in varied_settings)
 
 
 def _compose_caption(table: Table) -> str:
+    """Return the caption, which says what is drawn, gives the table's notes, and names the cells with a caveat."""
     layout = table.layout
     settings = ", ".join(filter(None, (*layout.rows, layout.columns)))
     ranks_text = "Worst honest rank of each run" if layout.worst_rank else "Means over honest ranks"
@@ -178,7 +190,10 @@ def _find_personalised_rows(table: Table) -> set[Row]:
 
 
 def _find_ceiling(table: Table) -> float:
-    """Return the absolute value above which a mean is off the scale."""
+    """Return the absolute value above which a mean is off the scale, which is a multiple of the lower quartile.
+
+    It is infinite for a table of differences, or if no mean is finite and different from 0.
+    """
     magnitudes = [abs(cell.mean) for cell in table.cells.values() if 0 < abs(cell.mean) < np.inf]
     return (
         _CEILING_FACTOR * float(np.quantile(magnitudes, 0.25, method="lower"))
@@ -208,7 +223,9 @@ def _name_line(names: Row, row: Row) -> str:
 
 
 def _draw_line(axes: Axes, points: NDArray[np.float64], ceiling: float, label: str, labels: Sequence[str]) -> None:
-    """Draw one line. Points above the ``ceiling`` become marks at the top edge.
+    """Draw the line ``label``, in the style of its index in ``labels``.
+
+    Points above the ``ceiling`` become marks at the top edge.
 
     Each row of ``points`` has the Byzantine share, the mean, half its interval, and a flag for the ring that marks a
     cell beyond the guarantee.

@@ -64,6 +64,7 @@ def _list_folder(folder: str) -> list[str]:
 
 
 def _hash_file(path: str) -> bytes:
+    """Return the digest of a file's content, or no bytes if the file cannot be read."""
     try:
         status = Path(path).stat()
         return _read_digest(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
@@ -73,7 +74,7 @@ def _hash_file(path: str) -> bytes:
 
 @lru_cache(maxsize=2**16)
 def _read_digest(path: str, version: tuple[int, ...]) -> bytes:
-    """Return the digest of a file, which is read once for each ``version``."""
+    """Return the digest of a file. ``version`` is only a key of the cache, so that a changed file is read again."""
     with Path(path).open("rb") as file:
         return hashlib.sha256(hashlib.file_digest(file, "sha256").digest()).digest()
 
@@ -88,7 +89,7 @@ def _iterate_strings(value: Any) -> Iterator[str]:
 
 
 def _collect_module(module: str, sources: set[Path]) -> None:
-    """Add the files of FILE.py or package.module to ``sources``, without running any."""
+    """Add the files of FILE.py or package.module, and their local imports, to ``sources`` without running any."""
     if module.endswith(".py"):
         _collect_imports(Path(module), Path(module).parent, sources)
         return

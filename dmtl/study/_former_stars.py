@@ -1,4 +1,8 @@
-"""Significance stars for a study that began before format 5, so that it keeps the table that its release showed."""
+"""Significance stars for a study that an early release began, so that it keeps the table that this release showed.
+
+A star marks the cell that is significantly the best of its column. Before version 5 of the file format, the test paired
+single ranks and not seeds.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,11 @@ __all__ = ["restore_former_stars"]
 
 
 def restore_former_stars(table: Table, results: Sequence[Result]) -> Table:
-    """Return the table with stars by Wilcoxon's test over all ranks, if an earlier release could show that table."""
+    """Return the table with stars by Wilcoxon's test over all ranks, in place of those by t-tests over seeds.
+
+    The table is returned unchanged if it has a filter, differences, worst cases or several settings in its rows,
+    because the earlier releases had no such tables.
+    """
     from scipy.stats import wilcoxon
 
     layout = table.layout

@@ -29,11 +29,11 @@ METRIC_SYNONYMS = {"auc": AUC, "log_loss": "test_loss", "calibration_error": "te
 def measure_ranks(
     plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], observations: Mapping[int, Mapping[str, Any]]
 ) -> dict[int, dict[str, float]]:
-    """Return further metrics for each rank, from the final states and their observations by
-    ``recorder.collect_diagnostics``.
+    """Return further metrics for each rank, from the final ``states`` and the diagnostics in ``observations``.
 
-    A rank has an AUC if it predicts probabilities or margins, and its test rows have several classes. The calibration
-    error, the consensus error, the disagreement and the trust belong to the whole run; each honest rank repeats them.
+    The observations are the results of ``recorder.collect_diagnostics``, by rank. A rank has an AUC if it predicts
+    probabilities or margins, and its test rows have several classes. The calibration error, the consensus error, the
+    disagreement and the trust belong to the whole run; each honest rank repeats them.
     """
     final_scores = {}
     unpersonalised_scores = {}
@@ -55,7 +55,10 @@ def measure_ranks(
 
 
 def _score_model(plan: Plan, task: Task, method: Algorithm[Any], state: Any) -> ClassScores | None:
-    """Return the classification scores on the test rows. For a support vector machine only the AUC is meaningful."""
+    """Return the AUC and the calibration of a model on the test rows, or None if they cannot be computed.
+
+    A support vector machine has margins and no probabilities, so only its AUC is meaningful.
+    """
     if not (isinstance(task, HingeTask) and len(task.parts.test.y)):
         return score_test_rows(plan, task, method, state)
     test = task.parts.test
@@ -85,7 +88,10 @@ def _add_class_scores(
 
 
 def _measure_consensus(states: Sequence[NodeState]) -> dict[str, float]:
-    """Return the root mean square distance of the models from their mean, if all models have the same shape."""
+    """Return the root mean square distance of the models from their mean, as the metric "consensus_error".
+
+    The result is empty unless all models have the same shape.
+    """
     if len({state.x.shape for state in states}) != 1:
         return {}
     centre = sum(np.asarray(state.x, float) for state in states) / len(states)
@@ -93,7 +99,11 @@ def _measure_consensus(states: Sequence[NodeState]) -> dict[str, float]:
 
 
 def _measure_links(plan: Plan, observations: Mapping[int, Mapping[str, Any]]) -> dict[str, float]:
-    """Return the mean trust in honest and in Byzantine neighbours, and the distance between honest messages."""
+    """Return the honest ranks' mean trust in honest and in Byzantine in-neighbours, and their "disagreement".
+
+    The disagreement is the root mean square distance of the honest messages that they received. A metric without any
+    finite value is left out.
+    """
     values: dict[str, list[float]] = {"trust_honest": [], "trust_byzantine": [], "disagreement": []}
     for rank, observation in observations.items():
         if rank in plan.byzantine or not len(observation.get("status", ())):

@@ -1,4 +1,8 @@
-"""The output of a study, which consists of the default table, its files, and the warnings of the runs."""
+"""The output of a study, which consists of the default table, its files, and the warnings of the runs.
+
+A study of defences is one that varies the Byzantine ranks, the attack or the screen, and has baseline runs in which the
+ranks learn alone. A ``format_version`` is the version of the file format in which a study began.
+"""
 
 from __future__ import annotations
 
@@ -97,7 +101,10 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
 
 
 def describe_failures(reasons: Iterable[str], failure: str = "failed") -> list[str]:
-    """Return a sentence for each distinct reason why runs have no results."""
+    """Return a sentence with the count of runs for each group of ``reasons`` that differ only in their numbers.
+
+    ``failure`` is the verb for the runs that have not diverged. Empty reasons are skipped.
+    """
     return [
         f"{runs} diverged{example}: {reason.removeprefix('diverged: ')}"
         if find_kind(reason) == Kind.DIVERGED
@@ -107,9 +114,10 @@ def describe_failures(reasons: Iterable[str], failure: str = "failed") -> list[s
 
 
 def list_warnings(grid: Grid, runs: Iterable[Done], format_version: int, is_complete: bool = False) -> list[str]:
-    """Return each kind of warning once, with the number of its runs.
+    """Return one sentence for each group of warnings that differ only in their numbers, with the count of its runs.
 
-    Warnings that the table already shows are included only with ``is_complete``.
+    Warnings that the table already shows are included only with ``is_complete``. A further warning is added if an
+    earlier release began the study, and its cells may not be comparable.
     """
     texts = [
         text

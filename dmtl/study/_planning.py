@@ -1,6 +1,8 @@
 """Expansion of a study into runs, with the settings of each, those that all cells share, and the runs already stored.
 
-The command line and ``dmtl.run_study`` differ only in how they read the options of one run.
+A cell is one combination of values of the varied settings, and has a run for each seed. These values are its labels. A
+reference is a baseline run in which the same ranks learn alone. A run's weakness is the reason why its defence did not
+bound the attack. The command line and ``dmtl.run_study`` differ only in how they read the options of one run.
 """
 
 from __future__ import annotations
@@ -86,9 +88,9 @@ def plan_study(
     mpi: bool = False,
     key_suffix: str = "",
 ) -> StudyPlan:
-    """Return the runs of a study in the format ``format_version``.
+    """Return the runs of a study that began in the version ``format_version`` of the file format.
 
-    A study of defences gains baseline runs, in which the ranks learn alone. With ``is_dry``, every seed is planned.
+    A study that compares attacks or defences gains baseline runs. With ``is_dry``, every seed is planned.
     With ``is_part``, the job computes only a part of the study, and plans only the combinations that are needed to
     define the baselines. Stored runs count as finished only if they were computed with the same ``key_suffix``.
     """
@@ -159,7 +161,11 @@ def plan_study(
 
 
 def _is_reference_needed(study: Study) -> bool:
-    """Return whether a study compares attacks or defences, and must gain a baseline in which the ranks learn alone."""
+    """Return whether a study must gain a baseline in which the ranks learn alone.
+
+    It must if it varies the Byzantine ranks, or if it varies the attack, the poison or the screen and does not already
+    compare the method 'local'.
+    """
     methods = [study.get_value("algorithm", label) for label in study.over.get("algorithm", ())]
     has_local_method = any(str(method).partition(":")[0] == "local" for method in methods)
     return "byzantine" in study.over or (
@@ -170,7 +176,11 @@ def _is_reference_needed(study: Study) -> bool:
 def generate_run_settings(
     study: Study, format_version: int, read_options: Reader, mpi: bool, inferences: list[str]
 ) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
-    """Yield the labels of each run, including its seed, and all its settings in the format ``format_version``."""
+    """Yield the labels of each run, including its seed, and all its settings in the format ``format_version``.
+
+    The settings gain a common order of the ranks, ``force`` if there are attackers, and any missing Byzantine budgets
+    of the screen. Sentences on the order and the budgets are appended to ``inferences``.
+    """
     cells = [(labels, _read_cell(study, labels, read_options)) for labels in generate_combinations(study)]
     for _, cell_config in cells:
         # Further runs keep the format of the study, so that they stay comparable with earlier ones.
@@ -194,7 +204,11 @@ def generate_run_settings(
 
 
 def _read_cell(study: Study, labels: Mapping[str, Any], read_options: Reader) -> dict[str, Any]:
-    """Return the raw configuration of the run that has these ``labels``."""
+    """Return the raw configuration of the run that has these ``labels``, from the fixed and the varied options.
+
+    Optional settings with the value 'none' are removed, and METHOD/SCREEN is split. Raises ConfigError for an unknown
+    setting, or if the screen is given twice.
+    """
     varied_options = {name: study.get_value(name, label) for name, label in labels.items()}
     options = {**study.fixed, **varied_options}
     omitted_keys = {key for key, value in options.items() if isinstance(value, str) and value == NONE}
@@ -274,7 +288,7 @@ def read_finished_runs(folder: Path, runs: Mapping[str, Mapping[str, Any]]) -> d
 
 
 def is_weakness_unknown(run: Done) -> bool:
-    """Return whether an earlier release stored an attacked run without recording whether the attack was bounded."""
+    """Return whether an earlier release stored an attacked run without checking the whole run for a weakness."""
     is_unrecorded = run.weakness is None or not (run.weakness or run.is_judged_whole)
     return is_unrecorded and any(row["byzantine"] for row in run.rows)
 
@@ -294,7 +308,7 @@ def backfill_weaknesses(
 ) -> dict[str, Done]:
     """Add the ``weakness`` to the runs among ``keys`` that an earlier release stored without it, and return them.
 
-    The updated runs are also stored in the folder.
+    The updated runs are also stored in the folder, under ``file_name`` with "runs_judged" in place of "runs".
     """
     pending_configs = {
         key: grid.settings[key] for key in keys if key in finished_runs and is_weakness_unknown(finished_runs[key])

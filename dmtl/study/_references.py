@@ -1,4 +1,8 @@
-"""Baselines of learning alone, and screen budgets that match the attack, which make a study a fair comparison."""
+"""Baselines of learning alone, and screen budgets that match the attack, which make a study a fair comparison.
+
+A screen's budget is its setting b or f, the number of Byzantine neighbours that it is meant to withstand. A cell is one
+combination of the values that a study compares.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +61,8 @@ def has_unset_budget(raw_config: Mapping[str, Any]) -> bool:
 def choose_common_rank_order(cells: Iterable[Mapping[str, Any]]) -> dict[str, str]:
     """Return the setting ``rank_order`` that gives each task the same rank in all cells and their baselines.
 
-    The result is empty if no such setting is needed.
+    The result is empty if every cell states its order, or would take the order "tasks" anyway. Cells with different
+    graphs get the order "tasks".
     """
     configs = [parse_config(raw_config) for raw_config in cells]
     orders = {choose_rank_order(config)[0] for config in configs if config.rank_order == "auto"} - {"tasks"}

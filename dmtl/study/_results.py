@@ -1,4 +1,7 @@
-"""The folder of a study, with the list of its runs and their measurements."""
+"""The folder of a study, with the list of its runs and their measurements.
+
+A run's key is the digest of its settings. Its reference is the baseline run in which the same ranks learn alone.
+"""
 
 from __future__ import annotations
 
@@ -96,20 +99,23 @@ class Grid(NamedTuple):
     """Sentences on the settings that the study itself has chosen for its runs."""
 
     def relabel(self, labels: Mapping[str, str]) -> Grid:
-        """Return the grid with other names for the values of its settings."""
+        """Return the grid with each value of a varied setting replaced by its entry in ``labels``."""
         relabelled_values = {name: [labels[value] for value in values] for name, values in self.over.items()}
         runs = {key: {name: labels.get(value, value) for name, value in run.items()} for key, run in self.runs.items()}
         return self._replace(over=relabelled_values, runs=runs)
 
     def write(self, folder: Path, number: int) -> None:
-        """Store the grid in a folder, with the version of its format."""
+        """Store the grid in a folder, with ``number`` as the version of its file format."""
         with translate_write_errors(folder):
             folder.mkdir(parents=True, exist_ok=True)
             with open_atomically(folder / GRID_FILE) as file:
                 file.write(json.dumps({"format": number, **self._asdict()}, default=repr).encode())
 
     def list_rows(self, finished_runs: Mapping[str, Done]) -> list[dict[str, Any]]:
-        """Return a row for each run and rank, with settings, facts and metrics, in the order of the study."""
+        """Return a row of results.csv for each finished run and rank, in the order of the study.
+
+        It has the varied settings, the rank, its task, its metrics, and those of its baseline with the prefix "alone_".
+        """
         renamed_columns = {name: column for name, column in _RENAMED_COLUMNS.items() if name in self.over}
         has_marks = any(map(_is_beyond_guarantee, finished_runs.values()))
         return [
@@ -200,7 +206,11 @@ def read_grid(folder: Path) -> Grid:
 
 
 def read_format(folder: Path) -> int:
-    """Return the format in which the study in a folder began. Raise ResultsError if it is newer than this release's."""
+    """Return the version of the file format in which the study in a folder began.
+
+    That is the current version if the folder has no readable grid. Raises ResultsError if it is newer than this
+    release's.
+    """
     try:
         content = json.loads((folder / GRID_FILE).read_text(encoding="utf-8"))
     except (OSError, ValueError):
@@ -209,10 +219,12 @@ def read_format(folder: Path) -> int:
 
 
 def _is_beyond_guarantee(run: Done) -> bool:
+    """Return whether a run's attack was not bounded, or a warning says that its defence had no guarantee."""
     return bool(run.weakness or BEYOND_GUARANTEE.intersection(run.kinds))
 
 
 def _collect_honest_metrics(run: Done) -> Ranks:
+    """Return the metrics of each honest rank of a run, by rank."""
     return {
         row["rank"]: {name: value for name, value in row.items() if name not in _FACT_COLUMNS}
         for row in run.rows

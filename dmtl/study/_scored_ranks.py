@@ -39,7 +39,10 @@ def restrict_to_common_ranks(results: Sequence[Result]) -> list[Result]:
 
 
 def describe_scored_ranks(results: Sequence[Result], scored_results: Sequence[Result]) -> list[Note]:
-    """Return a note if the ``scored_results`` leave honest ranks out, or if they differ in their ranks."""
+    """Return a note if the ``scored_results`` leave out honest ranks of the ``results``, or differ in their ranks.
+
+    The ``scored_results`` are the same runs after ``restrict_to_common_ranks``.
+    """
     if _has_unequal_ranks(scored_results):
         extent = ", as far as they were not matched by leaving honest ranks out" * _has_omitted_ranks(
             results, scored_results
@@ -74,6 +77,7 @@ def _has_omitted_ranks(results: Sequence[Result], scored_results: Sequence[Resul
 
 
 def _has_unequal_ranks(scored_results: Sequence[Result]) -> bool:
+    """Return whether two runs with the same seed and the same tasks are scored on different ranks."""
     rank_sets = {
         (_make_tasks_key(scored_result), frozenset(scored_result.ranks))
         for scored_result in scored_results
@@ -87,12 +91,14 @@ def _make_tasks_key(result: Result) -> Hashable:
 
 
 def _make_network_key(result: Result) -> Hashable:
+    """Return a run's values of the varied settings other than its attackers and its method."""
     return tuple(value for name, value in result.settings.items() if name not in _MATCHED_SETTINGS)
 
 
 def _group_indices(
     results: Sequence[Result], indices: Iterable[int], make_key: Callable[[Result], Hashable]
 ) -> list[list[int]]:
+    """Return the ``indices`` into ``results``, grouped by the key that ``make_key`` gives their result."""
     groups = defaultdict[Hashable, list[int]](list)
     for index in indices:
         groups[make_key(results[index])].append(index)

@@ -19,7 +19,10 @@ TRUTHFUL_SCALES_NOTE = "Attackers report the scale of their data truthfully, so 
 
 
 def is_truthful_scale_needed(cells: Iterable[Mapping[str, Any]]) -> bool:
-    """Return whether the cells have different attackers, and the user has not set ``truthful_scales``."""
+    """Return whether the cells differ in their attacking ranks, and the user has not set ``truthful_scales`` in any.
+
+    Ranks that only poison their data do not count as attackers.
+    """
     attackers = set()
     for raw_config in cells:
         if "truthful_scales" in raw_config:

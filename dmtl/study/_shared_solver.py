@@ -34,7 +34,10 @@ _IRRELEVANT_SETTINGS = ("algorithm", "data", "tasks", "test", "rounds")
 
 
 def has_own_solver(raw_config: Settings) -> bool:
-    """Return whether a cell has ``laplacian:strength=auto``, by its settings or by the choice of ``--screen auto``."""
+    """Return whether a cell learns the strength of its penalty, and so takes no part in the common solver.
+
+    Such a cell has ``laplacian:strength=auto``, by its settings or by the choice of ``--screen auto``.
+    """
     config = parse_config(raw_config)
     if config.algorithm["name"] == "laplacian" and is_screen_auto(config) and (run := _try_plan(raw_config)):
         config = run.config
@@ -42,7 +45,10 @@ def has_own_solver(raw_config: Settings) -> bool:
 
 
 def choose_solvers(cells: Iterable[Settings]) -> Solvers:
-    """Return the settings that make the solver of each method safe in all its ``cells``, where the fast one is not."""
+    """Return, for each method whose fast solver is unsafe in some of its ``cells``, the solver settings that all share.
+
+    Cells that name a solver do not count, and a method needs at least two cells that count.
+    """
     cells_by_method = defaultdict[str, list[Settings]](list)
     for raw_config in cells:
         if name := _name_method_with_auto_solver(raw_config):
@@ -55,7 +61,10 @@ def choose_solvers(cells: Iterable[Settings]) -> Solvers:
 
 
 def apply_shared_solver(raw_config: Settings, solvers: Solvers) -> dict[str, Any]:
-    """Return the settings of a run with the solver that the cells of its method share."""
+    """Return the settings of a run with the solver that the cells of its method share, unless it names its own.
+
+    The shared ``form`` is added too, unless the run states one, or would then be refused or become a screened variant.
+    """
     if not (solvers and (solver_settings := solvers.get(_name_method_with_auto_solver(raw_config)))):
         return dict(raw_config)
     spec = parse_spec(raw_config["algorithm"], "algorithm")

@@ -108,7 +108,10 @@ def _summarise_rank_training(plan: Plan, node: Node, final_state: NodeState) -> 
 
 
 def _summarise_method_training(method: Any, state: Any, task: Task, view: View, rounds: int) -> Training:
-    """Return the training of a method without wrappers that has run for the given number of ``rounds``."""
+    """Return the training of a method without wrappers that has run for the given number of ``rounds``.
+
+    A method that takes no plain gradient steps gets the default ``Training``, in which the steps are unknown.
+    """
     if not type(method).__module__.startswith("dmtl."):
         return Training(OWN_SOLVER, method.steps_taken(state), method.step_size or None)
     if isinstance(method, InnerOuter):
@@ -140,7 +143,7 @@ def _describe_step_size(size: Schedule | None) -> Schedule:
 
 
 def _has_own_local_solver(method: Any, state: Any, task: Task) -> bool:
-    """Return whether a method that has a step size does more than gradient steps on this task."""
+    """Return whether a method that has a step size uses exact solves, proximal steps or acceleration on this task."""
     if isinstance(method, Local):
         has_solution = isinstance(task, Solved) and task.solution is not None
         return bool(
@@ -167,4 +170,5 @@ def _count_steps(settings: Any, state: Any, task: Task, view: View, rounds: int)
 
 
 def _is_method(method: object, path: str) -> bool:
+    """Return whether a method is an instance of the class ``path``, given as module:Class below ``dmtl.algorithms``."""
     return is_instance_of(method, f"dmtl.algorithms.{path}")

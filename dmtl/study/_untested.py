@@ -1,5 +1,7 @@
 """Notes on the cells of a study that did not test what their labels name.
 
+A cell is the runs with the same values of the varied settings, and these values are its labels.
+
 Each note follows from what the runs did: the graph that they built, the messages that they used, and the figures that
 they reached. Identical results reveal any setting without effect, so they catch the causes that no other note names.
 They are not mentioned where another note gives the cause, or where nobody would expect a difference.
@@ -102,7 +104,7 @@ def _describe_identical_cells(runs: Sequence[Result], setting: str) -> Iterator[
 
 
 def _group_values(cells: Mapping[str, _Seeds], is_same: Callable[[Result, Result], bool]) -> list[tuple[str, ...]]:
-    """Return the sets of several values whose runs are the same on all seeds that they share."""
+    """Return the groups of several keys of ``cells`` whose runs agree by ``is_same`` on all shared seeds."""
     groups: list[list[str]] = []
     for value, seeds in cells.items():
         for group in groups:
@@ -120,7 +122,10 @@ def _has_same_graph(first: Result, second: Result) -> bool:
 
 
 def _has_same_results(first: Result, second: Result) -> bool:
-    """Return whether the ranks that are honest in both runs have the same training loss and test figures."""
+    """Return whether the ranks that are honest in both runs have the same training loss and test metrics.
+
+    Rounding errors are ignored. The result is False if there are no such ranks, or if one has no training loss.
+    """
     ranks = first.ranks.keys() & second.ranks.keys()
     if not ranks or any(first.ranks[rank].get("loss") is None for rank in ranks):  # Error rates may agree by chance.
         return False
@@ -144,7 +149,11 @@ def _is_isolated(run: Result) -> bool:
 
 
 def _is_explained(runs: Sequence[Result], setting: str) -> bool:
-    """Return whether equal results are to be expected of these runs, which differ in ``setting``, and need no note."""
+    """Return whether equal results are to be expected of these runs, which differ in ``setting``, and need no note.
+
+    They are if the setting concerns the attack and no attack could act, or if it concerns messages and in each run the
+    honest ranks sent none or used no honest one.
+    """
     if setting in _ATTACK_SETTINGS and all(run.powerless or not run.share for run in runs):
         return True
     return setting in _MESSAGE_SETTINGS and all(

@@ -1,4 +1,8 @@
-"""The common parts of leaderboards, whose rows are run under every attack in several settings and then ranked."""
+"""The common parts of leaderboards, whose rows are run under every attack in several settings and then ranked.
+
+A row is one of the compared screens or methods, and a setting is a named scenario, such as a data set on a graph. An
+entry is one row in one setting under one attack. A row's place is its position in a ranking, where 1 is the best.
+"""
 
 from __future__ import annotations
 
@@ -75,7 +79,7 @@ class Board(ABC):
         return [*dict.fromkeys(row for row, _, _ in self.read_published_errors())]
 
     def complete_spec(self, name: str) -> str:
-        """Return the spec of a row, with the settings that it has on this board."""
+        """Return the spec of a row with its hyperparameters for this board. By default that is its ``name``."""
         return name
 
     def compute_scores(self, errors: Errors, entry: Place) -> Sequence[float]:
@@ -83,7 +87,7 @@ class Board(ABC):
         return errors[entry]
 
     def make_run_options(self, entry: Place, seed: int) -> dict[str, Any]:
-        """Return the options of one run."""
+        """Return the options of ``dmtl run`` for an entry and a seed. With the attack 'none', no rank is Byzantine."""
         row, setting, attack = entry
         options = {**self.settings[setting], self.kind: row, "seed": seed, "attack": attack}
         return {key: value for key, value in options.items() if attack != NONE or key not in ("attack", "byzantine")}
@@ -111,7 +115,10 @@ class Board(ABC):
             writer.writerows([*key, " ".join(f"{error:.4f}" for error in seeds)] for key, seeds in errors.items())
 
     def compute_standings(self, errors: Errors) -> list[Standing]:
-        """Return the standings of all rows, with the best first."""
+        """Return the standings of all rows, ordered by their mean place over the settings, with the best first.
+
+        In each setting, the rows are ranked by their score under their own worst attack.
+        """
         from scipy.stats import rankdata
 
         rows = dict.fromkeys(entry[0] for entry in errors)

@@ -73,7 +73,7 @@ class Kept(Board):
     larger_is_better = True
 
     def list_attacks(self) -> list[str]:
-        """Return the attacks that see only messages."""
+        """Return the attacks of the board, which alter messages or flip the labels of training rows."""
         return list(BLIND)
 
     def describe_scores(self) -> str:
@@ -104,7 +104,7 @@ class Kept(Board):
         return {row: errors[row, setting, NONE] for row in (ALONE, CENTRAL)}
 
     def has_gain(self, setting: str) -> bool:
-        """Return whether the server gains enough on a set for a share of it to mean something."""
+        """Return whether the server lowers the mean error of learning alone by at least the share ``LEAST_GAIN``."""
         errors = self.read_reference_errors(setting)
         return bool(np.mean(errors[CENTRAL]) <= (1 - LEAST_GAIN) * np.mean(errors[ALONE]))
 
@@ -159,7 +159,10 @@ def compute_test_error(tasks: Sequence[Task], models: Any, ranks: Sequence[int] 
 
 
 def _compute_errors(name: str, entries: Sequence[Place], folder: str, seed: int) -> list[float]:
-    """Return the error of each entry of the board, for the data set ``name`` as drawn with one seed."""
+    """Return the test error of each of the ``entries``, for the data set ``name`` as drawn with one seed.
+
+    An entry is a method, a data set and an attack. The error of a run that diverges is infinite.
+    """
     datasets = load_related_tasks(name, seed, folder)
     errors: list[float] = []
     task_cache: dict[tuple[int, str, bool], Task] = {}
@@ -197,6 +200,7 @@ def _compute_errors(name: str, entries: Sequence[Place], folder: str, seed: int)
 
 
 def _split_off_held_out(data: Dataset) -> Dataset:
+    """Return the data with the last share ``HELD_OUT`` of its training rows turned into held-out rows."""
     training_count = round((1 - HELD_OUT) * len(data.y))
     return replace(
         data,

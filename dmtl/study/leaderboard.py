@@ -121,7 +121,7 @@ runs, published, write, standings = (
 
 
 def list_board_attacks() -> list[str]:
-    """Return the specs of all attacks that take part."""
+    """Return the specs of all built-in attacks except the excluded ones, the discarded ones and protocol attacks."""
     from dmtl.core.types import ProtocolAttack
     from dmtl.experiment.registry import BUILTIN, find_component
 
@@ -134,7 +134,11 @@ def list_board_attacks() -> list[str]:
 
 
 def add_board_settings(kind: str, name: str) -> str:
-    """Return the spec of a component with its settings for the board. A spec that has settings stays as it is."""
+    """Return the spec of a screen or an attack with its settings for the leaderboard.
+
+    These are its ``REQUIRED_SETTINGS``, or else for a screen the number of Byzantine ranks as b or f. A spec that has
+    settings stays as it is, and the parts of a chain A+B are completed one by one.
+    """
     from dmtl.experiment.registry import list_component_names
     from dmtl.experiment.specs import get_setting_types
 

@@ -80,7 +80,10 @@ def standardise_jointly(tasks: list[Dataset]) -> list[Dataset]:
 
 
 def load_rows(name: str, folder: str) -> tuple[Mat, Vec, NDArray[Any]]:
-    """Return features, targets and tasks of all rows of a real set."""
+    """Return the features, targets and task labels of all rows of a real data set, from ``folder`` if one is given.
+
+    Missing features are replaced by the median of their column.
+    """
     if name == "exam":
         pool = Exam().load(0, 0)
         return pool.x, pool.y, pool.task
@@ -93,6 +96,7 @@ def load_rows(name: str, folder: str) -> tuple[Mat, Vec, NDArray[Any]]:
 
 
 def _read_arrays(name: str, folder: str) -> tuple[Mat, Vec, NDArray[Any]]:
+    """Return the features, targets and task labels in FOLDER/NAME/NAME.npz. Raise ConfigError if it is unreadable."""
     path = Path(folder, name, f"{name}.npz")
     try:
         with np.load(path) as file:
@@ -107,7 +111,10 @@ def _read_arrays(name: str, folder: str) -> tuple[Mat, Vec, NDArray[Any]]:
 
 
 def _draw_rows(name: str, rng: np.random.Generator) -> tuple[Mat, Vec, NDArray[Any]]:
-    """Return rows of tasks whose weights are in a subspace of three directions, or near one of three vectors."""
+    """Return the features, targets and task labels of a synthetic set of linear regressions.
+
+    The tasks' weights lie in a subspace of three directions for "subspace", and otherwise near one of three vectors.
+    """
     directions = rng.normal(size=(3, _SYNTHETIC_FEATURES)) / np.sqrt(5)
     if name == "subspace":
         weights = rng.normal(size=(TASKS, 3)) @ directions / np.sqrt(3)

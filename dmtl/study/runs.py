@@ -74,12 +74,15 @@ class Done(NamedTuple):
     key: str
     """The digest of its settings."""
     rows: list[dict[str, Any]]
-    """The facts and metrics of each rank. The list is empty if the run has diverged or failed."""
+    """The number, task, role (Byzantine or not) and metrics of each rank.
+
+    The list is empty if the run has diverged or failed.
+    """
     why: str = ""
     """The reason why the run has no results, or an empty string."""
     warnings: Sequence[str] = ()
     weakness: str | None = None
-    """The reason why its attack was not bounded, or an empty string if it was. Releases up to 0.6.0 stored none."""
+    """The reason why its defence did not bound the attack, or else empty. Releases up to 0.6.0 stored none."""
     following: Sequence[Mapping[str, float]] = ()
     """The metrics of how far each honest rank's neural network has followed its neighbours, if the method has them."""
     is_judged_whole: bool = True
@@ -125,9 +128,9 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
 
 
 def describe_weakness(plan: Plan) -> str:
-    """Return the reason why the attack of a run is not bounded, as the run's verdict gives it.
+    """Return the reason why a run's defence does not bound its attack, in the words of the run's report.
 
-    The result is empty if the attack is bounded, or has no way to act.
+    The result is empty if there is no attack, or if it is bounded or has no way to act.
     """
     from dmtl.results.recorder import describe_defence
 
@@ -138,7 +141,8 @@ def describe_weakness(plan: Plan) -> str:
 def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None) -> Done:
     """Compute all ranks of one run in this process, and return its results.
 
-    ``key`` is the digest of the run. If ``study`` is given, the run's curves are stored in that folder.
+    ``key`` is the digest of the run. If ``study`` is given, the run's curves are stored in that folder. A run that
+    diverges or is refused returns no rows, and has the reason in ``why``; ``_record_error`` decides on other errors.
     """
     from dmtl.experiment.config import parse_config
     from dmtl.experiment.plan import plan_for_runner
@@ -209,7 +213,11 @@ def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None)
 
 
 def _add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], message_use: MessageUse) -> Done:
-    """Return the run with the facts from which a table judges whether the run tested what its labels name."""
+    """Return the run with its graph's digest, its count of isolated ranks and its share of minority classes.
+
+    A warning is added if no valid message of an attacker reached an honest rank, unless all attackers are meant to be
+    silent. A table uses all this to judge whether the run tested its settings.
+    """
     from dmtl.attacks.silent import Silent
 
     warnings = [*run.warnings]
@@ -224,7 +232,7 @@ def _add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], message_use: Mes
 
 
 def _record_error(run: Done, error: Exception, study_folder: Path | None) -> Done:
-    """Return the run with the error as its result.
+    """Return the run with the text of the ``error`` as the reason why it has no results.
 
     An error other than ConfigError is raised again if it is a fault of the machine, or if there is no study folder.
     """
@@ -278,7 +286,7 @@ def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = Non
 
 
 def _format_stated_settings(config: Config) -> str:
-    """Return the stated settings as TOML.
+    """Return the settings that the user has stated, and the version of the format, as TOML.
 
     A file with all settings could not distinguish a stated default from a setting that is left to the planner.
     """
@@ -291,7 +299,7 @@ def _format_stated_settings(config: Config) -> str:
 
 
 def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, events: _Events) -> Done:
-    """Return the run with the results that its job has written."""
+    """Return the run with the metrics and warnings that its MPI job has left in ``folder`` and in the ``events``."""
     from dmtl.algorithms.wrappers import regrouped
     from dmtl.results._defence import read_message_use
     from dmtl.results._following import FOLLOWING_METRICS
@@ -348,7 +356,7 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
 
 
 def _explain_failure(process: subprocess.CompletedProcess[str], events: _Events) -> str:
-    """Return the reason why a job has no results. Raise TransportError if the machine is at fault."""
+    """Return the reason why an MPI job has no results. Raise TransportError if it was killed or could not start."""
     # One failure makes the other ranks fail too. A job that ends before it has a folder can only print its error.
     errors = sorted(
         (event["error"] for event in events["failed"].values()), key=lambda error: error.startswith(_SECONDARY_ERRORS)
@@ -476,7 +484,7 @@ def _initialise_worker(path: list[str]) -> None:
 
 
 def show_progress(runs: Iterator[Done], count: int, quiet: bool = False) -> Iterator[Done]:
-    """Return an iterator over the ``runs`` that shows the progress and the remaining time on a terminal."""
+    """Return the ``runs`` with a progress bar up to ``count``, unless ``quiet`` is set or there is no terminal."""
     if quiet or not count or not sys.stderr.isatty():
         return runs
     from rich.console import Console

@@ -1,7 +1,8 @@
 """The statistics of a study, which are means with confidence intervals over seeds, and tests for the best cell.
 
-The unit of every interval and test is the seed. The ranks of a run share their attackers and often their model, so
-they are not independent of each other. Runs with the same seed have the same rows, and are compared in pairs.
+A row is a row of the table, and a cell's competitors are the cells of its column that differ only in the method. The
+unit of every interval and test is the seed. The ranks of a run share their attackers and often their model, so they are
+not independent of each other. Runs with the same seed have the same rows, and are compared in pairs.
 """
 
 from __future__ import annotations
@@ -195,7 +196,8 @@ def summarise_results(
 def _choose_metric(results: Sequence[Result], requested_metric: str) -> tuple[str, list[Note]]:
     """Return the stored name of the metric to show, and a note if classes are rare.
 
-    An empty name stands for the default, which is the test error.
+    Without a request the name is empty, which leaves the choice to ``_build_table``. But if classes are rare and all
+    runs have an AUC, the AUC is chosen.
     """
     successful_runs = [result for result in results if result.ranks]
     if requested_metric:
@@ -222,7 +224,7 @@ def describe_comparison(results: Sequence[Result], scored_results: Sequence[Resu
 
 
 def _undo_personalising(result: Result) -> Result:
-    """Return the result with the test metrics of the method's own models."""
+    """Return the result with its test metrics replaced by those from before the models were personalised."""
     ranks = {
         rank: {
             **metrics,
@@ -238,7 +240,11 @@ def _undo_personalising(result: Result) -> Result:
 
 
 def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
-    """Return the table of the results for a layout, still without notes and without the unpersonalised means."""
+    """Return the table of the results for a layout, still without notes and without the unpersonalised means.
+
+    If the layout has no metric, the first of ``METRICS`` that occurs is taken, or else the loss. Raises ConfigError if
+    runs lack the metric, or if the table would be empty.
+    """
     included_results = [result for result in results if layout.includes(result)]
     names = sorted(collect_metric_names(included_results))
     is_metric_given = bool(layout.metric)
@@ -313,10 +319,10 @@ def _make_pairing_key(settings: Mapping[str, str], seed: int, layout: Layout) ->
 def _compute_cells(
     candidates: Mapping[tuple[Row, str], Mapping[str, _Sample]], results: Sequence[Result], layout: Layout
 ) -> tuple[dict[tuple[Row, str], Cell], bool]:
-    """Return the cells, and whether some leave out runs that their competitors lack.
+    """Return the cells by row and column, and whether some leave out runs that their competitors lack.
 
-    Each cell has a sample for each value of ``layout.worst``. If a run fails on only some seeds, the other cells keep
-    those seeds, since they may well be the hardest ones.
+    ``candidates`` has a cell's sample for each value of ``layout.worst``, and the worst sample is shown. If a run fails
+    on only some seeds, the other cells keep those seeds, since they may well be the hardest ones.
     """
     feasible_combinations = {tuple(result.settings.values()) for result in results if not result.failed}
     failed_pairs = defaultdict[tuple[Row, str], set[tuple[Any, ...]]](set)
@@ -361,7 +367,7 @@ def _compute_cells(
 
 
 class Places(NamedTuple):
-    """The mean place of each row in the rankings of the columns."""
+    """The mean place of each row when the rows are ranked within each column."""
 
     mean: Mapping[str, float]
     """The mean place of each row, where 1 is the best. The rows are sorted from best to worst."""
@@ -413,7 +419,10 @@ def compute_mean_interval(values: Sequence[float]) -> Cell:
 
 
 def check_layout(layout: Layout, grid_values: Mapping[str, Sequence[str]], with_reference: bool) -> None:
-    """Raise ConfigError if the layout names a setting or a value that the study does not have, or a setting twice."""
+    """Raise ConfigError if the layout names a setting or a value that the study does not have, or a setting twice.
+
+    ``with_reference`` says that the study has baselines of learning alone, so that the value "alone" is allowed too.
+    """
     layout_settings = [name for name in (*layout.rows, layout.columns, layout.worst) if name]
     for name in (*layout_settings, *layout.where, *layout.against):
         if name not in grid_values:
@@ -438,7 +447,8 @@ def _compute_run_values(
 ) -> Iterator[_Figure]:
     """Yield the settings, seed and value of each included run that has the metric.
 
-    The values of learning alone are yielded as well if the table has a row for it.
+    A run that has diverged has an infinitely bad value. The values of learning alone are yielded as well if the table
+    has a row for it.
 
     With ``layout.against`` a rank's value is its difference from a partner among all ``results``, at the ranks that are
     honest in both. A run without a partner is left out.
@@ -467,7 +477,10 @@ def _compute_run_values(
 def _compute_baseline_values(
     included_results: Sequence[Result], layout: Layout, baseline_setting: str
 ) -> Iterator[_Figure]:
-    """Yield the values of learning alone. Each method has a baseline with its own training, and the best counts."""
+    """Yield the settings, seed and value of learning alone, labelled "alone" in the ``baseline_setting``.
+
+    Each method has a baseline with its own training. Of those with the most seeds, the best one counts.
+    """
     labels = {name: "" for name in METHOD_SETTINGS if name in layout.rows} | {baseline_setting: ALONE}
 
     def make_cell_key(result: Result) -> tuple[tuple[str, str], ...]:
@@ -516,7 +529,11 @@ def _average_by_seed(sample: _Sample) -> list[float]:
 
 
 def _find_best_cell(seed_means: Mapping[tuple[Row, str], Sequence[float]], metric: str) -> tuple[Row, str] | None:
-    """Return the position of the best cell if it is significantly better than every other, or else None."""
+    """Return the row and column of the cell that is significantly better than every other, or else None.
+
+    The tests are paired t-tests over seeds with Holm's correction. Cells with a value that is not finite are ignored,
+    and at least two cells and two seeds are needed.
+    """
     from scipy.stats import t
 
     errors = {

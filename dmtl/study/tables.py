@@ -1,5 +1,8 @@
 """The table of a study as text, Markdown, LaTeX, CSV and JSON.
 
+The legend is the lines below a table. A mark is a sign in a cell, such as "(!)", and a star marks the best cell. A
+spread is half the width of a confidence interval.
+
 A table averages over the settings that are neither its rows nor its columns. If a run fails on one seed, the other
 cells still use that seed. If a combination of the averaged settings fails on all seeds for one row, the rows that are
 compared with it leave that combination out too.
@@ -79,7 +82,7 @@ def format_table(table: Table, format_name: str) -> str:
 
 
 def format_legend(table: Table, escaped: Callable[[str], str] = texts.escape_controls) -> str:
-    """Return all notes on the table as one paragraph, for programs and pages."""
+    """Return the whole legend as one paragraph, for programs and pages, with ``escaped`` applied to each line."""
     return " ".join(map(escaped, list_legend(table._replace(notes_file=""))))
 
 
@@ -164,7 +167,10 @@ def _name_column(table: Table, column: str) -> str:
 
 
 def list_table_notes(table: Table) -> list[str]:
-    """Return the notes on facts that the cells do not show. If a file has all notes, they are condensed."""
+    """Return the notes on what the cells do not show, such as the settings over which they are averaged.
+
+    If the table has a ``notes_file``, the notes that are not essential are condensed into at most one sentence.
+    """
     layout = table.layout
     notes = []
     if table.test_sets and ("test_" in layout.metric or layout.metric in ("accuracy", "backdoor_success")):
@@ -193,14 +199,14 @@ def condense_notes(notes: Sequence[Note]) -> list[str]:
 
 
 def describe_shortfall(cell: Cell, seeds: int) -> str:
-    """Return a text that counts a cell's failed runs or its share of the ``seeds``. It is empty for a full cell."""
+    """Return a text such as "2 of 5 failed" or "3 of 5 seeds" for an incomplete cell, and otherwise an empty string."""
     if cell.failed:
         return f"{cell.failed} of {cell.runs} failed"
     return f"{cell.seeds} of {seeds} seeds" if 0 < cell.seeds < seeds else ""
 
 
 def can_rank_over_data_sets(table: Table) -> bool:
-    """Return whether the columns are data sets on which all rows have results, so that the rows can be ranked."""
+    """Return whether the table has several rows, several data sets as columns, and no missing cell or failed run."""
     is_complete = all((row, column) in table.cells for row in table.rows for column in table.columns)
     is_complete = is_complete and not any(cell.failed for cell in table.cells.values())
     return table.layout.columns == "data" and is_complete and len(table.rows) > 1 and len(table.columns) > 1
@@ -240,7 +246,7 @@ class _CellText(NamedTuple):
         return f"{self.mean} {sign} {self.spread}" if self.spread else self.mean
 
     def list_remarks(self) -> list[str]:
-        """Return the texts that follow the interval and its star."""
+        """Return the texts after the interval: the unpersonalised mean, the missing runs and the marks, if any."""
         return [*[f"[{self.own}]"] * bool(self.own), *[f"({self.shortfall})"] * bool(self.shortfall), *self.marks]
 
 
@@ -307,7 +313,11 @@ def _measure_width(text: str) -> int:
 
 
 def _arrange_body(table: Table, has_headings: bool, is_stacked: bool) -> str:
-    """Return the body of a table as text, in which the means of a column stand below each other."""
+    """Return the body of a table as text, in which the means of a column stand below each other.
+
+    With ``has_headings``, the leading settings that are no part of the method become headings above groups of rows.
+    With ``is_stacked``, each interval stands on a second line.
+    """
     settings = table.layout.rows
     groups = table.layout.get_group(settings)
     heading_setting_count = len(groups) if has_headings and settings[: len(groups)] == groups else 0
@@ -350,6 +360,7 @@ def _align_column(cells: Sequence[_CellText], is_stacked: bool) -> list[tuple[st
 
 
 def _format_markdown(table: Table) -> str:
+    """Return the table in Markdown, with the best cells in bold and the legend as a list."""
     lines = _list_lines(
         table, lambda cell: f"**{cell.join()}**" if cell.is_best else cell.join(), texts.escape_markdown
     )
@@ -434,7 +445,10 @@ def _format_latex_cell(cell: _CellText) -> str:
 
 
 def list_cells(table: Table) -> list[dict[str, str | float]]:
-    """Return a record with the settings and the statistics of each cell."""
+    """Return a dictionary for each cell, with its settings and its statistics.
+
+    Flags and counts of failed runs are included only if some cell of the table needs them.
+    """
     layout = table.layout
     has_marks = any(cell.beyond for cell in table.cells.values())
     has_gaps = any(describe_shortfall(cell, table.seeds) for cell in table.cells.values())
@@ -458,6 +472,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
 
 
 def _format_csv(table: Table) -> str:
+    """Return the table as CSV with a line for each cell. If there are notes, every line repeats them."""
     # Programs read the CSV of earlier releases, so the test set that these releases used gets no note.
     sentences = [
         sentence

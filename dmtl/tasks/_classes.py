@@ -1,4 +1,7 @@
-"""One-hot targets, class probabilities and metrics for classification tasks."""
+"""One-hot targets, class probabilities and metrics for classification tasks.
+
+A part is the training, the held-out or the test rows of a rank.
+"""
 
 from __future__ import annotations
 

@@ -92,7 +92,7 @@ class CNN(RidgeSettings, Rescalable):
         return CNNTask(**field_values)
 
     def _choose_shape(self, features: int) -> tuple[int, ...]:
-        """Return the shape of one image, or raise ConfigError if it does not match the number of ``features``."""
+        """Return the shape of one image, by default a square. Raise ConfigError unless it has ``features`` entries."""
         shape = tuple(map(int, self.shape.split("x"))) if self.shape else (isqrt(features),) * 2
         if prod(shape) != features:
             expected_images = f"images of {self.shape}" if self.shape else "square images"
@@ -108,7 +108,10 @@ class CNNTask(TorchTask):
     """The convolutional neural network bound to data; see ``CNN``."""
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
-        """Return f(w): on a mini-batch with ``rng``, and otherwise on a fixed sample of the training rows."""
+        """Return the loss f(w), on a mini-batch if ``rng`` is given.
+
+        Without ``rng``, a task that uses mini-batches takes a fixed sample of at most ``LOSS_ROWS`` training rows.
+        """
         if rng is not None or not self.settings.batch or self.training_rows <= LOSS_ROWS:
             return super().loss(w, rng)
         return self._compute_mean_loss(self._loss_sample, w) + self.settings.l2 / 2 * float(w @ w)
@@ -156,6 +159,7 @@ def make_unflatten(shape: tuple[int, ...]) -> Any:
 
 
 def _make_network(shape: tuple[int, ...], classes: int) -> Any:
+    """Return the module that ``CNN`` describes, for images of this ``shape``. With 0 classes it has one output."""
     nn = import_torch("cnn").nn
     *sides, channels = (*shape, 1)[:3] if _has_channels_last(shape) else (*shape[1:], shape[0])
     is_padded = min(sides) < _SMALLEST_UNPADDED

@@ -81,7 +81,10 @@ class CountLimit(NamedTuple):
 
 
 def limit_scores(train: Part, x: Mat, model: Vec, has_intercept: bool) -> Vec:
-    """Return the log rates (m,) that ``model`` predicts for ``x``, capped by the limit for the rows ``train``."""
+    """Return the log rates (m,) that ``model`` predicts for ``x``, capped by the limit for the rows ``train``.
+
+    If any log rate is not finite, none is capped.
+    """
     scores: Vec = x @ model
     # The limit must not make a model that has diverged look finite.
     if not np.isfinite(scores).all() or (scores <= _compute_base(train)).all():
@@ -113,7 +116,7 @@ def find_limit(train: Part, model: Vec, has_intercept: bool) -> CountLimit:
 
 
 def _compute_base(train: Part) -> float:
-    """Return the limit on the log rate without trends.
+    """Return the limit on the log rate without trends, a small multiple of the largest rate in the training rows.
 
     It is computed at the mean exposure, so that the unit of the exposure has no effect.
     """
@@ -130,7 +133,8 @@ def _round_up(logarithm: float) -> float:
 def _choose_reaches(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Vec:
     """Return the number of standard deviations (k,) over which the limit follows each of the ``slopes`` (k,).
 
-    ``x`` (m, k) holds the corresponding columns, none of which is constant.
+    ``x`` (m, k) holds the corresponding columns, none of which is constant. The number is 0 for a column that is skewed
+    towards larger counts, or that is neither evenly spaced nor significant.
     """
     deviations = x.std(axis=0)
     z_scores = (x - x.mean(axis=0)) / deviations
@@ -141,13 +145,17 @@ def _choose_reaches(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Vec:
 
 
 def _is_evenly_spaced(column: Vec) -> bool:
-    """Return whether most gaps between the distinct values are equal, to within 1 %."""
+    """Return whether a column has three or more distinct values, with mostly equal gaps to within 1 %."""
     gaps = np.sort(np.diff(np.unique(column)))
     return len(gaps) > 1 and bool(np.mean(np.abs(gaps / gaps[len(gaps) // 2] - 1) < 0.01) > 0.5)
 
 
 def _test_slopes(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Mask:
-    """Return a mask of the slopes that pass a quasi-Poisson Wald test and show no concavity in a robust score test."""
+    """Return a mask that is True for the slopes that are significant, and along which the growth does not slow down.
+
+    The tests are a quasi-Poisson Wald test, and a robust score test for concavity. No slope passes if there are too few
+    rows.
+    """
     from scipy.special import stdtrit
 
     rows, columns = x.shape

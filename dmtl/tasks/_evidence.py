@@ -52,7 +52,7 @@ _LOGISTIC_VARIANCE = pi**2 / 3
 _MAX_POSTERIOR_DROP = 6.0
 """No weaker ridge is tried once the log posterior has fallen this far below its maximum."""
 _MIN_CURVATURE = 1e-3
-"""The curvature that an expansion adds to each row's loss, as a row that is certain at one model is not so at all."""
+"""The curvature that an expansion adds to each row's loss, as a row that is certain at one model is not at others."""
 _FIT_TOLERANCE = 0.01
 """The error in the log posterior that an inexact fit of the model may cause."""
 
@@ -199,11 +199,15 @@ class ClassTask(LinearTask, Smooth, Likelihood):
         return self._compute_mean_loss(self.parts.train, w) * self.training_rows
 
     def expansion(self, w: Vec) -> Expansion:
-        """Return the gradient of the sum of the rows' losses, and the two factors of its Hessian."""
+        """Return the gradient of the sum of the rows' losses, and the two Kronecker factors of its Hessian."""
         gradient, curvatures, score_factor = self._expand_by_rows(w)
         return Expansion(gradient, compute_weighted_gram(self.parts.train.x, curvatures), score_factor)
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
+        """Return the gradient of ``misfit``, the curvature (m,) of each row, and the Hessian's factor for the scores.
+
+        The Hessian is approximately the Kronecker product of X'diag(curvatures)X and that factor.
+        """
         train = self.parts.train
         traces, hessian_sum = self._compute_curvatures(w)
         gradient = (train.x.T @ self._differentiate_loss(train, w)).ravel()
@@ -225,6 +229,7 @@ class ClassTask(LinearTask, Smooth, Likelihood):
         intercept_precision = 1 / (LEVEL_VAR * (1 + float(features.mean @ features.mean) / features.spread))
 
         def set_ridge(task: Self, ratio: float) -> Self:
+            """Return the task with the ridge that corresponds to this ``ratio`` of signal to noise."""
             l2 = features.spread / (self._score_variance * ratio * rows)
             return replace(
                 task.with_ridge(l2, intercept_precision / rows),

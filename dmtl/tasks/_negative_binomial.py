@@ -1,4 +1,8 @@
-"""Negative binomial regression, for counts that vary more than Poisson counts."""
+"""Negative binomial regression, for counts that vary more than Poisson counts.
+
+A score is the logarithm of an expected count. Above a ceiling on the score, the loss is continued by a parabola, as in
+Poisson regression.
+"""
 
 from __future__ import annotations
 
@@ -69,6 +73,10 @@ class NegativeBinomial(Poisson):
             )
 
     def _make_task(self, parts: Parts, smoothness: float) -> PoissonTask:
+        """Return the task for these rows, with the given dispersion or with one that is estimated from residuals.
+
+        These are the residuals of the task's own fit, or of an intercept alone if there are too few rows per parameter.
+        """
         if not isinstance(self.dispersion, str):
             return NegativeBinomialTask(self, parts, smoothness, MAX_LOG_COUNT, self.dispersion)
         task = NegativeBinomialTask(self, parts, smoothness, MAX_LOG_COUNT, 1.0)
@@ -93,6 +101,7 @@ class NegativeBinomialTask(PoissonTask):
     stackable: ClassVar[bool] = False
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
+        """Return the gradient of ``misfit``, each row's curvature (m,) plus a small floor, and the matrix [[1]]."""
         train = self.parts.train
         slopes, curvatures, _ = differentiate_counts(train.y, self._predict(train, w), self.dispersion)
         min_curvature = MIN_CURVATURE / (1 / compute_mean_count(train) + self.dispersion)
@@ -136,6 +145,7 @@ class NegativeBinomialTask(PoissonTask):
         return apply_weights(part, slopes + excess * curvatures)
 
     def _compute_half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
+        """Return half the negative binomial deviance (m,) of each row, continued by a parabola above the ceiling."""
         excess, slopes, curvatures = self._expand_at_ceiling(y, scores, log_ceiling)
         capped_scores = np.minimum(scores, log_ceiling, dtype=np.float64)
         capped_deviances = compute_half_deviances(y.astype(np.float64), capped_scores, self.dispersion).astype(

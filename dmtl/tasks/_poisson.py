@@ -1,4 +1,8 @@
-"""Poisson regression for counts, with an exposure."""
+"""Poisson regression for counts, with an exposure.
+
+A score is the logarithm of an expected count. Two bounds must not be confused. Above the *ceiling*, the training loss
+continues the exponential by a parabola. The *limit* caps the predictions for test rows.
+"""
 
 from __future__ import annotations
 
@@ -164,6 +168,7 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         )
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
+        """Return the gradient of ``misfit``, each row's curvature (m,) plus a small floor, and the matrix [[1]]."""
         train = self.parts.train
         expected_counts = self._predict(train, w)
         curvatures = apply_weights(train, expected_counts + MIN_CURVATURE * compute_mean_count(train))
@@ -238,7 +243,7 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return model
 
     def _fit_solution(self, start: Vec) -> Self:
-        """Return a copy of the task whose ``solution`` minimises the loss without the ceiling."""
+        """Return a copy of the task whose ``solution`` minimises the loss without the ceiling, found from ``start``."""
         train = self.parts.train
         double_task = replace(self._remove_ceiling(), parts=self.parts._replace(train=to_double_precision(train)))
         return replace(
@@ -249,6 +254,10 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         )
 
     def _make_newton_solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
+        """Return a function that maps a model and a gradient to the Newton step for f + rho/2 |w|^2.
+
+        It uses conjugate gradients if the rows are sparse or wide, or if the Hessian may be singular.
+        """
         x = self.parts.train.x
         ridge = self._l2 + rho
         # Without any ridge the Hessian may be singular, and for wide or sparse rows it would be larger than the data.
@@ -282,7 +291,7 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return self.is_limited and part is self.parts.test
 
     def _predict_scores(self, part: Part, w: Vec) -> Vec:
-        """Return the logarithms (m,) of the predicted counts."""
+        """Return the logarithms (m,) of the predicted counts, which for the test rows may be capped by the limit."""
         if not self._has_rate_limit(part):
             return compute_scores(part, w)
         scores = each(limit_scores, self.parts.train, part.x, w, self.settings.bias)
@@ -301,6 +310,7 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return apply_weights(part, self._compute_half_deviances(part.y, compute_scores(part, w), self.log_ceiling))
 
     def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+        """Return the deviance, the loss, the RMSE and, where the limit applies, the share of rows that it caps."""
         scores = self._predict_scores(part, w)
         metrics = self._compute_count_metrics(part, scores)
         if self._has_rate_limit(part):
@@ -334,7 +344,7 @@ def _check_counts(task: str, y: Vec) -> Vec:
 
 
 def compute_mean_count(part: Part) -> float:
-    """Return the weighted mean of the counts, which is above 0 even without an event."""
+    """Return the weighted mean of the counts plus half an event divided by the row count, so that it is above 0."""
     return average_rows(part, part.y) + _PRIOR_EVENTS / len(part.y)
 
 

@@ -15,7 +15,7 @@ __all__ = ["check_row_value_support", "refuse_unused_row_values", "validate_row_
 
 
 def check_row_value_support(name: str, task: TaskSettings, pool: Pool, is_streamed: bool) -> None:
-    """Raise CompatibilityError if a run would ignore the weights or the exposure of the data.
+    """Raise CompatibilityError if the task would ignore the data's weights or exposure, or if a stream has weights.
 
     A task declares that it uses them through the class attributes ``takes_weights`` and ``takes_exposure``.
     """

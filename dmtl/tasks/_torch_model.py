@@ -213,7 +213,10 @@ class TorchModel:
         return torch.tensor(x, dtype=torch.float32).to(self.device), torch.tensor(y, dtype=target_dtype).to(self.device)
 
     def check(self, loss: Criterion, x: Tensor, y: Tensor, classes: int) -> None:
-        """Run the module on some rows, and raise ConfigError if the module or its loss would fail in a run."""
+        """Run the module on some rows, and raise ConfigError if the module or its loss would fail in a run.
+
+        A module is also refused if training changes a buffer that belongs to no batch norm.
+        """
         initial_buffers = {name: tensor.clone() for name, tensor in self.module.named_buffers()}
         self.module.train()
         try:
@@ -345,6 +348,7 @@ class TorchModel:
         return gradient.astype(w.dtype, copy=False)
 
     def _forward(self, x: Tensor) -> Tensor:
+        """Return the module's outputs for the rows ``x``. A single column (m, 1) becomes a vector (m,)."""
         outputs = self.module(x)
         return outputs[:, 0] if outputs.ndim == 2 and outputs.shape[1] == 1 else outputs
 
@@ -399,7 +403,10 @@ def _find_batch_norms(module: Any) -> list[Any]:
 
 
 def _check_module_state(module_name: str, module: Any, parameters: Mapping[str, Any]) -> None:
-    """Raise ConfigError unless the state of a module is a non-empty vector of real parameters."""
+    """Raise ConfigError if a module's state cannot be sent as one vector.
+
+    That is so if it has no trainable parameter, one that is not float32, or running statistics outside a batch norm.
+    """
     if not parameters:
         raise ConfigError(f"{module_name} has no parameter that requires a gradient.")
     unsupported_name = next(

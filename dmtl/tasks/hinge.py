@@ -1,4 +1,8 @@
-"""The linear support vector machine on two classes."""
+"""The linear support vector machine on two classes.
+
+In the dual methods, alpha is the dual variable of a row, z its current score, and q the curvature of the quadratic term
+of its coordinate step.
+"""
 
 from __future__ import annotations
 

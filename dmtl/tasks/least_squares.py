@@ -1,4 +1,8 @@
-"""Ridge regression."""
+"""Ridge regression.
+
+In the dual methods, alpha is the dual variable of a row, z its current score, and q the curvature of the quadratic term
+of its coordinate step.
+"""
 
 from __future__ import annotations
 
@@ -76,6 +80,10 @@ class LeastSquares(RidgeSettings, Rescalable):
         return replace(task, groups=groups if data.weights is None else groups[data.weights.train > 0])
 
     def _build_without_groups(self, data: Dataset) -> LeastSquaresTask:
+        """Return the task for these ``data``, still without the groups of its rows.
+
+        It is ``Iterative`` for sparse rows or l2=auto, and otherwise ``Decomposed``.
+        """
         if data.classes not in (0, 2):
             raise make_wrong_data_error("least-squares", "numbers or two classes", data.classes)
         parts = prepare_parts(
@@ -139,6 +147,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         return Expansion(train.x.T @ self._differentiate_loss(train, w), hessian, np.ones((1, 1)))
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
+        """Return the gradient of ``misfit``, the rows' weights (m,) as their curvatures, and the matrix [[1]]."""
         train = self.parts.train
         return (
             train.x.T @ self._differentiate_loss(train, w),
@@ -215,6 +224,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         return number(residual.dot(apply_weights(part, residual))) / (2 * len(residual))
 
     def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+        """Return the error rate and the loss for classes, or else the RMSE and, if the targets vary, R^2."""
         if self.classes:
             return SingleScore._compute_metrics(self, part, w)
         loss = self._compute_reported_loss(part, w)

@@ -1,4 +1,7 @@
-"""Base classes of linear models, which derive every form of gradient from the derivative of a loss by its scores."""
+"""Base classes of linear models, which derive every form of gradient from the derivative of a loss by its scores.
+
+A part is a set of rows with their targets. In shapes, m counts the rows, q the columns and d the parameters.
+"""
 
 from __future__ import annotations
 
@@ -94,10 +97,11 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
 
     @classmethod
     def _prepare_gradients(cls, tasks: Sequence[Self]) -> Callable[[Mat], Mat] | None:
-        """Return a function that maps one model per task (n, d) to the full-batch gradients, or None if unsupported.
+        """Return a function that maps one model per task (n, d) to the full-batch gradients (n, d), or else None.
 
-        The gradients are bitwise equal to those of ``grad``. Only the products with the rows are computed task by task,
-        because padding would change their last bits.
+        The result is None if the class overrides ``grad``, or if any rows are not in double precision. The gradients
+        are bitwise equal to those of ``grad``. Only the products with the rows are computed task by task, because
+        padding would change their last bits.
         """
         parts = [task.parts.train for task in tasks]
         if cls.grad is not LinearTask.grad or any(part.x.dtype != np.float64 for part in parts):
@@ -144,11 +148,15 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         return self._compute_weighted_gradient(select_rows(self.parts.train, rows), w, weights[rows])
 
     def _compute_weighted_gradient(self, part: Part, w: Vec, weights: Vec) -> Vec:
+        """Return the gradient (d,) on some rows, with each row's term multiplied by its entry of ``weights`` (m,)."""
         slopes = self._differentiate_loss(part, w).reshape(len(weights), -1)
         return (part.x.T @ (slopes * weights[:, None])).ravel() / len(weights) + self._l2 * w
 
     def _make_observations(self, family: Family, keeps_sparse: bool, y: Vec) -> Observations:
-        """Return the training rows with the targets ``y`` (m,), in double precision."""
+        """Return the training rows with the targets ``y`` (m,), in double precision, as input for the mixed model.
+
+        Missing weights become 1 and missing offsets 0. Sparse rows are made dense unless ``keeps_sparse`` is set.
+        """
         train = self.parts.train
         weights = np.ones(len(y)) if train.weights is None else train.weights
         offsets = np.zeros(len(y)) if train.offsets is None else train.offsets

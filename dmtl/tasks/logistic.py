@@ -1,4 +1,8 @@
-"""Logistic regression on two classes."""
+"""Logistic regression on two classes.
+
+In the dual methods, alpha is the dual variable of a row, z its current score, and q the curvature of the quadratic term
+of its coordinate step.
+"""
 
 from __future__ import annotations
 
@@ -99,6 +103,10 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         return find_proximal_point(self, self._make_newton_solver(rho), v, rho)
 
     def _make_newton_solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
+        """Return a function that maps a model and a gradient to the Newton step for f + rho/2 |w|^2.
+
+        It uses conjugate gradients if the rows are sparse, or fewer than the parameters.
+        """
         x, ridge = self.parts.train.x, self._l2 + rho
         if is_sparse(x) or self.dim > self.training_rows:  # The Hessian would be larger than the data.
 

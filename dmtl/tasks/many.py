@@ -1,4 +1,7 @@
-"""Several natural tasks on one rank, each with its own block of the parameter vector."""
+"""Several natural tasks on one rank, each with its own block of the parameter vector.
+
+A natural task is a task that the data themselves define, such as a school or a person.
+"""
 
 from __future__ import annotations
 

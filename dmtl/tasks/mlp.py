@@ -136,9 +136,11 @@ class MLPTask(NetworkTask):
         return report_metrics(self.parts, loss, lambda part: self._evaluate_blend(part, models, shares))
 
     def _split_into_matrices(self, w: Vec) -> list[Mat]:
+        """Return each layer's part of ``w`` as a matrix of weights, with the biases as its last row."""
         return [w[layer.where].reshape(layer.shape) for layer in self.layers.values()]
 
     def _forward(self, x: Mat, w: Vec) -> Pass:
+        """Return the input of each layer and the final scores, for the rows ``x`` at the parameters ``w``."""
         inputs, matrices = [x], self._split_into_matrices(w)
         for matrix in matrices[:-1]:
             z = inputs[-1] @ matrix[:-1] + matrix[-1]
@@ -185,7 +187,7 @@ class MLPTask(NetworkTask):
         return compute_weighted_sum(shares, [compute_probabilities(z) for z in scores] if self.classes else scores)
 
     def _evaluate_blend(self, part: Part, models: Mat, shares: Vec) -> Mapping[str, float]:
-        """Return the metrics of the mean prediction on some rows."""
+        """Return the metrics on some rows of the ``models``' predictions, averaged with the weights ``shares``."""
         prediction, y = self._average_predictions(part, models, shares), part.y
         if self.classes:
             return compute_class_metrics(prediction, y)

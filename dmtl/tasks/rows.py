@@ -215,7 +215,7 @@ class RowTask(Windowed):
         return predictions if (level, unit) == (0, 1) else level + unit * predictions.astype(np.float64)
 
     def _predict(self, part: Part, w: Vec) -> Mat:
-        """Return the predictions for some rows."""
+        """Return the predictions for some rows. This default raises ConfigError."""
         raise ConfigError(f"{type(self).__name__} does not say how it predicts. Give it a method predictions(w).")
 
     @abstractmethod
@@ -350,6 +350,7 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
         )
 
     def _rotate_labels(self) -> Self:
+        """Return the task in which each training row has the next class, cyclically, as its label."""
         x, y = self.parts.train
         rotated_labels = np.roll(y, 1, axis=1) if y.ndim == 2 else (y + 1) % self.classes
         return replace(self, parts=self.parts._replace(train=Part(x, rotated_labels)))
@@ -383,7 +384,8 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
     def _divide_rows(self, share: float, by_groups: bool = False) -> tuple[NetworkTask, NetworkTask]:
         """Split off a ``share`` of the training rows, and return two tasks: one with the rest, and one with that share.
 
-        If the task already has held-out rows, the first result keeps all training rows, and the second trains on the
+        At most ``_MAX_HELD_OUT_ROWS`` rows are split off, and with ``by_groups`` the rows of a group stay together. If
+        the task already has held-out rows, the first result keeps all training rows, and the second trains on the
         held-out rows.
         """
         if (share, by_groups) not in self._divisions:
@@ -398,7 +400,7 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
         return self._divisions[share, by_groups]
 
     def _choose_rows(self, count: int, by_groups: bool) -> Mask:
-        """Return a mask of about ``count`` training rows, which is the same in every call.
+        """Return a mask that is True for about ``count`` training rows, and is the same in every call.
 
         With ``by_groups``, the rows of a group are chosen together.
         """
@@ -465,7 +467,8 @@ def prepare_parts(
 ) -> Parts:
     """Return the rows of ``data`` with the bias column and encoded targets, in float32 if the data are, else float64.
 
-    Raises ConfigError if the data have weights or an exposure that the task does not support.
+    Raises ConfigError if there is no training row or no column, if a number is not finite, or if the data have weights
+    or an exposure that the task does not support.
     """
     refuse_unused_row_values(
         task, data.weights is not None and not takes_weights, data.exposure is not None and not takes_exposure

@@ -115,6 +115,7 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         return blocks.reshape(self.dim, self.dim) + self._l2 * np.eye(self.dim)
 
     def _compute_hessian(self, w: Vec) -> Mat:
+        """Return the exact Hessian (d, d) of the sum of the rows' losses, without the ridge."""
         return self.training_rows * (self.curvature(w) - self._l2 * np.eye(self.dim))
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
@@ -140,6 +141,7 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         return self._make_observations("categorical", keeps_sparse, self.parts.train.y.argmax(axis=1))
 
     def _compute_misfits(self, models: Mat) -> Vec:
+        """Return the sum of the training rows' losses (k,) for each of the ``models`` (k, d), by one matrix product."""
         train = self.parts.train
         weights_by_feature = models.reshape(len(models), train.x.shape[1], -1).swapaxes(0, 1)
         scores = np.hsplit(_compute_scores(train.x, weights_by_feature.ravel()), len(models))
@@ -148,6 +150,7 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         )
 
     def _compute_curvatures(self, w: Vec) -> tuple[Vec, Mat]:
+        """Return the trace (m,) of each row's Hessian with respect to its scores, and the sum of these Hessians."""
         class_probabilities = compute_probabilities(_compute_scores(self.parts.train.x, w))
         weighted_probabilities = apply_weights(self.parts.train, class_probabilities)
         return (weighted_probabilities * (1 - class_probabilities)).sum(axis=1), np.diag(

@@ -98,6 +98,10 @@ class Torch(RidgeSettings, Rescalable):
         return build_module_task(self, "torch", load_object(self.module, "the module of 'torch'"), data)
 
     def _make_criterion(self, classes: int) -> Criterion:
+        """Return the loss function that the setting ``loss`` names, by default cross-entropy for classes and else mse.
+
+        Raises ConfigError if cross-entropy has fewer than two classes, or if the user's loss is not callable.
+        """
         name = self.loss or ("cross-entropy" if classes else "mse")
         if name == "cross-entropy" and classes < 2:
             raise ConfigError(
@@ -231,7 +235,11 @@ class TorchTask(NetworkTask):
         return self._evaluate_outputs(part, self.network.compute_outputs(w, part.x))
 
     def _evaluate_outputs(self, part: Part, outputs: Any) -> dict[str, float]:
-        """Return the metrics of the module's outputs on some rows."""
+        """Return the metrics of the module's outputs on some rows.
+
+        These are the error rate, or the RMSE and R^2, if the outputs have a suitable shape, and the loss unless it is
+        mse.
+        """
         y: Any = part.y
         metrics = {}
         if self.classes and outputs.ndim == 2:

@@ -36,7 +36,7 @@ _MAX_FILE_BYTES = 2**28
 
 
 class Member(msgspec.Struct):
-    """The facts about one rank at the end of a run, with its trust in each rank (``sources``) that sends to it."""
+    """The summary of one rank at the end of a run, with its trust in each rank (``sources``) that sends to it."""
 
     rank: int
     label: str
@@ -51,7 +51,7 @@ class Member(msgspec.Struct):
 
 
 class Course(msgspec.Struct):
-    """The learning curves of a run, and the facts about its ranks at the end."""
+    """The learning curves of a run, and a summary of each of its ranks at the end."""
 
     curves: dict[str, list[float | None]]
     """The evaluated "rounds", and each metric's mean over the honest ranks, which is None where it is not finite."""
@@ -65,6 +65,7 @@ class Course(msgspec.Struct):
     topology: dict[str, Any] = {}
 
     def __post_init__(self) -> None:
+        """Drop incomplete curves, add the accuracy, and raise ValueError if a member's numbers do not fit together."""
         if not (self.curves.get("rounds") and self.curves.get("bytes")) or len({*map(len, self.curves.values())}) > 1:
             self.curves = {}
         if errors := self.curves.get("test_error"):
@@ -80,7 +81,7 @@ class Course(msgspec.Struct):
                 raise ValueError(f"the numbers of rank {member.rank} do not fit together")
 
     def write(self, study: Path, key: str) -> None:
-        """Store the course in the folder of a study."""
+        """Store the course in the folder ``study``, in a file that is named after the ``key`` of its run."""
         path = _get_course_path(study, key)
         with translate_write_errors(study):
             path.parent.mkdir(exist_ok=True)
@@ -101,7 +102,7 @@ def _get_course_path(study: Path, key: str) -> Path:
 
 
 def read_course(run: Run) -> Course:
-    """Return the course of a run that has a folder."""
+    """Return the course of a run that has a folder. It has no members if the run has too many ranks to be drawn."""
     tables = [{**rank.table, "rounds": rank.table["round"]} for rank in run.honest if rank.round >= 0]
     course = Course(_average_ranks(tables), topology=dict(run.config.get("topology", {})))
     if course.curves:
@@ -146,7 +147,10 @@ class CourseLog(Observer):
         """The last evaluation, which a study need not compute again."""
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
-        """Record the metrics of the honest ranks. For the first seed, also record each rank's trust and cluster."""
+        """Record the metrics and models of the honest ranks, and the objective once all of them have been evaluated.
+
+        In a run with the seed 0 and few enough ranks to be drawn, also record each rank's trust and cluster.
+        """
         self.last_evaluation = evaluation
         round = evaluation.round
         bound = evaluation.nodes[0].algorithm.optimality_gap(evaluation.states[0].model)
@@ -188,10 +192,10 @@ class CourseLog(Observer):
 
 
 class MessageLog(TrustLog):
-    """An observer that logs the status of messages until two facts are established.
+    """An observer that logs the status of messages until it is clear that the run has tested its defence.
 
-    These are that every honest rank has used an honest message, and that a valid message of an attacker has reached an
-    honest rank.
+    That is clear once every honest rank has used an honest message and, if there are attackers, a valid message of one
+    has reached an honest rank.
     """
 
     def __init__(self, plan: Plan) -> None:
@@ -270,7 +274,10 @@ def _add_model_summaries(
     classes: int,
     feature_names: Sequence[str],
 ) -> None:
-    """Add the similarities of the honest ranks' ``models`` to a course, and for linear models the features they use."""
+    """Add the similarities of the honest ranks' ``models`` to a course, and for linear models the features they use.
+
+    Exploded models are left out. Nothing is added unless at least two models remain, and all have the same length.
+    """
     members = [
         task_member
         for task_member in course.members

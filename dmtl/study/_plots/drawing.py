@@ -1,4 +1,9 @@
-"""Functions that draw each kind of figure, and list the numbers that it shows."""
+"""Functions that draw each kind of figure, and list the numbers that it shows.
+
+A source is one run in a figure, and a course is its training history. A line is the runs that differ only in their
+seed, and its key is the pair of its panel and its label. A record is one row of the CSV file with the plotted numbers.
+A certificate ("bound") is a method's own upper bound on its optimality gap.
+"""
 
 from __future__ import annotations
 
@@ -229,7 +234,7 @@ def _choose_metric(runs: Sequence[Mapping[str, Any]]) -> str:
 
 
 def _find_varied_settings(runs: Sequence[Mapping[str, Any]]) -> set[str]:
-    """Return the settings in which some runs differ. If a folder lacks its settings, the data may differ too."""
+    """Return the names of the settings in which some runs differ, or {"data"} if no run has stored its settings."""
     names = {name for settings in runs for name in settings}
     return (
         {name for name in names if any(run_settings.get(name) != runs[0].get(name) for run_settings in runs)}
@@ -243,7 +248,8 @@ def _draw_baselines(
 ) -> Records:
     """Draw the result of learning alone as a horizontal line, and return its numbers.
 
-    There are several such lines if the curves differ in their honest ranks, their rows or their training.
+    There is a line for each value that is distinct in three digits. Values differ if the curves differ in their honest
+    ranks, their data or their training.
     """
     baselines: dict[str, tuple[str, list[float]]] = {}
     for line, seeds in lines.items():
@@ -286,7 +292,10 @@ def _scale_x_axis(axes: Axes, lines: Sequence[Vec], x_quantity: str) -> None:
 
 
 def _clip_exploding_errors(axes: Axes, curves: Sequence[Sequence[float | None]]) -> bool:
-    """Limit the vertical axis if errors explode, since they would flatten the others. Return whether any do."""
+    """Cut the vertical axis if it exceeds a hundred times the initial error, and return whether it was cut.
+
+    Exploding errors would flatten the other curves. The axis is left alone if no curve falls below the initial error.
+    """
     initial_error = max(curve[0] or 0 for curve in curves)
     min_error = np.nanmin(np.concatenate([np.array(curve, float) for curve in curves]), initial=initial_error)
     has_exploded = bool(0 < min_error < initial_error / 1.01 and axes.get_ylim()[1] > 100 * initial_error)
@@ -296,7 +305,10 @@ def _clip_exploding_errors(axes: Axes, curves: Sequence[Sequence[float | None]])
 
 
 def _average_seeds(seeds: Sequence[Mapping[str, Any]], metric: str) -> dict[str, Any]:
-    """Return the rounds, the bytes, and a metric's mean and range over seeds. The mean of a gap is geometric."""
+    """Return the rounds, the bytes, and a metric's mean and range over seeds. The mean of a gap is geometric.
+
+    A constant curve of runs that send nothing is reduced to its first point.
+    """
     is_gap = metric in ("gap", "bound")
     if is_gap:  # A certificate is infinite until the first is known, and may be rounded to zero.
         seeds = [{**curves, metric: np.log(np.maximum(np.array(curves[metric], float), 1e-16))} for curves in seeds]
@@ -311,7 +323,10 @@ def _average_seeds(seeds: Sequence[Mapping[str, Any]], metric: str) -> dict[str,
 
 
 def _draw_line(axes: Axes, points: Mapping[str, Any], x_quantity: str, label: str, index: int) -> None:
-    """Draw the mean over seeds as a line, and their range as a band."""
+    """Draw the mean over seeds as a line in the style number ``index``, and their range as a band.
+
+    A curve whose rounds or bytes are all 0 becomes a horizontal line at its last value.
+    """
     colour = COLOURS[index % len(COLOURS)]
     line_style = STYLES[(index + index // len(COLOURS)) % len(STYLES)]
     plot_options: dict[str, Any] = {
@@ -421,6 +436,7 @@ def _draw_features(axes: Axes, course: Course) -> Records:
 def _draw_matrix(
     axes: Axes, matrix: Any, tasks: Sequence[Member], rows: Sequence[str], label: str, **style: Any
 ) -> None:
+    """Draw a matrix with a column for each task, the row names ``rows``, and a colour bar with the ``label``."""
     image = axes.imshow(matrix, interpolation="nearest", **style)
     axes.figure.colorbar(image, cax=axes.inset_axes((1.04, 0, 0.05, 1)), label=escape_label(label))
     column_labels = [_name_task(task) for task in tasks]

@@ -93,7 +93,10 @@ class Objective:
         return self._problem.objective(self._find_variables(models))
 
     def minimise(self, models: Mat) -> float:
-        """Return the minimum, found by FISTA from these models or from 0 until doubling the steps gains nothing."""
+        """Return the minimal value of the objective, found by FISTA from the better of these ``models`` and 0.
+
+        FISTA stops once doubling the steps gains nothing. Raises ConfigError if that does not happen.
+        """
         solver = CentralFISTA()
         final_point = self._find_variables(models)
         start = min(np.zeros_like(final_point), final_point, key=self._problem.objective)
@@ -109,9 +112,10 @@ class Objective:
         raise ConfigError(f"its central solution has not converged in {_MAX_STEPS:,} steps; give the loss a larger l2")
 
     def _find_variables(self, models: Mat) -> Mat:
-        """Return the point at which the objective is evaluated.
+        """Return the point at which the objective is evaluated, which for most penalties is the ``models`` (d, T).
 
-        Models that are sums of two parts are split by Douglas-Rachford steps.
+        If the tasks share one model, each column is the mean model. Models that are sums of two parts are split by
+        Douglas-Rachford steps into the parts (2d, T) with the smallest penalty.
         """
         penalty = self._problem.penalty
         if isinstance(penalty, _Consensus):
@@ -131,7 +135,10 @@ class Objective:
 
 
 def _build_penalty(plan: Plan, honest_ranks: list[int], intercepts: int) -> Penalty:
-    """Return the penalty that the method of a run puts on the models of the honest ranks."""
+    """Return the penalty that the method of a run puts on the models of the honest ranks.
+
+    Raises ConfigError if it depends on a graph that changes, or is not defined without the Byzantine ranks.
+    """
     name = plan.config.algorithm["name"]
     method: Any = plan.absolute_method
     penalty = getattr(method, "penalty", None) if name in _CONSENSUS_METHODS else _NO_PENALTY

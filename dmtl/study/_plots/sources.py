@@ -1,5 +1,7 @@
 """The runs behind a figure, arranged in lines and panels.
 
+A source is one run in a figure, and its course is its training history.
+
 Theory of operation
 -------------------
 No rank knows the objective, and no folder has the models of past rounds. But a run gives the same models whenever it is
@@ -50,7 +52,7 @@ class Source:
     seed: int
     settings: Mapping[str, Any]
     losses: Sequence[float | None]
-    """The last training loss of each honest rank. The sequence is empty if the run has diverged."""
+    """The last training loss of each honest rank. The sequence is empty if the run has diverged or failed."""
     beyond: bool
     powerless: bool
     course: Course | None
@@ -77,9 +79,10 @@ class Source:
         return " and ".join(remark for remark, is_relevant in remarks.items() if is_relevant)
 
     def get_course(self, metric: str = "") -> Course:
-        """Return the course, and repeat the run if the metric was not stored.
+        """Return the course. The run is repeated if it has none, or if the ``metric`` is missing and can be recomputed.
 
-        Raises ConfigError, with a clause that gives the reason, if the course cannot be obtained.
+        The gap, the objective and the disagreement can be recomputed, and the new course is stored in the run's study
+        if possible. Raises ConfigError, with a clause that gives the reason, if the course cannot be obtained.
         """
         curves = self.course.curves if self.course else {}
         if not self.losses and metric not in curves:
@@ -138,7 +141,11 @@ class Source:
 
 
 def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
-    """Return a source for each run. Runs that differ only in their seed share a line, and others get their own."""
+    """Return a source for each run, whose line is labelled by its entry of ``names``.
+
+    Runs that differ only in their seed share a line, which is named after the first of them without its trailing
+    number.
+    """
     groups = defaultdict[str, list[int]](list)
     for index, run in enumerate(runs):
         # The seed decides which ranks are Byzantine, and with them the default number of rounds.

@@ -24,7 +24,10 @@ DOWNLOAD_HINT = (
 
 
 def _prepare_data(source_path: Path, out: Path) -> None:
-    """Read and check the user's copy of the data, and write it as a file for the data source 'file'."""
+    """Read the user's copy of the data, and write it to ``out`` as a file for the data source 'file'.
+
+    Raises ConfigError unless each person has the published number of windows of each activity.
+    """
     with translate_read_errors(source_path, DOWNLOAD_HINT):
         x, y, person = _read_folder(source_path) if (source_path / "train").is_dir() else _read_npz(source_path)
     counts = np.zeros((PEOPLE, 6), np.int64)

@@ -32,7 +32,7 @@ class Images(NamedTuple):
 
 
 def read_prepared_images(path: Path) -> Images:
-    """Read the images that ``MNIST`` has prepared."""
+    """Return the images in a file that ``Kind.prepare`` has written, with their pixels scaled to [-1, 1]."""
     with np.load(path) as file:
         x, y, is_test = file["x"], file["y"].astype(np.int64), file["test"]
     pixels: Vec = x / np.float32(127.5) - np.float32(1)

@@ -1,4 +1,7 @@
-"""The types that describe a published table and its reproduction, and helpers for the runs."""
+"""The types that describe a published table and its reproduction, and helpers for the runs.
+
+A figure is one number of a table, and not a picture.
+"""
 
 from __future__ import annotations
 

@@ -22,10 +22,10 @@ _PUBLISHED_SPEC = {"name": "resilient-mtl", "warm_up": 0, "worst": 0.0, "guard":
 
 
 def make_rule_specs(**paper_settings: float) -> dict[str, dict[str, Any]]:
-    """Return the specs of the compared rules by their names, with the gamma, start and step size of the paper.
+    """Return the spec of 'resilient-mtl' for each compared rule of weighting neighbours, by the rule's name.
 
-    Only the rule "loss" computes losses. The others use next-batch scores, so that their local and received models come
-    from the same round.
+    The ``paper_settings`` are the gamma, start and step size of one experiment. Only the rule "loss" computes losses.
+    The others use next-batch scores, so that their local and received models come from the same round.
     """
     score_by_rule = {"none": "next-batch", "loss": "paper", "average": "next-batch", "distance": "next-batch"}
     return {

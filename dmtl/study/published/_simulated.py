@@ -21,7 +21,7 @@ __all__ = ["make_byzantine_groups", "simulate_config"]
 
 
 def make_byzantine_groups(ranks: Sequence[int], attack: str) -> list[dict[str, Any]]:
-    """Return the setting ``make_byzantine_groups`` for these ranks, which is an empty list if there are none."""
+    """Return the setting ``byzantine`` in which these ``ranks`` use the ``attack``. It is empty if there are none."""
     return [{"ranks": list(ranks), "attack": attack}] if ranks else []
 
 

@@ -43,7 +43,7 @@ ACCURACIES = {
 
 @cache
 def _build_tasks(path: Path, split: str) -> list[Any]:
-    """Return tasks with equal parts of all rows, or of the labels 0-4 for one clique and 5-9 for the other."""
+    """Return twenty tasks: equal parts of all images if ``split`` is "iid", else of the labels 0-4 or 5-9 by clique."""
     data = _mnist.read_prepared_images(path)
     indices = np.arange(len(data.y))
     sides = (indices[::2], indices[1::2]) if split == "iid" else (indices[data.y < 5], indices[data.y > 4])
@@ -56,7 +56,7 @@ def _build_tasks(path: Path, split: str) -> list[Any]:
 
 
 def _run_experiment(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
-    """Return the accuracies of the mean model of all ranks, and of each clique."""
+    """Return the test accuracies, in percent, of the mean model of all ranks and of the mean model of each clique."""
     graph = find_component("topology", "dumbbell")().graph(2 * CLIQUE_SIZE, 0)
     topology = Topology(graph, find_component("weights", "max-degree")(graph))
     method = Diffusion(0.1, 0.9)  # The paper has step 0.01, but its momentum is a sum and not an average.
@@ -84,6 +84,7 @@ def _run_experiment(settings: Mapping[str, Any], seed: int, is_quick: bool, path
 
 
 def _list_figures() -> list[Figure]:
+    """Return a number of the table for each rule and column, with the settings of the run that computes it."""
     figures = []
     for rule, (screen, *accuracies) in ACCURACIES.items():
         for (metric, column), accuracy in zip(COLUMNS.items(), accuracies, strict=True):

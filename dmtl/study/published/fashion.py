@@ -60,7 +60,10 @@ def assign_images_to_ranks(y: NDArray[np.int64], ranks: int, alpha: float) -> ND
 
 
 def _build_tasks(path: Path, held_out: float) -> list[CNNTask]:
-    """Return the tasks of the ranks. Each has test rows with the same distribution as its training rows."""
+    """Return the tasks of the ranks, each of which holds out the share ``held_out`` of its images.
+
+    A rank's test rows have the same distribution as its training rows.
+    """
     data = _mnist.read_prepared_images(path)
     x, y = np.concatenate([data.x, data.test_x]), np.concatenate([data.y, data.test_y])
     network = CNN(batch=BATCH)

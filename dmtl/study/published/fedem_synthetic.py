@@ -57,7 +57,7 @@ def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, 
 
 
 def _compute_oracle_accuracies(task_count: int, seed: int) -> Any:
-    """Return each task's accuracy with the true components, and the most likely shares on its training rows."""
+    """Return each task's test accuracy in percent, given the true components and mixture weights fitted to its rows."""
     source = Mixture(tasks=task_count)
     pool, true_parameters = source.load(task_count, seed), source.recipe(task_count, seed)
     assert pool.test is not None
@@ -72,6 +72,7 @@ def _compute_oracle_accuracies(task_count: int, seed: int) -> Any:
 
 
 def _summarise_accuracies(accuracies: Any) -> Mapping[str, float]:
+    """Return the mean of the tasks' accuracies, and the mean of the lowest tenth of them."""
     worst_tenth = np.sort(accuracies)[: max(1, len(accuracies) // 10)]
     return {"mean": float(accuracies.mean()), "worst tenth": float(worst_tenth.mean())}
 

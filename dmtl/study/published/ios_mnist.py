@@ -205,7 +205,10 @@ def _compute_alie_z(neighbour_count: int, byzantine_count: int) -> float:
 
 @cache
 def _build_tasks(path: Path, split: str) -> tuple[list[Task], _mnist.Images]:
-    """Return the tasks of the ten honest ranks, and the images."""
+    """Return the tasks of the ten honest ranks, and the images.
+
+    With the ``split`` "labels" each rank has one digit, and otherwise every tenth image.
+    """
     data = _mnist.read_prepared_images(path)
     owners = data.y if split == "labels" else np.arange(len(data.y)) % 10
     softmax = make_from_spec("task", {"name": "softmax", "l2": 0.01, "batch": 32})
@@ -254,7 +257,10 @@ def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, 
 def _build_nodes(
     row_settings: Mapping[str, Any], network: Network, honest_tasks: Sequence[Task], seed: int, rounds: int
 ) -> list[Node]:
-    """Return the nodes of all ranks."""
+    """Return the nodes of all ranks, with the screen and the attack that ``row_settings`` name.
+
+    The Byzantine ranks have no data, and compute their messages from the mean of the honest ones.
+    """
     topology = Topology(network.graph, find_component("weights", "metropolis")(network.graph))
     tasks: dict[int, Task] = dict.fromkeys(network.byzantine, NoData(7850))
     tasks |= zip(network.list_honest_ranks(), honest_tasks, strict=True)
@@ -283,6 +289,7 @@ def _train_alone(tasks: Sequence[Task], seed: int, rounds: int) -> list[Vec]:
 
 
 def _list_figures() -> list[Figure]:
+    """Return the published numbers of the tables, with the settings of the runs that reproduce them."""
     return [
         Figure(
             f"{graph}, {SPLITS[split]}",

@@ -29,7 +29,10 @@ METRICS = {"loss": "loss", "next_loss": "loss on the next row", "distance": "squ
 
 
 def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
-    """Return the losses of the combined model in the last rounds and the final error, as means over honest sensors."""
+    """Return the losses in the last rounds and the final squared distance to the target, as means over honest sensors.
+
+    Both refer to a sensor's model after it has been combined with those of its neighbours.
+    """
     attacker_count = row_settings["byzantine"]
     settings = {
         "data": {"name": "localisation", "rows": ROUNDS},
@@ -58,7 +61,7 @@ def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, 
     u, positions = x[..., :2], x[..., 2:]
 
     def compute_loss(offset: int) -> float:
-        """Return the loss of the last models on the row of their round, or ``offset`` rows later."""
+        """Return the mean loss of the last models, each on the observation of its round or ``offset`` rounds later."""
         rows = slice(ROUNDS - LAST + offset, ROUNDS + offset)
         return float(((d[rows] + np.vecdot(positions[rows] - honest_models[ROUNDS - LAST + 1 :], u[rows])) ** 2).mean())
 

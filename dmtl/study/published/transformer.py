@@ -141,7 +141,7 @@ class Pretrained(TorchTask):
 
 @cache
 def _pretrain_model(seed: int, steps: int) -> Vec:
-    """Return the model (d,) after the given number of synchronous ``steps``."""
+    """Return the model (d,) after the given number of AdamW ``steps`` on the pooled rows of all ranks."""
     rule = extend_spec(ALONE, steps=1, step_size=FIRST_STEP)
     tasks = _build_tasks(is_pooled=True)[0]
     model: Vec = simulate("complete", tasks, rule, rounds=steps, seed=seed, dtype="float32", curves=False).models[0]
@@ -191,7 +191,10 @@ def _make_pretrained_task(task: TorchTask, initial_model: Vec) -> Pretrained:
 
 
 def _run_experiment(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
-    """Return the perplexity of the honest ranks' models, and the bytes that a rank sends."""
+    """Return the test perplexity of the honest ranks' models, and the megabytes that a rank sends.
+
+    The metric "held_out" is minus the perplexity on the held-out rows, so that larger is better.
+    """
     method, steps, local_steps = (
         settings["method"],
         QUICK_STEPS if is_quick else settings.get("steps", STEPS),
