@@ -1,5 +1,8 @@
 """The rounds of ``mixed-model`` with ``flooding=processes``, in which a process relays records for all its ranks.
 
+A record is the authenticated summary of one task's rows. In a pass, one record of each task is flooded, and then the
+ranks fit the population. The members are the ranks of this process.
+
 Theory of operation
 -------------------
 On reliable links, flooding gives every rank the same records, whatever path they take. So a process keeps them in one
@@ -48,7 +51,7 @@ class ProcessFlooding(JointRounds):
         self.message_bytes = max(self._relay.message_bytes, self._folds.message_bytes)
 
     def run_round(self, states: Sequence[State], round: int, swap: Swap) -> Sequence[State]:
-        """Flood the records and fit, if a pass ends in this round."""
+        """Return the members' next states. If a pass ends in this round, flood the records and fit first."""
         passes = self._session.schedule.count_passes_ending(round)
         if passes <= self._relay.passes.stop:
             return states

@@ -1,4 +1,9 @@
-"""The rounds of ``mixed-model``, which flood the summaries, fit at the end of each pass, and summarise anew."""
+"""The rounds of ``mixed-model``, which flood the summaries, fit at the end of each pass, and summarise anew.
+
+A record holds a task's authenticated summaries, one for each subset of its rows: all rows, the complete rows, and those
+outside each fold. A pass is the rounds in which one record of each task spreads. A slot is the room for one record in a
+message.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +33,7 @@ __all__ = ["Gossip"]
 
 @dataclass(frozen=True, eq=False)
 class Gossip(Algorithm[State]):
-    """The algorithm of an honest rank of ``mixed-model``. A pass is the rounds in which one set of records spreads."""
+    """The algorithm of an honest rank of ``mixed-model``."""
 
     session: Session
 
@@ -163,6 +168,7 @@ class Gossip(Algorithm[State]):
         return state._replace(complete=inference._replace(own_model=session.to_classes @ posterior.model))
 
     def _store_fold_model(self, state: State, index: int, model: Vec) -> State:
+        """Return the state with the ``model`` of the fold at subset ``index``. A state without folds is unchanged."""
         if state.fold_models is None:
             return state
         fold_models = state.fold_models.copy()
@@ -170,7 +176,11 @@ class Gossip(Algorithm[State]):
         return state._replace(fold_models=fold_models)
 
     def summarise_subset(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
-        """Return the rank's summary of a subset for a later pass, in a tuple. An equivocating rank has several."""
+        """Return a tuple with the rank's summary of a subset around its ``posterior``, for a later pass.
+
+        Without a posterior, or if the rank withholds the subset, it holds the first summary. An equivocating attacker
+        overrides this to return several.
+        """
         subset = self.session.subsets[index]
         if posterior and (shared_task := subset.get_disclosed_task(rank)):
             return (shared_task.summarise(posterior[0], posterior[1].model),)
@@ -181,6 +191,7 @@ class Gossip(Algorithm[State]):
         return {"trust": state.trust, "cooperation": state.cooperation}
 
     def _inference(self, state: State, task: Task) -> Inference | None:
+        """Return the rank's inference, including any from the complete rows, or None if it has none."""
         complete_inference = state.complete if state.complete and len(state.complete.own_covariance) else None
         return state.inference._replace(complete=complete_inference) if len(state.inference.own_covariance) else None
 
@@ -198,11 +209,16 @@ class Gossip(Algorithm[State]):
         return min(max(rounds - schedule.delay, 0) // schedule.period, schedule.passes) * self.session.selection.count
 
     def _shorten_final(self, state: State) -> State | None:
+        """Return the state without its inference after the last pass, or None if it is already shortened.
+
+        A state from before the end of the last pass is returned unchanged.
+        """
         passes = self.session.schedule.passes
         if state.passes == passes:
             return state._replace(passes=passes + 1, inference=cast(Inference, None), complete=None)
         return state if state.passes < passes else None
 
     def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
+        """Announce the hashes of the ranks' saved first records, so that these still count as authentic."""
         first_letters = {rank: state.store.find_first_letter(rank) for rank, state in states.items()}
         self.session.codec.seals.restore(first_letters, gather)

@@ -1,4 +1,9 @@
-"""The encoding of summaries as records. A record holds those of all subsets of a task's rows, under one seal."""
+"""The encoding of summaries as records, which ranks relay to each other.
+
+A summary is the quadratic form of a task's likelihood. A record holds those of all subsets of a task's rows, and is
+authenticated as a whole. A letter is a record whose payload is not yet decoded. A task issues one in each pass, which
+is one cycle of summarising, relaying and fitting.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +77,7 @@ def _parse_summary(content: bytes, design: Design) -> Summary:
 
 
 def factorise_records(records: Iterable[Record]) -> None:
-    """Compute the ``pseudo_rows`` of many records at once, which is several times faster."""
+    """Compute and cache the ``pseudo_rows`` of many records at once, which is several times faster."""
     pending_records = [record for record in records if "pseudo_rows" not in vars(record)]
     if pending_records:
         summaries = [record.summary for record in pending_records]
@@ -81,9 +86,10 @@ def factorise_records(records: Iterable[Record]) -> None:
 
 
 def extract_secret_material(rows: Observations, is_exact: bool) -> bytes:
-    """Return the bytes of a rank's rows from which its secrets are derived.
+    """Return the bytes of a rank's data from which its signing key and its nonce are derived.
 
-    They are a rounded sample of the rows or, if ``is_exact`` is true, all rows without rounding, as in format 4.
+    They are a rounded sample of the rows. With ``is_exact`` they are all rows without rounding, as runs that were saved
+    in version 4 of the results format need.
     """
     if is_exact:
         return rows.x.tobytes() + rows.y.tobytes()

@@ -1,5 +1,8 @@
 """The spreading of records between processes, such that each process receives each record once.
 
+A record is the authenticated summary of one task, which issues one in each pass of the fit. Neighbours are processes
+here, and ``swap`` exchanges one message with each of them.
+
 Theory of operation
 -------------------
 A *bundle* is the set of records from one process, as far as a given process holds them. In each hop, a process offers
@@ -126,7 +129,7 @@ class Relay:
         for request in swap([b"".join(map(_REQUEST.pack, bundles)) for bundles in wanted_bundles]):
             bundles = self._bundles.keys() & {bundle for (bundle,) in _unpack_entries(_REQUEST, request)}
             queues.append([record for bundle in sorted(bundles) for record in self._bundles[bundle]])
-        # An attacker can sign two versions of a record, but can seal only one.
+        # An attacker can sign two versions of a later record, but only one first record has its announced hash.
         max_versions = sum(2 if pass_number else 1 for pass_number in self.passes)
         for start in range(0, max_versions * self._origins_on_a_link, self._slots):
             parts = [queue[start : start + self._slots] for queue in queues]
@@ -144,5 +147,5 @@ class Relay:
 
 
 def _unpack_entries(layout: struct.Struct, message: bytes) -> Iterator[tuple[Any, ...]]:
-    """Yield the complete entries of a message from another process, which may have any length."""
+    """Yield the structs of this ``layout`` in a ``message`` of any length, and ignore an incomplete last one."""
     return layout.iter_unpack(message[: len(message) - len(message) % layout.size])

@@ -1,5 +1,10 @@
 """The state that the ranks of one process share during a run of ``mixed-model``.
 
+A record holds a task's summaries, one for each subset of its rows. A pass is one cycle of summarising, relaying and
+fitting. A rank seals its first record by announcing its hash before round 0, and signs later ones. To save memory, a
+rank may keep the records of only some tasks. The arrived share is the fraction of the expected summaries that a rank
+holds.
+
 Everything here is agreed before round 0, or is a cache of a pure function. A record is checked and factorised once in a
 process, and ranks that hold the same records share one fit, which is bitwise equal to the fit that each would compute
 alone.
@@ -74,7 +79,7 @@ class Session:
     def prepare_tasks(
         self, tasks: Mapping[int, Task], site_secret: bytes = b"", has_exact_secrets: bool = False
     ) -> None:
-        """Check the ``tasks`` of this process's ranks, derive their secrets, and build their ``own_tasks``.
+        """Check the ``tasks`` of this process's ranks, derive their keys, and build their ``own_tasks``.
 
         ``has_exact_secrets`` is the argument ``is_exact`` of ``extract_secret_material``.
         """
@@ -111,7 +116,7 @@ class Session:
         return records
 
     def issue_record(self, rank: int, summaries: Sequence[Summary], pass_number: int) -> list[Record]:
-        """Return a list with the record of a rank of this process, or an empty list if the rank shares nothing."""
+        """Return a list with the record of a local rank's ``summaries``, or an empty list if it has no seal."""
         if rank not in self.codec.seals.origins:
             return []
         return [self.codec.write(self.codec.seals.issue(self._authors[rank], encode_summaries(summaries), pass_number))]
@@ -140,7 +145,7 @@ class Session:
 
         Attackers that cut a graph can pass on the records of all other attackers, who would then outnumber the honest
         tasks of a component. An honest relay sends its own record too, so a task beyond the missing ones was let
-        through by an attacker.
+        through by an attacker. If all ranks keep a common random sample of the tasks, no record is left out.
         """
         kept_tasks = self.selection.find_kept(rank)
         origins = {record.origin for record in records}

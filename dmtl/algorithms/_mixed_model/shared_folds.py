@@ -1,5 +1,8 @@
 """The division of the cross-validation folds' population fits among processes that can all read the whole table.
 
+A record holds one task's summaries, and the arrived share is the fraction of the expected records that a fit has.
+Neighbours are processes here. The rivals of a prior are the priors from groups of tasks that disagree.
+
 Theory of operation
 -------------------
 Of a fold's population, a rank needs only its own prior. With m the smaller of the numbers of folds and of processes,
@@ -8,7 +11,7 @@ answers if it holds the same records, so the priors are bitwise equal to those t
 usable answer arrives is fitted by p itself.
 
 A false answer can spoil the cross-validated error and nothing else. Each process fits the population of all rows
-itself, and only the last pass is shared, after which nothing is signed.
+itself, and only the last fit of a run is shared, after which no further record is signed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The state of a rank of ``mixed-model``."""
+"""The state of a rank of ``mixed-model``.
+
+A record holds one task's summaries of its rows. A pass is one cycle of summarising, relaying and fitting.
+"""
 
 from __future__ import annotations
 
@@ -58,6 +61,7 @@ class State(NamedTuple):
 
 
 def _make_empty_inference() -> Inference:
+    """Return an ``Inference`` whose arrays are all empty, which stands for a fit that has no result yet."""
     vector = np.zeros(0)
     matrix = np.zeros((0, 0))
     integers = np.zeros(0, np.int64)

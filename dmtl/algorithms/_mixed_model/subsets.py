@@ -1,7 +1,7 @@
 """The subsets of the rows that one run fits side by side: all rows, the complete rows, and those outside each fold.
 
-A record holds a task's summaries of all subsets. So they have one seal, arrive together or not at all, and are in the
-same checkpoint. Each subset has a screen and a population of its own.
+A task's summaries of all subsets are relayed in one record. So they are authenticated together, arrive together or not
+at all, and are in the same checkpoint. Each subset has a screen and a population of its own.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Subset:
         return self.substitutes.get(rank, self.own_tasks[rank])
 
     def compute_first_summary(self, rank: int) -> Summary:
-        """Return the summary of a rank's first pass, which has no rows if the rank withholds it."""
+        """Return the first summary of a rank's rows in this subset, or one of zeros if the rank withholds it."""
         if disclosed_task := self.get_disclosed_task(rank):
             return disclosed_task.first_summary
         size = self.design.parameters

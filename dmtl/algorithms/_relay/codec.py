@@ -1,4 +1,7 @@
-"""The encoding of letters (signed payloads; see ``seal``) in messages, which are arrays of floating-point numbers.
+"""The encoding of letters in messages, which are arrays of floating-point numbers.
+
+A letter is the payload that one rank sends to all others in one pass of a method. The rank's seal, a hash and a public
+key that it has announced, proves the letter authentic; see ``seal``. A record is a letter with its payload decoded.
 
 A letter is written as words. These are integers of three or six bytes, which single and double precision hold exactly:
 
@@ -75,7 +78,7 @@ class LetterCodec(ABC, Generic[R]):
         return Letter(body[: self._payload_bytes], origin, pass_number, nonce, signature)
 
     def read(self, words: Vec, is_trusted: bool = False) -> R | None:
-        """Return the record in ``words``, or None unless it is authentic.
+        """Return the record in ``words``, or None unless it is authentic and encoded exactly as ``write`` would.
 
         ``is_trusted`` skips the check of the seal, and is meant for the rank's own checkpoint.
         """
@@ -127,11 +130,13 @@ class LetterCodec(ABC, Generic[R]):
         return record if record and record.words.tobytes() == words.tobytes() else None
 
     def _encode(self, data: bytes) -> Any:
+        """Return ``data`` as words, which are integers of three or six bytes each."""
         # Read overlapping integers of eight bytes, and mask each down to its first bytes.
         count = -(-len(data) // self._word_bytes)
         return np.ndarray(count, "<i8", data + bytes(8), strides=(self._word_bytes,)) & (256**self._word_bytes - 1)
 
     def _decode(self, words: Vec) -> bytes | None:
+        """Return the bytes that the ``words`` encode, or None if any is NaN or out of range."""
         if not (words.min() >= 0 and words.max() < 256.0**self._word_bytes):
             return None
         return words.astype("<i8").view(np.uint8).reshape(-1, 8)[:, : self._word_bytes].tobytes()

@@ -1,6 +1,7 @@
 """A limit on how far unsealed records can move a model.
 
-A sealed record was fixed before its author saw any other. An unsealed one may merely echo the records of other ranks.
+A record is the summary that a rank relays to all others. A sealed record was fixed, by announcing its hash, before its
+author saw any other. An unsealed one may merely echo the records of other ranks.
 
 Let m be the posterior mean over priors from sealed records. Under that posterior, any model w has the expected error of
 m plus |w - m|^2, and the model a that the rank learns alone is one such model. So any model within the distance |a - m|

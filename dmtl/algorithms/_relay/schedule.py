@@ -55,7 +55,7 @@ class Schedule(NamedTuple):
         return self.delay + self.passes * self.period
 
     def stretch(self, rounds: int) -> Schedule:
-        """Return the schedule extended to ``rounds``, which gives failed or disconnected ranks time to return."""
+        """Return the schedule extended to at least ``rounds``, which gives failed or cut-off ranks time to return."""
         spare_rounds = max(rounds - self.rounds, 0)
         return self._replace(
             period=self.period + spare_rounds // self.passes, delay=self.delay + spare_rounds % self.passes
@@ -91,7 +91,8 @@ def plan_schedule(
 ) -> Schedule:
     """Return the schedule for ranks that each have their own store, on links that may be unreliable or changing.
 
-    ``is_former`` marks a run of format 4, which has no limit on the messages of all ranks together.
+    ``is_former`` marks a run that was saved in version 4 of the results format, which has no limit on the messages of
+    all ranks together.
     """
     links = selection.links
     kept_count = selection.count

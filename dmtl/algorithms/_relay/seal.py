@@ -2,11 +2,11 @@
 
 Theory of operation
 -------------------
-A letter is the payload that a rank sends to all others in one pass. Before round 0 each rank announces its seal: the
-SHA-256 hash of its first letter, and an Ed25519 public key. The first letter is accepted only with that hash. The first
-letter is therefore the same for everyone, and was fixed before its author saw any other. Letters of later passes are
-signed together with the hash of all announcements, which identifies the run. Two different signed letters of one pass
-prove that their author equivocates.
+A pass is one cycle in which every rank sends a payload to all others, and a letter is such a payload. Before round 0
+each rank announces its seal: the SHA-256 hash of its first letter, and an Ed25519 public key. The first letter is
+accepted only with that hash. The first letter is therefore the same for everyone, and was fixed before its author saw
+any other. Letters of later passes are signed together with the hash of all announcements, which identifies the run. Two
+different signed letters of one pass prove that their author equivocates.
 
 A rank's secrets are derived from its rows and from a secret of its site, so that a resumed or returning rank has them
 again without a file of keys. The rows enter rounded, because their last bits differ between processors.
@@ -126,7 +126,7 @@ class Seals:
         return letter._replace(signature=author.sign(self._run + self._digest(letter))) if pass_number else letter
 
     def is_authentic(self, letter: Letter) -> bool:
-        """Return whether the origin of a letter has sealed it, or has signed it for this run."""
+        """Return whether a first letter has the announced hash, or a later one its origin's signature for this run."""
         if letter.origin not in self.origins or letter.pass_number < 0:
             return False
         seal = self._announcements[letter.origin]

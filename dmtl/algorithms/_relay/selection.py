@@ -19,7 +19,7 @@ FEWEST_KEPT = 16
 
 
 def count_affordable(ranks: int, design: Design, has_own_stores: bool) -> int:
-    """Return the number of summaries that fit into the memory of a process.
+    """Return the number of summaries that fit into a process's memory, from ``FEWEST_KEPT`` up to ``ranks``.
 
     The process is assumed to run all ranks, so that the result does not depend on the number of processes.
     """
@@ -28,7 +28,10 @@ def count_affordable(ranks: int, design: Design, has_own_stores: bool) -> int:
 
 
 def count_former_nearest(ranks: int, design: Design) -> int:
-    """Return the number of tasks that a rank keeps by default in format 4, whose stopped runs relayed no others."""
+    """Return the default number of tasks that a rank keeps in a run saved in version 4 of the results format.
+
+    A resumed run of that version needs the same number, because it has relayed no other summaries.
+    """
     max_tasks = max(4_000_000 // design.parameters**2, FEWEST_KEPT)
     return ranks if ranks <= min(2000 if design.is_classical else 600, max_tasks) else min(128, max_tasks)
 

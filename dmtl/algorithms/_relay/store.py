@@ -1,8 +1,10 @@
 """The records that one rank holds, and the order in which it relays them.
 
-A rank sends each record once as soon as it has room. Free room is filled with older records in turn, which repairs
-lost messages and serves ranks that come late. Flooding k records over a distance of h links takes at most
-h + k / slots rounds (Topkis, "Concurrent broadcast for information dissemination", IEEE TSE 11, 1985).
+A record is the authenticated payload that one rank issues to all others in one pass of a method, and a message has a
+fixed number of slots for records. A rank sends each record once as soon as it has room. Free room is filled with older
+records in turn, which repairs lost messages and serves ranks that come late. Flooding k records over a distance of h
+links takes at most h + k / slots rounds (Topkis, "Concurrent broadcast for information dissemination", IEEE TSE 11,
+1985).
 """
 
 from __future__ import annotations
@@ -49,6 +51,7 @@ class Store(Generic[R]):
         return new_store
 
     def _drop_third_versions(self, records: list[R]) -> list[R]:
+        """Return the new ``records`` without any that would be a third version for its origin and a later pass."""
         counts = Counter((record.origin, record.pass_number) for record in self.records if record.pass_number)
         accepted_records = []
         for record in records:
@@ -68,7 +71,7 @@ class Store(Generic[R]):
         return unsent_records + [self.records[(turn * slots + step) % sent_count] for step in range(free_slots)]
 
     def find_first_letter(self, origin: int) -> Letter | None:
-        """Return the sealed first letter of the rank ``origin``, or None if the store does not have it."""
+        """Return the payload, nonce and signature of ``origin``'s record of pass 0, or None if it is not stored."""
         first_records = (record for record in self.records if (record.origin, record.pass_number) == (origin, 0))
         return next((self.codec.open(record.words) for record in first_records), None)
 

@@ -26,5 +26,8 @@ def estimate_rate(task: Task, rho: float, ridge: float = 0.0) -> float:
 
 
 def extrapolate(previous: Vec, model: Vec, rate: float, steps: int) -> Vec:
-    """Return the extrapolated point at which the next step is taken, given the number of ``steps`` so far."""
+    """Return model + beta (model - previous), the point at which the next step is taken.
+
+    The momentum beta is the smaller of steps / (steps + 3) and (1 - rate) / (1 + rate).
+    """
     return model + number(np.minimum(steps / (steps + 3), (1 - rate) / (1 + rate))) * (model - previous)

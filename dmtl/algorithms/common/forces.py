@@ -57,6 +57,7 @@ class BoundedForce(Method):
         return ForceLimit(self.limit, self.force, self.curvature)
 
     def _decide_settings(self, run: MethodFacts) -> list[Decision]:
+        """Return the inherited decisions, and the defaults that ``defended`` gives for the screen and the attackers."""
         reason = f"{run.name!r} limits its neighbours as the screen and the known attackers require."
         return [
             *super()._decide_settings(run),
@@ -100,7 +101,7 @@ class Capped(BoundedForce):
         return replace(cast(Any, self), cap=CAP) if needs_cap else self
 
     def force(self, couplings: Vec) -> float:
-        """Return the sum of the caps of all edges."""
+        """Return the cap times the sum of the edge weights (k,), or infinity without a cap."""
         return inf if self.largest == inf else self.largest * float(couplings.sum())
 
 

@@ -41,7 +41,7 @@ class Power(NamedTuple):
         return Power(u, remaining_steps, Averaging(terms))
 
     def advance(self, inbox: Inbox, info: GraphInfo) -> Power:
-        """Return the state after one round of the average."""
+        """Return the state after one round of the average, or unchanged if the average is complete."""
         if self.mean.is_complete(info.roots):
             return self
         return self._replace(mean=self.mean.advance(inbox.messages[:, 0], inbox.valid, info.roots))

@@ -1,4 +1,7 @@
-"""The gradients of all tasks where every penalised parameter is 0: they determine the scale of relative strengths."""
+"""The gradients of all tasks where every penalised parameter is 0: they determine the scale of relative strengths.
+
+A relative strength is the weight of a penalty, given as a multiple of a reference value that depends on the data.
+"""
 
 from __future__ import annotations
 
@@ -89,6 +92,7 @@ def resolve_method_strengths(
         return method
 
     def columns(function: Callable[[Task], Vec]) -> Mat:
+        """Return the ``function`` of each task as a column. With ``robust``, outlying columns are shortened."""
         columns = stack_task_vectors(map_over_tasks(function))
         lengths = np.hypot.reduce(columns.astype(np.float64), axis=0, initial=0.0)  # no square can overflow
         max_length = compute_robust_maximum(lengths.tolist())

@@ -99,6 +99,7 @@ class Formed(Accelerable):
         return self.solver == "fast" and self.form == "replicated"
 
     def _decide_settings(self, run: MethodFacts) -> list[Decision]:
+        """Return the inherited decisions, and the asynchronous form if there is one and messages may be missing."""
         decisions = super()._decide_settings(run)
         if run.has_complete_rounds or (form := self.for_unreliable_links().form) == self.form:
             return decisions
@@ -135,7 +136,7 @@ class Accelerated(Algorithm[S]):
         return self.trial(task, is_warm)
 
     def warmed(self, state: S, task: Task, view: View) -> S:
-        """Return the state for a warm start, given the final ``state`` of a trial with other settings."""
+        """Return the state for a warm start, given the final ``state`` of a tuning run with other settings."""
         return state
 
 
@@ -158,11 +159,11 @@ def is_accelerated(method: Method) -> bool:
 
 
 def can_take_proximal_steps(method: Method, task: Task) -> bool:
-    """Return whether a method has solver=proximal, and the task has the closed form that this solver needs."""
+    """Return whether a method has solver=proximal and no step size, and the task a closed-form proximal map."""
     is_requested = getattr(method, "solver", "") == "proximal" and method.step_size is None
     return is_requested and isinstance(task, Proximable) and task.direct_prox
 
 
 def is_asynchronous(method: Method) -> bool:
-    """Return whether the ranks relay versioned records and wait for none, so that they cannot vote on the end."""
+    """Return whether a method has form=asynchronous, whose ranks wait for none and so cannot vote on the end."""
     return isinstance(method, Formed) and method.form == "asynchronous"

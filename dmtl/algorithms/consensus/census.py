@@ -94,7 +94,7 @@ def compute_link_capacity(shape: tuple[int, int], dtype: np.dtype[Any]) -> int:
 def decode_reports(inbox: Inbox, round: int, link_count: int) -> tuple[Mask, list[Report]]:
     """Return a mask (k,) of the messages that belong to a census, and their reports.
 
-    A report of a change after this ``round`` is dropped, and so is any index that is not below the number of
+    A report of a change after this ``round`` is dropped, and so is any index that is negative or not below
     ``link_count``.
     """
     flat_messages = inbox.flat[1:]

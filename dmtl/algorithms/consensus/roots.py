@@ -77,11 +77,11 @@ def compute_averaging_roots(laplacian: Laplacian, dtype: str) -> tuple[float, ..
 
 
 def stabilise_roots(roots: tuple[float, ...]) -> tuple[float, ...]:
-    """Return the same number of roots, chosen so that an average stays bounded whichever ranks are silent.
+    """Return the ``roots``, or substitutes with which an average stays bounded whichever ranks are silent.
 
     The graph of the remaining ranks can have eigenvalues anywhere below the largest root, and the polynomial p may be
     huge between its roots. In that case Chebyshev roots replace them. They give an approximate average, but never
-    amplify a difference.
+    amplify a difference. More than ``_MAX_CHECKED_ROOTS`` roots are returned unchecked.
     """
     sorted_roots = np.sort(roots)
     test_points = np.linspace(sorted_roots[:-1], sorted_roots[1:], 16)[1:-1].ravel()

@@ -2,7 +2,8 @@
 
 Each task deviates from a centre by a normal amount, with one variance for its slopes and one for its level. The ranks
 learn the centre and both variances together, as in the EM algorithm for a hierarchical model. The level is the score of
-the task's mean row. ``_posteriors`` computes the posterior from a rank's own rows.
+the task's mean row. ``_posteriors`` computes the posterior from a rank's own rows. A rank sends a proposal for the
+centre, and a vote, which is its estimate of the logarithms of both variances.
 
 The result of a rank is the average of all its models so far, each weighted by its evidence, and the first of them is
 the model that it learns alone. So a long run keeps what its early rounds have gained, and a centre that does not fit
@@ -130,6 +131,7 @@ class AdaptiveGossip(Algorithm[State]):
         return State._make((*(vector.astype(state.x.dtype, copy=False) for vector in vectors), log_total, updates))
 
     def _prepare(self, tasks: Sequence[Task]) -> None:
+        """Fit and cache the models that the tasks without held-out rows learn alone, all at once."""
         fit_alone_with_cache([task for task in tasks if not task.held_out_rows], self.local_fits)
 
     def _get_posterior(self, task: Task, scales: Vec) -> OwnPosterior:

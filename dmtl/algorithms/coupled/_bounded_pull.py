@@ -1,4 +1,7 @@
-"""A pull towards the neighbours' models, bounded by the length of the rank's own updates."""
+"""A pull towards the neighbours' models, bounded by the length of the rank's own updates.
+
+A rank's path is the sum of its own updates, less the part that the pull has undone.
+"""
 
 from __future__ import annotations
 
@@ -178,7 +181,11 @@ def _compute_held_out_losses(model: Vec, task: Task) -> Vec:
 
 
 def _is_worse(losses: Vec, reference_losses: Vec) -> bool:
-    """Return whether the ``losses`` (rows,) are clearly higher on average than the ``reference_losses``."""
+    """Return whether the ``losses`` (rows,) are clearly higher on average than the ``reference_losses``.
+
+    The margin is ``STANDARD_ERRORS`` standard errors, or ``CLEAR_RISE`` of the mean reference loss for few rows. It is
+    never more than that mean.
+    """
     rise = losses - reference_losses
     margin = (
         STANDARD_ERRORS * rise.std(ddof=1) / np.sqrt(len(rise))

@@ -20,7 +20,7 @@ def find_max_edge_weight(view: View) -> float:
 
 
 def _find_range(view: View) -> tuple[float, float]:
-    """Return the smallest and the largest edge weight."""
+    """Return the smallest and the largest edge weight of this rank, which are 1 if it has no neighbours."""
     couplings = view.couplings
     if type(couplings) is not np.ndarray:
         entries = find_layout(couplings, count_nodes(couplings)).flatten(couplings)

@@ -39,7 +39,7 @@ def init_last_messages(shape: tuple[int, int], x0: Vec, view: View) -> LastMessa
 
 
 def update_last_messages(last: LastMessages, inbox: Inbox, view: View) -> LastMessages:
-    """Return the store with its old messages replaced by the valid ones of this round."""
+    """Return the store with this round's valid messages, and with long-silent neighbours marked as absent."""
     valid = inbox.valid
     silence = count_silence(last.silence, valid)
     is_present = (last.received | valid) & ~find_absent(silence, view)

@@ -225,6 +225,7 @@ class _OfClasses(OwnPosterior):
     """
 
     def _prepare(self, coordinates: Mat) -> None:
+        """Build the design, and choose by its evidence the ridge with which the task learns alone."""
         rows = self._rows
         classes = self.task.dim // rows.x.shape[1]
         self._labels = rows.y[:, None] if classes == 1 else np.eye(classes)[rows.y.astype(np.int64)]

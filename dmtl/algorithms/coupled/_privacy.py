@@ -1,8 +1,9 @@
 """Differential privacy: the noise for a clipped mean gradient, and the privacy loss of many releases.
 
-All ranks know the seed, so noise that is drawn from it protects nothing. Private noise is the output of SHAKE-256 for a
-key, which is either fresh randomness of the operating system or the secret of the site. A secret repeats the noise only
-for the very same release: two different gradients with the same noise would reveal their difference.
+A release is one noisy gradient. All ranks know the seed, so noise that is drawn from it protects nothing. Private noise
+is the output of SHAKE-256 for a key, which is either fresh randomness of the operating system or the secret of the
+site. A secret repeats the noise only for the very same release: two different gradients with the same noise would
+reveal their difference.
 """
 
 from __future__ import annotations

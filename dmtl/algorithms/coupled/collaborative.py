@@ -1,4 +1,8 @@
-"""Collaborative learning: personalised models by an ADMM on the edges."""
+"""Collaborative learning: personalised models by an ADMM on the edges.
+
+An anchor is the point Z - Lambda / rho towards which the ADMM pulls a model. The model's reflection is twice the model
+less its anchor.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +120,7 @@ class Collaborative(Algorithm[State]):
         return self._solve_local(state.x, anchors, silence, task, view)
 
     def _solve_local(self, x: Vec, anchors: Block, silence: Counts, task: Task, view: View) -> State:
-        """Solve for the model, with the copies eliminated, and then for the copies."""
+        """Return the state with the model and the copies that solve the local problem for these ``anchors``."""
         prox = cast(Proximable, task).prox
         if not view.couplings.any():
             return State(prox(x, self.rho), anchors[:, 1], anchors, silence)

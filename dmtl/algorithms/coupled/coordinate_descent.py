@@ -109,6 +109,7 @@ class PrivateCoordinateDescent(Algorithm[State]):
         return Recovery.RESTARTS if self.epsilon is None else Recovery.STOPS
 
     def _check_privacy(self, name: str, epsilon: float) -> None:
+        """Raise ConfigError if ``epsilon``, ``delta`` or ``clip`` is out of range, or no step size is given."""
         if not (math.isfinite(epsilon) and epsilon > 0):
             raise ConfigError(f"'{name}' has epsilon={epsilon}. It must be above 0; without privacy, leave it out.")
         if not 0 <= self.delta < 1:
@@ -136,7 +137,7 @@ class PrivateCoordinateDescent(Algorithm[State]):
         return State(x0, init_last_messages(self.message_shape(task), x0, view), 0)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Store the messages and, if the rank is awake, take a gradient step on its own model."""
+        """Store the messages and, if the rank is awake and has updates left, take a gradient step on its model."""
         last_messages = update_last_messages(state.received, inbox, view)
         is_exhausted = 0 < self.updates <= state.updates
         if is_exhausted or (self.wake < 1 and view.rng(Purpose.WAKE).random() >= self.wake):

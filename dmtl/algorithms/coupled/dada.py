@@ -83,7 +83,7 @@ class Dada(Algorithm[State]):
 
     @property
     def least_rounds(self) -> int:
-        """The minimum number of rounds, which is three times the warm-up in which the ranks learn alone."""
+        """The minimum number of rounds, which is three times the warm-up, but at most 3000."""
         return 3 * min(self.warm_up, 1000)
 
     def __post_init__(self) -> None:

@@ -90,12 +90,12 @@ def _make_pull_settings(method: Any, round_facts: Round) -> dict[str, Any]:
 
 
 def _make_proximal_settings(method: Any, round_facts: Round, default: float = SHARE / (1 - SHARE)) -> dict[str, Any]:
-    """Return the settings of a method that shortens its steps by itself."""
+    """Return a strength, the step size mu and one local step, for a method that shortens its steps by itself."""
     return {"strength": _choose_strength(method, round_facts, default), "step_size": round_facts.mu, "steps": 1}
 
 
 def _make_mixture_settings(method: Any, round_facts: Round) -> dict[str, Any]:
-    """Return the settings of a method whose model is already mixed with the shared one, and needs little pull."""
+    """Return the proximal settings with the default strength 0.25, for a model that is mixed with the shared one."""
     return _make_proximal_settings(method, round_facts, 0.25)
 
 
@@ -212,7 +212,10 @@ class Coupling:
         return replace(method, **self.form.in_round(method, Round(pace, mu or 1.0, mu > 0, self.given))), mu or 1.0
 
     def gradient(self, update: Vec, mu: float) -> Vec:
-        """Return the pseudo-gradient (d,), given the ``update`` (d,) that training has subtracted from the model."""
+        """Return the pseudo-gradient ``update`` / ``mu``, where training has subtracted ``update`` (d,) from the model.
+
+        It is 0 for ``ResilientMTL``, whose step only combines trained models.
+        """
         return np.zeros_like(update) if isinstance(self.algorithm, ResilientMTL) else update / update.dtype.type(mu)
 
     def prepare_state(self, state: Any, trained_model: Vec) -> Any:

@@ -134,6 +134,7 @@ class Laplacian(Accelerated[State], Accelerable):
 
     @property
     def _fixed_strength(self) -> float:
+        """The strength as a number. Raise ConfigError if it is 'auto'."""
         if self.strength == "auto":
             raise ConfigError(
                 "'laplacian' has strength=auto, which needs a planned run of linear tasks. Use dmtl.simulate or "
@@ -142,6 +143,7 @@ class Laplacian(Accelerated[State], Accelerable):
         return self.strength
 
     def _bind_to_graph(self, info: Any) -> Method:
+        """Return the method itself, or ``AdaptiveGossip`` for strength=auto."""
         if self.strength != "auto":
             return self
         from dmtl.algorithms.coupled._adaptive import AdaptiveGossip  # Other runs need not load it.
@@ -154,6 +156,7 @@ class Laplacian(Accelerated[State], Accelerable):
         return self.solver == "fast" and self.step_size is None
 
     def _decide_solver(self, run: MethodFacts) -> Decision:
+        """Choose 'proximal' for strength=auto, or where local solves are wanted and possible; else the usual solver."""
         if self.strength == "auto":
             return Decision(SOLVER, "proximal", "with strength=auto a rank solves its local problem in each round.")
         is_wanted = self.solver == "proximal" or run.prefers_local_solves
@@ -191,7 +194,8 @@ class Laplacian(Accelerated[State], Accelerable):
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
         """Return the residual 1 (no estimate) until the slowest direction has had time to move, and then 0.
 
-        Under a strong coupling all models start slowly, which could be mistaken for convergence.
+        Under a strong coupling all models start slowly, which could be mistaken for convergence. Without a momentum the
+        residual is always 0.
         """
         if not self.accelerated or state.ahead is None:
             return 0.0

@@ -120,6 +120,7 @@ class LaplacianDiffusion(Algorithm[State]):
         return State(x, psi, psi, np.zeros_like(x), 0)
 
     def _compute_step_size(self, task: Task, view: View, round_offset: int) -> float:
+        """Return the scheduled step size, or by default 1 / (L_f + strength r(2 a)) for the largest edge weight a."""
         eigenvalue_bound = 2.0 * find_max_edge_weight(view)
         bound = sum(
             coefficient * eigenvalue_bound**power

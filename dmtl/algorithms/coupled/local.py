@@ -95,6 +95,7 @@ class Local(Algorithm[State | AdamState]):
 
     @property
     def _default_rounds(self) -> int:  # type: ignore[override]
+        """The default rounds: those of 'median-pull' with Adam, 1 with best or exact, and else 0 for none."""
         if self.optimizer != "adam":
             return int(bool(self.best or self.exact))
         from dmtl.algorithms._median_pull.method import MedianPull
@@ -102,6 +103,7 @@ class Local(Algorithm[State | AdamState]):
         return MedianPull._default_rounds
 
     def _decide_settings(self, run: MethodFacts) -> list[Decision]:
+        """Decide nothing, but raise CompatibilityError for exact=true in a run that needs gradient steps."""
         if self.exact and run.needs_gradients:
             raise CompatibilityError(
                 "'local' has exact=true, which is not for mini-batches, streams or private layers. Leave it out."
@@ -158,7 +160,7 @@ class Local(Algorithm[State | AdamState]):
 
 
 def is_plain_local(method: Method) -> bool:
-    """Return whether a method learns alone by minimising its loss, and not with the training of another method."""
+    """Return whether a method is 'local' without best=true and without settings of local training, such as steps."""
     if not isinstance(method, Local):
         return False
     return not any((method.steps, method.epochs, method.momentum, method.weight_decay, method.optimizer, method.best))

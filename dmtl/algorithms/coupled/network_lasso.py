@@ -1,4 +1,8 @@
-"""Network lasso by a primal-dual method with bounded edge duals."""
+"""Network lasso by a primal-dual method with bounded edge duals.
+
+A neighbour's force is the norm of the dual of its edge. The guard is a bounded ridge that pulls the model towards 0,
+and so resists a false force in directions that the rows leave undetermined.
+"""
 
 from __future__ import annotations
 
@@ -129,6 +133,7 @@ class NetworkLasso(Algorithm[State], BoundedForce):
         return task.smoothness / rows if rows and isinstance(task, Smooth) else 0.0
 
     def _compute_primal_step_size(self, task: Task, view: View, round: int) -> float:
+        """Return the scheduled step size, or by default 1 / (L + the guard's ridge + 2 sigma degree)."""
         if self.step_size is not None:
             return evaluate_schedule(self.step_size, round)
         degree: int = view.couplings.shape[0]

@@ -1,4 +1,8 @@
-"""Relationship networks: models close to their neighbours', in a learned metric for each layer."""
+"""Relationship networks: models close to their neighbours', in a learned metric for each layer.
+
+The metric consists of the covariances S1 of a layer's rows and S2 of its columns. The moments are the entries of the
+matrix A from which one of them is estimated in each period. The ranks average them in chunks, one after the other.
+"""
 
 from __future__ import annotations
 
@@ -182,7 +186,7 @@ class OnGraph(Algorithm[State]):
     def _update_model(
         self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer], task: Task, view: View
     ) -> Vec:
-        """Return the model after a gradient step."""
+        """Return the model after a gradient step on the loss and on the metric's pull towards the ``models`` (k, d)."""
         x, delta, strength = state.x, self.settings.delta, self.settings.strength
         difference = weights.sum() * x - weights @ models + x.dtype.type(delta) * x
         pull = np.empty_like(x)
@@ -226,7 +230,10 @@ class OnGraph(Algorithm[State]):
         return np.concatenate(triangles)
 
     def _learn_metrics(self, state: State, layers: list[MatrixLayer]) -> State:
-        """Update S1 or S2 of all layers from the average of all ranks' moments."""
+        """Return the state of the next period, with S1 or S2 of all layers updated from the averaged moments.
+
+        The first period has no moments, and updates nothing.
+        """
         if state.turns < 0:
             return state._replace(turns=0)
         updates_rows, metrics, offset = state.turns % 2 == 0, [], 0
@@ -252,7 +259,10 @@ def compute_scaled_precision(a: Mat, eps: float) -> Mat:
 
 
 def _list_layers(task: Task, by_tensors: bool) -> list[MatrixLayer]:
-    """Return the layers as matrices of inputs by outputs."""
+    """Return the layers as matrices of inputs by outputs. A task without layers is a single column.
+
+    With ``by_tensors``, each weight tensor of PyTorch is a matrix of its own.
+    """
     matrices: list[MatrixLayer] = []
     for name, layer in task.layers.items():
         if by_tensors and (shapes := task._list_tensor_shapes(name)):

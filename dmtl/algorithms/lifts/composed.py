@@ -1,4 +1,8 @@
-"""Lifts of models that are the sum of a shared and a private part."""
+"""Lifts of models that are the sum of a shared and a private part.
+
+A lift writes a penalty on the matrix W of all models as a sum over ranks, each with a private variable u and copies of
+a shared variable z; see ``Lift``.
+"""
 
 from __future__ import annotations
 

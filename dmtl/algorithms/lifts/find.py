@@ -1,4 +1,4 @@
-"""The look-up of the lifted form of each penalty."""
+"""The look-up of each penalty's lift, which writes it as a sum over ranks by means of a consensus variable."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ __all__ = ["check_lift", "make_lift"]
 
 
 def _compose_lift(penalty: Parted, ranks: int) -> Lift:
+    """Return the lift of a penalty in two parts: that of the shared part, plus the private part's penalty."""
     shared_penalty, private_penalty = penalty.parts
     return Composed(make_lift(shared_penalty, ranks), private_penalty)
 

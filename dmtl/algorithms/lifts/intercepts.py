@@ -1,4 +1,8 @@
-"""Lifts of penalties that leave the intercepts of the tasks free."""
+"""Lifts of penalties that leave the intercepts of the tasks free.
+
+A lift writes a penalty on the matrix W of all models as a sum over ranks of terms phi_t(u, z), where u is private and z
+is shared; see ``Lift``.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,7 @@ class Free(Lift):
         return np.concatenate((self.lift.extract_model(u[: -self.intercepts], z), self._extract_intercepts(u)))
 
     def extract_column(self, u: Vec, z: Mat) -> Vec:
-        """Return the inner lift's column, with the intercepts after its upper part and zeros after any lower part."""
+        """Return the rank's column of W, with the intercepts after its first part and zeros after any second part."""
         intercepts, inner_u = self._extract_intercepts(u), u[: -self.intercepts]
         column, d = self.lift.extract_column(inner_u, z), len(self.lift.extract_model(inner_u, z))
         lower_part = (column[d:], np.zeros_like(intercepts)) if len(column) > d else ()

@@ -1,4 +1,8 @@
-"""Lifted forms on a graph: the problem of a lift, and the round that all of its solvers share."""
+"""Lifted forms on a graph: the problem of a lift, and the round that all of its solvers share.
+
+A lift writes a penalty on the matrix W of all models as a sum over ranks, each with a private variable u and copies of
+a shared variable z; see ``Lift``. An engine is a solver of the resulting consensus problem.
+"""
 
 from __future__ import annotations
 
@@ -120,7 +124,7 @@ class Lifted(Algorithm[State]):
         return messages[:, 0] if self._has_global_smoothness(state) else None
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take one step of the engine, once the largest Lipschitz constant is known."""
+        """Spread the largest Lipschitz constant until all ranks know it, and after that take a step of the engine."""
         if not self._has_global_smoothness(state):
             state = state._replace(smoothness=state.smoothness.advance(inbox.messages[:, 0], inbox.valid))
             return self._start_engine(state.x, state.smoothness, task) if self._has_global_smoothness(state) else state

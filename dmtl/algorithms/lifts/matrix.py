@@ -1,4 +1,8 @@
-"""Lifts of penalties of singular values: the shared variable is a symmetric matrix (d, d)."""
+"""Lifts of penalties of singular values: the shared variable is a symmetric matrix (d, d).
+
+A lift writes a penalty on the matrix W of all T models as a sum over ranks of terms phi_t(u, z), where u is private and
+z is shared; see ``Lift``.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +36,7 @@ def unpack_symmetric(packed: Vec) -> Mat:
 
 
 def _make_triangle_weights(d: int, dtype: np.dtype[Any]) -> Vec:
+    """Return the factor of each entry of a packed upper triangle: 1 on the diagonal, and sqrt 2 off it."""
     return to_triangle(np.where(np.eye(d, dtype=bool), 1.0, _SQRT_2)).astype(dtype)
 
 

@@ -1,4 +1,8 @@
-"""Lifts whose shared variable is a vector as long as a model."""
+"""Lifts whose shared variable is a vector as long as a model.
+
+A lift writes a penalty on the matrix W of all T models as a sum over ranks of terms phi_t(u, z), where u is private and
+z is shared; see ``Lift``. A row of W holds one feature's coefficients in all tasks.
+"""
 
 from __future__ import annotations
 

@@ -98,6 +98,7 @@ class APFL(Algorithm[State]):
         return self._train(state.v, mix(), state.alpha, task, view, 1)
 
     def _train(self, v: Vec, w: Vec, alpha: float, task: Task, view: View, round_offset: int) -> State:
+        """Return the state after a step of ``alpha`` and local steps on the personal ``v`` and the shared ``w``."""
         rng = view.batch(round_offset)
         target_round = view.round + round_offset
         step_count = count_local_steps(task, view, self.epochs, self.steps)

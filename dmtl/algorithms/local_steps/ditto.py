@@ -85,6 +85,7 @@ class Ditto(Algorithm[State]):
         return self._train(state.x, mix(), task, view, 1)
 
     def _train(self, v: Vec, w: Vec, task: Task, view: View, round_offset: int) -> State:
+        """Return the state after local steps on the personal ``v``, pulled towards ``w``, and on the shared ``w``."""
         rng = view.batch(round_offset)
         target_round = view.round + round_offset
         step_count = count_local_steps(task, view, self.epochs, self.steps)

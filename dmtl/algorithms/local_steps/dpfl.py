@@ -83,7 +83,7 @@ class DPFL(Algorithm[State]):
         return {"partners": np.array(view.sources, np.int64)[state.partners]}
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Choose partners and average with them, then train for the next round."""
+        """Choose partners if that is due and the task has held-out rows, average with them, and train."""
         partners = state.partners
         if task.held_out_rows and view.round % self.period == 0:
             partners = choose_partners(task, state.psi, inbox.messages[:, 0], inbox.valid, self.budget)

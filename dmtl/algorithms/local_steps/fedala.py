@@ -87,7 +87,7 @@ class FedALA(Algorithm[State]):
         return (state.psi,)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """Return the mean weight."""
+        """Return the share of the average that the rank takes, as a mean over all parameters."""
         return {"weight": float(state.weights.mean())}
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -112,6 +112,7 @@ class FedALA(Algorithm[State]):
         return self._train(x, mean, weights, task, view, 1)
 
     def _train(self, x: Vec, mean: Vec, weights: Vec, task: Task, view: View, round_offset: int) -> State:
+        """Return the state after local steps from ``x`` on the loss plus the pull towards ``mean``."""
         mu = shorten_step_size(compute_step_size(self.step_size, view.round + round_offset, task), self.strength)
         step_count = count_local_steps(task, view, self.epochs, self.steps)
         return State(

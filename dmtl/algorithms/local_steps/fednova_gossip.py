@@ -1,4 +1,8 @@
-"""FedNova without a server: ranks that take different numbers of local steps count alike."""
+"""FedNova without a server: ranks that take different numbers of local steps count alike.
+
+A round has local (inner) steps and then an outer step, which is the exchange. tau is a rank's estimate of the mean
+number of local steps of all ranks.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ class Normalised(Outer[Length]):
         return Length(float(steps))
 
     def make_message(self, memory: Length, inner: Inner) -> tuple[Vec, ...]:
-        """Return the model that tau local steps of average length would reach, with tau appended."""
+        """Return start + (tau / steps) (end - start) of the ``inner`` steps, with tau appended."""
         rescaled_model = inner.start + memory.tau / inner.steps * (inner.end - inner.start)
         return (np.append(rescaled_model, rescaled_model.dtype.type(memory.tau)),)
 
@@ -92,13 +96,14 @@ class FedNovaGossip(InnerOuter):
             raise ConfigError(f"'fednova-gossip' has most_steps={self.most_steps}. Give at least 1, or 0 for no limit.")
 
     def _decide_settings(self, run: MethodFacts) -> list[Decision]:
+        """Under a screen, set a missing ``most_steps`` to the largest number of local steps of any rank."""
         if self.most_steps is not None or not run.has_screen:
             return []
         reason = "under a screen no message may claim more local steps than the largest rank takes."
         return [Decision(METHOD_PREFIX + "most_steps", self.steps or self.epochs * run.batches, reason)]
 
     def outer(self, task: Task | None = None) -> Normalised:
-        """Return the outer step, which averages normalised updates."""
+        """Return the outer step, which averages normalised updates. ``most_steps`` applies only with a ``task``."""
         if task is None or not self.most_steps:  # A user's own loop may take any number of steps.
             return Normalised()
         return Normalised(self.most_steps * _ROUNDING)

@@ -67,7 +67,7 @@ class GTAdam(InnerOuter):
         return replace(self, smoothness=smoothness)
 
     def inner(self, task: Task, view: View) -> Steps:
-        """Return the settings of the local steps."""
+        """Return the settings of the local steps: 'steady-adam' for a smooth task without a step size, else Adam."""
         if self.step_size is None and isinstance(task, Smooth):
             return Steps(self.steps, SHARE / (self.steps * (self.smoothness or task.smoothness)), "steady-adam")
         return Steps(self.steps, 0.001 if self.step_size is None else self.step_size, "adam")

@@ -1,4 +1,8 @@
-"""Local steps of AdamW, then an outer step with Nesterov momentum towards the neighbours' average."""
+"""Local steps of AdamW, then an outer step with Nesterov momentum towards the neighbours' average.
+
+The drift of a rank is the difference between its trained model and that average. The mean squares are Adam's second
+moment estimates.
+"""
 
 from __future__ import annotations
 
@@ -95,7 +99,7 @@ class Nesterov(Outer[Velocity]):
         return Velocity(np.zeros_like(x), squares, x if stores_common_point else x[:0], drift)
 
     def get_model_offset(self, memory: Velocity) -> Vec | None:
-        """Return a step against the expected drift."""
+        """Return the negative of the expected drift, or None without a correction."""
         return -memory.drift if self.corrected else None
 
     def get_model(self, memory: Velocity, x: Vec) -> Vec:
@@ -310,7 +314,11 @@ class LocalGossip(InnerOuter):
         return Payload.MODEL_FIRST if self.share_squares and self.optimizer == "adamw" else Payload.MODELS
 
     def for_links(self, plain_links: bool) -> LocalGossip:
-        """Return the method with a momentum that is stable on such links, unless one is given."""
+        """Return the method with a default momentum, unless one is given.
+
+        It is ``MOMENTUM`` for ``plain_links``, which are fixed, undirected and without coarse compression, and
+        otherwise ``SAFE_MOMENTUM``.
+        """
         momentum = MOMENTUM if plain_links else SAFE_MOMENTUM
         return replace(self, momentum=momentum) if self.momentum is None else self
 
@@ -323,7 +331,7 @@ class LocalGossip(InnerOuter):
         )
 
     def with_smoothness(self, smoothness: float) -> LocalGossip:
-        """Return the method with the default step size for that Lipschitz constant; AdamW does not use it."""
+        """Return the method with SGD and its default step size for that constant, or unchanged for optimizer=adamw."""
         if self.optimizer == "adamw":
             return self
         return replace(self, step_size=1 / (smoothness + self.weight_decay), optimizer="sgd")
@@ -335,4 +343,5 @@ class LocalGossip(InnerOuter):
         return Steps(self.steps, learning_rate, rule, self.weight_decay, self.epsilon)
 
     def _choose_optimiser(self, task: Task | None) -> Literal["adam", "sgd"]:
+        """Return 'sgd' for optimizer=sgd, or for optimizer=auto and a smooth task, and otherwise 'adam'."""
         return "sgd" if self.optimizer == "sgd" or (self.optimizer == "auto" and isinstance(task, Smooth)) else "adam"

@@ -4,7 +4,8 @@ Theory of operation
 -------------------
 A round has several *inner steps* on local data and one *outer step*, an exchange. An ``Outer`` defines the outer step
 by pure functions of vectors. They give the correction of the inner gradients, the message, and the point from which the
-rank continues. An ``Outer`` does not know where gradients come from. So each method is written once and runs in two
+rank continues. Its *memory* is the state that it keeps between rounds. An ``Outer`` does not know where gradients come
+from. So each method is written once and runs in two
 places: ``InnerOuter`` takes the inner steps on a task, for ``dmtl run``, and ``dmtl.peer`` leaves them to the optimiser
 of a user's own loop, for ``dmtl.join``.
 """
@@ -175,7 +176,7 @@ class InnerOuter(Algorithm[State]):
         return outer.vectors, outer.get_vector_length(task.dim)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at ``x0`` and train once."""
+        """Start at ``x0`` and train once, unless the outer step begins with an exchange (``Outer.opens``)."""
         outer, steps = self.outer(task), self.inner(task, view)
         memory = outer.start(x0, steps.number)
         size = 0 if steps.rule == "sgd" else len(x0)
@@ -226,7 +227,7 @@ class InnerOuter(Algorithm[State]):
     def _train(
         self, x: Vec, memory: Any, moments: Moments, task: Task, view: View, round_offset: int
     ) -> tuple[Inner, Moments]:
-        """Take the inner steps from ``x``."""
+        """Return the result and Adam's moments after the inner steps from ``x``, with the outer step's corrections."""
         outer, steps, rng = self.outer(task), self.inner(task, view), view.batch(round_offset)
         correction = outer.get_gradient_correction(memory)
         gradient_sum = np.zeros_like(x) if outer.tracks else x[:0]

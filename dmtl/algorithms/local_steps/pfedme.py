@@ -82,6 +82,7 @@ class PFedMe(Algorithm[State]):
         return self._train(State(state.x, mix()), task, view, 1)
 
     def _train(self, state: State, task: Task, view: View, round_offset: int) -> State:
+        """Return the state after ``local_rounds`` times training the model and moving the centre towards it."""
         theta, w = state
         rng, target_round = view.batch(round_offset), view.round + round_offset
         mu, share = (

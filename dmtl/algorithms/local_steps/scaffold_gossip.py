@@ -31,7 +31,7 @@ class Variates(Tracking):
         return inner.end, inner.gradient - memory.c
 
     def step(self, memory: Correction, inner: Inner, mean: tuple[Vec, ...]) -> tuple[Vec, Correction]:
-        """Take the outer step, and correct by the average of the neighbours' gradients."""
+        """Return the model moved towards the average, and as correction the mean control variate less the local one."""
         local_variate = self.make_message(memory, inner)[1]
         return move_towards(inner.start, mean[0], self.outer_step), Correction(mean[1] - local_variate)
 

@@ -1,4 +1,7 @@
-"""Tasks with weighted rows, on which a screen can evaluate a model that is responsible for only a part of the rows."""
+"""Tasks with weighted rows, on which a screen can evaluate a model that is responsible for only a part of the rows.
+
+A model's share in a row is its responsibility for that row in a mixture, from 0 to 1.
+"""
 
 from __future__ import annotations
 

@@ -148,7 +148,10 @@ class Clusters(Algorithm[State]):
         return self._train(state._replace(x=self._average_cluster(state.linked, inbox, mix, view)), task, view, 1)
 
     def _split_cluster(self, state: State, inbox: Inbox, view: View) -> State:
-        """Return the state with the norms of the updates, and without links to the other half if the cluster splits."""
+        """Return the state with the norms of the updates, and without links to the other half if the cluster splits.
+
+        It splits if its mean update is shorter than ``tol1`` and its longest update is longer than ``tol2``.
+        """
         valid_slots = np.flatnonzero(inbox.valid & state.linked)
         # Sort the updates by rank. All members then have the same order and rounding errors, and so agree.
         own_index = int(np.searchsorted(np.array(view.sources)[valid_slots], view.rank))

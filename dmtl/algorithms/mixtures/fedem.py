@@ -1,4 +1,7 @@
-"""Federated expectation-maximisation without a server: common models, mixed differently on each rank."""
+"""Federated expectation-maximisation without a server: common models, mixed differently on each rank.
+
+The common models are the components of a mixture, and their shares are a rank's mixture weights.
+"""
 
 from __future__ import annotations
 
@@ -140,7 +143,10 @@ class FedEM(Algorithm[State]):
         return (state.psi[draw_component(self.components, view)],) if self.one else tuple(state.psi)
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat:
-        """Return the neighbours' components, averaged with this rank's shares."""
+        """Return each neighbour's components averaged with this rank's shares, as models (k, d).
+
+        With ``one``, this rank's own components stand in for those that were not sent.
+        """
         if not self.one:
             return state.pi @ messages
         component = draw_component(self.components, view)

@@ -101,13 +101,13 @@ class FedSPD(Algorithm[State]):
         return (state.psi[draw_component(self.components, view)],)
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat:
-        """Return the merged model, with each neighbour's model for this round's cluster."""
+        """Return for each neighbour the rank's merged model, with this round's cluster replaced by its message."""
         cluster = draw_component(self.components, view)
         models: Mat = state.share @ state.psi + state.share[cluster] * (messages[:, 0] - state.psi[cluster])
         return models
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Combine, train for the next round, and train the rank's model."""
+        """Combine, train for the next round, and train the rank's model. From ``merge_from`` on, do only the last."""
         if 0 < self.merge_from <= view.round:
             return state._replace(x=self._train(state.x, task, view))
         thetas = state.psi.copy()
@@ -134,7 +134,10 @@ class FedSPD(Algorithm[State]):
         return trained_model
 
     def _adapt(self, thetas: Mat, task: Task, view: View, round_offset: int) -> tuple[State, Vec]:
-        """Return the state after training a cluster, still without the rank's model, and the merged model."""
+        """Assign the rows, train one cluster, and return the state and the merged model sum_m s_m theta_m.
+
+        The state's ``x`` is a placeholder, which the caller replaces.
+        """
         q = self._assign_rows(cast(Weighted, task).row_losses(thetas)).astype(thetas.dtype)
         share = q.mean(axis=1)
         mu = compute_step_size(self.step_size, view.round + round_offset, task)

@@ -1,4 +1,7 @@
-"""Common parts of the methods with several models on a rank: starts, responsibilities, weighted training."""
+"""Common parts of the methods with several models on a rank: starts, responsibilities, weighted training.
+
+The models are the components of a mixture, and their shares are its mixture weights.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Decentralised ADMM with a bounded dual on each edge."""
+"""Decentralised ADMM with a bounded dual on each edge.
+
+The problem is a lift, which writes a penalty as a sum over ranks with a shared variable z. The engine is the ADMM
+solver of that problem, and the cap bounds the norm of each edge's dual.
+"""
 
 from __future__ import annotations
 
@@ -107,5 +111,6 @@ class CappedADMM(Algorithm[State]):
         return State(sum_parts(column, len(column) // task.dim), edge_duals, engine_state)
 
     def _make_local_term(self, task: Task) -> Local:
+        """Return this rank's term of the lifted problem, which leaves the intercepts unpenalised."""
         lift = exclude_lift_intercepts(self.lift, task.intercepts)
         return Local(lift, task, lift.smoothness(self.smoothness or cast(Smooth, task).smoothness))

@@ -1,4 +1,7 @@
-"""The base class of methods that learn one model for all ranks, or solve the lifted form of a penalty."""
+"""The base class of methods that learn one model for all ranks, or solve the lifted form of a penalty.
+
+The lifted form writes a penalty on all models as a sum over ranks, by means of a consensus variable.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Decentralised ADMM, also as the solver of lifted forms."""
+"""Decentralised ADMM, also as the solver of lifted forms.
+
+A lifted form writes a penalty on all models as a sum over ranks, each with a private variable u and a shared z.
+"""
 
 from __future__ import annotations
 
@@ -141,6 +144,6 @@ class DADMM(ConsensusSolver, Capped):
         return task.strong_convexity if self.penalty is None else 0.0
 
     def on_graph(self, info: GraphInfo) -> Lifted | CappedADMM:
-        """Return the algorithm for that graph."""
+        """Return the plain ADMM for that graph, or with a cap the form whose edge duals are bounded."""
         engine, lift = ADMMEngine(self.rho), make_lift(self.penalty, info.ranks, self.common)
         return Lifted(engine, lift, info) if self.cap is None else CappedADMM(engine, lift, self.cap, self.asks)

@@ -69,6 +69,7 @@ class ExactDiffusion(Algorithm[State], GraphMethod):
         return self._adapt((state.phi + mix()) / 2, state.psi, task, view, 1)
 
     def _adapt(self, x: Vec, previous_psi: Vec, task: Task, view: View, round_offset: int) -> State:
+        """Return the state with the gradient step psi from ``x``, and the corrected psi + x - ``previous_psi``."""
         psi = x - compute_step_size(self.step_size, view.round + round_offset, task) * task.grad(
             x, view.batch(round_offset)
         )

@@ -1,4 +1,8 @@
-"""Gradient tracking: exact consensus optimisation with a constant step."""
+"""Gradient tracking: exact consensus optimisation with a constant step.
+
+A rank's tracker is its estimate of the mean gradient. Its correction, the difference from the local gradient, decays by
+the share ``leak`` in each round, and has at most the length ``cap``.
+"""
 
 from __future__ import annotations
 
@@ -156,13 +160,17 @@ class GradientTracking(Algorithm[State], GraphMethod):
         return self._adapt(x, self.tracked(mix(1), state.g, g), g, task, view.round + 1)
 
     def tracked(self, mean: Vec, before: Vec, g: Vec) -> Vec:
-        """Return the new tracker from the averaged tracker ``mean`` and the local gradients ``before`` and ``g``."""
+        """Return the new tracker g + (mean - before), in which the difference is reduced by the leak and the cap.
+
+        ``mean`` is the averaged tracker, and ``before`` and ``g`` are the last and the new local gradient.
+        """
         cap = np.inf if self.cap is None else self.cap
         if not self.leak and cap == np.inf:  # The general formula rounds differently.
             return mean + (g - before)
         return g + project_onto_ball((1 - self.leak) * (mean - before), cap)
 
     def _adapt(self, x: Vec, y: Vec, g: Vec, task: Task, round: int) -> State:
+        """Return the state with the step x - mu y, where mu is scheduled or else 1 / (4 L)."""
         mu = (
             evaluate_schedule(self.step_size, round)
             if self.step_size is not None
@@ -206,6 +214,7 @@ class CommonStep(Wrapped[Agreed]):
         return np.full_like(u, state.constant) if self._is_constant_round(view.round) else u, y
 
     def _read_models(self, state: Agreed, messages: Block, view: View) -> Mat | None:
+        """Return the neighbours' adapted models, or None in a round whose messages hold Lipschitz constants."""
         return None if self._is_constant_round(view.round) else messages[:, 0]
 
     def step(self, state: Agreed, inbox: Inbox, mix: Mix, task: Task, view: View) -> Agreed:
@@ -227,6 +236,7 @@ class CommonStep(Wrapped[Agreed]):
         return round < self.info.diameter
 
     def _adapt(self, x: Vec, y: Vec, g: Vec, constant: float, view: View) -> Agreed:
+        """Return the state with the step x - mu y, where mu follows from the largest Lipschitz ``constant`` so far."""
         mu = self._choose_step_share(view.stochastic) * choose_step_size(None, 0, constant)
         return Agreed(x, State(x, x - mu * y, y, g), constant)
 

@@ -1,4 +1,7 @@
-"""NIDS, a method for composite consensus problems whose step size does not depend on the graph."""
+"""NIDS, a method for composite consensus problems whose step size does not depend on the graph.
+
+It solves the lifted form of a penalty, which is a sum over ranks, each with a private variable u and a shared z.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +56,7 @@ class NIDSEngine(Engine):
         return self._take_step(state.u, state.z, state.gu, state.gz, y, local_term)
 
     def _take_step(self, u: Vec, z: Mat, gu: Vec, gz: Mat, y: Mat, local_term: Local) -> State:
+        """Return the state after a proximal gradient step of size 1 / L, in which the dual ``y`` is added to z."""
         a = 1 / local_term.smoothness
         v = z - a * gz + y
         u, z = local_term.lift.prox(u - a * gu, v, a)

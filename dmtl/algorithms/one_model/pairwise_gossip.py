@@ -67,7 +67,7 @@ class PairwiseGossip(Algorithm[State]):
         return "has no defence: it averages with a Byzantine rank as with any other."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (1, d + 1), for the adapted model and the proposal."""
+        """Return (1, d + 1), for the adapted model and the rank of the proposed partner."""
         return 1, task.dim + 1
 
     def init(self, x0: Vec, task: Task, view: View) -> State:

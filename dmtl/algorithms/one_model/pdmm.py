@@ -119,7 +119,10 @@ class PDMM(Algorithm[State], Capped):
         return self._compute_messages(state, view)[:, None, :]
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Average the messages into z, then solve the local problem."""
+        """Average the messages into z, bound the duals if there is a cap, then solve the local problem.
+
+        The dual of an absent neighbour's edge is reset to 0.
+        """
         valid = inbox.valid
         messages = np.where(valid[:, None], inbox.messages[:, 0], state.z)
         z = state.z + self.theta * (messages - state.z)
@@ -139,6 +142,7 @@ class PDMM(Algorithm[State], Capped):
         )
 
     def _encode_models(self, models: Mat, view: View) -> Mat:
+        """Return rho A_ij times each of the ``models`` (k, d), which gives them the scale and sign of messages."""
         return self.rho * compute_edge_signs(view)[:, None] * models
 
     def _compute_messages(self, state: State, view: View) -> Mat:
@@ -146,7 +150,10 @@ class PDMM(Algorithm[State], Capped):
         return state.z + 2 * self.rho * compute_edge_signs(view)[:, None] * state.x
 
     def _compute_trust(self, state: State, messages: Mat, valid: Mask, mix: Mix, view: View) -> Vec:
-        """Return the screen's trust (k,) in the models that the messages imply, or 1 where a message is missing."""
+        """Return the screen's trust (k,) in the models that the messages imply.
+
+        It is 1 where a message is missing, and everywhere if the method does not use the screen.
+        """
         if not (self.asks and valid.shape[0]):
             return np.ones_like(view.couplings)
         models = self._read_models(state, messages[:, None], view)
@@ -166,6 +173,10 @@ class PDMM(Algorithm[State], Capped):
         return np.where(is_outside[:, None], state.z + step * (projected_dual - model_terms - state.z), z)
 
     def _solve_local_problem(self, x: Vec, z: Mat, silence: Counts, task: Task, signs: Vec) -> State:
+        """Return the state with the model that minimises f(x) + sum_j (z_ij . A_ij x + rho / 2 |x|^2).
+
+        A rank without neighbours takes a proximal step from ``x``.
+        """
         prox = cast(Proximable, task).prox
         degree = z.shape[0]
         if not degree:

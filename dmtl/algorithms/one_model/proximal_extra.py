@@ -1,4 +1,7 @@
-"""EXTRA and PG-EXTRA: exact first-order methods for consensus problems."""
+"""EXTRA and PG-EXTRA: exact first-order methods for consensus problems.
+
+They solve the lifted form of a penalty, which is a sum over ranks, each with a private variable u and a shared z.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Online relation learning with exact sums."""
+"""Online relation learning with exact sums.
+
+The relation is a learnt matrix that mixes the tasks' sums of gradients a_i. It moves towards v v', where the direction
+v, with one entry on each rank, is the leading right singular vector of [a_1 .. a_n]. A step of the power iteration for
+v needs the sums over all ranks of a_i v_i and v_i^2, which are a rank's terms.
+"""
 
 from __future__ import annotations
 
@@ -47,11 +52,11 @@ class Exact(WithSums):
 
     @property
     def needs(self) -> Needs:
-        """The requirements of exact averages and of the loss."""
+        """The requirements: fresh, unscreened messages on a fixed, undirected graph, and those of the loss."""
         return Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC | self.learner.needs
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at ``x0`` with unrelated tasks."""
+        """Start at ``x0``, with no gradients and the identity as the relation."""
         zero_terms = np.zeros(self.message_shape(task)[1], x0.dtype)
         relation = Relation.make_identity(x0, self.history)
         return State(x0, x0, np.zeros_like(x0), relation, 0.0, zero_terms, Averaging(zero_terms), True, 0)
@@ -71,7 +76,7 @@ class Exact(WithSums):
         return self._take_power_step(state, mean.x * self.info.ranks) if mean.is_complete(self.info.roots) else state
 
     def contribute(self, state: State, view: View) -> State:
-        """Start the next sum if it is due."""
+        """Start averaging this rank's current terms, if no sum is in progress and a ``period`` ends."""
         if not state.idle or (view.round + 1) % self.period:
             return state
         v = state.v or float(state.a @ draw_common_vector(state.a, view))

@@ -1,4 +1,9 @@
-"""Online relation learning with sums that are tracked by gossip."""
+"""Online relation learning with sums that are tracked by gossip.
+
+The relation is a learnt matrix that mixes the tasks' sums of gradients a_i. It moves towards v v', where the direction
+v, with one entry on each rank, is the leading right singular vector of [a_1 .. a_n]. A step of the power iteration for
+v needs the sums over all ranks of a_i v_i and v_i^2, which are a rank's terms.
+"""
 
 from __future__ import annotations
 
@@ -56,17 +61,17 @@ class Gossip(WithSums):
 
     @property
     def needs(self) -> Needs:
-        """The requirements of tracked sums and of the loss."""
+        """The requirements: fresh, unscreened messages, undirected links, doubly stochastic weights, and the loss's."""
         return Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.DOUBLY_STOCHASTIC | self.learner.needs
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at ``x0`` with unrelated tasks."""
+        """Start at ``x0``, with no gradients and the identity as the relation."""
         zero_terms = np.zeros(self.message_shape(task)[1], x0.dtype)
         relation = Relation.make_identity(x0, self.history)
         return State(x0, x0, np.zeros_like(x0), relation, 0.0, Tracking.start(zero_terms), 0, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
-        """Send the estimate."""
+        """Send the estimate of the average of all ranks' terms."""
         return (state.tracking.s,)
 
     def receive(self, state: State, inbox: Inbox, view: View) -> State:
@@ -78,7 +83,7 @@ class Gossip(WithSums):
         return self._take_power_step(state, tracking.s * self.info.ranks) if is_due else state
 
     def contribute(self, state: State, view: View) -> State:
-        """Update this rank's term in the tracked sum."""
+        """Recompute this rank's terms, and add their change to the tracked average. A v_i of 0 is first drawn anew."""
         v = state.v or self._compute_first_entry(state.a, view)
         q = self.compute_terms(state, v)
         tracking = Tracking(state.tracking.s + (q - state.tracking.q), q)
@@ -98,6 +103,6 @@ class Gossip(WithSums):
         return state._replace(v=v, powers=power_count, relation=relation)
 
     def _compute_first_entry(self, a: Vec, view: View) -> float:
-        """Return this rank's first entry of the direction: a_i along a common random vector, over |a_i| sqrt(n)."""
+        """Return a starting value for v_i: a'r / (|a| sqrt(n)) for a common random vector r, or 0 if ``a`` is 0."""
         length = float(np.linalg.norm(a)) * sqrt(self.info.ranks)
         return float(a @ draw_common_vector(a, view)) / length if length > 0 else 0.0

@@ -1,4 +1,8 @@
-"""Online relation learning among neighbours, without sums over all ranks."""
+"""Online relation learning among neighbours, without sums over all ranks.
+
+The relation Om is a learnt matrix that mixes the tasks' dual variables a_j, which are their sums of gradients. It moves
+towards v v', where the direction v is the leading singular vector of the stacked a_j.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,7 @@ class Near(Algorithm[State]):
 
     @property
     def needs(self) -> Needs:
-        """The requirements of messages that are used one by one, and of the loss."""
+        """The requirements: undirected links, unscreened messages that are used one by one, and those of the loss."""
         return Needs.UNDIRECTED | Needs.EDGEWISE | Needs.UNSCREENED | self.learner.needs
 
     def exposure(self) -> str:
@@ -62,7 +66,7 @@ class Near(Algorithm[State]):
         return "" if self.clip is not None else "uses messages of any size. Give it a clip, drom:sums=local,clip=1."
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at ``x0`` with unrelated tasks."""
+        """Start at ``x0``, with no gradients and the identity as the relation."""
         k, zeros = len(view.sources), np.zeros_like(x0)
         identity = np.eye(1 + k, dtype=x0.dtype)
         return State(x0, x0, zeros, zeros, np.zeros((k, len(x0)), x0.dtype), identity, np.zeros(1 + k, x0.dtype), 0)
@@ -109,7 +113,7 @@ class Near(Algorithm[State]):
         return mixed_dual
 
     def _update_relation(self, state: State, view: View) -> State:
-        """Take the power steps and one Frank-Wolfe step of the relation."""
+        """Take the power steps, and a Frank-Wolfe step of the relation unless the direction is 0 or mere noise."""
         duals, v = self._stack_duals(state, state.a), state.v
         for _ in range(self.power):
             image = v @ duals if v.any() else draw_common_vector(state.a, view)

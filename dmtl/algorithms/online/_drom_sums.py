@@ -1,4 +1,8 @@
-"""Online relation learning with sums over all ranks: the common part of exact and of tracked sums."""
+"""Online relation learning with sums over all ranks: the common part of exact and of tracked sums.
+
+The relation is a learnt matrix that mixes the tasks' sums of gradients a_i. It moves towards v v', where the direction
+v, with one entry on each rank, is the leading right singular vector of [a_1 .. a_n]. Power steps find v.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Dual averaging with a capped loss: the local part of 'drom'."""
+"""Dual averaging with a capped loss: the local part of 'drom'.
+
+The relation is the learnt matrix that mixes the tasks' sums of gradients. The energy is the sum of the squared norms of
+the gradients.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +65,7 @@ class DualAveraging:
 
         ``energy`` is the sum of the squares of all gradients in A (d, n), for n = ``task_count``. If these are
         independent noise, A has entries of variance s^2 = energy / (d n), and its largest singular value is about s
-        (sqrt d + sqrt n).
+        (sqrt d + sqrt n). With a ``significance`` of 0 the result is always true.
         """
         noise_level = energy * (task_count**-0.5 + len(image) ** -0.5) ** 2
         return not self.significance or bool(number(image @ image) > self.significance * noise_level)
@@ -73,11 +77,11 @@ class DualAveraging:
         return slopes if self.cap is None else np.where(losses**self.p <= self.cap, slopes, losses.dtype.type(0))
 
     def compute_model(self, start: Vec, pull: Vec, round: int) -> Vec:
-        """Return the model with which the rows of ``round`` are learned."""
+        """Return the model start - eta pull, where eta is the step size of the ``round``."""
         return start - evaluate_schedule(self.step_size, round) * pull
 
     def compute_relation_step(self, steps: int) -> float:
-        """Return the size of the next Frank-Wolfe step of the relation, after ``steps`` of them."""
+        """Return the size of the relation's next Frank-Wolfe step: ``g`` if it is a number, or else 2 / (steps + 3)."""
         return 2 / (steps + 3) if isinstance(self.g, str) else self.g
 
 

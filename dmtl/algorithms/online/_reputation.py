@@ -1,4 +1,8 @@
-"""A rank's running averages for its neighbours: the losses of their models on local data, and how far these move."""
+"""A rank's running averages for its neighbours: the losses of their models on local data, and how far these move.
+
+``entries`` are indices into these averages: 0 for the rank itself, and 1 + j for its neighbour j. The entries of a
+round begin with 0, and its models are in the same order.
+"""
 
 from __future__ import annotations
 
@@ -56,13 +60,19 @@ class Reputation(NamedTuple):
         )
 
     def compute_squared_moves(self, entries: NDArray[np.intp], models: Mat) -> Vec:
-        """Return the squared distances (m - 1,) of the neighbours' new models to the means of their earlier ones."""
+        """Return the squared distances (m - 1,) of the neighbours' new models to the means of their earlier ones.
+
+        The first of the ``entries`` (m,) and ``models`` (m, d) is the rank's own, and is skipped.
+        """
         return compute_squared_norms(models[1:] - self.centres[entries[1:] - 1])
 
     def add_round(
         self, entries: NDArray[np.intp], models: Mat, losses: Vec, distances: Vec, memory: Memory
     ) -> Reputation:
-        """Return the averages after this round's ``models`` (m, d) of the ``entries`` (m,), the local one first."""
+        """Return the averages after this round's ``models`` (m, d), ``losses`` (m,) and squared ``distances`` (m,).
+
+        Only the averages at the indices ``entries`` (m,) change.
+        """
         message_counts, neighbours = self.scored.copy(), entries[1:] - 1
         message_counts[entries] += 1
         age = message_counts[entries] - np.where(message_counts[entries] > memory.restart, memory.restart, 0)
@@ -107,7 +117,10 @@ def compute_inverse_weights(values: Vec, is_included: Mask) -> Vec:
 
 
 def drop_worst_neighbours(weights: Vec, losses: Vec, f: int) -> Mask:
-    """Return a mask (m,) that drops the ``f`` neighbours with the largest weight^2 times loss; entry 0 stays."""
+    """Return a mask (m,) that is False for the ``f`` neighbours with the largest weight^2 times loss.
+
+    True means kept, and index 0, the rank's own model, is always kept.
+    """
     is_included = np.ones(len(weights), np.bool_)
     is_included[1 + np.argsort(-(weights[1:] ** 2 * losses[1:]), kind="stable")[:f]] = False
     return is_included
