@@ -89,11 +89,11 @@ class DMTC(Algorithm[State]):
 
     @property
     def _payload(self) -> Payload:
-        """The messages are gradients."""
+        """The kind of the messages, which are gradients and not models."""
         return Payload.OTHER
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Average the local step and the steps along the neighbours' gradients."""
+        """Average the local step and the steps along the neighbours' gradients, then limit the norm to ``radius``."""
         g = task.grad(state.x, view.batch())
         is_valid = inbox.valid
         step_factor = find_step_factor(self.step_size, state.x, g, g, task, view)
@@ -112,7 +112,7 @@ class DMTC(Algorithm[State]):
 
 
 def check_coupling(name: str, coupling: float, step: Schedule, radius: float | None) -> None:
-    """Raise ConfigError for settings out of range."""
+    """Raise ConfigError for the method ``name`` if the step size, the coupling or the radius is out of range."""
     check_schedule(step, f"'{name}' step_size", accepts_limits=True)
     if not (math.isfinite(coupling) and coupling >= 0):
         raise ConfigError(f"'{name}' has coupling={coupling}. coupling is a finite number of at least 0.")

@@ -1,4 +1,7 @@
-"""Distributed online multitask classification with all tasks on every rank."""
+"""Distributed online multitask classification with all tasks on every rank.
+
+The relation of the K tasks is the matrix (K, K) that spreads the gradient of one task over the models of all tasks.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +97,10 @@ class DMTCJoint(AdaptThenCombine[State]):
         return 1, task.dim
 
     def adapt(self, x: Vec, state: State | None, task: Task, view: View, ahead: int) -> State:
-        """Take the gradient step of phase 1, with a newly learned relation if one is due."""
+        """Return the state after the gradient step from ``x`` (phase 1), with a new relation if one is due.
+
+        ``state`` is None in the first call. The step uses the mini-batch of ``ahead`` rounds later.
+        """
         if state is None:
             relation = make_fixed_relation(self.tasks, self.coupling).astype(x.dtype)
         elif self.relearn and (view.round + 1) % self.relearn == 0:

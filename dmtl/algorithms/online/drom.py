@@ -118,6 +118,7 @@ class DROM(GraphMethod):
             )
 
     def _screened_form(self) -> DROM:
+        """Return the form that ``--screen auto`` runs: sums=local, with clip=1 unless a clip is given."""
         return replace(self, sums="local", clip=1.0 if self.clip is None else self.clip, rounds=None, history=0)
 
     def on_graph(self, info: GraphInfo) -> Exact | Gossip | Near:

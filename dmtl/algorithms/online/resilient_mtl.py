@@ -1,4 +1,7 @@
-"""Byzantine-resilient multi-task learning: neighbours are weighted by the loss of their models on local data."""
+"""Byzantine-resilient multi-task learning: neighbours are weighted by the loss of their models on local data.
+
+A ``Reputation`` holds a rank's running averages of the losses and distances of its own model and of each neighbour's.
+"""
 
 from __future__ import annotations
 
@@ -155,6 +158,7 @@ class ResilientMTL(Algorithm[State]):
 
     @property
     def _is_scoring_losses(self) -> bool:
+        """Whether the rule needs the losses of the neighbours' models."""
         return self.rule in ("loss", "distance-f")
 
     @property
@@ -166,12 +170,16 @@ class ResilientMTL(Algorithm[State]):
 
     @property
     def _memory(self) -> Memory:
+        """The rule for the running averages, which start again halfway through the warm-up."""
         return Memory(self.gamma, self._warm_up_messages // 2, self.start is not None)
 
     def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         """Choose score=held-out where possible if there is no stream, and note a run that ends within the warm-up.
 
-        The rank's own model has been fitted to all other rows, and beats every neighbour on them.
+        This applies only to rule=loss, and not to score=paper. If the score cannot be changed, the result is at most a
+        warning.
+
+        The rank's own model has been fitted to all rows that are not held out, and beats every neighbour on them.
 
         A task without a table of rows may draw fresh ones. A subclass may score in a way of its own, and is left alone.
         """
@@ -189,10 +197,11 @@ class ResilientMTL(Algorithm[State]):
         return decisions
 
     def _declare_bound(self) -> Claim | None:
+        """Return the claim that attacks have no influence for rule=none, and None for all other rules."""
         return NO_INFLUENCE if self.rule == "none" else None
 
     def exposure(self) -> str:
-        """Return the weakness of the rules other than 'loss'."""
+        """Return a warning if the rule has no defence, or an empty string for the rules 'loss' and 'none'."""
         weakness = {
             "average": "with rule=average has no defence: every malicious message is in the average.",
             "distance": "with rule=distance has no defence: a message close to the victim's model weighs most.",
@@ -210,7 +219,7 @@ class ResilientMTL(Algorithm[State]):
         return (state.psi,)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """Return the weights, the local one first, and as trust the neighbours' relative to the largest."""
+        """Return the weights, the local one first, and as trust each neighbour's weight over the largest of all."""
         return {"weights": state.weights, "trust": state.weights[1:] / state.weights.max()}
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -232,7 +241,10 @@ class ResilientMTL(Algorithm[State]):
         return next_model
 
     def _combine(self, state: State, local_model: Vec, inbox: Inbox, task: Task, view: View) -> State:
-        """Return the state with the combined model w, its weights and the running averages after this round."""
+        """Return the state with the combined model w, its weights and the running averages after this round.
+
+        With rule=none, or if the local loss is not finite, w is the ``local_model`` and the averages stay.
+        """
         local_weights = _make_local_weights(len(view.sources))
         if self.rule == "none":
             return state._replace(w=local_model, weights=local_weights)
@@ -275,7 +287,12 @@ class ResilientMTL(Algorithm[State]):
         previous_reputation: Reputation,
         reputation: Reputation,
     ) -> Vec:
-        """Return the combination weights (m,) of the models of the ``entries`` (m,), the local one first."""
+        """Return the combination weights (m,) of the ``models`` (m, d), the local one first, by the chosen rule.
+
+        ``entries`` (m,) are the models' indices in the running averages: 0 for the local model, and 1 + j for neighbour
+        j. A neighbour has the weight 0 during its warm-up. With rule=loss it also has the weight 0 if its average loss
+        exceeds the local one, or if it breaks the limit ``worst`` or ``guard``.
+        """
         is_included = reputation.scored[entries] > self._warm_up_messages
         is_included[0] = True
         if self.rule == "average":

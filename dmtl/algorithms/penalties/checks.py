@@ -16,6 +16,6 @@ def check_weight(penalty: str, strength: float, name: str = "strength") -> None:
 
 
 def check_positive(penalty: str, value: float, name: str) -> None:
-    """Raise ConfigError for a number that is not above 0."""
+    """Raise ConfigError unless the setting ``name`` of a penalty is finite and above 0."""
     if not (math.isfinite(value) and value > 0):
         raise ConfigError(f"'{penalty}' has {name}={value}. {name} is a finite number above 0.")

@@ -1,4 +1,7 @@
-"""Dual norms. The smallest strength at which a norm makes all models 0 is its dual norm of the gradients at 0."""
+"""Dual norms of matrices (d, T) that have one row for each feature and one column for each task.
+
+The smallest strength at which a norm makes all models 0 is its dual norm of the gradients at 0.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Each task's own term of an upper bound on the optimality gap."""
+"""An upper bound on the optimality gap, written as a sum to which each task adds one term.
+
+A model has one part, or is the sum of two parts with different penalties. A task's column holds its parts one above the
+other.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ __all__ = ["compute_gap_term", "has_gap_bound"]
 
 
 def has_gap_bound(penalty: Penalty) -> bool:
-    """Return whether ``compute_gap_term`` can bound the optimality gap for the penalty."""
+    """Return whether ``compute_gap_term`` applies: models have one part, or two of which one couples no tasks."""
     return penalty.copies == 1 or isinstance(penalty, Split)
 
 

@@ -1,4 +1,8 @@
-"""A form of penalties for few tasks with many features, in which the sum over the tasks gathers all columns."""
+"""A form of penalties for few tasks with many features, in which the sum over the tasks gathers all columns.
+
+The matrix V has one column for each task. A summary is the vector that a task adds to the sum over all tasks, from
+which each task computes its column of the proximal map.
+"""
 
 from __future__ import annotations
 

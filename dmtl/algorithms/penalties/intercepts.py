@@ -1,4 +1,8 @@
-"""Penalties that leave the intercepts of the tasks free."""
+"""Wrappers that exclude the tasks' intercepts from a penalty.
+
+Each column of W holds the ``copies`` parts of one task's model, and each part ends with its intercepts. A summary is
+the vector that a task adds to the one sum over all tasks that a proximal map needs.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +73,10 @@ class FreeSummed(Free, Summed):
 
 
 def exclude_intercepts(penalty: Penalty, intercepts: int) -> Penalty:
-    """Return a form of the penalty that ignores the last ``intercepts`` parameters, unless it is ``on_intercepts``."""
+    """Return the penalty, wrapped so that it ignores the last ``intercepts`` parameters of a model.
+
+    The penalty is returned as it is if there are no intercepts, or if it is meant to cover them (``on_intercepts``).
+    """
     if not intercepts or penalty.on_intercepts:
         return penalty
     return (FreeSummed if isinstance(penalty, Summed) else Free)(penalty, intercepts)

@@ -94,6 +94,6 @@ class OnEdges(Penalty):
 
 
 def _clip_columns(y: Mat, radius: Vec) -> Mat:
-    """Scale each column (d,) to a length of at most ``radius`` (m,)."""
+    """Return ``y`` (d, m) with each column scaled down to a length of at most its ``radius`` (m,)."""
     clipped_columns: Mat = y / np.maximum(np.linalg.norm(y, axis=0) / np.maximum(radius, 1e-300), 1.0)
     return clipped_columns

@@ -1,4 +1,8 @@
-"""Penalties that are sums of norms of entries, rows or columns."""
+"""Penalties that are sums of norms of the entries, rows or columns of the matrix W (d, T) of all models.
+
+A row belongs to a feature, and a column to a task. A summary is the vector that a task adds to the one sum over all
+tasks that a proximal map needs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Quadratic penalties: models near their mean, or near their neighbours in the graph."""
+"""Quadratic penalties: models near their mean, or near their neighbours in the graph.
+
+W has one column for each task. A summary is the vector that a task adds to the one sum over all tasks that a proximal
+map needs.
+"""
 
 from __future__ import annotations
 
@@ -49,6 +53,7 @@ class Mean(Summed):
         return self._shrink_towards_mean(v, total[:-1] / total[-1], step)
 
     def _shrink_towards_mean(self, v: Mat, mean: Mat, step: float) -> Mat:
+        """Return mean + (v - mean) / (1 + step strength)."""
         return mean + (v - mean) / (1 + step * self.strength)
 
 

@@ -1,4 +1,7 @@
-"""Penalties of the singular values: low rank, learned relations, clusters of tasks."""
+"""Penalties of the singular values of W, whose columns are the models: low rank, learned relations, clusters.
+
+A summary is the vector that a task adds to the one sum over all tasks that a proximal map needs.
+"""
 
 from __future__ import annotations
 
@@ -195,7 +198,7 @@ class Clustered(Spectral):
         return _solve_water_filling(sigma, self.eta + more, float(self.k))
 
     def factors(self, sigma: Vec, step: float) -> Vec:
-        """Return (eta + m) / (eta + m + 2 c step), from the minimum over W and M together."""
+        """Return the shrinkage factors (eta + m) / (eta + m + h), with h = 2 c step and m = ``members(sigma, h)``."""
         h = 2 * self.cost * step
         shifted_eigenvalues = self.eta + self.members(sigma, h)
         shrinkage: Vec = shifted_eigenvalues / (shifted_eigenvalues + h)
@@ -203,7 +206,7 @@ class Clustered(Spectral):
 
 
 def _solve_water_filling(sigma: Vec, offset: float, k: float) -> Vec:
-    """Return m_i = (nu sigma_i - base) clipped to [0, 1] with sum k, exactly.
+    """Return m_i = (nu sigma_i - offset) clipped to [0, 1], with the nu for which the m_i sum to exactly k.
 
     Where fewer than k of ``sigma`` (r,) are nonzero, their m_i are 1. The sum is piecewise linear in nu, with corners
     where an m_i leaves 0 or reaches 1.

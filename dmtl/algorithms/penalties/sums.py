@@ -1,4 +1,7 @@
-"""Penalties of models that are sums of two parts, one above the other in W (2 d, T)."""
+"""Penalties of models that are sums of two parts, one above the other in W (2 d, T).
+
+A summary is the vector that a task adds to the one sum over all tasks that a proximal map needs.
+"""
 
 from __future__ import annotations
 
@@ -193,11 +196,11 @@ class SparseLowRank(Summed, Split, Scaled):
         return np.concatenate((Entries(self.sparse).prox(upper_part, step), (u * shrunk_sigma) @ vt))
 
     def length(self, d: int) -> int:
-        """Return the length of the trace norm's summary of Q."""
+        """Return the length of the summary for a column of ``d`` numbers, half of which belong to Q."""
         return LowRank().length(d // 2)
 
     def summary(self, v: Vec) -> Vec:
-        """Return the trace norm's summary of Q."""
+        """Return the upper triangle of q q', where q is the lower part of the column ``v``."""
         return LowRank().summary(v[len(v) // 2 :])
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:

@@ -90,7 +90,7 @@ class Rooted(Summed, Placed):
         return models.astype(v.dtype, copy=False)
 
     def length(self, d: int) -> int:
-        """Return the length of one sum for each of the finest groups."""
+        """Return d times the number of finest groups, since the summary has one block for each."""
         return d * (int(self.finest.max()) + 1)
 
     def summary(self, v: Vec) -> Vec:
@@ -118,7 +118,11 @@ class Rooted(Summed, Placed):
 
 
 def parse_groups(text: str) -> list[list[list[int]]]:
-    """Parse ``text`` into levels of groups of ranks. Raise ConfigError if it is malformed or if groups cross."""
+    """Parse ``text`` such as 0-3|4-7/0-1|2-3 into levels, each of which is a list of groups of ranks.
+
+    Raise ConfigError if the text is malformed, if a level has a rank twice, or if a group lies only partly within a
+    group of an earlier level.
+    """
     levels = [[_parse_ranks(group, text) for group in level.split("|")] for level in text.split("/")] if text else []
     for index, level in enumerate(levels):
         ranks = [rank for group in level for rank in group]

@@ -1,4 +1,8 @@
-"""ADMM on every rank, with one exact average per step, for tasks that can minimise their loss locally."""
+"""ADMM on every rank, with one exact average per step, for tasks that can minimise their loss locally.
+
+A summary is the vector that a task adds to the one sum over all tasks that the penalty's proximal map needs. A trial is
+the short run that scores one value of a setting during tuning.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +75,7 @@ class Alternating(Replicated, Accelerated[State]):
     _convergence: ClassVar[Convergence] = Convergence(settles_abruptly=True)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (1, q + 2), for a summary and the squared norms of y and w."""
+        """Return (1, q + 2), for a summary of q numbers and the squared norms of y and w. FISTA needs only q + 1."""
         length = Replicated.message_shape(self, task)[1]
         if self._can_solve(task):
             length += _NORM_COUNT - 1  # The norms replace the one number of FISTA's restart criterion.
@@ -84,13 +88,16 @@ class Alternating(Replicated, Accelerated[State]):
         return 1 / state.rho
 
     def extract_summaries(self, state: State, total: Vec) -> Vec:
-        """Return the summed summaries: the ``total`` over all ranks without its trailing control numbers."""
+        """Return the summed summaries: the ``total`` without the two norms, or without FISTA's restart criterion."""
         if state.rho is None:
             return Replicated.extract_summaries(self, state, total)
         return total[:-_NORM_COUNT]
 
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
-        """Return the primal residual, the distance of z from the model, because W can stay at 0 while Y grows."""
+        """Return ADMM's primal residual, the distance of z from the model as ``apart`` measures it, or 0 for FISTA.
+
+        A check of convergence needs it, because W can stay at 0 while Y grows.
+        """
         if state.rho is None:
             return 0.0
         return apart(sum_parts(state.z, self.penalty.copies))
@@ -106,14 +113,21 @@ class Alternating(Replicated, Accelerated[State]):
         return self.info.diameter + _COLD_TRIAL_STEPS * rounds_per_step
 
     def warmed(self, state: State, task: Task, view: View) -> State:
-        """Keep W, Y and rho, and count the steps from 1 again, so that rho adapts at full speed."""
+        """Return the state for a warm start with other settings, which keeps W, Y and rho.
+
+        The steps count from 1 again, so that rho adapts at full speed.
+        """
         return self._solve_and_begin_sum(state._replace(t=2.0), state.slope, task, view)
 
     def _prepare_state(self, state: State, task: Task) -> State:
-        """Mark the state for ADMM if the task can be solved locally. The first sum gives rho its real value."""
+        """Return the state with rho = 0, which selects ADMM, if the task can be solved locally, or else unchanged.
+
+        The first sum gives rho its real value.
+        """
         return state._replace(rho=0.0) if self._can_solve(task) else state
 
     def _begin_first_sum(self, state: State, task: Task, view: View) -> State:
+        """Set the first rho, solve the local problem with y = 0, and start the first average. FISTA starts as usual."""
         if state.rho is None:
             return Replicated._begin_first_sum(self, state, task, view)
         rho = self.first_rho * float(state.smoothness.x[0])
@@ -132,7 +146,7 @@ class Alternating(Replicated, Accelerated[State]):
         return self._solve_and_begin_sum(state, y, task, view)
 
     def _solve_and_begin_sum(self, state: State, y: Vec, task: Task, view: View) -> State:
-        """Update z and v, and start the average of the summary of v and of the squared norms."""
+        """Solve the local problem for z, form v, and start to average the summary of v, |y|^2 and |w|^2."""
         rho = cast(float, state.rho)
         copies = self.penalty.copies
         is_penalised = self._mask_penalised(task)
@@ -149,6 +163,7 @@ class Alternating(Replicated, Accelerated[State]):
         return state._replace(z=z, v=v, mean=Averaging(terms))
 
     def _can_solve(self, task: Task) -> bool:
+        """Return whether the task has a small Hessian or a proximal map, and so can take ADMM's local step."""
         return is_solvable(task)
 
     def _minimise_local_problem(self, state: State, centre: Vec, task: Task, view: View) -> tuple[State, Vec]:
@@ -167,7 +182,10 @@ class Alternating(Replicated, Accelerated[State]):
 
 
 def _adapt_rho(rho: float, y_squared: float, w_squared: float, steps: float, smoothness: float) -> float:
-    """Return the next rho from |Y|^2 and |W|^2. If ``steps`` is 0, there is no Y yet and rho is unchanged."""
+    """Return rho after a damped move towards ``_BALANCE`` |Y| / |W|, within bounds relative to ``smoothness``.
+
+    If ``steps`` is 0, there is no Y yet and rho is unchanged.
+    """
     if not steps:
         return rho
     target = _BALANCE * (max(y_squared, _TINY) / max(w_squared, _TINY)) ** 0.5

@@ -7,9 +7,9 @@ every rank has such a table and sends it to its neighbours, which keep the newer
 out of order changes nothing, so a late or lost message only leaves a record stale. A running sum would be shorter, but
 it could not bypass a slow rank without counting some tasks twice.
 
-A record holds a local solution z_t and y_t = -grad f_t(z_t), and not their combination z_t + y_t / rho. Z is optimal
-exactly if Z = prox(Z + Y / rho, 1 / rho), for any rho > 0. So ranks need not agree on rho, and each computes rho from
-its own table.
+A record is one task's row of the table. It holds a version number, the task's Lipschitz constant, a local solution z_t
+and y_t = -grad f_t(z_t), and not their combination z_t + y_t / rho. Z is optimal exactly if Z = prox(Z + Y / rho, 1 /
+rho), for any rho > 0. So ranks need not agree on rho, and each computes rho from its own table.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class Asynchronous(Algorithm[State]):
 
     @property
     def _payload(self) -> Payload:
-        """A message is a table with a record of each rank."""
+        """The kind of the messages, which are tables of records and not models."""
         return Payload.OTHER
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -107,7 +107,11 @@ class Asynchronous(Algorithm[State]):
 
 
 def _choose_rho(task: Task, solutions: Mat, slopes: Mat, smoothness: float) -> float:
-    """Return the inverse step size rho, from Z' and Y' (T, d) and the largest known Lipschitz constant."""
+    """Return the inverse step size rho: ``_BALANCE`` |Y| / |Z|, within bounds relative to ``smoothness``.
+
+    ``solutions`` and ``slopes`` (T, d) hold z and y of each task, and their intercepts do not count. For a task without
+    a local solver, rho is ``smoothness``, the largest known Lipschitz constant.
+    """
     smoothness = max(smoothness, _TINY)
     if not is_solvable(task):
         return smoothness
@@ -119,7 +123,11 @@ def _choose_rho(task: Task, solutions: Mat, slopes: Mat, smoothness: float) -> f
 
 
 def solve_locally(task: Task, model: Vec, z: Vec, y: Vec, rho: float) -> tuple[Vec, Vec]:
-    """Return the next z and y (d,) of a task, given its column ``model`` of the proximal map."""
+    """Return the next z and y (d,) of a task, given its column ``model`` of the proximal map.
+
+    The new z minimises the loss plus rho/2 |z - model + y / rho|^2, and the new y is the negative gradient there. A
+    task without a small Hessian or a proximal map takes ``model`` as z.
+    """
     centre = model - y / rho
     if has_hessian(task):
         pull = (rho * mask_penalised(task.dim, 1, task.intercepts)).astype(z.dtype)

@@ -1,4 +1,4 @@
-"""Dual coordinate ascent on the local problem of one rank."""
+"""Dual coordinate ascent on the local problem of one rank, with one dual variable for each training row."""
 
 from __future__ import annotations
 
@@ -41,7 +41,9 @@ def ascend_dual(task: Dual, alpha: Vec, c: Vec, mu: float | Vec, rows: NDArray[n
 def ascend_active_duals(
     task: Dual, alpha: Vec, c: Vec, mu: Vec, steps: int, rng: np.random.Generator
 ) -> tuple[Vec, Vec]:
-    """Take at most ``steps`` steps of ``ascend_dual``, in random order, on the rows whose duals are not optimal.
+    """Return the duals and the model after at most ``steps`` steps of ``ascend_dual``, on the active rows.
+
+    A row is active if its dual is not optimal. The active rows are visited in random order.
 
     With the hinge loss most duals rest at a bound. All rows are tested again before each sweep, so the limit is the
     same. With a smooth loss all rows are active.
@@ -68,7 +70,10 @@ def _prepare_sweeps(task: Dual, alpha: Vec, c: Vec, mu: float | Vec) -> tuple[Ma
 
 
 def _sweep_rows(task: Dual, alpha: Vec, w: Vec, moves: Mat, rows: NDArray[np.intp]) -> None:
-    """Take one step for each of ``rows``, changing ``alpha`` and ``w`` in place."""
+    """Take one coordinate step for each index in ``rows``, changing ``alpha`` and ``w`` in place.
+
+    ``moves`` (m, d) holds the change of the model per unit of each dual variable.
+    """
     x = task.rows
     take_step = task.dual_step
     for row in rows.tolist():

@@ -31,7 +31,7 @@ class DualAlternating(Alternating):
     _convergence: ClassVar[Convergence] = Convergence()
 
     def lacks(self, task: Task) -> str:
-        """Return the setting that a certificate requires, since this form has no certificate."""
+        """Return "relations=graph", the setting that a bound on the optimality gap requires. This form has none."""
         return "relations=graph"
 
     def _can_solve(self, task: Task) -> bool:
@@ -43,10 +43,14 @@ class DualAlternating(Alternating):
         return float(np.vecdot(rows, rows).mean()) or 1.0
 
     def _prepare_state(self, state: State, task: Task) -> State:
+        """Return the state with duals of 0, and with rho = 0, which selects ADMM."""
         return state._replace(rho=0.0, alpha=np.zeros(len(cast(Dual, task).rows), state.x.dtype))
 
     def _minimise_local_problem(self, state: State, centre: Vec, task: Task, view: View) -> tuple[State, Vec]:
         """Take dual coordinate steps on the local problem, and return the new state and the model (d,).
+
+        The problem is the loss plus a quadratic pull towards ``centre``. If the budget allows no step, the model is the
+        previous local solution.
 
         An intercept has no multiplier, so it is only pulled to its last value, and any pull gives the same limit. With
         a pull of rho, it would need hundreds of steps if there are many features. With rho over the squared length of a

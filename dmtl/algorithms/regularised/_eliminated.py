@@ -1,4 +1,8 @@
-"""Newton's method on the mean of all models, with the local models eliminated: one exact average per step."""
+"""Newton's method on the mean of all models, with the local models eliminated: one exact average per step.
+
+Tasks without a small Hessian use the lifted form, in which each rank has a copy of the mean and a
+first-order method makes the copies agree. A trial is the short run that scores one value of a setting during tuning.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +71,7 @@ class Eliminated(Accelerated[Any]):
     first_question: ClassVar[int] = 2
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (1, p (p + 3) / 2 + 2), where p is the number of parameters other than intercepts."""
+        """Return (1, p (p + 3) / 2 + 2) for p parameters other than intercepts, or the shape of the lifted form."""
         p = task.dim - task.intercepts
         return (1, count_triangle_entries(p) + p + 2) if self._can_use_newton(task) else self.lifted.message_shape(task)
 
@@ -97,7 +101,7 @@ class Eliminated(Accelerated[Any]):
         return self._take_newton_step(state, task) if state.mean.is_complete(roots) else state
 
     def steps_taken(self, state: Any) -> int | None:
-        """Return the number of averages so far."""
+        """Return the number of completed averages, or None in the lifted form."""
         return state.steps if isinstance(state, State) else None
 
     def trial(self, task: Task, warm: bool) -> int:
@@ -109,14 +113,18 @@ class Eliminated(Accelerated[Any]):
         return self._can_use_newton(task) * max(len(self.lifted.info.roots), 1) * (1 if warm or is_quadratic else 3)
 
     def warmed(self, state: Any, task: Task, view: View) -> Any:
-        """Keep the mean, and discard the objective value of the previous settings."""
+        """Return the state for a warm start with other settings, which keeps the mean but not the objective value."""
         return self._begin_average(state._replace(kept_value=np.inf), state.z, task)
 
     def _can_use_newton(self, task: Task) -> bool:
+        """Return whether the task has a Hessian, at least one feature, and at most ``_MAX_PARAMETERS`` parameters."""
         return has_hessian(task) and task.intercepts < task.dim <= _MAX_PARAMETERS
 
     def _take_newton_step(self, state: State, task: Task) -> State:
-        """Move to the next mean, given the complete average. If the objective has risen, halve the last step."""
+        """Move to the next mean, given the complete average, and start the next average.
+
+        If a message was missing, the mean stays. If the objective has risen, the last step is halved.
+        """
         p = len(state.z)
         mean = state.mean.x.astype(np.float64)
         if state.missed[0]:
@@ -131,7 +139,7 @@ class Eliminated(Accelerated[Any]):
         return self._begin_average(state._replace(steps=state.steps + 1), z, task)
 
     def _begin_average(self, state: State, z: Vec, task: Task) -> State:
-        """Find the best model for the mean ``z``, and start the average of this rank's terms."""
+        """Find the best model for the mean ``z``, and start to average S_t, S_t z - g_t and the objective's rise."""
         p = len(z)
         eps = float(np.finfo(z.dtype).eps)
         centre = np.zeros_like(state.x)

@@ -1,4 +1,7 @@
-"""Choice of the engine that solves a lifted form."""
+"""Choice of the engine, the decentralised solver of a lifted form.
+
+A lifted form writes a penalty on all models as a sum over ranks, by means of a variable on which the ranks agree.
+"""
 
 from __future__ import annotations
 

@@ -85,7 +85,7 @@ class Factorised(Algorithm[State]):
 
     @property
     def _payload(self) -> Payload:
-        """The messages are factors."""
+        """The kind of the messages, which are columns of the factor and of its tracker, and not models."""
         return Payload.OTHER
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:

@@ -113,7 +113,10 @@ def _solve_quadratic_lasso(h: Mat, c: Vec, strength: float, start: Vec, zero_ind
 
 
 def _compute_step(h: Mat, slope: Vec, tolerance: float) -> tuple[float, Vec]:
-    """Return the length and direction of the step to a quadratic's minimum. Without one, the length is infinite."""
+    """Return the length and the direction of the step to the minimum of a quadratic with the Hessian ``h``.
+
+    ``slope`` is the gradient. The length is 1, or infinite if the quadratic falls along a direction without curvature.
+    """
     curvature, axes = np.linalg.eigh(h)
     components = slope @ axes
     is_flat = curvature <= FLAT_CURVATURE * curvature[-1]

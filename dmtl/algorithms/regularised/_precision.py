@@ -1,4 +1,7 @@
-"""Task relations as a sparse precision matrix on the graph, and the local term of a bound on the optimality gap."""
+"""Task relations as a sparse precision matrix on the graph, and the local term of a bound on the optimality gap.
+
+The bound is called the certificate. It is a sum to which each rank adds one term.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +66,7 @@ class Precision(NamedTuple):
         return g
 
     def describe_missing_requirement(self, task: Task) -> str:
-        """Return the requirement of a certificate that the task does not meet, or an empty string."""
+        """Return the advice to add a ridge if the problem is not strongly convex, or else an empty string."""
         if (self.bound_curvature(task) > 0).all():
             return ""
         return "a strongly convex task: give it a ridge, as in --loss hinge:l2=0.01"
@@ -93,7 +96,7 @@ class Precision(NamedTuple):
 
 
 def update_received_models(previous_models: Mat, inbox: Inbox) -> Mat:
-    """Return the neighbours' models (k, d), each replaced by this round's message if that is valid."""
+    """Return ``previous_models`` (k, d), with each neighbour's replaced by this round's message if that is valid."""
     models: Mat = np.where(inbox.valid[:, None], inbox.messages[:, 0], previous_models)
     return models
 

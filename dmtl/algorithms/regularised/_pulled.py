@@ -1,7 +1,8 @@
 """A task's loss with a quadratic pull on some of its parameters, minimised by Newton's method.
 
-``Task.prox`` pulls all parameters equally. Penalties leave intercepts free, and an intercept that is pulled to its last
-value moves slowly wherever a feature is constant within the task: solvers then need several times the steps.
+The pull is the term sum_j pull_j (w_j - centre_j)^2 / 2. ``Task.prox`` pulls all parameters equally. Penalties leave
+intercepts free, and an intercept that is pulled to its last value moves slowly wherever a feature is constant within
+the task: solvers then need several times the steps.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ def has_hessian(task: Task) -> bool:
 
 
 def is_solvable(task: Task) -> bool:
-    """Return whether the task can minimise its loss plus a quadratic pull."""
+    """Return whether the task can minimise its loss plus a quadratic pull, by a small Hessian or a proximal map."""
     return has_hessian(task) or isinstance(task, Proximable)
 
 

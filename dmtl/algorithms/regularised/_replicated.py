@@ -1,4 +1,8 @@
-"""The replicated central method: proximal gradients on every rank, with one exact average per step."""
+"""The replicated central method: proximal gradients on every rank, with one exact average per step.
+
+A summary is the vector that a task adds to the one sum over all tasks that the penalty's proximal map needs. The
+certificate is a bound on the optimality gap, to which each rank adds one term.
+"""
 
 from __future__ import annotations
 
@@ -73,12 +77,15 @@ class Replicated(Certified[State]):
 
     @property
     def recovery(self) -> Recovery:
-        """The reaction to a lost rank. A run with groups of ranks stops, because survivors are renumbered."""
+        """The reaction to a lost rank: a restart, or a stop if the penalty names groups of ranks.
+
+        The survivors are renumbered, so the groups would no longer fit.
+        """
         has_groups = isinstance(self.penalty, Rooted) and self.penalty.finest.any()
         return Recovery.STOPS if has_groups else Recovery.RESTARTS
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (1, q + 1), for a summary and the restart criterion."""
+        """Return (1, q + 1), for a summary of q numbers and the restart criterion."""
         return 1, self._adapt_penalty(self.penalty, task, 0).length(self.penalty.copies * task.dim) + 1
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -95,7 +102,10 @@ class Replicated(Certified[State]):
         return (state.mean.x if self._has_global_smoothness(state) else state.smoothness.x,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take one round of the average, and one step of the method once it is complete."""
+        """Take one round of the average, and one step of the method once it is complete.
+
+        The first rounds instead find the largest Lipschitz constant of all ranks.
+        """
         if not self._has_global_smoothness(state):
             state = state._replace(smoothness=state.smoothness.advance(inbox.messages[:, 0], inbox.valid))
             return self._begin_first_sum(state, task, view) if self._has_global_smoothness(state) else state
@@ -114,7 +124,10 @@ class Replicated(Certified[State]):
         return "" if is_strongly_convex else "a strongly convex task: give it a ridge, as in --loss logistic:l2=0.01"
 
     def certificate(self, state: State, task: Task, view: View) -> float:
-        """Return this rank's term of the gap bound, exact up to the rounding of the averages. It costs one gradient."""
+        """Return this rank's term of the gap bound, or infinity before the first step.
+
+        The term is exact up to the rounding of the averages, and costs one gradient.
+        """
         if not np.isfinite(state.slope).all():
             return np.inf
         grad = task.grad(state.x)
@@ -125,7 +138,7 @@ class Replicated(Certified[State]):
         return state.x
 
     def compute_step_size(self, state: State) -> float:
-        """Return the step size eta, once the largest Lipschitz constant is known."""
+        """Return eta = 1 / L for the largest Lipschitz constant L, or half of that if a model has two parts."""
         return 1 / (self.penalty.copies * float(state.smoothness.x[0]))
 
     def is_step_due(self, state: State) -> bool:
@@ -153,14 +166,14 @@ class Replicated(Certified[State]):
         return state.smoothness.is_complete(self.info.diameter)
 
     def _begin_next_sum(self, state: State, restart: float, task: Task, view: View) -> State:
-        """Take the gradient step at z, and start the average of its summary."""
+        """Take the gradient step at z, and start to average its summary and this task's ``restart`` criterion."""
         grad = task.grad(sum_parts(state.z, self.penalty.copies))
         v = state.z - self.compute_step_size(state) * np.concatenate([grad] * self.penalty.copies)
         terms = np.append(self._make_local_penalty(task, view).summary(v), v.dtype.type(restart))
         return state._replace(v=v, mean=Averaging(terms))
 
     def _take_proximal_step(self, state: State, total: Vec, task: Task, view: View) -> State:
-        """Take the central method's proximal step, given the sum ``total`` over all ranks."""
+        """Take the proximal step of ISTA or FISTA, given the sum ``total`` over all ranks, and start the next sum."""
         rate = self.compute_step_size(state)
         w = self._make_local_penalty(task, view).shrink(state.v, total[:-1], rate)
         x = sum_parts(w, self.penalty.copies)
@@ -173,12 +186,12 @@ class Replicated(Certified[State]):
         return self._begin_next_sum(state._replace(x=x, w=w, z=z, slope=slope, t=t), restart, task, view)
 
     def _make_local_penalty(self, task: Task, view: View) -> Summed:
-        """Return the penalty for this rank's task."""
+        """Return the penalty as this rank applies it: bound to its rank, and passed through ``_adapt_penalty``."""
         penalty = self.penalty.bind_rank(view.rank) if isinstance(self.penalty, Placed) else self.penalty
         return self._adapt_penalty(penalty, task, view.rank)
 
     def _adapt_penalty(self, penalty: Penalty, task: Task, rank: int) -> Summed:
-        """Return the penalty with free intercepts, in the form with the shorter messages: summaries or columns."""
+        """Return the penalty with free intercepts, which gathers whole columns if that makes messages much shorter."""
         size = penalty.copies * (task.dim - (0 if penalty.on_intercepts else task.intercepts))
         return cast(
             Summed,

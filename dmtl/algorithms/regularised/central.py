@@ -75,7 +75,7 @@ class Problem:
 
 
 def make_problem(tasks: Sequence[Task], penalty: Penalty, info: GraphInfo) -> Problem:
-    """Return the problem of the tasks on the graph, with a penalty that leaves their intercepts free."""
+    """Return the joint problem of the tasks on the graph. Intercepts are free unless the penalty covers them."""
     graph_penalty = penalty.linked(info) if isinstance(penalty, Linked) else penalty
     return Problem(tasks, exclude_intercepts(graph_penalty, tasks[0].intercepts))
 
@@ -118,7 +118,7 @@ class _Shared:
         self.after: Any = None
 
     def step(self, method: CentralSolver, problem: Problem, state: Any) -> Any:
-        """Return the state one step after ``state``."""
+        """Return the solver's state one step after ``state``, from the cache if the last call had an equal state."""
         cached_state = self.before
         if cached_state is None or not (cached_state is state or all(map(np.array_equal, cached_state, state))):
             self.before = state

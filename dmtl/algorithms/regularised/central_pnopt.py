@@ -64,7 +64,7 @@ class Exact(NamedTuple):
     smoothness: float
 
     def multiply_hessian(self, p: Mat) -> Mat:
-        """Return H_t p_t."""
+        """Return the columns H_t p_t (d, T), where H_t is the Hessian of task t."""
         image: Mat = np.einsum("tij,jt->it", self.hessians, p)
         return image
 
@@ -87,7 +87,7 @@ class BFGS(NamedTuple):
         )
 
     def multiply_hessian(self, p: Mat) -> Mat:
-        """Return B_t p_t."""
+        """Return the columns B_t p_t (d, T), where B_t is the BFGS matrix of task t."""
         return self.theta * p + _apply_outer_products(self.b, p) - _apply_outer_products(self.a, p)
 
 
@@ -220,7 +220,7 @@ def _minimise_model(problem: Problem, iterate: Mat, grad: Mat, model: Quadratic,
 
 
 def _search_line(problem: Problem, iterate: Mat, grad: Mat, p: Mat) -> Mat:
-    """Return W + s P for the first s of 1, 1/2, 1/4 .. with a sufficient decrease, or else the iterate W."""
+    """Return W + s ``p`` for the first s of 1, 1/2, 1/4 .. with a sufficient decrease, or else the iterate W."""
     value = problem.objective(iterate)
     slope = float(np.sum(grad * p)) + problem.penalty.value(iterate + p) - problem.penalty.value(iterate)
     rounding = 4 * float(np.finfo(iterate.dtype).eps) * abs(value)

@@ -1,4 +1,8 @@
-"""Mixed-effect kernel learning without a server: one exact average."""
+"""Mixed-effect kernel learning without a server: one exact average.
+
+With a task's Hessian H_t and the prior variance v of its own part, the ranks average S_t = (I + v H_t)^-1 H_t and h_t =
+(I + v H_t)^-1 (H_t w_t - grad f_t(w_t)).
+"""
 
 from __future__ import annotations
 
@@ -109,7 +113,7 @@ class MixedEffect(Algorithm[State]):
         return (state.mean.x,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Continue the average, and if it is complete take one step."""
+        """Continue the average, and take one step if it is complete. After the last step the state stays."""
         if not state.left:
             return state
         if not state.mean.is_complete(self.info.roots):
@@ -132,7 +136,10 @@ class MixedEffect(Algorithm[State]):
         return (solution[:, :-1] + solution[:, :-1].T) / 2, solution[:, -1]
 
     def _solve_parts(self, state: State, task: Task) -> State:
-        """Solve for the common part and for the task's own part, if the average is complete."""
+        """Return the state with the new common part and model if the average is complete, or else unchanged.
+
+        The next average starts unless this one was the last.
+        """
         if not state.mean.is_complete(self.info.roots):
             return state
         d = task.dim

@@ -1,4 +1,8 @@
-"""Task relationship learning on a graph by a primal-dual method."""
+"""Task relationship learning on a graph by a primal-dual method.
+
+The fast solver replaces the primal-dual steps by exact local solves with momentum. The penalty serves only the forms
+with learned relations or screening.
+"""
 
 from __future__ import annotations
 
@@ -117,6 +121,10 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         return Relationship(self.strength, self.strength * self.delta)
 
     def _restrict_penalty(self, info: GraphInfo, ranks: NDArray[np.int64]) -> Penalty:
+        """Return the penalty of the screened form for the tasks of ``ranks``.
+
+        It is the penalty of learned relations, or else the quadratic penalty of the subgraph on these ranks.
+        """
         if self.relations == "learned":
             return self._make_penalty()
         is_inside = np.isin(info.edges, ranks).all(axis=1)
@@ -125,6 +133,7 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         return Rooted(np.linalg.inv(precision), np.arange(len(ranks)))
 
     def _bind_unscreened(self, info: GraphInfo) -> DMTRL | Replicated:
+        """Return the method itself for relations=graph, or else replicated ADMM or FISTA for the learned relations."""
         if self.relations == "graph":
             return self
         return (Alternating if self.accelerated else Replicated)(self._make_penalty(), info)
@@ -138,11 +147,11 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         return state._replace(extrapolated=x0) if is_fast else state
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
-        """Send the point at which the next step is taken."""
+        """Send the model or, with the fast solver, the extrapolated model."""
         return (state.x if state.extrapolated is None else state.extrapolated,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take a primal step on the coupling, and then a dual step of every row."""
+        """Take a primal step on the coupling and a dual step of every row, or else a step of the fast solver."""
         (x,) = self.send(state, view)
         dual = cast(Dual, task)
         silence = count_silence(state.silence, inbox.valid)
@@ -162,7 +171,7 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         return State(new_x, alpha, x, neighbour_models, state.curvature, silence)
 
     def _solve_locally(self, state: State, task: Task, view: View) -> State:
-        """Take a step of the fast solver from the points that were exchanged."""
+        """Minimise the loss plus a quadratic bound on the coupling at the exchanged points, and add momentum."""
         pull = np.full_like(state.x, self.precision.sum_absolute_row(view))
         pull[task.dim - task.intercepts :] = 0
         coupling_gradient = self.precision.compute_gradient(task, state.sent, state.received, view)
@@ -175,7 +184,10 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         return estimate_rate(task, self.precision.sum_absolute_row(view), self.strength * self.delta)
 
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
-        """Return 1 until the slowest direction has had time to move, then 0. A strong coupling makes the start slow."""
+        """Return 1, which delays the end of the run, until the fast solver has run 1 / rate rounds, and then 0.
+
+        A strong coupling makes the start slow. Primal-dual steps always give 0.
+        """
         return 0.0 if state.extrapolated is None else float(view.round * self._estimate_rate(task, view) < 1)
 
     def certificate(self, state: State, task: Task, view: View) -> float:

@@ -1,4 +1,8 @@
-"""One-shot joint sparsity: a lasso on every rank, and one exact average."""
+"""One-shot joint sparsity: a lasso on every rank, and one exact average.
+
+In the screened form each rank instead publishes its test statistics, and seals them: it commits to them before it sees
+those of any other rank.
+"""
 
 from __future__ import annotations
 
@@ -104,6 +108,7 @@ class DSML(Screenable, Scaled):
         return Rows(0.0)
 
     def _estimate_first_vector(self, task: Task, local_model: Vec) -> Vec:
+        """Return the signed test statistics (d,) of the task's debiased lasso, which the screened form publishes."""
         state = _fit_debiased_lasso(
             resolve_relative_strengths(self, compute_null_gradients([task])), np.zeros(task.dim), task
         )
@@ -111,6 +116,7 @@ class DSML(Screenable, Scaled):
         return statistics
 
     def _list_supports(self, sealed_vectors: Mat) -> list[Vec]:
+        """Return one mask (p,), of the features whose squared statistics (k, p) sum to more than the threshold."""
         return [1.0 * (np.square(sealed_vectors).sum(axis=0) > _compute_threshold(self, *sealed_vectors.shape))]
 
     def _bind_unscreened(self, info: GraphInfo) -> OneShot:
@@ -135,7 +141,7 @@ class OneShot(Algorithm[State]):
         return (state.mean.x,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Continue the average until it is complete."""
+        """Continue the average, and select the features once it is complete."""
         if state.mean.is_complete(self.info.roots):
             return state
         mean = state.mean.advance(inbox.messages[:, 0], inbox.valid, self.info.roots)
@@ -146,7 +152,11 @@ class OneShot(Algorithm[State]):
         return "no feature differs from noise, so every model is a constant" if state.features == 0 else ""
 
     def _select_features(self, state: State, task: Task) -> State:
-        """Set the features whose statistic is below the threshold to 0, if the average is complete."""
+        """Set the features whose statistic is below the threshold to 0, if the average is complete.
+
+        The intercepts are refitted. A task with no more rows than parameters takes its lasso on the selected features
+        in place of the debiased estimate, if that has the smaller loss.
+        """
         if not state.mean.is_complete(self.info.roots):
             return state
         is_selected = self.info.ranks * state.mean.x > _compute_threshold(self.settings, self.info.ranks, len(state.u))
@@ -191,7 +201,10 @@ def _fit_debiased_lasso(settings: DSML, x0: Vec, task: Task) -> State:
 
 
 def _compute_threshold(settings: DSML, ranks: int, d: int) -> float:
-    """Return the sum of squares above which a feature is kept."""
+    """Return the sum of squares above which a feature is kept: ``threshold`` squared, or a chi-square quantile.
+
+    The quantile has ``ranks`` degrees of freedom, and Bonferroni's correction for ``d`` features.
+    """
     if settings.threshold is not None:
         return settings.threshold**2
     from scipy.special import chdtri  # Only this method needs it.

@@ -1,4 +1,8 @@
-"""The two decentralised forms of a problem that a server would solve, and the choice between them."""
+"""The two decentralised forms of a problem that a server would solve, and the choice between them.
+
+In the replicated form all ranks run the central method. In the lifted form they agree on one small variable, by a
+solver that is called the engine.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,11 @@ _DEFAULT_ENGINE = "nids"
 def check_form(
     method: str, penalty: Penalty, form: str, engine: str | None, forms: Sequence[str] = Formed.forms
 ) -> None:
-    """Raise ConfigError for a form that is not among ``forms``, and for an engine that is unknown or not used."""
+    """Raise ConfigError for a form that is not among ``forms``, or for an unsuitable engine.
+
+    An engine is unsuitable if it is unknown, cannot solve the penalty, or is given for another form than the lifted
+    one.
+    """
     if form not in forms:
         raise make_unknown_name_error(f"form of '{method}'", form, forms)
     if form == "lifted":
@@ -41,7 +49,7 @@ def check_form(
 
 
 def refuse_unused_setting(method: str, setting: str, value: Any, form: str) -> None:
-    """Raise ConfigError if a setting is given that only another ``form`` uses."""
+    """Raise ConfigError if ``value`` is not None, saying that the setting is only for ``form``."""
     if value is not None:
         raise ConfigError(f"'{method}' has {setting}={value}, which is for form={form}. Leave {setting} out.")
 
@@ -49,7 +57,7 @@ def refuse_unused_setting(method: str, setting: str, value: Any, form: str) -> N
 def make_form(
     penalty: Summed, form: str, engine: str | None, info: GraphInfo, solver: Solver = "gradient"
 ) -> Replicated | Lifted:
-    """Return the algorithm that solves the problem of a penalty on the graph in the given ``form``."""
+    """Return the lifted algorithm for form=lifted, or else the replicated one: ADMM if ``solver`` is fast, or FISTA."""
     if form == "lifted":
         return make_lifted(penalty, engine or _DEFAULT_ENGINE, info)
     return (Alternating if solver == "fast" else Replicated)(penalty, info)

@@ -128,7 +128,7 @@ class OnGraph(Algorithm[State]):
         return self._begin_power_iteration(x, state.steps + 1, power.direction, gap, task)
 
     def _begin_power_iteration(self, x: Vec, steps: int, u: Vec, gap: float, task: Task) -> State:
-        """Start the power iteration for the next step."""
+        """Refit the intercepts of the model ``x``, and start the power iteration on the gradients from ``u``."""
         x = refit_intercepts(task, x)
         g = task.grad(x).astype(x.dtype)
         g[task.dim - task.intercepts :] = 0

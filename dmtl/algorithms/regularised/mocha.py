@@ -1,4 +1,8 @@
-"""MOCHA without a server: local dual solvers that may be slow or drop out, coupled by their neighbours' models."""
+"""MOCHA without a server: local dual solvers that may be slow or drop out, coupled by their neighbours' models.
+
+A neighbour's force is the gradient of the coupling along their edge, and ``cap`` limits its length. The certificate is
+a bound on the optimality gap.
+"""
 
 from __future__ import annotations
 
@@ -134,7 +138,7 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
             )
 
     def on_graph(self, info: GraphInfo) -> MOCHA | DualAlternating:
-        """Return the algorithm for that graph."""
+        """Return the method itself for relations=graph, or else ADMM with dual local steps for learned relations."""
         if self.relations == "graph":
             return self
         penalty = Relationship(self.strength / info.ranks, self.strength * self.delta)
@@ -173,7 +177,10 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
         return State(x0, alpha, x0, np.tile(x0, (len(view.sources), 1)), start_silence(view))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Run coordinate ascent on the local problem, and accept its model if that is better."""
+        """Run coordinate ascent on the local problem, and accept its model if that is no worse.
+
+        With a cap, the neighbours' models are clipped first. A rank that drops out keeps its model and its duals.
+        """
         x = state.x
         dual = cast(Dual, task)
         silence = count_silence(state.silence, inbox.valid)

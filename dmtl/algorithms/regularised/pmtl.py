@@ -92,7 +92,7 @@ class PMTL(GraphMethod):
         check_precision("pmtl", self.strength, self.delta)
 
     def on_graph(self, info: GraphInfo) -> Solving:
-        """Return the algorithm for that graph."""
+        """Return the algorithm for that graph. Raise ConfigError unless all edge weights are above 0."""
         if not (info.couplings > 0).all():
             raise ConfigError("'pmtl' needs edge weights above 0. Leave such edges out of the graph.")
         is_unweighted = (info.couplings == 1).all()
@@ -121,7 +121,10 @@ class Solving(Algorithm[State]):
         return 1, task.dim + 1
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start with duals of 0; ``x0`` is the reported model until the first solution."""
+        """Start with duals of 0; ``x0`` is the reported model until the first solution.
+
+        Raise ConfigError if the problem is not strongly convex.
+        """
         dual = cast(Dual, task)
         min_curvature = self.precision.bound_curvature(task)
         if not (min_curvature > 0).all():
@@ -144,7 +147,10 @@ class Solving(Algorithm[State]):
         return state if state.done < len(self.values) else self._step_dual(state, dual)
 
     def _step_linear_system(self, state: State, inbox: Inbox, dual: Dual, view: View) -> State:
-        """Eliminate one eigenvalue from the error of the solution."""
+        """Take one round of the solve of Q w = b, which eliminates one eigenvalue from the error of the solution.
+
+        The same round advances the average of the restart criterion.
+        """
         eigenvalue = self.values[state.done]
         a = view.couplings[inbox.valid]
         difference = a.sum() * state.solution - a @ inbox.messages[inbox.valid, 0]
@@ -159,7 +165,7 @@ class Solving(Algorithm[State]):
         return state._replace(solution=solution, done=state.done + 1)
 
     def _step_dual(self, state: State, dual: Dual) -> State:
-        """Take a step of FISTA, given the model at the extrapolated point."""
+        """Take a step of FISTA on the duals, given the solved model, and start the next linear system."""
         w = state.solution[:-1]
         x = (w + state.lead * state.x) / (1 + state.lead)
         alpha = dual.dual_steps(state.ahead, dual.rows @ w, state.curve)

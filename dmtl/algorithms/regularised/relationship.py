@@ -1,4 +1,8 @@
-"""Learned task relations without a server."""
+"""Learned task relations without a server.
+
+The relations are the entries of the tasks' covariance Omega. The replicated method runs the central solver on every
+rank, and its certificate is a bound on the optimality gap.
+"""
 
 from __future__ import annotations
 
@@ -90,6 +94,7 @@ class Relationship(Screenable, Formed):
         return Penalty(self.strength, self.ridge)
 
     def _bind_unscreened(self, info: GraphInfo) -> Related | Lifted:
+        """Return the algorithm of the chosen form. The replicated one is wrapped so that it reports the relations."""
         penalty = self._make_penalty()
         method = make_form(penalty, self.form, self.engine, info, self.solver)
         return Related(penalty, method) if isinstance(method, Replicated) else method
@@ -127,7 +132,7 @@ class Related(Certified[State], Accelerated[State]):
         return (np.concatenate((*self.method.send(state.inner, view), state.x)),)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take the replicated method's step, and keep the neighbours' models."""
+        """Take the replicated method's step, keep the neighbours' models, and renew the root of W W' when W changes."""
         sums = inbox.messages[:, :, : -task.dim]
         models = inbox.messages[:, 0, -task.dim :]
         inner_state = self.method.step(state.inner, inbox._replace(messages=sums), mix, task, view)
@@ -189,7 +194,9 @@ class Related(Certified[State], Accelerated[State]):
 
 
 def _compute_relations(local_model: Vec, models: Mat, root: Mat) -> Vec:
-    """Return w_t' D^+ w_s / tr D for each of ``models`` (m, d), D = (R R')^(1/2) with the ``root`` R.
+    """Return the entries Omega_ts = w_t' D^+ w_s / tr D of the local model w_t with each of ``models`` (m, d).
+
+    D is (R R')^(1/2) with the ``root`` R. The entries are 0 if R is 0.
 
     Intercepts, the last parameters, are not in D and do not count.
     """

@@ -113,7 +113,7 @@ class SharedSubspace(Algorithm[State]):
 
     @property
     def _payload(self) -> Payload:
-        """The messages are bases."""
+        """The kind of the messages, which are columns of a basis and not models."""
         return Payload.OTHER
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -125,7 +125,7 @@ class SharedSubspace(Algorithm[State]):
         return self._adapt_basis(state, task, view.round + 1)
 
     def _track_subspace(self, state: State, averages: Mat, task: Task) -> State:
-        """Take one step of the tracked orthogonal iteration; the model is the best one in the current subspace."""
+        """Take a step of the warm-up: add the change of c c'U to the averaged tracker, and refit the model in U."""
         local_term = np.outer(state.c, state.c @ state.basis).astype(averages.dtype)
         b = refit_on_subspace(task, state.basis, state.b).astype(averages.dtype)
         return State(state.basis @ b, state.basis, b, averages + (local_term - state.seen), local_term, state.c)
@@ -139,6 +139,10 @@ class SharedSubspace(Algorithm[State]):
         return State(x, basis, b, basis - self._compute_step_size(b, state.c, task, round) * g, state.seen, state.c)
 
     def _compute_step_size(self, b: Vec, initial_gradient: Vec, task: Task, round: int) -> float:
+        """Return the given step size, or by default 1 / (L max(|b|^2, |g|^2 / L^2)), with the ``initial_gradient`` g.
+
+        L is the task's Lipschitz constant. The default is 0 if both vectors are 0.
+        """
         if self.step_size is not None:
             return evaluate_schedule(self.step_size, round)
         smoothness = cast(Smooth, task).smoothness

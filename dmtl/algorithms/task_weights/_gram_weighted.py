@@ -1,8 +1,9 @@
 """One model for all tasks, with task weights from the inner products of the gradients, which all ranks know.
 
-Each such method is defined by a function from the Gram matrix to weights. Sketches of the gradients reach all ranks, so
-that these compute the same matrix, bit for bit, and the same weights; the weighted sum of the gradients is an exact
-average.
+Each such method is defined by a function from the Gram matrix to weights. A sketch is a short random projection of a
+gradient. The sketches reach all ranks, so that these compute the same matrix, bit for bit, and the same weights; the
+weighted sum of the gradients is an exact average. In an optional vote, the ranks then check that this direction lowers
+every task's loss. The unit of a loss is the constant by which it is divided, so that its scale does not matter.
 """
 
 from __future__ import annotations
@@ -147,7 +148,11 @@ class GramWeighted(Algorithm[State]):
         return (np.append(state.message, state.x.dtype.type(state.constant)),)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take one round of this stage, and start the next stage once it is complete."""
+        """Take one round of this stage, and start the next stage once it is complete.
+
+        If the vote finds that the direction is not one of descent for all tasks, a further sketch follows. The step is
+        taken anyway once the sketches have reached their limit or cover the whole gradient.
+        """
         state = self._merge_messages(state, inbox, task)
         if state.stage == FLOOD and state.done >= self.info.diameter:
             state = self._weigh_tasks(state, task, view)
@@ -187,10 +192,14 @@ class GramWeighted(Algorithm[State]):
         return int(part.stop - part.start)
 
     def _compute_sketch_length(self, task: Task) -> int:
+        """Return ``m``, but at most the number of sketched parameters rounded up to a power of two."""
         return min(self.m, round_up_to_power_of_two(self._count_sketched_parameters(task)))
 
     def _merge_messages(self, state: State, inbox: Inbox, task: Task) -> State:
-        """Return the state after one round of messages."""
+        """Return the state after one round of the stage's flood, average or maximum.
+
+        The largest Lipschitz constant is updated in every stage.
+        """
         messages, is_valid = inbox.messages[:, 0], inbox.valid
         lipschitz_constant, message, payloads = (
             merge_smoothness(state.constant, messages[:, -1], is_valid),
@@ -255,7 +264,7 @@ class GramWeighted(Algorithm[State]):
         return state, gram * np.outer(ratios, ratios)
 
     def _keep_direction(self, state: State) -> State:
-        """Keep the averaged direction, and start to find the smallest slope along it."""
+        """Keep the averaged direction, and start the vote, which finds its smallest inner product with a gradient."""
         direction = state.message[: len(state.x)].copy()
         g = direction if state.solved else state.g  # A solved task never vetoes the direction.
         negative_slope = np.array([-(g.astype(np.float64) @ direction)], state.x.dtype)
@@ -264,7 +273,7 @@ class GramWeighted(Algorithm[State]):
         )
 
     def _take_step(self, state: State, task: Task, view: View) -> State:
-        """Take a step along the direction, and start the next one."""
+        """Move the model along the direction, and start to flood a sketch of the new gradient."""
         rate = choose_step_size(self.step_size, view.round, state.constant)
         x = state.x - state.x.dtype.type(rate) * state.direction
         length = float(np.linalg.norm(state.direction))
@@ -275,7 +284,7 @@ class GramWeighted(Algorithm[State]):
 
 
 def check_gram_settings(method: str, step_size: Schedule | None, m: int) -> None:
-    """Raise ConfigError for settings that are out of range."""
+    """Raise ConfigError if the step size or the sketch length ``m`` is out of range."""
     check_schedule(step_size, f"'{method}' step_size")
     check_count(method, "m", m)
 

@@ -1,4 +1,8 @@
-"""The exact common descent direction: ranks flood only the gradients that determine it."""
+"""The exact common descent direction: ranks flood only the gradients that determine it.
+
+The direction is the shortest convex combination of the gradients. A task's slope is the inner product of its gradient
+with the shortest combination so far, and each search floods the gradient with the smallest slope.
+"""
 
 from __future__ import annotations
 
@@ -113,7 +117,10 @@ class ExactMGDA(Algorithm[State]):
         return Least.start(value, view.rank, np.append(g, g.dtype.type(scale)))
 
     def _add_gradient(self, state: State, view: View) -> State:
-        """Add the gradient that has reached all ranks, if its slope is below the squared shortest combination."""
+        """Add the gradient that the search has found, renew the shortest combination, and start the next search.
+
+        The state is unchanged if that gradient is known already, or cannot shorten the combination.
+        """
         rank = min(max(state.least.rank, 0), self.info.ranks - 1)
         if rank in state.senders or (len(state.senders) and not self._can_shorten_combination(state)):
             return state
@@ -128,19 +135,19 @@ class ExactMGDA(Algorithm[State]):
         return state._replace(least=Least.start(inner_product, view.rank, np.append(g, g.dtype.type(state.scale))))
 
     def _is_solved(self, state: State) -> bool:
-        """Return whether the local task is so near its minimum that it is ignored in this step."""
+        """Return whether the local raw gradient is shorter than ``tolerance`` times the longest, and so is ignored."""
         length, max_length = np.linalg.norm(state.g), np.linalg.norm(state.gradients[0])
         return bool(length * state.scale < self.tolerance * max_length * state.scales[0])
 
     def _can_shorten_combination(self, state: State) -> bool:
-        """Return whether the smallest slope is below the squared shortest combination, by more than rounding."""
+        """Return whether <g, u> < |u|^2 by more than rounding, for the gradient g found and the combination u."""
         g, u = state.least.x[2:-1].astype(np.float64), state.shortest.astype(np.float64)
         rounding = 16 * float(np.finfo(state.x.dtype).eps) * float(np.linalg.norm(g))
         max_length = float(np.linalg.norm(state.gradients.astype(np.float64), axis=1).max())
         return bool(g @ u < u @ u - rounding * max_length)
 
     def _take_step(self, state: State, task: Task, view: View) -> State:
-        """Take a step along the direction, and start the next one."""
+        """Move the model along the shortest combination, and start the first search of the next step."""
         rate = choose_step_size(self.step_size, view.round, state.constant)
         weights, _ = find_shortest_combination(state.gradients)
         alpha, length = np.zeros(self.info.ranks), np.linalg.norm(state.shortest) / np.sum(weights / state.scales)

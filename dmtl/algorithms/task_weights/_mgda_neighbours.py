@@ -65,7 +65,10 @@ class NeighbourhoodMGDA(Algorithm[State]):
         return state.x, state.g
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Average the models, and take a step along the shortest convex combination of the gradients."""
+        """Average the models, and take a step along the shortest convex combination of the gradients.
+
+        With ``clip``, the direction is first projected onto a ball around the local gradient.
+        """
         is_present = np.append(True, inbox.valid)
         alpha = np.zeros(len(is_present))
         alpha[is_present], direction = find_shortest_combination(

@@ -73,7 +73,10 @@ def compute_cosines(gram: Mat) -> tuple[Mat, Vec]:
 
 
 def _add_vector(gram: Mat, alpha: Vec, entering_index: int) -> Vec:
-    """Return the weights after adding the vector at ``entering_index`` and dropping those whose weights reach 0."""
+    """Return the weights after adding the vector at ``entering_index`` and dropping those whose weights reach 0.
+
+    This is the inner loop of Wolfe's method, which moves ``alpha`` towards the minimiser on the affine hull.
+    """
     is_active = alpha > 0
     is_active[entering_index] = True
     while True:

@@ -1,4 +1,7 @@
-"""Normalisers of gradients and directions, so that the scale of a loss does not determine the task weights."""
+"""Normalisers of gradients and directions, so that the scale of a loss does not determine the task weights.
+
+The unit of a task's loss is the constant by which that loss is divided.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +69,7 @@ def rescale_weights(alpha: Vec, scales: Vec) -> Vec:
 
 
 def compute_null_loss(task: Task) -> float:
-    """Return the loss of the model 0, which is the unit of other losses, or 1 if it is not positive and finite."""
+    """Return the loss of the model whose parameters are all 0, or 1 if that loss is not positive and finite."""
     loss = float(task.loss(np.zeros(task.dim)))
     return loss if loss > 0 and np.isfinite(loss) else 1.0
 

@@ -57,7 +57,7 @@ def sketch_gradient(g: Vec, m: int, block_index: int, view: View, first_round: i
 
 
 def make_sketch_table(row: Vec, rank: int, ranks: int) -> Table:
-    """Return a table with only the row (m,) of one rank."""
+    """Return a table (ranks, 1 + m) in which only the ``row`` (m,) of ``rank`` is filled and flagged as known."""
     rows = np.zeros((ranks, 1 + len(row)), row.dtype)
     rows[rank, 0], rows[rank, 1:] = 1, row
     return rows

@@ -71,12 +71,14 @@ def compute_cagrad_weights(gram: Mat, c: float) -> Vec:
     radius = c * math.sqrt(squared_mean_length)
 
     def solve_weights(log_s: float) -> Vec:
+        """Return the weights w of the shortest convex combination of the vectors h_t + s h, with the mean h."""
         s = math.exp(log_s)
         return solve_min_norm(
             gram + s * (products_with_mean[:, None] + products_with_mean) + s**2 * squared_mean_length
         )
 
     def compute_excess(log_s: float) -> float:
+        """Return |h_w| / (s c |h|) - 1, whose root is the s of the solution."""
         w = solve_weights(log_s)
         return math.sqrt(max(float(w @ gram @ w), 0.0)) / (radius * math.exp(log_s)) - 1
 

@@ -117,7 +117,7 @@ class ExactFAMO(Algorithm[State]):
         return 1 / compute_null_loss(task)
 
     def with_smoothness(self, smoothness: float) -> ExactFAMO:
-        """Return the method with the limit ``smoothness``.
+        """Return the method with ``smoothness`` as its limit on L_i / l_i(0), a Lipschitz constant over a first loss.
 
         If that is 0, as when most tasks are flat, there is no limit.
         """
@@ -128,7 +128,10 @@ class ExactFAMO(Algorithm[State]):
         return 1, task.dim + 4
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at ``x0``, which is the same on all ranks."""
+        """Start at ``x0``, which is the same on all ranks.
+
+        A constant is added to the loss, so that it is positive and L_i / l_i(0) is at most ``limit``.
+        """
         lipschitz_constant, loss = compute_local_smoothness(self.step_size, task, x0), compute_null_loss(task)
         loss_offset = max(_TINY * loss, lipschitz_constant / self.limit - loss)
         state = State(
@@ -172,7 +175,10 @@ class ExactFAMO(Algorithm[State]):
         return self._start_sums(state, task, view, 1)
 
     def _start_sums(self, state: State, task: Task, view: View, round_offset: int) -> State:
-        """Start the sums at a new model."""
+        """Evaluate the loss and the gradient at the model, and start to average this task's terms of ``State.sums``.
+
+        The mini-batch is that of ``round_offset`` rounds later.
+        """
         loss = max(task.loss(state.x, view.batch(round_offset)), 0.0) + state.floor
         if view.stochastic:
             loss = self.memory * state.loss + (1 - self.memory) * loss

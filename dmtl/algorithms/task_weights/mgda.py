@@ -109,6 +109,10 @@ class MGDA(GraphMethod):
             )
 
     def _screened_form(self) -> MGDA | None:
+        """Return the form that ``--screen auto`` runs: form=neighbourhood, with clip=0.5 unless a clip is given.
+
+        The result is None if ``normalise`` or ``tolerance`` differs from its default.
+        """
         if self.normalise != "none" or self.tolerance != TOLERANCE:  # These need the gradients of all tasks.
             return None
         return replace(self, form="neighbourhood", clip=0.5 if self.clip is None else self.clip)
@@ -216,6 +220,10 @@ class _Layer:
     name: str
 
     def __call__(self, task: Task) -> slice:
+        """Return the layer's slice, or all parameters of a task without layers.
+
+        Raise ConfigError if the task has no layer of the given name.
+        """
         layers = task.layers
         if not layers:
             if self.name:

@@ -1,4 +1,4 @@
-"""One model for tasks of different scales: each rank learns the weight of its loss."""
+"""One model for tasks of different scales: each rank learns the weight exp(-s) of its loss, s a log variance."""
 
 from __future__ import annotations
 
@@ -113,11 +113,11 @@ class UncertaintyWeighted(Algorithm[State]):
         return self._adapt_model(State(x, x, max(state.floor, s), mean_loss, state.floor), task, view, 1)
 
     def _compute_min_log_variance(self, task: Task) -> float:
-        """Return the smallest s. If the loss of the model 0 is 0, it gives no scale and counts as 1."""
+        """Return the smallest s: ``least`` plus the log of the loss at the model 0, which counts as 1 if it is 0."""
         return self.least + math.log(compute_null_loss(task))
 
     def _step_log_variance(self, s: float, loss: float, round: int) -> float:
-        """Take a gradient step on exp(-s) loss + s that does not pass the minimum."""
+        """Return s after a gradient step on exp(-s) loss + s, which stops at the minimiser log(loss)."""
         optimal_s = math.log(loss)
         new_s = s - evaluate_schedule(self.rate, round) * -math.expm1(min(optimal_s - s, 100.0))
         return min(new_s, optimal_s) if s < optimal_s else max(new_s, optimal_s)

@@ -1,5 +1,8 @@
 """Cross-validation for ``Voted``: the state of each fold, and the order in which the values of a setting are tried.
 
+A path is the list of values of one setting, from strong to weak penalties. A trial is a run with one value on one fold.
+A value's score is its log held-out loss as the ranks have voted, so lower is better.
+
 The folds take turns at each value, so messages are no longer than without tuning. Each fold goes on from its own state
 at the previous value, and never from that of another fold, which has seen its held-out rows.
 """
@@ -42,7 +45,7 @@ class Folds(NamedTuple):
     """The number of held-out rows in the folds before the current one."""
 
     def advance(self, state: Any, task: Task) -> Folds:
-        """Return the progress after the current fold has ended in ``state``."""
+        """Return the progress after the current fold has ended in ``state``, with its held-out losses added."""
         loss, rows = each(_sum_held_out_losses, task, state.x)
         states = (*self.states[: self.current], state, *self.states[self.current + 1 :])
         return Folds(self.current + 1, states, self.final, self.loss + loss, self.rows + rows)
@@ -75,7 +78,11 @@ def start_fold(choice: Choice, previous_state: Any, is_warm: bool, view: View) -
 
 
 def _is_worth_extending(scores: Vec) -> bool:
-    """Return whether to search beyond the first of these scores, assuming that the gains change geometrically."""
+    """Return whether to try a further value beyond the first of these scores.
+
+    The first score must be clearly the lowest. If the gains shrink towards it, the next gain, extrapolated
+    geometrically, must also exceed ``_MIN_EXPECTED_GAIN``.
+    """
     gains = np.diff(scores)
     if scores[0] > scores[1:].min() - SCORE_TOLERANCE:
         return False

@@ -1,4 +1,7 @@
-"""The record of the values that a tuned run has tried and chosen, which is stored in the run's last event."""
+"""The record of the values that a tuned run has tried and chosen, which is stored in the run's last event.
+
+A search tries the values of one setting, whose list is called a path.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ class Search(msgspec.Struct, frozen=True):
 
 
 def list_searches(algorithm: Algorithm[Any], state: Any) -> list[Search]:
-    """Return the searches of a rank. The list is empty if the rank does not tune, or has not chosen yet."""
+    """Return one search for each tuned setting, from the ``Tuned`` wrapper within ``algorithm`` and its state.
+
+    The list is empty if the rank does not tune, or has not chosen yet.
+    """
     method: Any = algorithm
     while not isinstance(method, Tuned):
         if not (hasattr(method, "inner") and hasattr(state, "inner")):

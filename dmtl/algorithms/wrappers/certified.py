@@ -1,4 +1,7 @@
-"""Termination by a certificate: a run ends when a proven bound on the optimality gap is small enough, on all ranks."""
+"""Termination by a certificate: a run ends when a proven bound on the optimality gap is small enough, on all ranks.
+
+The bound is a sum to which each rank adds one number, its term.
+"""
 
 from __future__ import annotations
 
@@ -130,7 +133,7 @@ class CertifiedStop(Algorithm[State]):
         return state.told
 
     def optimality_gap(self, state: State) -> float:
-        """Return the last bound on which all ranks agree."""
+        """Return the last bound on which all ranks agree, or infinity if there is none or a message was missed."""
         return state.bound
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -149,6 +152,9 @@ class CertifiedStop(Algorithm[State]):
     def send(self, state: State, view: View) -> tuple[Vec, ...] | Block:
         """Send the method's message, with the average and the maximum appended to its first vector.
 
+        A marker replaces the average once a message was missed. Once the run has ended, the two numbers are the end
+        marker and the final bound.
+
         All other vectors are padded with zeros.
         """
         messages = self.inner.send(state.inner, view)
@@ -165,7 +171,11 @@ class CertifiedStop(Algorithm[State]):
         return extended_messages
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take the method's step, and one round of both the average and the maximum."""
+        """Take the method's step, and one round of both the average and the maximum.
+
+        A complete average starts the next bound. A neighbour's end marker ends the run, and after a missed message the
+        rank states no further bound.
+        """
         if state.over:
             return state._replace(told=True)
         extra_numbers = inbox.messages[:, 0, -_EXTRA_NUMBERS:]
@@ -209,7 +219,10 @@ class CertifiedStop(Algorithm[State]):
 
 
 def _strip_bounds(inbox: Inbox, f: int, d: int) -> Inbox:
-    """Return the method's part of the messages. A message with an invalid appended number counts as missing."""
+    """Return the inbox without the two appended numbers, for a method whose messages have the shape (f, d).
+
+    A message with an invalid appended number counts as missing.
+    """
     rows = tuple(row[:, :d] for row in inbox.rows[:f])
     flat = np.concatenate(rows, axis=1) if rows else inbox.flat[:, :0]
     age = np.where(inbox.valid, inbox.age, -1)

@@ -92,7 +92,7 @@ class Shared(Halving):
         return self.task.loss(self.cut.assemble_model(w, self.private), rng)
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
-        """Return the gradient with respect to the shared parameters, and take a step on the private ones."""
+        """Return the gradient with respect to the shared parameters. With a ``rate``, also move the private ones."""
         gradient = self.task.grad(self.cut.assemble_model(w, self.private), rng)
         if self.rate:
             self.private = self.private - self.rate * select_parameters(gradient, self.cut.private)
@@ -125,7 +125,7 @@ class Shared(Halving):
         )
 
     def half_losses(self, models: Mat, which: int) -> Mat:
-        """Return the losses (m, rows) of ``models`` (m, q) on one half, or (m, 0) if the task has no halves."""
+        """Return the losses (m, rows) of ``models`` (m, q) on half ``which`` of the rows, or (m, 0) without halves."""
         if not isinstance(self.task, Halving):
             return np.zeros((len(models), 0))
         return self.task.half_losses(self._assemble_models(models), which)
@@ -206,7 +206,7 @@ class Personal(Wrapped[State]):
         return self.inner.evaluate(state.inner, self.message_task(state, task))
 
     def message_task(self, state: State, task: Task) -> Shared:
-        """Return the task of the shared part."""
+        """Return the task as a function of the shared parameters, with the current private ones held fixed."""
         return Shared(task, self.private, state.private)
 
     def judging_tasks(self, state: State, task: Task, view: View) -> Sequence[Task]:

@@ -1,5 +1,8 @@
 """A wrapper that restarts a method on the remaining graph when a rank dies, and on the larger graph when one returns.
 
+A link is silent if its messages no longer arrive. In a census the ranks exchange the silent links that they know of,
+until all agree.
+
 Theory of operation
 -------------------
 Exact averages, tracked sums, duals and the checks for termination all rest on a graph that stays the same, and on
@@ -136,7 +139,10 @@ class Regrouped(Wrapped[Any]):
         return state.over
 
     def send(self, state: Any, view: View) -> tuple[Vec, ...] | Block:
-        """Send the method's message, padded to the run's message shape, or send the census."""
+        """Send the method's message, padded to the run's message shape, or send the census.
+
+        A rank that has ended sends the marker of silence.
+        """
         if self.done(state):  # Other ranks of its process may go on, and to them it has left.
             return tuple(np.full(self.shape, make_silence_marker(state.x.dtype)))
         if not isinstance(state, State):
@@ -159,7 +165,11 @@ class Regrouped(Wrapped[Any]):
         return state if isinstance(state, State) else self.inner.meanwhile(state, task, view)
 
     def step(self, state: Any, inbox: Inbox, mix: Mix, task: Task, view: View) -> Any:
-        """Take the method's step if the links are unchanged, or else take one round of the census."""
+        """Take a step of the running attempt if the links are unchanged, or else take one round of the census.
+
+        A new census begins if a link has fallen silent or come back, or if a neighbour reports a later change or is out
+        of step.
+        """
         is_first_attempt = not isinstance(state, State)
         # Silence and a census both end in a NaN.
         if is_first_attempt and not np.isnan(inbox.flat[1:, -1]).any():
@@ -207,6 +217,7 @@ class Regrouped(Wrapped[Any]):
         return (state.x[None], np.ones(1)) if model is None else method.predictors(model)
 
     def _finish(self, state: Any, task: Task) -> Any:
+        """Let the reported attempt do its final work, and return the state with the resulting model."""
         method, model = self._get_reported_attempt(state)
         if not isinstance(state, State):
             return method._finish(model, task)
@@ -221,6 +232,7 @@ class Regrouped(Wrapped[Any]):
         )
 
     def _get_iterate(self, state: Any) -> Vec:
+        """Return the model by which the reported attempt's convergence is judged."""
         method, model = self._get_reported_attempt(state)
         iterate: Vec = state.x if model is None or isinstance(model, State) else method._get_iterate(model)
         return iterate
@@ -260,7 +272,10 @@ class Regrouped(Wrapped[Any]):
         return default_metrics | {name: value for name, value in metrics.items() if np.isscalar(value)}
 
     def _get_reported_attempt(self, state: Any) -> tuple[Algorithm[Any], Any]:
-        """Return the method and the state of the attempt whose model is reported."""
+        """Return the method and the state of the attempt whose model the rank reports as its own.
+
+        That is the earlier attempt until the running one has caught up. The state is None if only the model is known.
+        """
         attempt = (state.kept or state.running) if isinstance(state, State) else None
         if attempt is None:
             return self.inner, state
@@ -268,7 +283,11 @@ class Regrouped(Wrapped[Any]):
         return method, attempt.model
 
     def _begin_attempt(self, state: State, view: View) -> State:
-        """Begin the next attempt if the census is complete."""
+        """Begin the next attempt if the census is complete, or else return the state unchanged.
+
+        The run ends instead if the method cannot run on the remaining graph, if its messages would not fit, or if too
+        few rounds are left to catch up.
+        """
         census = state.census
         network = self.network
         info = network.describe_component(view.rank, census.silent)
@@ -286,7 +305,10 @@ class Regrouped(Wrapped[Any]):
         return state._replace(running=attempt)
 
     def _step_attempt(self, state: State, attempt: Attempt, inbox: Inbox, view: View) -> State:
-        """Take a step of an attempt, with the messages of its links."""
+        """Take a step of an attempt, with the messages of its links.
+
+        Its model replaces the reported one once the attempt has terminated, or has had enough rounds to catch up.
+        """
         node, neighbour_indices, attempt_view = self._resolve_attempt(attempt, view)
         f, d = node.message_shape
         block = inbox.flat[np.append(0, neighbour_indices + 1), : f * d].reshape(1 + len(neighbour_indices), f, d)
@@ -311,6 +333,9 @@ class Regrouped(Wrapped[Any]):
 
 
 def _refuse_batch(view: View) -> None:
-    """Raise BatchError for a node batch, so that its nodes step one by one. Each of them has its own graph."""
+    """Raise BatchError if ``view`` stands for several ranks that are computed together, so that they step one by one.
+
+    Each of them has its own graph.
+    """
     if isinstance(cast(object, view.rank), Batched):
         raise BatchError("ranks regroup")

@@ -105,7 +105,10 @@ class Streamed(Wrapped[State]):
         return State(inner.x, inner, Online.start(), False)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Score the model on the new rows, then take the method's step on them."""
+        """Score the model on the new rows, then take the method's step on them.
+
+        After the last row the model stays, and only a ``Serving`` method still processes messages.
+        """
         if view.round * self.rows >= cast(Windowed, task).training_rows:
             if isinstance(self.inner, Serving):
                 state = state._replace(inner=self.inner.serve(state.inner, inbox, view))

@@ -1,11 +1,14 @@
 """Settings that the ranks choose in one sweep, for solvers that follow a changed setting within a few steps.
 
+A path is the list of values of one setting, and a stage is the index of a value among those of all paths. A trial is
+the run with one value. A rank's vote is the clipped log ratio of its held-out losses at two adjacent values, and a poll
+averages the votes of all ranks.
+
 ``Voted`` lets each value converge and then takes a vote. Both need a reduction over all ranks, and with a fast solver
 they cost more rounds than the learning. Here each value gets a fixed, small number of rounds and goes on from the one
-before
-it: a new strength continues from the whole state, and a new ridge only from the model. One poll carries the votes on
-all values of a grid. Votes and choice are those of ``Voted``. Such short trials can mislead, so this is only for runs
-without folds.
+before it: a new strength continues from the whole state, and a new ridge only from the model. One poll carries the
+votes on all values of a grid. Votes and choice are those of ``Voted``. Such short trials can mislead, so this is only
+for runs without folds.
 """
 
 from __future__ import annotations
@@ -86,14 +89,14 @@ class Swept(Voted):
         return self._start_next_stage(state, view)
 
     def send(self, state: Any, view: View) -> tuple[Vec, ...] | Block:
-        """Send the method's message, or the poll."""
+        """Send the method's message or, during a poll, the running average of the votes and then their maximum."""
         if not state.asking:
             return self._get_method(state).send(state.inner, self._make_inner_view(state, view))
         numbers = (state.results if state.votes.is_complete(self.reach.roots) else state.votes).x
         return (np.concatenate((numbers, np.zeros(self.shape[1] - len(numbers), numbers.dtype))),) * self.shape[0]
 
     def step(self, state: Any, inbox: Inbox, mix: Mix, task: Task, view: View) -> Any:
-        """Take the step of the present run, or one round of the poll."""
+        """Take a step of the current run, or one round of the poll. At the end of a trial, store its loss and model."""
         if state.over:
             return state
         if state.asking:
@@ -165,14 +168,17 @@ class Swept(Voted):
         return [int(stage) for stage in pending_stages[: len(state.votes.x) - 1]]
 
     def _find_poll_reference(self, state: State, stage: int) -> int:
-        """Return the index of the value with which ``stage`` is compared, or ``stage`` if it is first on its path."""
+        """Return the adjacent stage on the same path with whose loss that of ``stage`` is compared.
+
+        It is the previous stage if that was tried, or else the next one if that has a score, or else ``stage`` itself.
+        """
         span = self._find_span(stage)
         if stage > span.start and not np.isnan(state.losses[stage - 1]):
             return stage - 1
         return stage + 1 if stage + 1 < span.stop and not np.isnan(state.scores[stage + 1]) else stage
 
     def _begin_poll(self, state: State) -> State:
-        """Begin a poll with this rank's votes."""
+        """Begin a poll with this rank's votes on the values that were tried and have no score yet."""
         own_votes = np.zeros_like(state.votes.x)
         stages = self._list_pending_stages(state)
         losses = self._rescale_losses(state.losses)
@@ -182,7 +188,7 @@ class Swept(Voted):
         return state._replace(votes=Averaging(own_votes), results=Largest(own_votes), asking=True)
 
     def _step_poll(self, state: State, inbox: Inbox, view: View) -> State:
-        """Take one round of the poll, and go on once its results are known."""
+        """Take one round of the poll. Once it is complete, turn the mean votes into scores and start the next stage."""
         neighbour_numbers = inbox.messages[:, 0, : len(state.votes.x)]
         if not state.votes.is_complete(self.reach.roots):
             votes = state.votes.advance(neighbour_numbers, inbox.valid, self.reach.roots)
@@ -204,7 +210,10 @@ def _compute_trial_loss(task: Task, x: Vec) -> float:
 
 
 def _compute_votes(losses: Vec, reference_losses: Vec) -> Vec:
-    """Return the clipped log ratios (k,) of ``losses`` to ``reference_losses``, as in ``vote``. Neither may be NaN."""
+    """Return the clipped log ratios (k,) of ``losses`` to ``reference_losses``, as in ``compute_vote``.
+
+    Neither may be NaN.
+    """
     log_losses, log_references = (np.log(np.clip(values, 1 / _HUGE, _HUGE)) for values in (losses, reference_losses))
     votes: Vec = np.clip(log_losses - log_references, -VOTE, VOTE)
     return votes

@@ -1,4 +1,8 @@
-"""Settings that the ranks choose together on held-out rows, in one run and without a master."""
+"""Settings that the ranks choose together on held-out rows, in one run and without a master.
+
+A path is the list of values of one setting. Each value gets a run of the wrapped method, and a final run uses the
+chosen values.
+"""
 
 from __future__ import annotations
 
@@ -112,7 +116,10 @@ class Tuned(Wrapped[State]):
         return self._start_run(x0, 0, losses, view)
 
     def together(self, members: Sequence[Tuned]) -> Tuned:
-        """Return one method for a node batch, from the methods of its ``members``, which differ only in their tasks."""
+        """Return one method that computes several ranks at once, from their own methods ``members``.
+
+        The members differ only in their tasks. If they choose different methods later, SplitError is raised then.
+        """
 
         batches: dict[tuple[int, ...], tuple[Task, Task]] = {}  # One for each fold, since each copies the rows.
 
@@ -139,7 +146,7 @@ class Tuned(Wrapped[State]):
         return [path.labels[index] for path, index in zip(self.paths, self._get_indices(state), strict=False)]
 
     def ending(self, state: State) -> str:
-        """Describe the chosen settings, and how the final run ended."""
+        """Describe the chosen settings and how the final run ended or, before that run, how many values were tried."""
         if state.stage < len(state.losses):
             return f"{state.stage} of {len(state.losses)} settings were tried"
         labels = ", ".join(self.list_labels(state))
@@ -164,6 +171,7 @@ class Tuned(Wrapped[State]):
         return self.shape if self.is_padded else self.inner.message_shape(task)
 
     def _get_current_shape(self, state: Any) -> tuple[int, int]:
+        """Return the shape (f, d) of the current run's messages without their padding."""
         if not self.is_padded:
             return self.shape
         algorithm, trial_task = self._get_choice(state)
@@ -175,6 +183,7 @@ class Tuned(Wrapped[State]):
         return inbox if shape == self.shape else inbox._replace(messages=inbox.messages[:, :vectors, :length])
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat | None:
+        """Return the neighbours' models in the current run's messages, or None between runs and after the last."""
         if state.asking or state.over:
             return None
         vectors, length = self._get_current_shape(state)
@@ -205,7 +214,7 @@ class Tuned(Wrapped[State]):
         return self._get_choice(state).algorithm
 
     def message_task(self, state: State, task: Task) -> Task:
-        """Return the task for messages of the current run."""
+        """Return the task on whose parameters the current run's messages are defined."""
         algorithm, trial_task = self._get_choice(state)
         return algorithm.message_task(state.inner, trial_task)
 
@@ -228,7 +237,7 @@ class Tuned(Wrapped[State]):
         return self._start_run(state.x, state.stage + 1, losses, view._replace(round=view.round + 1))
 
     def _start_run(self, x: Vec, stage: int, losses: Vec, view: View) -> State:
-        """Start a run at the model ``x``."""
+        """Return the initial state of run number ``stage`` at the model ``x``, with the ``losses`` of earlier runs."""
         empty_question = Question.begin(0.0, False, x.dtype)
         state = State(x, None, view.round, stage, losses, empty_question, False, False)
         algorithm, trial_task = self._get_choice(state)

@@ -8,7 +8,8 @@ all its entries. So messages keep their shape, no screen is involved, and the me
 pause: its models are those of a run with a fixed number of rounds, bit for bit.
 
 After as many rounds as the diameter of the graph, every rank holds a bitwise equal maximum of these numbers, so
-all ranks decide alike in the same round. If the question is about a mean, an exact average comes first.
+all ranks decide alike in the same round. If the question is about a mean, an exact average comes first. The mean may be
+one of votes, each the clipped log ratio of a rank's loss to its loss at the last check.
 
 Checks are scheduled by steps and not by rounds, because one step of 'mgda' may take a hundred rounds in which its model
 does not change.
@@ -169,7 +170,10 @@ class Until(Wrapped[State]):
         return self.inner._count_trial_rounds(task, is_warm)
 
     def wrap_state(self, inner: Any, task: Task, view: View) -> State:
-        """Return this wrapper's initial state around the method's state ``inner``, and schedule the first check."""
+        """Return this wrapper's initial state around the method's state ``inner``, and schedule the first check.
+
+        Raise ConfigError if the task cannot measure the goal.
+        """
         figure, limit, *_ = self.goal
         if self.goal.scores and not isinstance(task, Dual):
             raise ConfigError("--stop scores needs a linear model with one score for each row. Use --stop steady=0.5%.")
@@ -201,7 +205,7 @@ class Until(Wrapped[State]):
         )
 
     def done(self, state: State) -> bool:
-        """Return whether the goal is reached, or the method has terminated by itself."""
+        """Return whether the goal or the limit of rounds is reached, or the method has terminated by itself."""
         return self.inner.done(state.inner) or state.over
 
     def ending(self, state: State) -> str:
@@ -254,6 +258,7 @@ class Until(Wrapped[State]):
         return state if inner is state.inner else state._replace(inner=inner)
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat | None:
+        """Return the neighbours' models in the method's messages, or None during a check and once the run is over."""
         if state.pause > 0 or state.over:
             return None
         return self.inner._read_models(state.inner, messages, self._make_inner_view(state, view))
@@ -263,7 +268,7 @@ class Until(Wrapped[State]):
         return self.inner.judging_tasks(state.inner, task, self._make_inner_view(state, view))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take the method's step, or one round of the check."""
+        """Take the method's step and begin a check if one is due, or take one round of the check in progress."""
         if state.over and self.frozen:
             return state
         if state.pause > 0:
@@ -290,11 +295,12 @@ class Until(Wrapped[State]):
 
     @property
     def _uses_votes(self) -> bool:
-        """Whether the answer is a mean of bounded votes."""
+        """Whether a check averages the ranks' votes in place of their losses."""
         return self.bounded and (self.goal.figure == STALLED or (self.goal.figure == SETTLED and self.noisy))
 
     @property
     def _uses_predictions(self) -> bool:
+        """Whether convergence is judged by the predictions. Noisy models are judged by their losses instead."""
         return self.goal.predictions and not self.noisy
 
     @property
@@ -330,7 +336,10 @@ class Until(Wrapped[State]):
         return self._end_check_if_ready(state._replace(asked=question, pause=1), task)
 
     def _end_check_if_ready(self, state: State, task: Task) -> State:
-        """End the pause and schedule the next one, if the answer is known."""
+        """End the pause if the answer is known: judge the answer, and schedule the next check.
+
+        The run is over if the goal or the limit ``most`` of rounds is reached.
+        """
         answer = state.asked.get_answer(self.reach)
         if answer is None:
             return state
@@ -349,7 +358,7 @@ class Until(Wrapped[State]):
         )
 
     def _judge_answer(self, answer: float, state: State, task: Task) -> _Verdict:
-        """Return the verdict of a check, given the ``answer`` on which the ranks have agreed."""
+        """Return whether ``answer`` reaches the goal, the figure to report, and the loss for the next check."""
         figure = self.goal.figure
         if self._uses_votes and figure == STALLED:
             return _Verdict(answer >= 0 and isfinite(state.answer), answer, state.last)
@@ -369,7 +378,12 @@ class Until(Wrapped[State]):
         return _Verdict(answer <= self._limit, answer, state.last)
 
     def _measure_progress(self, state: State, task: Task, view: View) -> tuple[float, bool]:
-        """Return the number that this rank contributes to a check, and whether it has such a number."""
+        """Return the number that this rank contributes to a check, and whether it has such a number.
+
+        For ``stalled`` it is the held-out loss, or else the training loss. For a metric it is the metric's value. For
+        ``settled`` it is the loss if models are noisy, and otherwise the relative change since the last check, which
+        for predictions is at least the solver's residual.
+        """
         figure = self.goal.figure
         x = state.x
         if figure == STALLED:
@@ -394,7 +408,10 @@ class Until(Wrapped[State]):
 
 
 def _measure_change(task: Task, x: Vec, previous_model: Vec, previous_loss: float, initial_loss: float) -> float:
-    """Return the relative change of the loss between ``previous_model``, which had ``previous_loss``, and ``x``."""
+    """Return the relative change of the loss between ``previous_model``, which had ``previous_loss``, and ``x``.
+
+    The change counts as at least a tenth of its first-order estimate from the gradient at ``x``.
+    """
     loss = float(task.loss(x))
     # The slope counts as well, because an oscillating loss may have returned to its previous value.
     slope = _FIRST_ORDER_WEIGHT * abs(float(task.grad(x) @ (x - previous_model)))

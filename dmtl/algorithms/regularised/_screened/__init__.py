@@ -1,1 +1,4 @@
-"""The screened form of the penalty methods. Ranks relay signed models, because no screen can check an exact sum."""
+"""The screened form of the penalty methods, which withstands Byzantine ranks.
+
+Ranks relay signed models, because no screen can check an exact sum.
+"""

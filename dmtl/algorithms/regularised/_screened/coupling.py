@@ -1,5 +1,8 @@
 """Clipping of the models of other tasks, and the Gaussian priors that a rank derives from these models.
 
+Here ``models`` (k, p) has one row for each task, without intercepts, and ``local_index`` is the row of the rank's own
+task.
+
 A penalty is the minimum over a family of Gaussian priors of one task's model. For the trace norm the best covariance is
 (W W')^(1/2), for joint sparsity it has the lengths of the rows of W on its diagonal, and a quadratic penalty gives a
 mean. Argyriou, Evgeniou and Pontil, "Convex multi-task feature learning", Machine Learning 73, 2008.
@@ -67,20 +70,30 @@ def clip_lengths(vectors: Mat) -> Mat:
 
 
 def limit_influence(penalty: Penalty, models: Mat, local_index: int) -> Mat:
-    """Return the ``models`` (k, p) without row ``local_index``, each clipped to the influence of a typical model."""
+    """Return the other tasks' models (k - 1, p), clipped so that none has more influence than a typical one.
+
+    ``_clip_deviations`` describes the clipping for each kind of penalty.
+    """
     centre, deviations = _clip_deviations(penalty, models, local_index)
     return centre + deviations
 
 
 def measure_kept_fractions(penalty: Penalty, models: Mat, local_index: int) -> Vec:
-    """Return the fraction (k,) of each model that ``limit_influence`` keeps. It is 1 for row ``local_index``."""
+    """Return the factor (k,) by which clipping shortens each model's deviation from the centre of the clipping.
+
+    The factor is 1 for the local task.
+    """
     centre, deviations = _clip_deviations(penalty, models, local_index)
     lengths = np.linalg.norm(np.delete(models, local_index, axis=0) - centre, axis=1)
     return np.insert((np.linalg.norm(deviations, axis=1) + _TINY) / (lengths + _TINY), local_index, 1.0)
 
 
 def _clip_deviations(penalty: Penalty, models: Mat, local_index: int) -> tuple[Vec | float, Mat]:
-    """Return the point around which the other tasks' models are clipped, and their clipped deviations from it."""
+    """Return the point around which the other tasks' models are clipped, and their clipped deviations from it.
+
+    For a quadratic penalty the point is their weighted median, and otherwise it is 0. Each deviation is clipped to the
+    median length. A sparse penalty also clips each feature to the upper quartile of its magnitudes.
+    """
     other_models = np.delete(models, local_index, axis=0)
     if not len(other_models):
         return 0.0, other_models
@@ -99,7 +112,11 @@ def _clip_deviations(penalty: Penalty, models: Mat, local_index: int) -> tuple[V
 
 
 def propose_priors(penalty: Penalty, models: Mat, local_index: int) -> list[Prior]:
-    """Return priors for the task in row ``local_index`` of the ``models`` (k, p), which do not depend on that row."""
+    """Return Gaussian priors of the local task's model, from the clipped models of the other tasks.
+
+    A quadratic penalty gives priors around their mean, a sparse one gives a variance to each feature, and any other
+    gives variances along their singular vectors. The list is empty if all clipped models are 0.
+    """
     other_models = limit_influence(penalty, models, local_index)
     if not other_models.any():
         return []

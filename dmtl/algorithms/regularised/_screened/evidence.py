@@ -2,7 +2,8 @@
 
 The rows enter by the quadratic expansion of their likelihood, with the intercepts eliminated. That is exact for
 regression, whose noise is integrated out, and Laplace's approximation for classes and counts. Each prior is tried at
-many scales, and with several shares of a ridge for the part of the model that no other task shares.
+many scales, and with several fractions of isotropic variance (a ridge) for the part of the model that no other task
+shares. The log evidence is the logarithm of the marginal likelihood, and the misfit is the negative log-likelihood.
 """
 
 from __future__ import annotations
@@ -85,7 +86,10 @@ class OwnRows:
         return self._model + np.append(move, -self._means @ move)
 
     def _fit_prior(self, prior: Prior) -> Iterator[tuple[float, Vec]]:
-        """Yield the log evidence and the posterior mean (p,) for each share of the ridge."""
+        """Yield the log evidence and the posterior mean (p,) for each fraction of ridge that is mixed into ``prior``.
+
+        Both are averaged over the scales of the prior. An isotropic or a strict prior yields a single pair.
+        """
         x = self._x
         mean = np.zeros(x.shape[1]) if prior.mean is None else prior.mean
         ridge = x * self._dof / self._squares.sum()

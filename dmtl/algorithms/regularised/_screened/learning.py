@@ -2,9 +2,10 @@
 
 Theory of operation
 -------------------
-A record is a local solution z_t and y_t = -grad f_t(z_t), without intercepts. One pass is a step of Douglas-Rachford
-splitting, as in the asynchronous form, in which the columns of all other tasks are clipped. A first record holds the
-model of learning alone, and in place of y_t the gradient to which relative strengths refer.
+A record is the summary of one task that ranks relay to each other: a local solution z_t and y_t = -grad f_t(z_t),
+without intercepts. In each pass every rank publishes one record. A pass is a step of Douglas-Rachford splitting, as in
+the asynchronous form, in which the columns of all other tasks are clipped. A first record holds the model of learning
+alone, and in place of y_t the gradient to which relative strengths refer.
 
 First records are sealed: a rank commits to its record before it sees any other. So the priors from these records cannot
 be copied from this rank's own data. Later records give better priors, but may be such a copy. So the model departs from
@@ -52,7 +53,10 @@ _BALANCE = 2.0
 
 
 def make_first_record(form: Form, task: Task, local_model: Vec) -> Mat:
-    """Return the record (copies + 1, p) that a rank seals, where copies is the number of parts of a model."""
+    """Return a rank's first record (copies + 1, p), where copies is the number of parts of a model.
+
+    The first row is the estimate from the task's own data, and the last is the gradient at the null model.
+    """
     record = np.zeros((form.copies + 1, task.dim - task.intercepts))
     record[0] = form.estimate_first(task, local_model)[: record.shape[1]]
     record[-1] = compute_null_gradient(task)
@@ -83,7 +87,7 @@ class Learner:
         self._task = task
 
     def renew_record(self, latest_records: Block, solution: Vec) -> tuple[Mat, Vec]:
-        """Return the rank's next record and its new local solution (d,), given the previous ``solution``."""
+        """Take a Douglas-Rachford step, and return the rank's next record and its new local solution (d,)."""
         parts, rho = self._apply_clipped_prox(latest_records)
         copies = self._penalty.copies
         feature_count = latest_records.shape[2]
@@ -94,7 +98,7 @@ class Learner:
         return np.vstack((centres + dual[:feature_count] / rho, dual[:feature_count])), solution
 
     def measure_kept_fractions(self) -> Vec:
-        """Return the fraction (k,) of each sealed model that is left after clipping."""
+        """Return the factor (k,) by which clipping shortens each task's first model, which is 1 for the local task."""
         return measure_kept_fractions(self._penalty, self._first, self._own)
 
     def fit_sealed_priors(self, local_model: Vec) -> tuple[Vec, float]:
@@ -136,6 +140,9 @@ class Learner:
     def _fit_sparse_model(self, latest_records: Block, local_model: Vec, vote: float) -> Vec | None:
         """Return the model (d,) on the features that other tasks select, or None if no selection fits the local rows.
 
+        The first selection is taken whose log Bayes factor plus prior log odds exceeds both 0 and ``vote``, the log
+        Bayes factor of the sealed priors.
+
         Each feature is clipped at its upper quartile, so a fifth of the tasks cannot make it stand out by copying this
         rank.
         """
@@ -154,7 +161,10 @@ class Learner:
         return OwnRows(self._task, local_model if self._task.has_noise else self._task.alone()[0])
 
     def _apply_clipped_prox(self, latest_records: Block) -> tuple[Block, float]:
-        """Return the proximal map (k, copies, p) of all columns, with those of the other tasks clipped, and rho."""
+        """Return the proximal map (k, copies, p) of all tasks' z + y / rho, and the rho that it chooses.
+
+        The points of the other tasks are clipped first.
+        """
         solutions = latest_records[:, :-1]
         duals = latest_records[:, -1]
         smoothness = cast(Smooth, self._task).smoothness or 1.0

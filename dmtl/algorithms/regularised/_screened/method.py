@@ -1,4 +1,8 @@
-"""The base class of the methods that have a screened form."""
+"""The base class of the penalty methods that have a screened form, which withstands Byzantine ranks.
+
+In that form ranks relay records, which are signed summaries of single tasks, and each rank publishes one record in
+every pass. A rank seals its first record: it announces the record's hash, the seal, before it sees any other.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +35,7 @@ class Unplanned(Method):
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED
 
     def _declare_bound(self) -> Claim:
+        """Return the claim that a rank rejects what its own data refute, but may do worse than learning alone."""
         return CHECKED_PRIOR
 
     def exposure(self) -> str:
@@ -52,7 +57,7 @@ class Screenable(GraphMethod):
         return Convergence(cross_validates=True)
 
     def on_graph(self, info: GraphInfo) -> Algorithm[Any]:
-        """Return the algorithm for that graph."""
+        """Return the algorithm for that graph, or the placeholder ``Unplanned`` if the method is screened."""
         algorithm = self._bind_unscreened(info)  # This also checks the settings against the graph.
         return cast(Algorithm[Any], Unplanned()) if self.screened else algorithm
 
@@ -65,6 +70,7 @@ class Screenable(GraphMethod):
 
     @property
     def _personalises(self) -> bool:
+        """Whether each rank weighs the other tasks against learning alone, as it does in the screened form."""
         return self.screened
 
     @default
@@ -91,11 +97,11 @@ class Screenable(GraphMethod):
         return penalty
 
     def _estimate_first_vector(self, task: Task, local_model: Vec) -> Vec:
-        """Return the vector (d,) that a rank seals, given its model of learning alone."""
+        """Return the estimate (d,) for a rank's first record. By default it is the model of learning alone."""
         return local_model
 
     def _list_supports(self, sealed_vectors: Mat) -> list[Vec]:
-        """Return further sets of features (p,) that the sealed vectors (k, p) of other tasks propose."""
+        """Return masks (p,) of the features that other tasks' first estimates (k, p) select, by default none."""
         return []
 
 
@@ -115,4 +121,5 @@ class Form:
 
 @lru_cache(maxsize=1)  # Every rank of a process needs the result, whose size is quadratic in the ranks.
 def _link_penalty(penalty: Any, info: GraphInfo) -> Penalty:
+    """Return the penalty on the graph ``info``."""
     return cast(Linked, penalty).linked(info)

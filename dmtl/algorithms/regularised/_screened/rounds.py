@@ -1,5 +1,10 @@
 """The rounds of the screened form. In each pass, ranks flood one record of every task and then renew their own.
 
+A record is the signed summary of one task: its local solution, its gradient, and its vote, the log Bayes factor for
+being related to the other tasks. The first record is sealed: a rank announces its hash before it sees any other. The
+sealed priors are those that a rank derives from the first records. A message has a fixed number of slots, each for one
+record.
+
 A task counts only if its sealed record has arrived in the first pass, along with the records of the ranks on a path to
 it. A task that sends two versions of a later record is excluded. If a later record is missing, the previous record
 stays.
@@ -45,6 +50,7 @@ class Codec(LetterCodec[Record]):
     """The codec of signed messages (letters) that hold single-precision numbers. Non-finite numbers are read as 0."""
 
     def _make_record(self, letter: Letter, header: bytes, words: Vec) -> Record:
+        """Return the record in a signed ``letter``, with its payload decoded into numbers."""
         numbers = np.frombuffer(letter.payload, "<f4")
         return Record(letter.origin, letter.pass_number, header, words, np.where(np.isfinite(numbers), numbers, 0))
 
@@ -108,7 +114,7 @@ class Screened(Unplanned, Algorithm[State]):
     _broadcasts: ClassVar[bool] = True
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return the shape of a message, which has enough rows of length d for the records in all of its slots."""
+        """Return (f, d), with as many vectors of length d as the records in all slots of a message need."""
         return -(-self.session.schedule.slots * self.session.codec.record_words // task.dim), task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -159,7 +165,10 @@ class Screened(Unplanned, Algorithm[State]):
         return self._end_pass(self._update_tables(state, view.rank), passes, cast(Likelihood, task), view)
 
     def _update_tables(self, state: State, rank: int) -> State:
-        """Return the state with the records of the store in its tables."""
+        """Return the state with the records of this pass copied into ``first``, ``latest`` and ``votes``.
+
+        The first pass decides which tasks are accepted. A later pass drops every task that has signed two versions.
+        """
         shape = state.first.shape[1:]
         records = [record for record in state.store.records if record.origin != rank]
         if not state.passes:  # Attackers at a graph cut could otherwise bring in all their colluders.
@@ -235,6 +244,7 @@ class Screened(Unplanned, Algorithm[State]):
         return {"trust": state.trust, "cooperation": state.cooperation}
 
     def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
+        """Announce the hashes of the first records in the saved ``states``, so that a resumed run accepts them."""
         first_letters = {rank: state.store.find_first_letter(rank) for rank, state in states.items()}
         for rank in states.keys() & self.session.authors.keys():
             if len(first_records := states[rank].first):
@@ -254,13 +264,17 @@ class Forging(Screened):
     votes_for_alone: bool
 
     def send(self, state: State, view: View) -> Block:
-        """Send all records, or only those of the colluders."""
+        """Send all records or, if ``relay`` is "drop" or "select", only those of the colluders."""
         if self.relay in ("drop", "select"):
             records = tuple(record for record in state.store.records if record.origin in view.colluders)
             state = state._replace(store=Store(self.session.codec, records), sent=len(records))
         return super().send(state, view)
 
     def _list_versions(self, state: State, local_index: int, view: View) -> list[bytes]:
+        """Return the payload of a forged record with a decisive vote, and also the honest one if the rank equivocates.
+
+        The list is empty if the rank has accepted no honest task.
+        """
         is_honest = ~np.isin(state.ranks, view.colluders)
         if not is_honest.any():
             return []

@@ -1,6 +1,7 @@
 """The features' factor of the Hessian of a likelihood, centred and in an eigenbasis.
 
-Newton's method needs this factor at about ten models. In classification with many features, so many decompositions
+The Hessian is taken as the Kronecker product of a factor for the features and one for the scores of a row. Newton's
+method needs the features' factor at about ten models. In classification with many features, so many decompositions
 would cost several times the rest of a run. In that case the axes of the rows are kept, and only the curvature along
 each axis is renewed. The gradient stays exact, so this changes the evidence of a prior, but not the mode that the steps
 approach.
@@ -34,7 +35,11 @@ class Curvature(NamedTuple):
 
 
 def centre_moments(moments: Mat, has_intercept: bool) -> tuple[Mat, Vec]:
-    """Return the sums of products (p, p) around the mean row, and that row (p,), from the uncentred ``moments``."""
+    """Return the sums of products (p, p) around the mean row, and that row (p,), from the uncentred ``moments``.
+
+    Without an intercept, the moments are returned as they are, with a mean row of 0. Otherwise a feature that is
+    constant up to rounding gets products of exactly 0.
+    """
     if not has_intercept:
         return moments, np.zeros(len(moments))
     mean_row = moments[-1, :-1] / moments[-1, -1]

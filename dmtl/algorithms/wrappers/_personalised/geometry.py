@@ -79,7 +79,7 @@ class Geometry:
         return models[..., : features * scores].reshape(*models.shape[:-1], features, scores)
 
     def compute_levels(self, models: Mat) -> Mat:
-        """Return the levels (..., c) of ``models`` (..., d), which are zero without intercepts."""
+        """Return the levels (..., c) of ``models`` (..., d): their scores of the mean row, or 0 without intercepts."""
         intercepts = models[..., -self.shape[1] :] * self.has_intercept
         levels: Mat = intercepts + self.mean_row @ self.get_slopes(models)
         return levels

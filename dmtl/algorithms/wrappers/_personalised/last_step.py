@@ -1,5 +1,8 @@
 """The last step of a run that has only the neighbours' last models, all of which have learnt from the rank's rows.
 
+The step personalises a rank's model when the run ends. A model consists of slopes, the coefficients of the features,
+and a level, its score of the rank's mean row. The local model is the one that the rank learns alone.
+
 Theory of operation
 -------------------
 1. The neighbours' slopes are reduced to one robust centre.
@@ -57,7 +60,10 @@ def _compute_squared_radius(model_count: int, leverage: float) -> float:
 
 @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
 def personalise(task: Likelihood, local: LocalFit, models: Mat, ranks: int) -> Vec:
-    """Return the rank's final model (d,), from its neighbours' finite ``models`` (k, d) and the count of ``ranks``."""
+    """Return the rank's final model (d,), from its neighbours' finite ``models`` (k, d) and the count of ``ranks``.
+
+    It is the local model if there are no neighbours or no slopes, or if that model's estimated error is zero.
+    """
     own_rows = examine_own_rows(task, local, len(models))
     if own_rows is None:
         return local.model

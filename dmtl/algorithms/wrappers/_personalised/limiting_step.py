@@ -25,9 +25,12 @@ _MAX_SQUARED_RADIUS = 2.0
 def limit_model(
     task: Likelihood, local: LocalFit, model: Vec, first_models: Mat | None, last_models: Mat, ranks: int
 ) -> Vec:
-    """Return the rank's final model (d,), from the ``model`` of the rounds and the neighbours' finite models (k, d).
+    """Return the final model (d,): the ``model`` of the rounds, limited in its distance from the local model.
 
-    ``first_models`` is None if the neighbours have not started at their locally learnt models.
+    The result is blended with that of ``nearest_step``, by the probability that the task is like only a group of its
+    neighbours. The neighbours' first and last models (k, d) must be finite.
+
+    ``first_models`` is None if the neighbours have not started at their locally learnt models. Then nothing is blended.
     """
     if local.examined is None:  # Both steps then examine the rows only once.
         local = local._replace(examined=[])

@@ -1,4 +1,8 @@
-"""The wrapper that remembers the neighbours' models, and personalises the rank's model when the run ends."""
+"""The wrapper that remembers the neighbours' models, and personalises the rank's model when the run ends.
+
+That personalisation is called the last step. A local fit is the model that a rank learns from its own rows alone. The
+twin of a run is the same run with Byzantine ranks that send nothing.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ __all__ = ["Personalised", "State", "watch_last_steps"]
 _MAX_CACHED_PAIRS = 2**23
 """The most pairs of features, over all tasks of a process, whose matrices are cached for the silent twin.
 
-That is the same run with Byzantine ranks that send nothing.
+The twin takes the last step on the same rows again.
 """
 
 _Watch = Callable[[], AbstractContextManager[None]]
@@ -92,11 +96,12 @@ class Personalised(Wrapped[State]):
         return repr(self.inner)
 
     def _prepare(self, tasks: Sequence[Task]) -> None:
+        """Compute and cache the local fits of all ``tasks`` at once, if the ranks start at them."""
         if self.starts_alone:  # Least squares is fitted faster for many tasks at once.
             fit_alone_with_cache(tasks, self.local_fits)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start the method."""
+        """Start the method at ``x0`` or, if ``starts_alone`` is true, at the local fit."""
         if self.starts_alone:
             (local,) = fit_alone_with_cache([task], self.local_fits)
             x0 = local.model.astype(x0.dtype)
@@ -137,6 +142,7 @@ class Personalised(Wrapped[State]):
         return self._finish(state, task) if view.round + 1 >= self.rounds or self.inner.done(inner) else state
 
     def _finish(self, state: State, task: Task) -> State:
+        """Return the finished state, whose model is personalised unless ``skips_last_step`` is true."""
         if state.is_finished:
             return state
         if self.skips_last_step:
@@ -146,6 +152,7 @@ class Personalised(Wrapped[State]):
         return state._replace(x=each(self._take_last_step, state._replace(inner=None), task), is_finished=True)
 
     def _take_last_step(self, state: State, task: Likelihood) -> Vec:
+        """Return the personalised model (d,), computed within the context that ``watch_last_steps`` has set."""
         with _watch.get()():
             return self._personalise(state, task)
 
@@ -159,7 +166,11 @@ class Personalised(Wrapped[State]):
         return local
 
     def _personalise(self, state: State, task: Likelihood) -> Vec:
-        """Return the rank's final model (d,), by the last step that suits the models which have arrived."""
+        """Return the rank's final model (d,), by one of the three last steps.
+
+        That is ``limit_model`` if ``keeps_model`` is true, ``group_step`` if the neighbours' first models are known,
+        and otherwise ``personalise``.
+        """
         local = self._fit_alone(task)
         first_models = None if state.first_models is None else state.first_models[state.is_heard].astype(np.float64)
         last_models = state.models[state.is_heard].astype(np.float64)
@@ -179,6 +190,7 @@ class Personalised(Wrapped[State]):
         )
 
     def _get_iterate(self, state: State) -> Vec:
+        """Return the method's own model, which the last step does not change."""
         return cast(Vec, state.inner.x)
 
     def predictors(self, state: State) -> tuple[Mat, Vec]:

@@ -1,5 +1,9 @@
 """The last step of a run whose ranks start at their locally learnt models, as with 'anchored-median'.
 
+The step personalises a rank's model when the run ends. A model consists of slopes, the coefficients of the features,
+and a level, its score of the rank's mean row. The local model is the one that the rank learns alone. The misfit is the
+negative log-likelihood of the rank's rows.
+
 Theory of operation
 -------------------
 An honest neighbour's first model has not seen this rank's rows, so these rows can judge it without bias.
@@ -137,7 +141,7 @@ class GroupStep:
         return _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage), is_echo
 
     def find_echoes(self, own_rows: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
-        """Return a mask (k,) of the neighbours whose first or last slopes (k, p, c) fit the rank's rows too well."""
+        """Return a mask (k,) that is true for neighbours whose first or last slopes fit the rank's rows too well."""
         misfits = np.array([compute_misfits(own_rows, first_slopes), compute_misfits(own_rows, last_slopes)])
         # The upper median is that of an honest neighbour even if half of them are echoes.
         usual_misfits = np.sort(misfits)[:, [len(first_slopes) // 2]]
@@ -146,7 +150,10 @@ class GroupStep:
         return has_echoed
 
     def _learn_from_neighbours(self, own_rows: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
-        """Return the model (d,) that follows from the slopes of the neighbours in the mask ``is_used`` (k,)."""
+        """Return the model (d,) after points 2 to 5 of the module, with the neighbours for which ``is_used`` is true.
+
+        It is the local model if no neighbour is used.
+        """
         if not is_used.any():
             return own_rows.local.model
         first_slopes = neighbours.first_slopes[is_used]
@@ -185,7 +192,11 @@ class GroupStep:
         return min(own_rows.alone.uncertainty, float(slopes @ slopes), float(compute_median(distances)))
 
     def _find_suspects(self, own_rows: OwnRows, neighbours: _Neighbours, model: Vec, is_echo: Mask) -> Mask:
-        """Return a mask (k,) of the non-echo neighbour with the most influence towards ``model``, and of its copies."""
+        """Return a mask (k,) that is true for the main suspect and for neighbours whose first slopes are near its own.
+
+        The main suspect is the neighbour, other than an echo, that lies farthest along the move from the local model to
+        ``model``.
+        """
         geometry = own_rows.geometry
         direction = geometry.whiten(geometry.get_slopes(model - own_rows.local.model))
         whitened_slopes = geometry.whiten(neighbours.first_slopes)
@@ -217,7 +228,11 @@ def compute_echo_limit(own_rows: OwnRows) -> float:
 
 
 def _weigh_groups(own_rows: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
-    """Return the weights (k,) of the neighbours' ``slopes`` (k, p, c), and the log evidence that this choice costs."""
+    """Return the weights (k,) of the neighbours' ``slopes`` (k, p, c), and the log evidence that this choice costs.
+
+    Each neighbour defines a group by its squared positive cosines with the others. A neighbour's weight is its
+    membership of each group, averaged by the evidence for the groups' means. ``prior`` (k,) holds the prior weights.
+    """
     memberships = np.maximum(own_rows.geometry.compute_cosines(slopes), 0) ** 2
     np.fill_diagonal(memberships, 1)
     memberships *= prior
@@ -262,10 +277,10 @@ def _fit_related(own_rows: OwnRows, centres: Block, prior: Vec) -> Posterior:
 
 
 def _sharpen_posterior(own_rows: OwnRows, posterior: Posterior) -> Posterior:
-    """Add a share of the difference between the local model and a ridge's mode to the model of the ``posterior``.
+    """Return the ``posterior`` with a fraction of (local model - mode under a ridge prior) added to its model.
 
-    The share is the part of the task's uncertainty that the neighbours leave. If classes are nearly separable, the mode
-    of a posterior is much less confident than the best model.
+    The fraction is the part of the task's uncertainty that the neighbours leave. If classes are nearly separable, the
+    mode of a posterior is much less confident than the best model.
     """
     remaining_share = np.fmin(posterior.uncertainty / own_rows.alone.uncertainty, 1.0)
     return posterior._replace(model=posterior.model + remaining_share * (own_rows.local.model - own_rows.alone.model))

@@ -1,4 +1,9 @@
-"""The analysis of a rank's own rows, which needs no message, and the parts of a last step that build on it."""
+"""The analysis of a rank's own rows, which needs no message, and the parts of a last step that build on it.
+
+The last step personalises a rank's model when the run ends. A model consists of slopes, the coefficients of the
+features, and a level, its score of the rank's mean row. An echo is the part of the neighbours' models that they have
+learnt from this rank's rows.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +75,10 @@ class OwnRows:
         return self.geometry.join(slopes, self._local_level)
 
     def estimate_leverage(self, neighbours: int, ranks: int) -> float:
-        """Return the leverage of a row on its own prediction, in a fit to the rows of all ranks within two hops."""
+        """Return the leverage of a row on its own prediction: the features over the rows of all ranks within two hops.
+
+        The ranks are estimated as 1 + ``neighbours``^2, at most ``ranks``, each with as many rows as this one.
+        """
         return self.geometry.shape[0] / (self.task.training_rows * min(ranks, 1 + neighbours**2))
 
     def estimate_echoes(self, centres: Block, leverage: float) -> Block:
@@ -83,12 +91,14 @@ class OwnRows:
 
     @cached_property
     def _has_classes(self) -> bool:
+        """Whether the task is a classification, and not a regression or a model of counts."""
         if self.task.has_noise:
             return False
         return cast(Observations, self.task._get_observations(keeps_sparse=True)).family in ("bernoulli", "categorical")
 
     @cached_property
     def _around_zero(self) -> Quadratic:
+        """The quadratic expansion of the negative log-likelihood around the model 0."""
         return Quadratic(self.task, self.geometry, np.zeros(self.task.dim))
 
     def blend_with_local(

@@ -1,5 +1,8 @@
 """Posterior means and evidence for normal priors on a task's slopes and on its level.
 
+The slopes (p, c) are the coefficients of p features for c scores, and the level is the score of the rank's mean row.
+The evidence is the marginal likelihood, and the misfit is the negative log-likelihood.
+
 The likelihood enters by its quadratic expansion, in the eigenbasis of the Hessian. That is exact for least squares,
 whose noise variance is integrated out, and Laplace's approximation for classes and counts. Variances are in units of
 the noise.
@@ -170,7 +173,7 @@ class Quadratic:
         )
 
     def _backtrack(self, moves: Block, misfits: Mat, penalties: Mat, offsets: Mat, variances: Vec) -> None:
-        """Halve in place the ``moves`` (a, r, p c) that lower their posterior density.
+        """Halve in place, up to ``_HALVINGS`` times, the ``moves`` (a, r, p c) that lower their posterior density.
 
         Their ``misfits`` and ``penalties`` (a, r) are updated in place too.
         """
@@ -207,7 +210,7 @@ class Quadratic:
         return change
 
     def _apply_moves(self, moves: Mat) -> Mat:
-        """Return the models (..., d) after ``moves`` of the slopes in the eigenbasis, and a step of the level."""
+        """Return the models (..., d) after ``moves`` of the slopes in the eigenbasis and a damped step of the level."""
         slopes = self._to_slopes(moves)
         changes = slopes.reshape(moves.shape)
         if self._geometry.has_intercept:
