@@ -86,7 +86,7 @@ class PublishedSet(Data):
 
     @abstractmethod
     def _parse_content(self, content: bytes) -> Pool:
-        """Parse the content of the published file into a pool."""
+        """Parse the content of the published file into the features, target and task of each row."""
 
     def load(self, ranks: int, seed: int) -> Pool:
         return self._parse_content(self._source.read())

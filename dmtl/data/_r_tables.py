@@ -46,6 +46,7 @@ class RTable(Data):
         return self._convert_cells(collective.broadcast("table", "tables", self._read_cells, {}, _Cells))
 
     def _read_cells(self) -> _Cells:
+        """Read the table from rdatasets, and return each column as a plain list that can be sent to other processes."""
         frame = import_optional_module(self._table[1].lower(), "rdatasets", "rdatasets").data(*self._table)
         return {name: frame[name].tolist() for name in frame.columns}
 

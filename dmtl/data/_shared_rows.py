@@ -1,6 +1,8 @@
 """A common split into training and test rows for tasks that share rows, as the several targets of a table do.
 
-If each task drew its own test rows, its neighbours would train on them, and pass their noise on as if it were signal.
+If each task drew its own test rows, its neighbours would train on them, and pass their noise on as if it were signal. A
+group is a set of rows that the split keeps together, and a row's part says whether it is a training, held-out or test
+row.
 """
 
 from __future__ import annotations
@@ -24,7 +26,8 @@ _MAX_COMPARED_PAIRS = 64
 def has_shared_rows(pool: Pool) -> bool:
     """Return whether some group occurs in two tasks with the same features.
 
-    Equal group numbers alone prove nothing, because a source may number the groups of each task from 0.
+    Equal group numbers alone prove nothing, because a source may number the groups of each task from 0. Only the first
+    rows of groups are compared, in at most ``_MAX_COMPARED_PAIRS`` pairs.
     """
     if (np.diff(pool.group) > 0).all():
         return False

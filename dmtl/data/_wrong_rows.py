@@ -1,4 +1,4 @@
-"""A poison that imitates the mistakes with which a site corrupts its own table."""
+"""A data-poisoning attack that imitates the mistakes with which the owner of a table corrupts it by accident."""
 
 from __future__ import annotations
 

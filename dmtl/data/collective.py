@@ -4,9 +4,9 @@ Theory of operation
 -------------------
 A process that plans a run needs a few facts about the data of the others: the names of the columns, the classes, the
 scale of the features, one Lipschitz constant. It gathers them in exchanges that are named by a topic, and a process's
-contribution to an exchange is called its answer. All processes gather the same topics in the same order. The answers
-are cached, so that gathering a topic again costs nothing. An answer that depends on no pending exchange is sent early
-together with another one, because every exchange makes all processes wait for each other.
+contribution to an exchange is called its fact or its answer. All processes gather the same topics in the same order.
+The answers are cached, so that gathering a topic again costs nothing. An answer that depends on no pending exchange is
+sent early together with another one, because every exchange makes all processes wait for each other.
 
 A ``Collective`` connects processes, and a backend provides it. ``OwnRanks`` uses it to gather one answer from each
 rank, however the ranks are divided among the processes. A rank that rejoins a running job cannot start an exchange, so
@@ -206,7 +206,11 @@ class Recalled(Collective):
         super().__init__(rank, size)
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
-        """Return the recorded answers; raise ConfigError if this rank's rows or settings have changed since."""
+        """Return the recorded answers for a topic.
+
+        Raise ConfigError if the topic was not recorded for all ranks, or if it is ``ROWS`` and this rank's hash has
+        changed.
+        """
         answers = [msgspec.msgpack.encode([answer]) for answer in self._answers.get(topic, ())]
         # Only the hash must be the same: computed numbers may differ in their last bits on another machine.
         if len(answers) != self.size or (topic == ROWS and answers[self.rank] != fact):
@@ -230,6 +234,7 @@ def _encode_numbers(arrays: Sequence[Vec]) -> list[bytes]:
 
 
 def _decode_answers(topic: str, answers: Sequence[bytes], kind: type[T]) -> list[T]:
+    """Decode each answer from MessagePack as the type ``kind``; raise ConfigError if one does not have that type."""
     decoder = msgspec.msgpack.Decoder(kind)
     values = list[T]()
     for rank, content in enumerate(answers):

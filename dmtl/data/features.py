@@ -80,6 +80,7 @@ class RBF(FeatureMap):
 
 
 def _compute_fourier_features(frequencies: Mat, x: Mat) -> Mat:
+    """Return the cosines and then the sines of ``x @ frequencies.T``, scaled so that each row has the norm 1."""
     angles = x.astype(np.float64, copy=False) @ frequencies.T
     waves: Mat = np.concatenate([np.cos(angles), np.sin(angles)], axis=1) / sqrt(len(frequencies))
     return waves
@@ -149,7 +150,10 @@ class Polynomial(FeatureMap):
 
 
 def _compute_monomials(factor_indices: NDArray[np.int64], weights: Vec, constant: float, x: Mat) -> Mat:
-    """Return weighted products of the columns of ``x``, one for each row of ``factor_indices`` (q, degree)."""
+    """Return weighted products of the columns of ``x``, one for each row of ``factor_indices`` (q, degree).
+
+    The index one past the last column of ``x`` stands for the factor ``constant``.
+    """
     x_double = x.astype(np.float64, copy=False)
     factors = np.column_stack([x_double, np.full(len(x), constant)])  # The constant is used only if it is not 0.
     monomials: Mat = factors[:, factor_indices[:, 0]] * weights

@@ -1,4 +1,8 @@
-"""The user's data: a file with a task column, or a folder with a file per task."""
+"""The user's data: a file with a task column, or a folder with a file per task.
+
+"Format 1" and the like are versions of the files that a run stores. Some settings restore the way in which an earlier
+version read data, so that its runs can resume.
+"""
 
 from __future__ import annotations
 
@@ -184,6 +188,7 @@ class File(Data):
         return self._load_ranks(own, arranged, self.reading, self._target_options)
 
     def _load(self, ranks: int, options: ReadOptions, target_options: Asked) -> Pool:
+        """Read the rows of all tasks in this process. Disclosure control applies only if each task has its own file."""
         files, notes = self._list_files(ranks, options)
 
         def read_tables(settings: ReadOptions) -> list[Table]:
@@ -260,6 +265,7 @@ class File(Data):
         return self._list_files(ranks, self.reading)
 
     def _list_files(self, ranks: int, options: ReadOptions) -> tuple[dict[str, Path], list[str]]:
+        """Return the result of ``files`` under the given read options."""
         if "{rank}" in self.path:
             return {str(rank): self.place(rank) for rank in range(ranks)}, []
         files, notes = find_task_files(self.place(0), options)
@@ -283,6 +289,7 @@ class File(Data):
 
     @property
     def _target_options(self) -> Asked:
+        """The settings that concern the targets. An exposure makes them quantities if their kind is left open."""
         kind = "numbers" if self.exposure and self._infers_target_kind else self.target_kind
         return Asked(f"{self.path!r}, target {self.target!r}", kind, self.classes, self.by_type)
 
@@ -305,7 +312,10 @@ def adapt_file_to_loss(source: File, task: str, loss: str = "") -> Data:
 
 
 def keep_stored_type(source: Data) -> Data | None:
-    """Return a source whose features keep their file's dtype, or None for a source that reads in its own way."""
+    """Return a source whose feature array keeps its file's dtype, or None unless ``source`` is a plain ``File``.
+
+    A ``File`` that this module has adapted counts as plain, and a subclass of ``File`` does not.
+    """
     if type(source) is File:
         source = _Adapted(source, source.reading, source._target_options)
     return replace(source, how=source.how._replace(keeps_type=True)) if isinstance(source, _Adapted) else None

@@ -113,6 +113,7 @@ class MultiMNIST(Data):
 
 
 def _name_tasks(count: int) -> list[str]:
+    """Return the names 'left 0', 'right 0', 'left 1' and so on, without the numbers if there are at most two tasks."""
     names = [f"{('left', 'right')[task % 2]} {task // 2}" for task in range(count)]
     return names if count > 2 else [name.removesuffix(" 0") for name in names]
 
@@ -136,7 +137,7 @@ def _load_bundled_digits() -> _Digits:
 
 
 def _read_digits(path: str) -> _Digits:
-    """Read the user's images; pickled objects are never loaded."""
+    """Read and validate the user's images, their digits and any test mask from a .npz file."""
     arrays = _read_arrays(path)
     if "x_train" in arrays:
         parts = [_get_array(path, arrays, name) for name in ("x_train", "x_test", "y_train", "y_test")]
@@ -172,6 +173,7 @@ def _get_array(path: str, arrays: Mapping[str, NDArray[Any]], name: str) -> NDAr
 
 
 def _read_arrays(path: str) -> Mapping[str, NDArray[Any]]:
+    """Return all arrays of a .npz file, never loading pickled objects; raise ConfigError if it cannot be read."""
     file_path = Path(path)
     if not file_path.is_file():
         raise ConfigError(

@@ -1,4 +1,8 @@
-"""Optional packages, imported only for the data that need them."""
+"""Optional packages, imported only for the data that need them.
+
+In all functions, ``source`` names the data source, ``package`` is the name to install, and ``name`` is the name to
+import.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Partitions, which divide a pool's rows among the ranks. A group, such as a recording, stays on one rank."""
+"""Partitions, which divide the rows of a whole data set, the pool, among the ranks.
+
+A group of rows, such as a recording, stays on one rank.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ class MoreTasksError(ConfigError):
 
 
 def check_task_count(tasks: int, ranks: int) -> None:
-    """Raise ConfigError unless there are as many ranks as tasks."""
+    """Raise MoreTasksError if there are more tasks than ranks, and a plain ConfigError if there are fewer."""
     advice = f"Give --tasks 0-{ranks - 1}, or start {tasks} ranks."
     if tasks < ranks:
         advice = f"Start {tasks} {'rank' if tasks == 1 else 'ranks'}, or choose --partition iid, dirichlet or shards."

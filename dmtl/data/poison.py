@@ -153,6 +153,7 @@ class WrongTask(Poison):
         return source_rank
 
     def __call__(self, data: Dataset, rng: np.random.Generator) -> Dataset:
+        """Return ``data`` unchanged, because the caller has already put in the training rows of the rank ``source``."""
         return data
 
 
@@ -162,5 +163,5 @@ def _check_share(poison: str, share: float) -> None:
 
 
 def _draw_poisoned_rows(share: float, data: Dataset, rng: np.random.Generator) -> NDArray[np.int64]:
-    """Return the training rows to falsify, in random order."""
+    """Return the indices of a random fraction ``share`` of the training rows, in random order."""
     return rng.permutation(len(data.y))[: round(share * len(data.y))]

@@ -95,7 +95,11 @@ class Samples(Data):
         return rows, parts
 
     def _read_targets(self, y: NDArray[Any], loss: str) -> tuple[NDArray[np.float64], int, tuple[str, ...]]:
-        """Return the targets, the number of classes, and the names of the classes unless they are just numbered."""
+        """Return the targets, the number of classes, and the names of the classes unless they are just numbered.
+
+        Integers are classes unless the loss needs quantities, and other values are classes only if the loss needs
+        classes. The number of classes is 0 for quantities.
+        """
         if y.dtype.kind not in "iub" and loss in CLASS_LOSSES:
             numbers, class_names = read_targets(self.source, y, loss)
             return numbers, len(class_names), class_names
@@ -131,7 +135,7 @@ class Samples(Data):
 
 
 def adapt_samples_to_loss(samples: Samples, loss: str) -> Data:
-    """Return a source that interprets the targets and features of ``samples`` as ``loss`` needs them."""
+    """Return a source that reads ``samples`` as ``loss`` needs them, or ``samples`` itself unless it is ``revised``."""
     return _SamplesForLoss(samples, loss) if samples.revised else samples
 
 
@@ -151,7 +155,10 @@ def _read_row(rows: Any, index: int) -> list[Any]:
 
 
 def _is_image(features: NDArray[Any], loss: str) -> bool:
-    """Return whether features are an image. Other matrices, such as series of sensors, need a scale for each entry."""
+    """Return whether a row's features have three axes, or have two and are square, bytes or meant for the loss 'cnn'.
+
+    Other matrices, such as series of sensors, are not images, because they need a scale for each entry.
+    """
     if features.ndim == 2:
         return loss == "cnn" or features.dtype == np.uint8 or features.shape[0] == features.shape[1]
     return features.ndim == 3

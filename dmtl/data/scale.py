@@ -210,9 +210,10 @@ def bound_rounding_error(mean: Vec) -> Vec:
 
 
 def _choose_variances(votes: Mat, median: Vec) -> Vec:
-    """Return the ``median`` (p,) of all ranks' variances, or the median of ``votes`` (n, p) if the two are far apart.
+    """Return each feature's ``median`` variance (p,), replaced by the median of ``votes`` if the two are far apart.
 
-    If the lower and upper medians of the votes are on different scales, the one nearer to 1 is taken.
+    ``votes`` (n, p) holds the ranks' variances, with NaN for those that do not count. Their lower median is used,
+    unless the upper one is on a different scale and nearer to 1.
     """
     lower, upper = _compute_medians(votes)
     is_upper_nearer = (upper / _SAME_SCALE_RATIO > lower) & (np.abs(np.log(upper)) < np.abs(np.log(lower)))

@@ -23,7 +23,7 @@ class _Table(NamedTuple):
     kinds: tuple[str, ...]
 
     def make_pool(self, columns: Columns) -> Pool:
-        """Return the pool. A column with c categories becomes c - 1 dummies, all 0 for the first by name."""
+        """Return the data set in these columns. A column of c categories becomes c - 1 dummies, all 0 for the first."""
         names, task = np.unique(columns[self.task], return_inverse=True)
         numbers = np.array([columns[name] for name in self.numbers], np.float64).T
         return Pool(

@@ -79,6 +79,7 @@ def _is_number(text: str) -> bool:
 
 
 def _rotate_images(angle: float, x: Mat) -> Mat:
+    """Rotate each row of ``x``, a flattened square image, anticlockwise by ``angle`` degrees."""
     side = isqrt(x.shape[1])
     images = x.reshape(len(x), side, side)
     if angle % 90 == 0:

@@ -64,8 +64,9 @@ def get_stored_entries(x: Any) -> NDArray[Any]:
 
 
 def get_storage_arrays(x: Any) -> tuple[NDArray[Any], ...]:
-    """Return the arrays in which ``x`` (m, p) is stored, with a fixed index type so that equal matrices give equal
-    ones.
+    """Return the values, column indices and row pointers of a sparse matrix, or a tuple of only a dense matrix.
+
+    The indices have a fixed type, so that equal matrices give equal bytes.
     """
     return (x.data, x.indices.astype(np.int64), x.indptr.astype(np.int64)) if is_sparse(x) else (x,)
 
@@ -114,7 +115,7 @@ def compute_row_norms(x: Any, order: int) -> Vec:
 
 
 def compute_observed_means(x: Any) -> tuple[Vec, NDArray[np.int64]]:
-    """Return the mean and the number of the values that are not NaN in each column."""
+    """Return the mean and the number of the values that are not NaN in each column. The mean of no values is 0."""
     if not is_sparse(x):
         is_observed = ~np.isnan(x)
         count = is_observed.sum(axis=0)

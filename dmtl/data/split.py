@@ -1,4 +1,9 @@
-"""The split of each rank's rows into training, held-out and test data, and the selection of tasks."""
+"""The split of each rank's rows into training, held-out and test data, and the selection of tasks.
+
+The pool is the whole data set. A group is a set of rows, such as a recording, that the split keeps together. A row's
+part is one of ``FIRST_HALF``, ``SECOND_HALF``, ``HELD_OUT`` and ``TEST``, of which the two halves are the training
+rows.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +95,8 @@ def draw_stratified_order(labels: Vec, rng: np.random.Generator, reserve: bool =
 def _draw_stratified_blocks(code: Rows, counts: Rows, rngs: Sequence[np.random.Generator], reserve: bool) -> Rows:
     """Apply ``draw_stratified_order`` within consecutive blocks of the lengths ``counts``.
 
-    No two blocks may share a code.
+    ``code`` holds the integer label of each item, and no two blocks may share a label. Each block has its own
+    generator.
     """
     positions, code_counts = _rank_within_codes(code, _shuffle_blocks(counts, rngs))
     is_reserved = (positions == code_counts - 1) & reserve
@@ -99,7 +105,10 @@ def _draw_stratified_blocks(code: Rows, counts: Rows, rngs: Sequence[np.random.G
 
 
 def draw_held_out(labels: Rows, groups: Rows, max_rows: int, rng: np.random.Generator) -> Mask:
-    """Return a mask (m,) that holds out about ``max_rows`` rows in whole ``groups``, leaving each label in training."""
+    """Return a mask (m,) that is True for about ``max_rows`` held-out rows, drawn at random in whole ``groups``.
+
+    Each label keeps some rows in training.
+    """
     _, first_rows, group_of_row, sizes = np.unique(groups, return_index=True, return_inverse=True, return_counts=True)
     order = draw_stratified_order(labels[first_rows].astype(np.float64), rng, reserve=True)
     is_drawn = np.isin(group_of_row, order[:-1][(sizes[order].cumsum() - sizes[order] / 2 <= max_rows)[:-1]])
@@ -133,8 +142,8 @@ def draw_parts(
     are used for training too. ``held_out`` is the share of the remaining groups that is kept out of training.
 
     One group of each class stays in training where possible, so fewer groups are held out, or none, where a class has a
-    single group left. A rank with a single group has no test rows. If ``keeps_classes`` is false, as in earlier
-    formats, this protection covers only the class of each group's first row.
+    single group left. A rank with a single group has no test rows. If ``keeps_classes`` is false, as for runs that
+    earlier versions stored, this protection covers only the class of each group's first row.
     """
     (part,) = draw_parts_of_ranks(pool, [rows], test, held_out, seed, [rank], keeps_classes)
     return part
@@ -238,7 +247,7 @@ def divide_rows_batched(pool: Pool, rows: Rows, part: Rows) -> Dataset:
 
 
 def _find_single_task(pool: Pool, rows: Rows) -> int | None:
-    """Return the natural task of all these rows; None if they have several, or there are none."""
+    """Return the task to which all these rows belong, or None if they belong to several or there are no rows."""
     tasks = pool.task[rows]
     return int(tasks[0]) if len(tasks) and (tasks == tasks[0]).all() else None
 

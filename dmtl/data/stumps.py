@@ -50,6 +50,7 @@ class Stumps(FeatureMap):
 
 
 def _evaluate_stumps(thresholds: Vec, x: Mat) -> Mat:
+    """Return +1 or -1 for each column and threshold, +1 from the threshold on, scaled so that rows have the norm 1."""
     sides = np.where(x[:, :, None] >= thresholds, 1.0, -1.0)
     count = x.shape[1] * len(thresholds)
     features: Mat = sides.reshape(len(x), count) / np.sqrt(count)

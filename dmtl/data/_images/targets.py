@@ -36,7 +36,11 @@ def is_regression_loss(loss: str, targets: NDArray[Any]) -> bool:
 
 
 def find_labels(targets: NDArray[Any], loss: str) -> NDArray[Any] | None:
-    """Return the targets as the labels of classes, or None if they are quantities."""
+    """Return the targets as the labels of classes, or None if they are quantities.
+
+    Texts are always labels. Unless the loss needs quantities, so are integers and whole floats. The floats must
+    be below ``MAX_IMAGE_CLASSES`` in magnitude unless the loss needs classes.
+    """
     if targets.dtype.kind in "US":
         return targets
     if is_regression_loss(loss, targets):
@@ -48,7 +52,7 @@ def find_labels(targets: NDArray[Any], loss: str) -> NDArray[Any] | None:
 
 
 def read_targets(source: str, targets: NDArray[Any], loss: str) -> tuple[NDArray[np.float64], tuple[str, ...]]:
-    """Return the targets as floats and the names of the classes, which are empty if the targets are quantities."""
+    """Return the targets as quantities or class indices, and the class names, which are empty for quantities."""
     labels = find_labels(targets, loss)
     if labels is None:
         return targets.astype(np.float64), ()

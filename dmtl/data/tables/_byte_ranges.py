@@ -25,7 +25,10 @@ _MAX_LINE_BYTES = 2**25
 
 
 def read_range(path: Path, share: tuple[float, float], layout: Layout, encoding: str) -> IO[str]:
-    """Return the rows between two fractions of a file's size; raise ValueError if the file cannot be divided."""
+    """Return the text of the rows between the two fractions ``share`` of a file's size.
+
+    Raise ValueError if the file cannot be divided, or if the range holds no row.
+    """
     encoding = codecs.lookup(encoding).name
     if not encoding.startswith(_ENCODINGS):
         raise ValueError(f"{encoding} can only be read from its start")
@@ -39,7 +42,10 @@ def read_range(path: Path, share: tuple[float, float], layout: Layout, encoding:
 
 
 def _find_row_start(file: IO[bytes], offset: int, layout: Layout) -> int:
-    """Return the byte offset at which the first row after ``offset`` most likely begins."""
+    """Return the byte offset at which the first row after ``offset`` most likely begins.
+
+    An offset of 0 gives 0. Raise ValueError if the row has more cells than the header.
+    """
     if not offset:
         return 0
     file.seek(offset)

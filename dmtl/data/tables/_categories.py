@@ -1,4 +1,8 @@
-"""Deciding which columns are categorical, and agreeing on their categories across all tables."""
+"""Deciding which columns are categorical, and agreeing on their categories across all tables.
+
+A site is the owner of one task's rows. Under disclosure control, which ``Gate`` applies, it reveals a text to other
+sites only if enough of its rows have that text.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,10 @@ def is_likely_text(cell_counts: Seen, options: ReadOptions) -> bool:
 
 
 def has_quantities(texts: set[str], cell_counts: Seen) -> bool:
-    """Return whether a column's distinct texts include too many numbers, amounts or dates to be categories."""
+    """Return whether a column's distinct texts include too many numbers, amounts or dates to be categories.
+
+    The result is False if a file declares the column categorical, or if a number has leading zeros.
+    """
     if cell_counts.padded or cell_counts.declared:
         return False
     number_count = sum(classify_cell(text) in NUMBERS for text in texts)
@@ -102,9 +109,10 @@ def count_rare_category_rows(
     counts: Mapping[str, Seen],
     options: ReadOptions,
 ) -> dict[str, int]:
-    """Return the number of rows in each column whose text is too rare for any site to disclose.
+    """Return, for each column that has any, the number of rows whose text is too rare for any site to disclose.
 
-    Raise ConfigError if they are the majority, or if a column has no category left.
+    The result is empty without disclosure control. Raise ConfigError if these rows are the majority, or if a column has
+    no category left.
     """
     if not (sources.gate.is_active and categories):
         return {}

@@ -43,7 +43,8 @@ class Selection(NamedTuple):
 def select_contents(path: Path, contents: Contents, options: ReadOptions) -> Selection:
     """Return the columns to read.
 
-    Raise ConfigError if the table exceeds a limit, and MemoryError if the columns cannot fit into memory.
+    Raise ConfigError if the table exceeds a limit, and MemoryError if all rows are wanted and the columns cannot fit
+    into memory.
     """
     COLUMNS.check(path, len(contents.names))
     BYTES.check(path, contents.stored_bytes)

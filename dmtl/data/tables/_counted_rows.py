@@ -1,4 +1,8 @@
-"""Dropping the rows that the settings exclude, before their cells can influence the schema."""
+"""Dropping the rows that the settings exclude, before their cells can influence the schema.
+
+Depending on the settings, a row is excluded if it lacks its task, its target or a value such as its weight, or if its
+weight or number of trials is 0. A gap is a missing value.
+"""
 
 from __future__ import annotations
 
@@ -138,6 +142,7 @@ def find_gaps(table: Table, name: str, options: ReadOptions, is_text: bool) -> M
 
 
 def _find_zeros(table: Table, name: str, options: ReadOptions) -> Mask:
+    """Return the mask of the rows whose cell in a column is 0 in any spelling, or false."""
     column = table.columns[name]
     if isinstance(column, Text):
         return column.match_rows(lambda cell: normalise_category(cell) == 0 or cell.lower() == "false")

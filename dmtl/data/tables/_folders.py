@@ -44,7 +44,12 @@ class Member(NamedTuple):
 
 
 def list_folder(folder: Path, options: ReadOptions) -> tuple[list[Member], list[Path]]:
-    """Return the data files to read below a folder, in order, and the ignored files that may also hold data."""
+    """Return the data files to read below a folder, in order, and the ignored files that may also hold data.
+
+    If some files are parts of one table, these are read. Otherwise the files with the suffixes of the highest priority
+    are read, from the top level if it has any. Raise ConfigError if the folder lies inside a table with a transaction
+    log.
+    """
     table_folder = next(
         path for path in (folder.resolve(), *folder.resolve().parents) if not re.search("=|^data$", path.name)
     )
@@ -65,7 +70,7 @@ def list_folder(folder: Path, options: ReadOptions) -> tuple[list[Member], list[
     }
     files = [member for member in members if any(suffix_by_path.get(member.path) in tier for tier in tiers)]
     top_files = [member for member in files if member.path.parent == folder]
-    if not top_files and list_leaf_files(folder):  # LEAF keeps its raw data beside its results.
+    if not top_files and list_leaf_files(folder):  # The benchmark LEAF keeps its raw data beside its results.
         files = [member for member in files if member.partition]
     parts = [
         member

@@ -35,6 +35,7 @@ class DatasetReader:
         self._unpacked = 0
 
     def __call__(self, dataset: Any) -> Any:
+        """Return a data set as an array; raise an error if it lies in another file or the size limit is exceeded."""
         if dataset.external or dataset.is_virtual:
             raise ValueError(f"the data of {dataset.name} are in another file")
         self._unpacked += prod(dataset.shape) * dataset.dtype.itemsize
@@ -50,7 +51,7 @@ class _Group(NamedTuple):
 
 
 class _Splits(NamedTuple):
-    """The lower-case names of the groups that split a task into training, validation and test rows."""
+    """The lower-case names of the groups that split a task's rows, those that hold test rows, and a note on them."""
 
     names: frozenset[str]
     test: frozenset[str]
@@ -145,7 +146,11 @@ def _format_paths(paths: list[GroupPath]) -> str:
 
 
 def _find_splits(paths: Collection[GroupPath]) -> _Splits:
-    """Return the groups that stand for training, validation and test rows. A group 'train' alone may be a task."""
+    """Return the names of the groups that stand for training, validation and test rows.
+
+    There are none unless a validation or test group accompanies the training group, since 'train' alone may be a task.
+    Validation rows are training rows if there is a test group, and otherwise test rows.
+    """
     parts = frozenset(part.lower() for path in paths for part in path)
     validation = parts & _VALIDATION
     test = parts & _TEST

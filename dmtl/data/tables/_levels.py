@@ -1,5 +1,8 @@
 """Ordering the levels of each categorical column and the classes of the target. The first level is the reference.
 
+A site is the owner of one task's rows. The agreement (``Agreed``) holds the schema that all sites share, together with
+the local tables.
+
 The order in a formula takes precedence, followed by the order that a data frame declares. Without a formula, only the
 order of ordered categorical features is used. Otherwise the levels are sorted by name, unless only one site has the
 first level. However it was chosen, a reference level must occur in a complete row.
@@ -109,7 +112,10 @@ def order_classes(sources: Sources, agreement: Agreed, options: ReadOptions, y: 
 
 
 def _normalise_numeric_levels(agreement: Agreed, name: str) -> Agreed:
-    """Return the agreement with the levels of ``factor(dose)`` read as R reads numbers: 5.0 is 5, and NA is missing."""
+    """Return the agreement with the levels of ``factor(dose)`` read as R reads numbers: 5.0 is 5, and NA is missing.
+
+    5.0 is merged into 5 only if both occur. Nothing changes if some level is neither a number nor a missing value.
+    """
     levels = agreement.schema.categories[name]
     numbers = {level for level in levels if classify_cell(level) in NUMBERS}
     if not numbers or any(classify_cell(level) not in GAPS for level in {*levels} - numbers):
@@ -154,7 +160,10 @@ def _select_complete_rows(agreement: Agreed, options: ReadOptions, names: Sequen
 def _gather_level_orders(
     sources: Sources, tables: Sequence[Table], options: ReadOptions, topic: str, levels: Mapping[str, Sequence[str]]
 ) -> dict[str, list[str]]:
-    """Return the agreed ``levels`` of each column in the order of the first table that declares one."""
+    """Return the agreed ``levels`` of each column in the order of the first table that declares one.
+
+    Columns without a declared order are omitted. Without a formula, only ordered categorical columns declare one.
+    """
 
     def restrict_to_levels(orders: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
         return {name: [level for level in orders[name] if level in levels[name]] for name in levels if name in orders}
@@ -225,6 +234,7 @@ def _request_level_sites(
 
 
 def _merge_level_sites(answers: Sequence[Mapping[str, Sequence[str]]]) -> dict[str, set[str]]:
+    """Return the union of the sites that the tables report for each level."""
     sites_by_level: dict[str, set[str]] = {}
     for answer in answers:
         for level, sites in answer.items():
@@ -235,7 +245,10 @@ def _merge_level_sites(answers: Sequence[Mapping[str, Sequence[str]]]) -> dict[s
 def _drop_single_site_levels(
     name: str, levels: tuple[str, ...], sites_by_level: Mapping[str, set[str]], notes: list[str]
 ) -> tuple[str, ...]:
-    """Return the levels without those that only one site has, if they are many and the majority of all levels."""
+    """Return the levels without those that are exclusive to one site, if that site alone has most of the levels.
+
+    There must also be more than ``MAX_CODES`` of them. A note is added if levels are dropped.
+    """
     only_site_by_level = {
         level: min(sites_by_level[level]) for level in levels if len(sites_by_level.get(level, ())) == 1
     }

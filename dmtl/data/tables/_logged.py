@@ -81,6 +81,7 @@ def read_logged_table(path: Path, options: ReadOptions) -> list[Table]:
 
 
 def _open_delta(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
+    """Return the metadata of a Delta Lake table, and a function that reads given columns in a fixed row order."""
     deltalake = import_module("deltalake")
     table = deltalake.DeltaTable(folder)
     schema = arrow.schema(table.schema().to_arrow())
@@ -120,6 +121,10 @@ def _open_delta(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
 
 
 def _open_iceberg(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
+    """Return the metadata of an Iceberg table, and a function that reads given columns.
+
+    Raise ValueError if the log describes files in another folder.
+    """
     # StaticTable would import any class that the properties of the table name for opening its files.
     files = import_module("pyiceberg.io.pyarrow").PyArrowFileIO()
     parser = import_module("pyiceberg.serializers").FromInputFile
@@ -163,6 +168,7 @@ def _choose_metadata(folder: Path, logs: list[Path], parse: Callable[[Path], Any
 
 
 def _open_hudi(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
+    """Return the metadata of a Hudi table, and a function that reads given columns, sorted by partition and key."""
     hudi = import_module("hudi")
     table = hudi.HudiTable(str(folder))
     slices = table.get_file_slices()

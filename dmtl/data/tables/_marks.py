@@ -1,4 +1,8 @@
-"""Inferring the decimal marks of tables from their unambiguous numbers, to read ambiguous ones such as 1,234."""
+"""Inferring the decimal marks of tables from their unambiguous numbers, to read ambiguous ones such as 1,234.
+
+A number proves a mark if it can be read in only one way, as 1,5 proves the decimal comma. Several marks are held as one
+string, such as ".,".
+"""
 
 from __future__ import annotations
 
@@ -77,7 +81,10 @@ def add_decimal_marks(table: Table, schema: Schema, options: ReadOptions) -> Tab
 
 
 def _find_expected_mark(separator: str, schema: Schema, ambiguous_text: str) -> str:
-    """Return the decimal mark that the model expects in ambiguous numbers, or else an empty string."""
+    """Return the decimal mark that the model expects in ambiguous numbers, or an empty string if it expects none.
+
+    ``ambiguous_text`` is the concatenation of these numbers, and ``separator`` is that of their file.
+    """
     if "." in ambiguous_text:
         return schema.marks.get(separator, "" if separator == ";" else ".")
     return schema.marks.get(separator, "") if schema.commas else ""

@@ -50,6 +50,7 @@ def _describe_role(role: str, effect: str, schema: Schema, options: ReadOptions)
 
 
 def _describe_numbers(counts: Mapping[str, Seen], options: ReadOptions) -> Iterator[str]:
+    """Yield notes on numeric features that may be identifiers or codes, judging by their names or leading zeros."""
     identifiers = [name for name, count in counts.items() if IDENTIFIER.fullmatch(name) and not count.fractions]
     for name in identifiers[:10]:
         yield f"the column {name!r} is a feature" + advise(
@@ -61,6 +62,7 @@ def _describe_numbers(counts: Mapping[str, Seen], options: ReadOptions) -> Itera
 
 
 def _describe_categories(name: str, texts: Sequence[str], cell_counts: Seen, options: ReadOptions) -> Iterator[str]:
+    """Yield notes if a column's categories mix numbers and texts, include NA or None, or are dates or nearly unique."""
     example = next((text for text in texts if classify_cell(text) not in NUMBERS), "")
     if cell_counts.numbers and example and not options.is_exact(name):
         yield f"the column {name!r} has numbers and texts such as {quote_cell(example)}: all are categories"

@@ -1,4 +1,7 @@
-"""Reading Parquet files, of which a process loads only the columns and the row groups that it needs."""
+"""Reading Parquet files, of which a process loads only the columns and the row groups that it needs.
+
+If several processes divide a file among them, a process's share is its range of rows.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +94,11 @@ def _read_file(path: Path, options: ReadOptions) -> Table | None:
 def _read_batches(
     file: Any, groups: NDArray[Any], starts: NDArray[np.int64], columns: list[str], rows: range
 ) -> Iterator[tuple[Any, NDArray[np.int64]]]:
-    """Yield each batch of the row groups that overlaps ``rows``, together with its row numbers in the file."""
+    """Yield each batch of the row groups that overlaps ``rows``, together with its row numbers in the file.
+
+    ``starts`` holds the first row of each row group of the file, followed by the number of rows. Without any
+    ``groups``, one empty batch is yielded.
+    """
     if not len(groups):
         yield file.read_row_groups([], columns), np.arange(0)
         return
@@ -143,6 +150,7 @@ def _choose_row_groups(
 
 
 def _describe_contents(path: Path, file: Any) -> Contents:
+    """Return the column names, the number of rows and the stored and unpacked sizes, from the file's metadata."""
     metadata = file.metadata
     declared_bytes = sum(metadata.row_group(number).total_byte_size for number in range(metadata.num_row_groups))
     unpacked_bytes = max(declared_bytes, metadata.num_rows * metadata.num_columns)

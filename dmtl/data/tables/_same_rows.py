@@ -96,8 +96,8 @@ def _to_bits(column: Any) -> NDArray[np.uint64]:
 def hash_sample(path: Path, as_proof: bool = False) -> str:
     """Return a hash of the names and sizes of the files under a path, and of evenly spaced samples of the largest.
 
-    With ``as_proof``, the hash proves possession of the table. It must then stay secret, and cannot be derived from the
-    ordinary hash.
+    The samples are omitted for a folder, unless ``as_proof`` is set. With ``as_proof``, the hash proves possession of
+    the table. It must then stay secret, and cannot be derived from the ordinary hash.
     """
     files = sorted(file for file in path.rglob("*") if file.is_file()) if path.is_dir() else [path]
     sizes = [(file.stat().st_size, str(file.relative_to(path))) for file in files]

@@ -1,4 +1,6 @@
-"""Reading one table in parallel. Each process parses a share and sends every row to the process of its task.
+"""Reading one table in parallel.
+
+Each process parses one portion of the table, called its share, and sends every row to the process of its task.
 
 Theory of operation
 -------------------
@@ -186,6 +188,7 @@ def _encode_table(table: Table) -> _Piece:
 
 
 def _encode_column(column: Any) -> _Array:
+    """Return a column as its dtype and raw bytes. A text column becomes its distinct texts and small indices."""
     texts = column.values if isinstance(column, Text) else None
     numbers = np.ascontiguousarray(column) if texts is None else column.codes.astype(np.min_scalar_type(-len(texts)))
     return _Array(numbers.dtype.str, numbers.view(np.uint8).data, texts)
@@ -198,6 +201,7 @@ def _decode_table(fragment: _Piece) -> Table:
 
 
 def _decode_column(array: _Array, row_count: int) -> NDArray[Any] | Text:
+    """Return a received column; raise ValueError if its type, its length or an index of a text is invalid."""
     numbers = np.frombuffer(array.content, array.dtype)
     if numbers.dtype.kind not in "biufM" or numbers.shape != (row_count,):
         raise ValueError("a column has the wrong type or length")
@@ -209,6 +213,7 @@ def _decode_column(array: _Array, row_count: int) -> NDArray[Any] | Text:
 
 
 def _join_fragments(fragments: list[Table]) -> Table:
+    """Concatenate the fragments of one table, and merge their notes and their lists of categorical columns."""
     notes = dict.fromkeys(note for fragment in fragments for note in fragment.notes)
     categorical_columns = dict.fromkeys(name for fragment in fragments for name in fragment.categorical)
     return concatenate_tables(fragments)._replace(notes=tuple(notes), categorical=tuple(categorical_columns))

@@ -1,8 +1,8 @@
 """Preventing a single site from deciding the kind of the target for all sites.
 
-The target is read from the union of all cells, so one cell could turn a logistic model into a linear one. Here a value
-is weighted by the number of sites that have it. Each answer is about whole sites, so it does not matter how the sites
-are divided among tables and processes.
+A site is the owner of one task's rows. The target is read from the union of all cells, so one cell could turn a
+logistic model into a linear one. Here a value is weighted by the number of sites that have it. Each answer is about
+whole sites, so it does not matter how the sites are divided among tables and processes.
 """
 
 from __future__ import annotations
@@ -40,8 +40,10 @@ def keep_two_classes(
 ) -> Agreed:
     """Blank the outlying targets of a single site if all other sites have only the same two target values.
 
-    If several sites have further values, they keep their targets, and the returned agreement records the number of
-    these sites. All ranks must call this function.
+    Return the ``agreement`` with the changed tables. If several sites have further values, or there are fewer than
+    ``MIN_SITES_TO_OUTVOTE`` sites, no target is blanked, and ``odd_tasks`` records the number of outlying sites.
+    Nothing changes if there are several targets, if the target is computed or mixes texts and numbers, or if missing
+    values are refused. All ranks must call this function.
     """
     name, *other_targets = options.targets
     cell_counts = agreement.counts[name]
@@ -60,7 +62,7 @@ def keep_two_classes(
         return np.where(column.match_rows(bool), column.codes, np.nan), dict(enumerate(column.values))
 
     def count_votes(table: Table) -> dict[str, int]:
-        """Return, for each value, the number of sites that have it and at most one other."""
+        """Return, for each value, the number of sites that may disclose it and have at most one other."""
         targets, texts = read_targets(table)
         sites = table.get_row_tasks(options)
         minima, maxima = find_ranges(sites.codes, targets, len(sites.values))
@@ -80,6 +82,7 @@ def keep_two_classes(
         return agreement
 
     def find_outlying_rows(table: Table) -> Mask:
+        """Return the mask of the rows whose target is neither missing nor one of the two common values."""
         targets, texts = read_targets(table)
         common_numbers = (
             [code for code, text in texts.items() if text in common_values]

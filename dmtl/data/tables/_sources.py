@@ -1,4 +1,8 @@
-"""Access to the tables of this process, and the gathering of facts about the tables of all ranks."""
+"""Access to the tables of this process, and the gathering of facts about the tables of all ranks.
+
+A fact, or answer, is a small summary of one table, such as the names of its columns. To ask is to gather one from every
+table, in an exchange that is named by a topic and in which all ranks must take part.
+"""
 
 from __future__ import annotations
 
@@ -81,9 +85,11 @@ class RankSources(Sources):
         self._own.send_ahead(topic, self._make_rank_reporter(tables, get_fact))
 
     def check_tasks_remain(self, tables: Sequence[Table], options: ReadOptions) -> None:
-        """Record the tasks without rows, and raise an error that requests a new plan without them.
+        """Raise an error if dropping rows has left some rank's task without any row. All ranks must call this method.
 
-        A new plan is needed because each task has already been given a rank.
+        Each task has already been given a rank, so the empty tasks are recorded, and a MoreTasksError asks the caller
+        to plan the run again without them. A SharedError is raised instead if that has already happened once, or if
+        fewer tasks than processes would remain.
         """
         own_ranks = self._own
         tasks = {name for table in tables for name in table.get_row_tasks(options).values}

@@ -30,6 +30,8 @@ _COUNT_TOLERANCE = 1e-6
 def has_totals(sources: Sources, agreement: Agreed, options: ReadOptions, target_options: Asked) -> bool:
     """Return whether the target is binomial: the rows have trials, or classes are requested for weighted proportions.
 
+    Without trials, a run that continues another is binomial exactly if that one was.
+
     All ranks must call this function.
     """
     if options.trials or options.stored:

@@ -1,7 +1,8 @@
 """Reading Feather, Stata and SPSS files.
 
 Old files of Stata name no encoding, and those of SPSS may name a wrong one. Their texts are then read as Latin-1, which
-keeps every byte, and are decoded here.
+keeps every byte, and are decoded here. A column's codebook holds its value labels, missing-value codes and level of
+measurement.
 """
 
 from __future__ import annotations
@@ -89,6 +90,7 @@ def _open_stata(file: IO[bytes], options: ReadOptions) -> Any:
 
 
 def _read_stata_rows(path: Path, options: ReadOptions, names: list[str], convert_dates: bool) -> _Rows:
+    """Read the named columns of a Stata file in chunks, with the value labels and missing-value codes of each."""
     pandas = import_optional_module("file", "pandas", "pandas")
     with open_bytes(path) as file, _open_stata(file, options) as reader:
         label_set_by_column = dict(zip(reader.variable_labels(), reader._lbllist, strict=True))
@@ -195,7 +197,9 @@ def _make_decoder(
 ) -> Callable[[Any], Any]:
     """Return a function that decodes texts which were read as Latin-1, and leaves other values unchanged.
 
-    The encoding is chosen so that it suits the given ``cells``.
+    The encoding is UTF-8 if all ``cells`` are valid in it, and otherwise ``encoding``. If the user and the model name
+    none, each text that is not valid UTF-8 stays in Latin-1, and a note says so. With an empty ``encoding``, nothing is
+    decoded.
     """
     if not encoding:
         return lambda cell: cell
@@ -217,6 +221,8 @@ def _make_decoder(
 
 
 def _make_codebook(variable: _Variable, decode: Callable[[Any], Any], options: ReadOptions) -> Codebook:
+    """Return a column's codebook, with its codes and labels decoded and spelt as cells are. Empty ones are omitted."""
+
     def format_value(value: Any) -> str:
         return options.rules.clean_text(format_cell(decode(value)))
 

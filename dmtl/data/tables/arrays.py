@@ -1,4 +1,7 @@
-"""Reading the array files of NumPy, libsvm, LEAF and MATLAB. None of these files can run code."""
+"""Reading the array files of NumPy, libsvm, LEAF and MATLAB. None of these files can run code.
+
+LEAF is a benchmark of federated learning, whose JSON files hold the arrays of each user.
+"""
 
 from __future__ import annotations
 

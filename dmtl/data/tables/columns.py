@@ -1,4 +1,8 @@
-"""Converting one column to numbers or to category names. An invalid or ambiguous cell is reported with its location."""
+"""Converting one column to numbers or to category names. An invalid or ambiguous cell is reported with its location.
+
+A gap is a missing value. A number is ambiguous if its value depends on the decimal mark, as that of 1,234 does. A
+``TableError`` has a second message that quotes no cell, which other ranks may see.
+"""
 
 from __future__ import annotations
 
@@ -150,7 +154,11 @@ def blank_cells(column: Any, rows: Mask) -> Any:
 
 
 def _choose_decimal_mark(table: Table, name: str, options: ReadOptions, kinds: Any) -> str:
-    """Return the decimal mark for a column's ambiguous numbers; raise ConfigError if the table does not settle it."""
+    """Return the decimal mark for a column's ambiguous numbers, or an empty string if it has none.
+
+    Raise ConfigError if the table does not settle the mark, mixes both marks, or has another one than the model
+    expects. The setting ``decimal`` lifts the last two checks.
+    """
     column = table.columns[name]
     column_marks = table.marks.get(name, "")
     if not options.decimal and Kind.COMMA in kinds:
@@ -251,7 +259,10 @@ def _advise_on_text(table: Table, name: str, options: ReadOptions, cell: str, ga
 
 
 def as_names(table: Table, name: str, options: ReadOptions) -> Text:
-    """Return a column of categories or classes as text, with empty strings for missing values."""
+    """Return a column of categories or classes as text, with empty strings for missing values.
+
+    Unless the column is taken literally, a spreadsheet error that is not declared as missing raises ConfigError.
+    """
     column = table.get_text_column(name)
     gaps = {*options.gaps}
     if not options.is_exact(name):
@@ -282,7 +293,10 @@ def check_consistent_spelling(
     options: ReadOptions,
     key: Callable[[str], Any] = normalise_category,
 ) -> None:
-    """Raise ConfigError if a value of a column has several spellings among the ``names`` of all tables."""
+    """Raise ConfigError if a value of a column has several spellings among the ``names`` of all tables.
+
+    Two names are spellings of one value if they have the same ``key``. A column that is taken literally is not checked.
+    """
     if options.is_exact(name):
         return
     spellings = dict[Any, list[str]]()

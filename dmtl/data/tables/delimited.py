@@ -3,7 +3,8 @@
 A column stays numeric only if its text could mean nothing else. Any other column is kept as ``Text``, and the schema
 decides its type. If a column turns out to need its text late in the file, the file is read again. The decision is made
 before rows are selected, so it is the same on all ranks. Of a dropped column, only the first bytes of each cell are
-read, in order to recognise empty rows and totals.
+read, in order to recognise empty rows and totals. If several processes divide a file among them, ``options.share``
+gives the range of this process as two fractions of the file.
 """
 
 from __future__ import annotations
@@ -265,6 +266,7 @@ class _Body:
         )
 
     def _remove_footer(self, chunks: list[_Chunk]) -> None:
+        """Remove trailing rows of totals or remarks from ``chunks`` in place, but leave at least one row."""
         while (len(chunks) > 1 or len(chunks[0].lines) > 1) and self._has_footer(chunks[-1]):
             chunk = chunks.pop()
             if len(chunk.lines) > 1:
@@ -351,7 +353,7 @@ class _Body:
         )
 
     def _has_footer(self, chunk: _Chunk) -> bool:
-        """Return whether the last row of a chunk is a footer with a unique label, and add a note if it is."""
+        """Return whether a chunk's last row is a footer whose first filled cell is unique, and add a note if so."""
         label_column = next(column for column in chunk.columns if _find_filled_cells(column)[-1])
         if not isinstance(label_column, Text) and label_column.dtype.kind == "S":
             label_column = Text.from_column(label_column[label_column == label_column[-1]])
@@ -364,6 +366,7 @@ class _Body:
         return is_no_data
 
     def _is_last_row_footer_like(self, chunk: _Chunk) -> bool:
+        """Return whether a chunk's last row looks like totals or a remark, whether or not its label is unique."""
         used_columns = [
             cells
             for name, cells in zip(self._names, chunk.columns, strict=True)
@@ -411,6 +414,7 @@ def _find_filled_rows(columns: Sequence[Any]) -> Mask:
 
 
 def _find_filled_cells(column: Any) -> Mask:
+    """Return the mask of the cells of a column that are neither empty nor NaN."""
     if isinstance(column, Text):
         return column.match_rows(bool)
     is_filled: Mask = column != b"" if column.dtype.kind == "S" else column == column

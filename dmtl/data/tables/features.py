@@ -1,4 +1,8 @@
-"""Computing the features of a table under a schema. A row's features depend only on the schema and on that row."""
+"""Computing the features of a table under a schema. A row's features depend only on the schema and on that row.
+
+The schema says which columns are features, and lists the categories of the categorical ones. A table holds either named
+columns or arrays, of which one is the feature matrix.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,10 @@ MAX_SPARSE_DENSITY = 0.1
 
 
 def find_feature_array(table: Table, options: ReadOptions) -> str:
-    """Return the name of the array of features: x, X, or the only matrix."""
+    """Return the name of the feature matrix; raise ConfigError if there is none, or it is not a matrix of numbers.
+
+    The name is x or X. In a part of a file, such as an HDF5 group, the only matrix may have any name.
+    """
     reserved_names = {*options.named_columns, "group", "test"}
     matrices = [name for name, array in table.columns.items() if array.ndim == 2 and name not in reserved_names]
     name = next((name for name in ("x", "X") if name in table.columns), matrices[0] if len(matrices) == 1 else "")
@@ -73,7 +80,11 @@ def list_feature_names(table: Table, schema: Schema, options: ReadOptions) -> tu
 
 
 def compute_features(table: Table, schema: Schema, options: ReadOptions, notes: list[str]) -> Mat:
-    """Return the features (m, p), with NaN for missing values. Add ``notes`` on values unknown to the schema."""
+    """Return the features (m, p), with NaN for missing values. Add ``notes`` on values unknown to the schema.
+
+    The result is a sparse matrix if the schema says so, or if one-hot encoding without a formula makes it wide and
+    mostly 0.
+    """
     if table.unit == "array":
         return _read_feature_array(table, schema, options, notes)
     if schema.formula:
@@ -104,6 +115,7 @@ def read_cells(table: Table, schema: Schema, options: ReadOptions, notes: list[s
 
     @cache
     def read_numbers(column: Column) -> Vec:
+        """Return a column's numbers, or the indicator of ``column.level`` if it is set, with NaN for missing values."""
         if column.level is None:
             return _read_finite_numbers(table, column.name, options)
         book = schema.get_codebook(column.name)
@@ -220,7 +232,11 @@ class _Block(NamedTuple):
 def _encode_categories(
     table: Table, name: str, categories: Sequence[str], options: ReadOptions, notes: list[str]
 ) -> _Block:
-    """Return the category index of each row of a column, and add ``notes`` on unknown categories in new rows."""
+    """Return the category index of each row of a column, and add ``notes`` on unknown categories in new rows.
+
+    Raise ConfigError if a value is missing and may not be filled in, or if training rows spell a category in several
+    ways.
+    """
     table = options.rules.prepare_categories(table, name)
     column = as_names(table, name, options)
     index = {"": MISSING_CATEGORY} | {category: number for number, category in enumerate(categories)}
@@ -267,9 +283,10 @@ def _match_spellings(texts: Sequence[str], categories: Sequence[str]) -> dict[st
 
 
 def _describe_unseen(table: Table, name: str, column: Text, category_by_text: Mapping[str, str]) -> list[str]:
-    """Return a note on the rows with unseen texts.
+    """Return a list with one note on the rows whose texts are in ``category_by_text``, or an empty list without any.
 
-    ``category_by_text`` maps each text to a category or to an empty string.
+    ``category_by_text`` maps each unseen text to the category as which it is read, or to an empty string if there is
+    none.
     """
     rows = np.flatnonzero(column.match_rows(category_by_text.__contains__))
     if not len(rows):

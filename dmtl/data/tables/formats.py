@@ -1,4 +1,8 @@
-"""Choosing the reader for a file, and finding the files that a path stands for."""
+"""Choosing the reader for a file, and finding the files that a path stands for.
+
+A part is one of several files that make up a single table. If several processes divide a table among them, a share is
+the range that one of them reads.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +41,7 @@ __all__ = ["READERS", "count_divisible_bytes", "find_task_files", "is_data_path"
 
 
 def _read_by_content(path: Path, options: ReadOptions) -> list[Table]:
+    """Read a file as libsvm if it begins like one, and otherwise as delimited text."""
     return (read_libsvm if is_libsvm(path) else read_delimited)(path, options)
 
 
@@ -196,7 +201,10 @@ def _convert_strings(path: Path, column: object, options: ReadOptions) -> object
 
 
 def read_task(name: str, number: int, path: Path, options: ReadOptions) -> Table:
-    """Return the table of a file that holds a single task; raise ConfigError if the file has several tasks."""
+    """Return the table of a file that holds a single task; raise ConfigError if the file has several tasks.
+
+    The table gets the task's ``name`` and the index ``number``, and loses its task column.
+    """
     table, *other_tables = read_file_tables(path, options._replace(keep=None, site=name))
     if other_tables and path.is_dir() and not table.name:  # These are the parts of a partitioned folder.
         table = concatenate_tables([table, *other_tables])._replace(file=str(path), lines=None)
@@ -268,7 +276,7 @@ def _is_one_table(members: Sequence[Member], options: ReadOptions) -> bool:
     if options.task in options.drop or options.has_former_rules:
         return False
     has_only_parts = all(member.is_part for member in members)
-    if not options.revised:  # Up to format 6, only Parquet had parts, and not if each held another single task.
+    if not options.revised:  # Up to results format 6, only Parquet had parts, and not if each held another single task.
         if not (has_only_parts and all(is_parquet(path) for path, _ in members)):
             return False
         tables = [table for path, _ in members for table in read_parquet(path, options._replace(only=(options.task,)))]

@@ -1,4 +1,7 @@
-"""Reading tables as runs of formats 1 and 2 did, so that they still resume and predict. pandas guesses the types."""
+"""Reading tables as runs stored in formats 1 and 2 did, so that they still resume and predict.
+
+These are the first two versions of the results format. Their runs have no schema, and pandas guesses the types.
+"""
 
 from __future__ import annotations
 

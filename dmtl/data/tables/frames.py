@@ -103,6 +103,7 @@ def to_pandas(frame: Any) -> Any:
 
 
 def _convert_polars(pandas: Any, series: Any) -> Any:
+    """Return a polars series as a column for pandas, keeping its categories and the digits of its large integers."""
     kind = type(series.dtype).__name__
     if kind == "Enum":
         return pandas.Categorical(series.to_numpy(), series.dtype.categories.to_list(), ordered=True)
@@ -116,6 +117,7 @@ def _convert_polars(pandas: Any, series: Any) -> Any:
 
 
 def _convert_arrow(pandas: Any, rows: Any) -> Any:
+    """Return an Arrow table as a pandas frame, keeping large integers exact and restoring categorical columns."""
     nullable_dtypes = {"int64": pandas.Int64Dtype(), "uint64": pandas.UInt64Dtype()}
     dtype_by_arrow_type = {
         column.type: nullable_dtypes.get(str(column.type)) for column in rows.columns if column.null_count

@@ -1,6 +1,7 @@
 """Detecting the layout of a text file or a sheet: its separator, its header and the surrounding lines without data.
 
-The layout depends only on the first lines and the last rows, so every rank that reads the file finds the same one.
+The layout depends only on the first lines and the last rows, so every rank that reads the file finds the same one. A
+record is one parsed row, which spans several lines if a quoted cell has line breaks.
 """
 
 from __future__ import annotations
@@ -179,10 +180,12 @@ def _match_option_spelling(names: Sequence[str], options: ReadOptions) -> list[s
 
 
 def _list_cell_kinds(body: Sequence[_Record], width: int) -> list[set[Kind]]:
+    """Return the set of the kinds of cells, such as text or integer, that occur in each column."""
     return [{classify_cell(record.cells[column]) for record in body} for column in range(width)]
 
 
 def _parse_records(path: str, lines: Sequence[str], separator: str) -> list[_Record]:
+    """Return the non-empty rows of some lines; raise ConfigError if a line has far too many separators."""
     if separator == BLANKS:
         lines = [line.replace("\t", BLANKS).strip() for line in lines]
     elif (max_separators := max((line.count(separator) for line in lines), default=0)) > CELL.maximum:
@@ -253,7 +256,10 @@ def _find_numeric_columns(rows: Sequence[Sequence[str]], columns: Sequence[int])
 
 
 def _find_header_candidates(rows: Sequence[Sequence[str]], options: ReadOptions) -> Iterator[int]:
-    """Yield the indices of the first rows that contain a wanted column's name. A column number does not count."""
+    """Yield the indices of those among the first 40 rows that have a required column's name as a heading.
+
+    A name that could be the number of a column does not count.
+    """
     names = {
         name
         for name in map(normalise_column_name, options.required_columns[:50])
@@ -311,6 +317,7 @@ def _is_default_header(cells: list[str]) -> bool:
 
 
 def _is_mostly_numeric(cells: Sequence[str]) -> bool:
+    """Return whether more than half of the cells that are not missing are numbers."""
     kinds = [kind for kind in map(classify_cell, cells) if kind not in GAPS]
     return 2 * sum(kind in NUMBERS for kind in kinds) > len(kinds)
 

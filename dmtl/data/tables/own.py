@@ -1,6 +1,8 @@
 """Loading only the rows of the local ranks.
 
-A process opens no file of another rank and keeps no row of another task.
+A process opens no file of another rank and keeps no row of another task. Either all ranks find the same source of
+several tasks, or each is a site with a file of its own. The pool is the resulting data set, and the ``Gate`` limits
+what a site discloses about its rows.
 """
 
 from __future__ import annotations
@@ -67,7 +69,7 @@ class _Listing(NamedTuple):
 
 @dataclass
 class _Findings:
-    """The facts about a source that a process caches for the next plan, which may have more ranks."""
+    """The findings about a source that a process caches in case the run is planned again with more ranks."""
 
     share: Share | None
     is_common: bool
@@ -187,6 +189,10 @@ def gather_task_names(
 
 
 def _describe_tasks(tasks: tuple[str, ...], table: Path | None = None) -> _Tasks:
+    """Return the report on some tasks: their number, and the name of a single one or a hash of several names.
+
+    For several tasks, it also has the ``hash_sample`` of ``table`` if that is given.
+    """
     if len(tasks) <= 1:
         return _Tasks(len(tasks), "".join(tasks))
     digest = hashlib.sha256(msgspec.msgpack.encode(tasks)).hexdigest()
@@ -230,7 +236,8 @@ def _gather_listings(
 ) -> tuple[dict[int, _Listing], list[_Tasks]]:
     """Return the listing of each local rank and the reports of all ranks; raise ConfigError if a path is unreadable.
 
-    It is not yet known whether the ranks have files of their own. So an error is private unless all ranks have it.
+    It is not yet known whether the ranks have files of their own. So under disclosure control the text of an error is
+    withheld from other ranks, unless all ranks have the same error.
     """
     listings: dict[int, _Listing] = {}
     errors: dict[int, ConfigError] = {}
@@ -315,7 +322,11 @@ def _choose_site_names(names: list[str], files: dict[int, Path], own_ranks: OwnR
 def _check_separate_files(
     path: str, names: Sequence[str], files: dict[int, Path], own_ranks: OwnRanks, options: ReadOptions
 ) -> None:
-    """Raise ConfigError unless each rank can have a file of its own."""
+    """Raise ConfigError unless each rank can have a file of its own.
+
+    It cannot if all ranks find the same file without a task column, or if the path lacks {rank} and process i does not
+    hold rank i alone.
+    """
     if not any(names) and "{" not in path and own_ranks.size > 1 and _is_same_file_everywhere(files, own_ranks):
         table = read_file_tables(files[own_ranks.ranks[0]], options)[0]
         if options.task not in ("task", NONE):

@@ -1,4 +1,8 @@
-"""Building the pool of a process from its tables, with the features, target, task and group of each row."""
+"""Building the pool of a process from its tables, with the features, target, task and group of each row.
+
+The pool is the data set before it is divided among the ranks. A group is a set of rows that must not be split between
+training and test. The agreement (``Agreed``) holds the schema that all ranks share, together with the local tables.
+"""
 
 from __future__ import annotations
 
@@ -122,8 +126,8 @@ def _apply_formula_target_kind(target_options: Asked, options: ReadOptions) -> A
 def _count_deciding_tasks(agreement: Agreed, y: Targets, feature_count: int) -> tuple[int, ...]:
     """Return, for the intercept and each feature, the fewest tasks that can change the meaning of its effect.
 
-    Outlying tasks do not count for classes, since a further class leaves the meaning of the other classes' effects
-    unchanged.
+    The tasks without which the target would have two values count too, because they decide the loss. They do not count
+    for classes, since a further class leaves the meaning of the other classes' effects unchanged.
     """
     if y.classes or not agreement.odd_tasks:
         return agreement.deciding_tasks
@@ -140,7 +144,11 @@ def _stack_targets(y: Targets, tasks: Text, names: Sequence[str]) -> tuple[Vec, 
 def _split_notes_by_privacy(
     gate: Gate, tables: Sequence[Table], quoting_notes: list[str]
 ) -> tuple[list[str], list[str]]:
-    """Split the notes that quote cells into the public notes and the notes that must stay at their site."""
+    """Return the notes that quote cells as two lists: those that all ranks may see, and those that must stay local.
+
+    Without disclosure control, the ``quoting_notes`` are public. With it they stay local, together with the readers'
+    notes that quote cells.
+    """
     if not gate.is_active:
         return quoting_notes, []
     reader_notes = [
@@ -155,6 +163,7 @@ def _read_tables(sources: Sources, options: ReadOptions, target_options: Asked) 
     row_notes: list[str] = []
 
     def read_checked_tables(read_options: ReadOptions) -> list[Table]:
+        """Read and check the local tables, drop the excluded rows, and put the notes on these into ``row_notes``."""
         original_options = read_options._replace(targets=original_targets)
         tables = [
             _check_table(select_columns(table, original_options), original_options)
@@ -274,6 +283,7 @@ def _check_table(table: Table, options: ReadOptions) -> Table:
 
 
 def _check_named_columns(table: Table, options: ReadOptions) -> None:
+    """Raise ConfigError if the table lacks a target, or a column that a setting such as ``group`` names."""
     for name in options.targets:
         if name not in table.columns:
             table.get(name, "target", advise_target(table))
@@ -348,7 +358,10 @@ def _read_task_column(table: Table, options: ReadOptions) -> Text:
 
 
 def _choose_sort_key(tables: Sequence[Table], name: str, column: Text, by_type: bool) -> Callable[[str], Any]:
-    """Return the key that sorts the names in a column."""
+    """Return the key that sorts the names in a column, which gives the natural order unless ``by_type`` is set.
+
+    With ``by_type``, numbers are sorted by value and texts alphabetically.
+    """
     if not by_type:
         return make_name_key
     raw_column = tables[0].columns.get(name)

@@ -62,7 +62,7 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
     """The value labels and the missing-value codes of each column that has any."""
 
     def get_codebook(self, name: str) -> Codebook:
-        """Return the codebook of a column, which may be empty."""
+        """Return the value labels and missing-value codes of a column, which may be empty."""
         return self.codebooks.get(name) or Codebook()
 
     def get_codes(self, name: str) -> tuple[str, ...]:

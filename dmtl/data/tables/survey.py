@@ -1,13 +1,15 @@
 """Deciding the schema for the tables of all ranks, without sending any row.
 
+The schema says which columns are features, and lists the categories of the categorical ones.
+
 Theory of operation
 -------------------
 The tables answer two questions. To the first, each table answers with counts: how many cells of each column are
-numbers, texts and missing values. The sums say which columns may be categories. To the second, each table answers with
-the distinct texts of those columns alone, as far as the disclosure rules allow. Sums and unions do not depend on how
-rows are divided among tables and ranks, and a single process asks its own tables the same questions, so all back ends
-reach the same schema. A run that continues another takes columns and categories from the stored schema, and does not
-ask the second question.
+numbers, texts and missing values. This answer is called the table's survey. The sums say which columns may be
+categories. To the second, each table answers with the distinct texts of those columns alone, as far as the disclosure
+rules allow. Sums and unions do not depend on how rows are divided among tables and ranks, and a single process asks its
+own tables the same questions, so all back ends reach the same schema. A run that continues another takes columns and
+categories from the stored schema, and does not ask the second question.
 
 Nothing here refuses a cell. A column of uncertain type is declared to hold numbers, and the rank that has the first
 text in it reports that cell when it computes its features.
@@ -177,6 +179,7 @@ def _survey_table(table: Table, sources: Sources, options: ReadOptions) -> _Surv
 
 
 def _sum_counts(surveys: Sequence[_Survey]) -> dict[str, Seen]:
+    """Return the cell counts of each column, summed over the surveys."""
     totals: dict[str, Seen] = {}
     for survey in surveys:
         totals |= {name: totals[name] + count if name in totals else count for name, count in survey.columns.items()}
@@ -188,7 +191,7 @@ def _count_as_categories(
 ) -> dict[str, Seen]:
     """Return new cell counts, with numbers counted as texts, for the features that a codebook makes categorical.
 
-    These are the ``labelled_columns`` columns, and the integer columns that are declared nominal or ordinal.
+    These are the ``labelled_columns``, and the integer columns that are declared nominal or ordinal.
     """
     declared_columns = {name for name, book in schema.codebooks.items() if book.measure in ("nominal", "ordinal")}
     return {
@@ -269,7 +272,7 @@ def _align_tables(
     options: ReadOptions,
     read_again: Callable[[ReadOptions], list[Table]],
 ) -> list[Table]:
-    """Return the tables with their columns spelt as in ``names``, and with the ``text_columns`` columns as text."""
+    """Return the tables with their columns spelt as in ``names``, and with the ``text_columns`` as text."""
     if not options.rules.aligns_tables:
         return tables
     tables = [table.rename_columns(names) for table in tables]
@@ -318,7 +321,7 @@ def _agree_on_marks(
 
 
 def _check_same_columns(surveys: Sequence[_Survey], empty_columns: Collection[str], options: ReadOptions) -> None:
-    """Raise ConfigError if a table has other columns than the first table."""
+    """Raise ConfigError if a table lacks a target, or differs from the first in its columns or its array's width."""
     first_survey = surveys[0]
     for survey in surveys:
         if not survey.columns.keys() >= {*options.targets}:

@@ -2,7 +2,8 @@
 
 The readers first agree on the columns that the formula names, as they do on any others: their types, categories and
 decimal marks. Then the terms are encoded as features, the parameters of functions such as ``scale`` are learnt, and the
-response is computed.
+response is computed. A site is the owner of one task's rows, and the agreement (``Agreed``) holds the schema that all
+sites share, together with the local tables.
 """
 
 from __future__ import annotations
@@ -92,6 +93,7 @@ def apply_formula(sources: Sources, agreement: Agreed, options: ReadOptions) -> 
     )
 
     def add_columns(table: Table) -> Table:
+        """Return the table with the response, number of trials and exposure, as far as the formula computes them."""
         cells = read_cells(table, schema, options, [])
         columns = dict(table.columns)
         if is_computed:
@@ -161,6 +163,7 @@ def _agree_on_terms(sources: Sources, agreement: Agreed, options: ReadOptions) -
     declared_columns = {*formula.categorical_columns} - {*options.text, *agreement.orders}
 
     def is_categorical(tree: object) -> bool:
+        """Return whether a factor is a categorical column, and not the bare name of numbers that ``C()`` also wraps."""
         if not (isinstance(tree, Column) and tree.name in categories):
             return False
         # In C(day) + day:arm the bare name keeps its numbers.
@@ -215,7 +218,8 @@ def _learn_parameters(
 ) -> tuple[dict[str, tuple[float, ...]], dict[Learner, tuple[int, int]]]:
     """Fit the functions such as ``scale`` in some expressions to the data, the innermost first.
 
-    Return the parameters of each function, and the smallest numbers of tasks that can shift its zero and its shape.
+    Return the parameters of each function, and the smallest numbers of tasks that can notably shift its zero and its
+    shape. A number is 0 if no minority of the tasks can.
     """
     parameters: dict[str, tuple[float, ...]] = {}
     deciding_tasks = {}
@@ -223,6 +227,7 @@ def _learn_parameters(
     for learner in dict.fromkeys(node for node in nodes if isinstance(node, Learner)):
 
         def split_values_by_task(table: Table, learner: Learner = learner) -> list[Vec]:
+            """Return each task's values of the function's argument, without those that are missing or out of bounds."""
             values = read_cells(table, agreement.schema, options, []).evaluate(
                 learner.text, parameters, learner.argument
             )[:, 0]

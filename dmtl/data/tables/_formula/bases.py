@@ -24,7 +24,7 @@ _KNOT_TOLERANCE = 1e-9
 
 
 class Sample(Protocol):
-    """The values of an expression at all sites."""
+    """The values of an expression in the rows of all tasks, of which only statistics are available."""
 
     def find_scale(self) -> tuple[float, float, float]:
         """Return the number of values, their mean and their standard deviation (without Bessel's correction)."""
@@ -86,6 +86,10 @@ class _Scale(Basis, frozen=True):
         return centre_tasks * self.center, scale_tasks * self.scale
 
     def learn(self, sample: Sample) -> list[float]:
+        """Return the centre and the divisor, which is the root mean square around it with Bessel's correction.
+
+        The centre is 0 unless ``center`` is set, and the divisor is 1 unless ``scale`` is set.
+        """
         count, mean, deviation = sample.find_scale()
         centre = mean if self.center else 0.0
         squares = count * (deviation**2 + (mean - centre) ** 2)
@@ -115,7 +119,10 @@ class _Polynomials(Basis, frozen=True):
         return (0, 0) if self.raw else sample.count_deciding_tasks()
 
     def learn(self, sample: Sample) -> list[float]:
-        """Return a centre, a scale and the coefficients of polynomials that are orthonormal over all rows."""
+        """Return a centre, a scale and the coefficients of polynomials that are orthonormal over all rows.
+
+        With ``raw``, they are the plain powers instead. Raise ValueError if there are too few distinct values.
+        """
         size = self.degree + 1
         if self.raw:
             return [0.0, 1.0, *np.eye(size)[1:].ravel().tolist()]
@@ -152,10 +159,12 @@ class _Splines(Basis, frozen=True, rename={"boundary": "Boundary.knots"}):
 
     @property
     def _inner_count(self) -> int:
+        """The number of knots between the two boundary knots."""
         return self.width - self.degree + self._constraints
 
     @property
     def _has_given_knots(self) -> bool:
+        """Whether the formula fixes all knots, including the boundaries, so that none depends on the data."""
         return bool(self.boundary and (np.size(self.knots) or not self._inner_count))
 
     def count_deciding_tasks(self, sample: Sample) -> tuple[int, int]:

@@ -1,4 +1,7 @@
-"""Encoding the terms of a formula as features, once the categorical columns are known."""
+"""Encoding the terms of a formula as features, once the categorical columns are known.
+
+As in R, a term is a main effect or an interaction, and its factors are the columns or expressions that it multiplies.
+"""
 
 from __future__ import annotations
 
@@ -45,12 +48,14 @@ def encode_terms(
     labels: dict[Part, str] = {}
 
     def count_features(factors: Sequence[tuple[Factor, bool]]) -> int:
+        """Return the number of features of a product, given each factor and whether its reference level is dropped."""
         return prod(
             level_counts[term_factor] - drops_reference if term_factor in level_counts else term_factor.width
             for term_factor, drops_reference in factors
         )
 
     def list_parts(factor: Factor, drops_reference: bool) -> list[Part]:
+        """Return the factor as one ``Part``, or as two indicators if it is Boolean and keeps its reference level."""
         if factor in columns:
             return [Part(columns[factor], int(drops_reference))]
         if drops_reference or factor not in boolean_factors:

@@ -171,6 +171,7 @@ class _Translator:
         return tuple(map(self._translate, trees))
 
     def _replace_token(self, match: re.Match[str]) -> str:
+        """Return Python's spelling of a token, or a new placeholder if the token is a name."""
         if match[0] in _PYTHON_TOKENS or not match.lastgroup:
             return _PYTHON_TOKENS.get(match[0], match[0])
         placeholder = f"_{len(self._names)}_"
@@ -182,6 +183,7 @@ class _Translator:
         return _PLACEHOLDERS.sub(lambda match: self._names.get(match[0], match[0]), ast.unparse(tree))
 
     def _translate(self, tree: ast.expr) -> Node:
+        """Convert Python's syntax tree to an expression tree; raise ValueError for syntax that is not allowed."""
         match tree:
             case ast.Name(placeholder) if placeholder in self._names:
                 return Column(self._names[placeholder])
@@ -213,6 +215,11 @@ class _Translator:
         return node
 
     def _translate_call(self, call: ast.Call, name: str) -> Node:
+        """Return the node for a call of the function ``name``; raise ValueError if the call is not allowed.
+
+        A numeric function gives a ``Call``, one such as ``scale`` a ``Learner``, and one such as ``factor`` a
+        categorical ``Column``.
+        """
         if (name, len(call.args)) in _FUNCTIONS and not call.keywords:
             return self._make_call(_FUNCTIONS[name, len(call.args)], *call.args)
         if not call.args or name not in (*BASES, *_FACTOR_FUNCTIONS):
@@ -245,6 +252,10 @@ class _Translator:
         return Column(column.name, first_levels, lists_all=lists_all or column.lists_all)
 
     def _read_constant(self, tree: ast.expr) -> Any:
+        """Return a literal argument as a number, text, Boolean or list; raise ValueError for anything else.
+
+        R's ``T``, ``F`` and ``c(...)`` count as literals, and ``Treatment(level)`` gives its level.
+        """
         match tree:
             case ast.Constant(int() | float() | str() as value):
                 return value

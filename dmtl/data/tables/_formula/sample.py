@@ -1,5 +1,7 @@
 """The statistics from which ``scale``, ``poly`` and splines learn, agreed by all sites before round 0.
 
+A site is the owner of one task's rows.
+
 Theory of operation
 -------------------
 Each task reports the number, the mean and the variance of its values, and for ``poly`` higher moments, as far as the
@@ -92,7 +94,10 @@ class AgreedSample:
         return centre_tasks, scale_tasks
 
     def _gather_scales(self) -> tuple[Vec, Vec, Vec]:
-        """Return the weight, the mean and the variance of each task, except for tasks far from all others."""
+        """Return the capped row count, the mean and the variance of each task that may disclose them.
+
+        Tasks far from all others are left out.
+        """
         reports = self._gather_reports("mean and variance", 0, 3, lambda x: [len(x), x.mean(), x.var()])
         reports = reports[reports[:, 2] >= 0]
         scale = (
@@ -119,7 +124,10 @@ class AgreedSample:
         return np.array([1.0, *(fsum(counts * moments) / fsum(counts) for moments in reports[:, 1:].T)])
 
     def find_quantiles(self, probabilities: Vec) -> Vec:
-        """Return the quantiles at the given probabilities, which lie between 0 and 1."""
+        """Return the quantiles at the given probabilities, which lie between 0 and 1.
+
+        They are exact without disclosure control, and otherwise interpolated between fixed points.
+        """
         _, mean, deviation = self.find_scale()
         if not self._sources.gate.is_active:
             return self._search_quantiles(probabilities, mean + _SEARCH_RANGE * deviation * np.array([-1, 1]))
@@ -144,6 +152,8 @@ class AgreedSample:
         sorted_values = {key: np.sort(np.concatenate([np.zeros(0), *tasks])) for key, tasks in self._values.items()}
 
         def count_up_to(points: Mat, step: int) -> Mat:
+            """Return the number of values in all ranks' tables that are at most each point."""
+
             def count_in_table(table: Table) -> list[int]:
                 return [*np.searchsorted(sorted_values[id(table)], points.ravel(), side="right").tolist()]
 

@@ -1,8 +1,10 @@
 """Parsing the text of a formula into its response, terms and groups.
 
-formulaic divides the text into tokens, builds the tree of the operators, and decides which categories lose their first
-level. It gets a placeholder for each column and expression, so it never sees anything that it could run. The operators
-are expanded here, because the expansion must stop as soon as there are too many terms.
+The notation is that of R and lme4: a term is a main effect or an interaction, and a grouping term such as
+``(1 + dose | site)`` gives random effects. The package formulaic divides the text into tokens, builds the tree of the
+operators, and decides which categories lose their first level. It gets a placeholder for each column and expression, so
+it never sees anything that it could run. The operators are expanded here, because the expansion must stop as soon as
+there are too many terms.
 """
 
 from __future__ import annotations
@@ -244,6 +246,10 @@ class _Parser:
         )
 
     def _replace_token(self, token: Any) -> str:
+        """Return the placeholder of a factor or an offset, a sum of placeholders for a dot, or else the token.
+
+        Raise ConfigError if any other token is neither an operator, a parenthesis nor a small integer.
+        """
         text: str = token.token
         if text == ".":
             self._has_dot = True
@@ -286,6 +292,7 @@ class _Parser:
         return sorted(filter(None, terms.values()), key=len)
 
     def _expand_tree(self, tree: Any) -> _Terms:
+        """Return the terms that a tree of formulaic's operators stands for; raise ConfigError if they are too many."""
         operations = []
         while len(getattr(tree, "args", ())) == 2:  # A long sum is too deep for a recursion.
             operations.append((tree.operator.symbol, tree.args[1]))
@@ -328,6 +335,7 @@ class _Parser:
         return _deduplicate_terms([*operand_terms, *products.values()])
 
     def _multiply_terms(self, left: Collection[tuple[str, ...]], right: Collection[tuple[str, ...]]) -> _Terms:
+        """Return the distinct interactions of each left term with each right term."""
         self._check_term_count(len(left) * len(right), _MAX_PRODUCTS)
         products = _deduplicate_terms(first + second for first, second in product(left, right))
         self._check_term_count(len(products))

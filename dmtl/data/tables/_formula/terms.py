@@ -1,4 +1,8 @@
-"""The encoded formula on which the sites have agreed. It is stored with each model and computes its features."""
+"""The encoded formula on which all ranks have agreed. It is stored with each model and computes its features.
+
+A term is a main effect or an interaction. It consists of products, whose parts are expressions or the indicators of
+categorical columns.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,7 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True):
     """The whole formula."""
     terms: tuple[Term, ...] = ()
     learnt: dict[str, tuple[float, ...]] = {}
-    """The parameters that each function such as ``scale(age)`` has learnt from the rows of all sites."""
+    """The parameters that each function such as ``scale(age)`` has learnt from the rows of all tasks."""
     offset: str = ""
     offset_is_exposure: bool = False
     """Whether the offset is the logarithm of an exposure. Otherwise it is a known part of the target."""

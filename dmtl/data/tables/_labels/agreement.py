@@ -1,4 +1,8 @@
-"""Merging the codebooks of a run's files into one for each column, and naming levels by their labels."""
+"""Merging the codebooks of a run's files into one for each column, and naming levels by their labels.
+
+In files of Stata and SPSS, a cell holds a code such as 1, and the column's codebook gives it a label such as 'female'
+or declares it missing. ``answers`` always holds the ``Declarations`` of all tables of the run.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,8 @@ def make_declarations(
 ) -> Declarations:
     """Return the report of a table on the codebooks of the named columns.
 
-    A label may be a patient's name, so the disclosure rules apply to labels as they do to cells.
+    A label may be a patient's name, so under disclosure control (``gate``) the report has only the labels that enough
+    rows use. The labels of the task column are always included.
     """
     codebooks = {}
     for name in names:

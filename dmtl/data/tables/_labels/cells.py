@@ -1,4 +1,8 @@
-"""Applying a file's codebooks to its own rows, and a model's codebooks to new rows."""
+"""Applying a file's codebooks to its own rows, and a model's codebooks to new rows.
+
+In files of Stata and SPSS, a cell holds a code such as 1, and the column's codebook gives it a label such as 'female'
+or declares it missing. New rows are those that are read for a trained model.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +80,10 @@ def make_task_order(tables: Sequence[Table], task_column: str) -> Callable[[str]
 
 
 def recode_for_model(table: Table, options: ReadOptions) -> Table:
-    """Return new rows, which may hold codes or labels, with the model's codes and missing values."""
+    """Return new rows, which may hold codes or labels, with the model's codes and missing values.
+
+    The table is returned unchanged if there is no model, or if it holds arrays.
+    """
     if not options.model or table.unit == "array":
         return table
     columns = dict(table.columns)

@@ -1,4 +1,7 @@
-"""Reading value labels as runs of format 7 did, so that their models predict and resume unchanged."""
+"""Reading the value labels of Stata and SPSS as runs stored in format 7 did, so that they predict and resume unchanged.
+
+In that earlier version of the results format, labels replaced the numeric codes in the cells.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ __all__ = ["replace_codes"]
 
 
 def replace_codes(path: Path, frame: Any, labels: Mapping[str, Mapping[Any, str]], options: ReadOptions) -> Table:
-    """Return a table with labels in place of codes in each column that is fully labelled or declared as text."""
+    """Return a table with labels in place of codes in each column that is fully labelled or declared as text.
+
+    Columns that must hold numbers, such as weights, keep their codes unless they are declared as text.
+    """
     numeric_columns = {
         *options.row_values,
         *options.features,
