@@ -29,14 +29,14 @@ _WEIGHTS = 1 + np.arange(2**15) * 0.6180339887498949 % 1
 
 
 def round_decimals(text: str) -> str:
-    """Round the long decimal fractions in a text."""
+    """Return the text with each number of ten or more decimals rounded to ``HASHED_DIGITS`` significant digits."""
     return (
         re.sub(r"\d+\.\d{10,}", lambda number: f"{float(number[0]):.{HASHED_DIGITS}g}", text) if "." in text else text
     )
 
 
 def hash_rows_roughly(pool: Pool, rows: Sequence[NDArray[np.int64]]) -> str:
-    """Return the hexadecimal hash of a pool and of the ``rows`` of each rank."""
+    """Return the hexadecimal hash of a whole data set and of the row indices ``rows`` of each rank."""
     digest = hashlib.sha256(repr((pool.x.shape, [*map(len, rows)])).encode())
     for array in (*get_storage_arrays(pool.x), pool.y, pool.task, pool.group, pool.test, np.concatenate(rows)):
         if array is not None:

@@ -14,7 +14,8 @@ own.*, population.*   the posterior and the population of a mixed model; see ``_
 complete.*            the same arrays, estimated from the rows without missing values
 
 The metadata ``dmtl`` is ``Facts`` as JSON, ``dmtl.format`` the number of the format, and ``dmtl.tasks`` the names of
-the tasks in the population.
+the tasks in the population. The population is a rank's estimate of the models of all tasks, and the format is the
+version of a run's stored files.
 """
 
 from __future__ import annotations
@@ -167,7 +168,10 @@ def get_image_format(facts: Facts) -> ImageFormat | None:
 
 
 def make_model_component(model: Model, kind: Literal["task", "features"]) -> Any:
-    """Create the settings of a model's loss, or its feature map. Raises ConfigError for code that lacks consent."""
+    """Create the settings of a model's loss, or its feature map.
+
+    Raises ConsentError if the model names code that is not the user's own, unless the user agrees to run it.
+    """
     if model.origin:
         for import_path in _list_model_import_paths(model):
             admit_stored_code(import_path, model.origin, is_from_model=True)
@@ -175,7 +179,7 @@ def make_model_component(model: Model, kind: Literal["task", "features"]) -> Any
 
 
 def mark_own_code(model: Model) -> Model:
-    """Return the model without its ``origin`` if all its code is the user's own, and otherwise unchanged.
+    """Return the model without its ``origin`` if all the code that it names is the user's own, or else unchanged.
 
     A model without an origin needs no run folder to prove that its code may run.
     """
@@ -193,8 +197,8 @@ def _list_model_import_paths(model: Model) -> list[str]:
 def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None = None) -> dict[str, Model]:
     """Return a run's models by task name in the order of the ranks, or only the model of the given ``rank``.
 
-    Without ``files``, ``choose_files`` selects the files of the folder. Raises ResultsError if there are no models, or
-    if one is damaged.
+    A repeated task name is followed by its rank in brackets. Without ``files``, ``choose_files`` selects the files of
+    the folder. Raises ResultsError if there are no models, or if one is damaged.
     """
     root = folder.expanduser()
     files = files or choose_files(root)
@@ -292,6 +296,7 @@ def _assemble_model(facts: Facts, arrays: Mapping[str, Any], task_names: Sequenc
 
 
 def _read_marginals(facts: Facts, arrays: Mapping[str, Any]) -> Mat | None:
+    """Return the marginals of ``--features auto``, or None for other features; raise ValueError if they are invalid."""
     if not is_dictionary(facts.mapping):
         return None
     marginals: Mat = arrays["marginals"]

@@ -1,7 +1,8 @@
 """Normalise settings, so that every form that a user may write at any entry point becomes the same plain values.
 
-A component is a string, a dictionary or an object, and a topology may also be a graph of networkx or an adjacency
-matrix. Byzantine ranks have four forms, of which the first two need ``attack=``, ``poison=`` or both:
+A spec is a dictionary of a component's name and settings. A component is a string, a dictionary or an object, and a
+topology may also be a graph of networkx or an adjacency matrix. Byzantine ranks have four forms, of which the first two
+need ``attack=``, ``poison=`` or both:
 
     2, "20%", 0.2 or "20%@hubs"            that many ranks, drawn by the seed or placed as the text after @ says
     [3, 7] or "3,7" (one rank: "3,")       these ranks; here and below, the name of a task may stand for its rank
@@ -131,7 +132,10 @@ def combine_settings(
 
 
 def mark_stated(settings: Mapping[str, Any], stated_keys: Collection[str]) -> dict[str, Any]:
-    """Return the settings with a record, in ``planning``, of the stated keys whose value is the default 0."""
+    """Return the settings with the zeros that the user has stated listed in ``planning.stated_defaults``.
+
+    This concerns the ``stated_keys`` in ``_STATED_AS_ZERO``, whose explicit 0 would otherwise look like their default.
+    """
     zero_keys = [key for key in _STATED_AS_ZERO if key in stated_keys and _is_zero(settings[key])]
     planning = settings.get("planning", {})
     if isinstance(planning, msgspec.Struct):
@@ -146,7 +150,10 @@ def mark_stated(settings: Mapping[str, Any], stated_keys: Collection[str]) -> di
 
 
 def apply_overrides(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Apply changes, given in any form, to settings. An attack or a poison alone applies to all Byzantine ranks."""
+    """Return the settings with the ``changes`` applied, which may use the names and forms of command-line options.
+
+    An attack or a poison alone applies to all Byzantine ranks, and raises ConfigError if there are none.
+    """
     overrides = {
         _SETTING_BY_FLAG.get(key, str(key).replace("-", "_")): _to_builtin(value) for key, value in changes.items()
     }
@@ -175,7 +182,7 @@ def apply_overrides(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> 
 
 
 def normalise_specs(key: str, value: Any) -> Any:
-    """Convert every component in the value of a setting to a spec."""
+    """Return the value of the setting ``key`` with each component as a spec, or None for one that is left out."""
     if key in SPEC_KEYS:
         is_left_out = (value is None and key not in DEFAULTS) or (key in _OPTIONAL_COMPONENTS and _is_word_none(value))
         return None if is_left_out else to_spec(key.replace("_", "-"), value, key)
@@ -262,7 +269,7 @@ def _to_builtin(value: Any) -> Any:
 
 
 def _parse_groups(byzantine: Any) -> list[dict[str, Any]]:
-    """Convert Byzantine ranks in any form to a list of groups."""
+    """Convert Byzantine ranks in any form to a list of dictionaries, each with a count or ranks and their faults."""
     value = None if _is_word_none(byzantine) else _to_builtin(byzantine)
     if isinstance(value, str | float):
         text = str(value)
@@ -297,9 +304,10 @@ def _get_fault_kind(fault: Any) -> str:
 
 
 def _add_source_name(text: str) -> str:
-    """Return a data source with the prefix ``file:`` or ``images:`` if it is a bare path, and otherwise unchanged.
+    """Return the text of a data source with the prefix ``file:`` or ``images:`` if it is a bare path.
 
-    The path names a file or a folder, and may be followed by settings.
+    The path names a file or a folder, and may be followed by settings. Other text is returned unchanged, and so is a
+    folder of images that is named after an image data set, such as mnist.
     """
     name = text.partition(":")[0].strip()
     is_named = name in BUILTIN["data"] or name in list_component_names(

@@ -1,4 +1,8 @@
-"""Let a method choose its solver and its other unstated settings from the facts of a run."""
+"""Let a method choose its solver, and the other settings that the user has left unset.
+
+The facts of a run are what the planner knows of its data and network. The log holds the configuration, and the
+decisions that have been taken about it.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,11 @@ __all__ = ["count_batches", "decide_solver", "has_batches", "is_gradient_only"]
 
 
 def decide_solver(log: DecisionLog, method: Method, screen: Screen, facts: RunFacts) -> tuple[DecisionLog, Method]:
-    """Apply the decisions of ``Method._decide_settings``. Raises CompatibilityError if an option rules them out."""
+    """Return the log and the method after applying the decisions of ``Method._decide_settings``.
+
+    Raises CompatibilityError if the method then has bounded duals and ``--stop`` tests the optimality gap, or if it is
+    asynchronous and its messages are compressed.
+    """
     decisions = method._decide_settings(_describe_run(log, screen, facts))
     # The hook ``for_links`` of a user's subclass may have chosen the same settings, without knowing the screen.
     log, method = log.change_method(method, decisions, revises=True)
@@ -72,7 +80,10 @@ def _describe_run(log: DecisionLog, screen: Screen, facts: RunFacts) -> MethodFa
 
 
 def _is_local_solve_preferred(config: Config, screen: Screen, facts: RunFacts) -> bool:
-    """Return whether a method should solve its local problem exactly in each round, in place of a gradient step."""
+    """Return whether a method should solve its local problem exactly in each round, in place of a gradient step.
+
+    This needs ``--screen auto``, a personalising step or an anchored screen, and losses with a direct proximal map.
+    """
     # Without an anchored screen or personalising, long steps would only speed up a drift that attackers cause.
     if not (facts.hides_attackers and facts.rules.solves_locally and (config.personalise or screen.anchored)):
         return False
@@ -96,6 +107,10 @@ def has_batches(config: Config, tasks: Sequence[Task]) -> bool:
 
 
 def is_gradient_only(config: Config, tasks: Sequence[Task]) -> bool:
-    """Return whether the losses allow only gradient steps and rule out faster solvers, whatever the messages are."""
+    """Return whether only gradient steps are possible, whatever the messages are.
+
+    That is so with mini-batches, streamed rows or private layers, and if only some tasks have a proximal map or a
+    curvature.
+    """
     has_mixed_tasks = len({(isinstance(task, Proximable), isinstance(task, Curved)) for task in tasks}) > 1
     return bool(has_batches(config, tasks) or has_mixed_tasks or config.stream or config.private)

@@ -2,7 +2,8 @@
 
 A string looks like ``torus:2x4``, ``trimmed-mean:b=1`` or ``nnm:f=2+trimmed-mean:b=2``. A component from the user's
 code is ``own.py:Class:key=value`` or ``package.module:Class:key=value``. A setting may itself be a component, as in
-``sleeper:t0=50,inner=(alie:z=1.5)``, where the brackets are needed only around a comma.
+``sleeper:t0=50,inner=(alie:z=1.5)``, where the brackets are needed only around a comma. The kind of a component is its
+category, such as 'screen' or 'attack'.
 """
 
 from __future__ import annotations
@@ -199,7 +200,10 @@ def make_optional(kind: str, spec: Spec | None) -> Any:
 
 
 def complete_spec(kind: str, component: Any, spec: Spec | None = None) -> Spec | None:
-    """Return the full spec of a component that was created from ``spec``, or None if there is no component."""
+    """Return the spec with all settings of a component, or None if there is no component.
+
+    If the user gave this very component as an object, the result is ``spec`` itself.
+    """
     if isinstance(spec, Given) and spec.component is component:
         return spec
     return None if component is None else describe_as_spec(kind, component)
@@ -220,7 +224,10 @@ def _describe_value(value: Any) -> Any:
 
 
 def make_screen(specs: list[Spec]) -> Screen:
-    """Create the screen of the last spec, preceded by the pre-screens of the others."""
+    """Create the screen of the last spec, preceded by the pre-screens of the others.
+
+    Raises CompatibilityError if a pre-screen merges neighbours and the screen judges each neighbour by itself.
+    """
     pre_screens = tuple(make_from_spec("pre-screen", spec) for spec in specs[:-1])
     screen: Screen = make_from_spec("screen", specs[-1])
     merging_name = next((spec["name"] for spec, part in zip(specs, pre_screens, strict=False) if part.merges), "")
@@ -291,7 +298,10 @@ def _make_unknown_setting_error(kind: str, name: str, key: str, hints: Mapping[s
 
 
 def _convert_value(value: Any, hint: Any, setting_name: str) -> Any:
-    """Convert a value to the type of its field. If that type allows strings too, a numeric string becomes a number."""
+    """Convert a value to the type ``hint``; raise ConfigError if it does not fit, or is too large or too small.
+
+    A numeric string becomes a number even if the type allows strings too.
+    """
     allowed_types = typing.get_args(hint) or (hint,)
     if isinstance(value, str) and str in allowed_types and float in allowed_types:
         try:

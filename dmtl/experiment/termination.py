@@ -94,7 +94,8 @@ def choose_robust_rounds(
 
     ``gather_step_counts`` returns the steps that each rank of a sample needs to converge alone. If fewer than half of
     the sample are Byzantine, the result is at least the steps of one honest rank, and at most four times those of
-    another. The steps of a rank alone say something about the method only with the default step size.
+    another. The result is clipped to ``MIN_FIXED_ROUNDS`` and ``MAX_RUN_ROUNDS``. These steps say nothing about a
+    method whose step size is set, so it gets its planned rounds, or else ``MIN_FIXED_ROUNDS``.
     """
     if method.step_size is not None:
         return method.planned_rounds or MIN_FIXED_ROUNDS
@@ -118,7 +119,7 @@ def count_steps_to_converge(task: Task, config: Config) -> int:
 
 
 def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]], is_attacked: bool = False) -> str:
-    """Return a warning if a run whose length the user did not choose has not converged, or an empty string.
+    """Return a warning if the training losses still changed in the last third of a run, or an empty string.
 
     ``losses`` has each honest rank's loss at the start, before the last third and at the end. Each rank counts with its
     relative change, so that one with large losses does not hide the others.
@@ -177,7 +178,7 @@ def _average_change(losses: Sequence[Sequence[float]], floor: float, limit: floa
 
 
 def describe_unreliability(conditions: Conditions, config: Config) -> str:
-    """Return a phrase for the first setting that can make a message late or missing, or an empty string."""
+    """Return a phrase for the first setting that can make a message late or missing, or an empty string if none can."""
     settings = {
         f"transport {config.transport!r}": config.asynchronous,
         "a time-varying graph": config.time_varying,

@@ -1,5 +1,8 @@
 """The hyperparameters that ``--tune`` searches, and the candidate values of each.
 
+A path is the list of one hyperparameter's candidate values, in the order in which they are tried. A strength is the
+coefficient of a penalty that couples tasks, and the ridge is the task's setting ``l2``.
+
 Ranks compare two values by bounded votes on their validation losses; see ``wrappers.voted``. The search goes from
 strong to weak penalties, and the first value within 2 % of the best wins. A setting that changes the number of
 parameters cannot be tuned.
@@ -59,9 +62,11 @@ class _FineGrid(NamedTuple):
 
     @property
     def factors(self) -> list[float]:
+        """The factors from the strongest to the weakest, rounded to three digits."""
         return [float(f"{self.base**power:.3g}") for power in range(self.strongest, self.weakest - 1, -1)]
 
     def make_path(self, labels: tuple[str, ...]) -> wrappers.Path:
+        """Return the search path over this grid, which has the factor 1 while earlier settings are tuned."""
         return wrappers.Path(labels, self.strongest, self.strongest - self.start, self.end - self.weakest, stride=2)
 
 
@@ -116,7 +121,8 @@ def parse_candidates(
 def add_warm_sweep(method: Voted, text: str, task: Task) -> Voted:
     """Return a method that sweeps the grids with warm starts if its solver allows that, or else ``method``.
 
-    Values that the user gives may be far apart or change the solver, so each of them is trained until convergence.
+    The sweep needs a single split and the default grids. Values that the user gives may be far apart or change the
+    solver, so each of them is trained until convergence.
     """
     can_warm_start = not method.rounds and method.inner._count_trial_rounds(task, True) > 0
     if (
@@ -218,13 +224,16 @@ def _has_field(component: Any, key: str) -> bool:
 
 
 def _get_strengths(component: Any) -> Mapping[str, Any]:
-    """Return the strength hyperparameters of a method or a penalty, by name."""
+    """Return the settings of a method or a penalty that are strengths and not None, by name."""
     names = getattr(component, "strengths", ("strength",))
     return {name: getattr(component, name) for name in names if getattr(component, name, None) is not None}
 
 
 def _scale_strengths(component: Any, factor: float) -> Any:
-    """Multiply all strengths of a method or a penalty by a factor. A norm bound is divided by its square root."""
+    """Return a method or a penalty with all strengths times ``factor``, or unchanged if it refuses these values.
+
+    A bound on a norm is divided by the square root of the factor instead.
+    """
     changes = dict[str, Any]()
     bounds = getattr(component, "norms", ())
     for name, value in _get_strengths(component).items():

@@ -52,7 +52,7 @@ def is_import_path(name: str) -> bool:
 
 
 def list_source_files(settings: Any) -> list[str]:
-    """Return the source files that a configuration names anywhere, in alphabetical order."""
+    """Return the Python files of all import paths ``FILE.py:NAME`` in nested settings, in alphabetical order."""
     if isinstance(settings, str):
         file, _, name = settings.rpartition(":")
         return [file] if file.endswith(".py") and name.isidentifier() else []

@@ -20,7 +20,11 @@ _MEDIAN_PULL = "dmtl.algorithms._median_pull.method:MedianPull"
 
 
 def apply_wrappers(method: Any, config: Config, info: GraphInfo) -> Any:
-    """Apply the wrappers that the configuration asks for, from the inside out: private layers, stream, stop."""
+    """Return the method inside the wrappers that it needs, from the inside out: private layers, stream, stop.
+
+    A 'median-pull' that holds out rows is wrapped even without private layers. Of the stopping criteria, only a bound
+    on the optimality gap adds a wrapper.
+    """
     if can_train_private_layers(method) and (method.hold_out or config.private):
         from dmtl.algorithms._median_pull.validated_pull import ValidatedPull  # Only neural networks need that package.
 
@@ -45,5 +49,8 @@ def list_private_layers(config: Config) -> tuple[str, ...]:
 
 
 def as_shared(task: Task, config: Config) -> Task:
-    """Return a rank's task as a function of the shared parameters, with the private layers at their initial values."""
+    """Return a rank's task as a function of the shared parameters, with the private layers at their initial values.
+
+    Without ``--private``, the task is returned unchanged.
+    """
     return wrappers.make_initial_shared_task(task, list_private_layers(config), config.seed) if config.private else task

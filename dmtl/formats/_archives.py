@@ -1,4 +1,7 @@
-"""The readers of the names and the tar archives of each host's files. ``host_files`` describes the format."""
+"""The readers of the names and the tar archives of each host's files. ``host_files`` describes the format.
+
+A member is a file inside an archive, such as the state or the model of one rank.
+"""
 
 from __future__ import annotations
 

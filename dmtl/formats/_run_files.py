@@ -3,7 +3,8 @@
 Theory of operation
 -------------------
 Users copy the files of several hosts into one folder, and do so again after the next job. So a folder may mix *runs*,
-and the *starts* of one run: its first, and one for each time that it has resumed.
+and the *starts* of one run: its first, and one for each time that it has resumed. Events are the lines of a run's JSON
+logs, and members are the states and models in its tar archives.
 
 From format 11 on, each first event of a rank and each member of an archive has a ``Stamp`` that names its run and its
 start. For earlier formats both are inferred. Files of events are of one run if they have the same number in their names
@@ -103,6 +104,7 @@ class _Run:
 
     @property
     def number(self) -> int:
+        """The highest run number in the names of the files, or 0 if none has one."""
         return max((file.number for file in self.files), default=0)
 
     def can_include(self, file: _EventFile) -> bool:
@@ -299,6 +301,7 @@ class ChosenFiles:
 
 
 def _get_recency_key(location: Place) -> tuple[int, int]:
+    """Return a key that sorts stored files by the number of their start, and then by their time of writing."""
     return location.stamp.number, location.written
 
 
@@ -309,6 +312,7 @@ def _parse_rank(name: str) -> int:
 
 
 def _select_models(members: Mapping[str, Place]) -> dict[int, Place]:
+    """Return the locations of the model files among the members, by rank in ascending order."""
     matches = ((_RANK_FILE.fullmatch(name), location) for name, location in members.items())
     return dict(
         sorted((int(match[1]), location) for match, location in matches if match and match[2] == ".safetensors")
@@ -316,6 +320,7 @@ def _select_models(members: Mapping[str, Place]) -> dict[int, Place]:
 
 
 def _find_event_files(paths: Iterable[Path]) -> Iterator[_EventFile]:
+    """Yield each file of events among the paths, with its first start event if it has one."""
     for path in paths:
         match = _RANK_FILE.fullmatch(path.name)
         name = parse_file_name(path.name)
@@ -389,7 +394,11 @@ def _group_by_run(folder: Path, files: list[_EventFile]) -> list[_Run]:
 
 
 def _is_one_job(folder: Path, run: _Run, first_event: _Start, start_times: Mapping[int, float]) -> bool:
-    """Return whether the ranks of a file without stamps may have begun together with those of a run."""
+    """Return whether the ranks of a file without stamps may have begun together with those of a run.
+
+    The hashes of their inputs must agree, and no rank may have started from scratch at two different times. The hashes
+    of their settings may differ only if the settings have a path.
+    """
     if first_event.identity != run.first.identity or any(
         run.began.get(rank, time) != time for rank, time in start_times.items()
     ):

@@ -13,7 +13,7 @@ _UNSUPPORTED = (errno.EINVAL, errno.ENOTSUP, errno.ENOSYS)
 
 
 def sync_descriptor(handle: int) -> None:
-    """Wait until an open file is on the disk. Raise OSError if it cannot be written."""
+    """Wait until an open file is on the disk, if its file system supports that. Raise OSError if the write fails."""
     try:
         os.fsync(handle)
     except OSError as error:
@@ -22,7 +22,10 @@ def sync_descriptor(handle: int) -> None:
 
 
 def sync_path(path: Path) -> None:
-    """Wait until a file is on the disk, whichever process wrote it. For a folder, wait for the names in it."""
+    """Wait until a file is on the disk, whichever process wrote it. For a folder, wait for the names in it.
+
+    Nothing happens if the path may not be read.
+    """
     try:
         handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except PermissionError:  # A folder may be writable but not readable.

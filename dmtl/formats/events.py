@@ -1,4 +1,4 @@
-"""The conversion of stored events to the current format."""
+"""The conversion of stored events, which are the lines of a run's JSON logs, to the current file format."""
 
 from __future__ import annotations
 

@@ -6,9 +6,10 @@ node07-3f2a.1.000500.tar     checkpoints of round 500
 
 Theory of operation
 -------------------
-No rank matters more than another: each opens the files for appending and writes every line and every member by one call
-of ``write``. Processes of one kernel append one after the other, on network file systems too, so nothing is mixed up.
-Other hosts have other files: the name holds a part of the kernel's boot id, because containers may share a host name.
+A member is a file inside an archive. No rank matters more than another: each opens the files for appending and writes
+every line and every member by one call of ``write``. Processes of one kernel append one after the other, on network
+file systems too, so nothing is mixed up. Other hosts have other files: the name holds a part of the kernel's boot id,
+because containers may share a host name.
 
 Linux writes less than 2 GiB by one call, and not every shared file system has locks. So a member above 1 GiB goes into
 an archive that only its rank writes, such as node07-3f2a-rank-0003.1.tar. A run that is resumed on other hosts has
@@ -68,7 +69,7 @@ __all__ = [
 
 _NAME_BYTES, _CHECKSUM = 100, slice(148, 154)
 _BATCH, _PARTS = 2**18, 512
-"""The numbers of bytes and of parts at which buffered records are written. One ``writev`` takes up to 1,024 parts."""
+"""The numbers of bytes and of parts at which buffered output is written. One ``writev`` takes up to 1,024 parts."""
 _EVENTS_PER_BATCH = 128
 """The number of events that are formatted together."""
 MAX_SHARED_MEMBER_BYTES = 2**30
@@ -103,7 +104,7 @@ class HostFiles:
         self.log_all([(rank, event)])
 
     def log_all(self, events: Iterable[tuple[int, Mapping[str, Any]]]) -> None:
-        """Append events, each with its rank."""
+        """Append pairs of a rank and an event, adding the time to each event and the stamp to each start event."""
         now, name = round(time(), 3), f"{get_host_prefix()}.{self.run}.jsonl"
         time_fields = {"time": now}
         start_fields = {"stamp": self._stamp, **time_fields} if self._stamp else time_fields
@@ -181,9 +182,9 @@ class HostFiles:
             os.close(self._open.pop(name))
 
     def _append_all(self, records: Iterable[tuple[str, Sequence[bytes]]]) -> None:
-        """Append records, each given as a file name and parts, combining short records into one system call.
+        """Append the byte strings of each pair in ``records`` to the file that it names, in few system calls.
 
-        If ``records`` raises an error, the records before it are still written.
+        If ``records`` raises an error, the pairs before it are still written.
         """
         name, parts, size = "", list[bytes](), 0
         try:
@@ -202,7 +203,10 @@ class HostFiles:
                 self._append(name, parts)
 
     def _append(self, name: str, parts: Sequence[bytes]) -> None:
-        """Append ``parts`` to a file by one system call, which no other process interrupts."""
+        """Append ``parts`` to a file by one system call, which no other process interrupts.
+
+        If that call writes only some of the bytes, further calls write the rest.
+        """
         if name not in self._open:
             if name.endswith(".tar"):  # Only one archive is open at a time.
                 for old_name in [open_name for open_name in self._open if open_name.endswith(".tar")]:

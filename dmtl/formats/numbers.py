@@ -1,4 +1,4 @@
-"""Checks of the format number that a stored file declares."""
+"""Checks of the format number that a stored file declares, which is the version of its layout."""
 
 from __future__ import annotations
 

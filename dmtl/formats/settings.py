@@ -1,6 +1,7 @@
 """The conversion of stored settings to the current format, and of current settings to the form that digests hash.
 
-A stored configuration names every setting that its release had. Settings that were added later are filled in from
+A format is a numbered version of a run's stored files, and a spec is a dictionary of a component's name and settings. A
+stored configuration names every setting that its release had. Settings that were added later are filled in from
 ``table``, so that no later default changes a stored run. Digests do the reverse. They leave out an added setting while
 it has its earlier value, so that the names of folders, the origins of checkpoints and the keys of studies outlast the
 addition.
@@ -97,7 +98,7 @@ def update_resumed_settings(
 
     ``stored_settings`` are the settings in the file, ``old_settings`` are the same in the current format, and
     ``new_settings`` belong to the resumed run. Only the user's changes, such as the number of rounds, are written, so
-    the file keeps its format.
+    the file keeps its format. Changes to components, ``out`` and ``planning`` are ignored.
     """
     ignored_keys = (*_SPEC_KEYS, "out", "planning")
     changes = {
@@ -116,6 +117,7 @@ def _upgrade_format_1_spec(kind: str, spec: dict[str, Any]) -> dict[str, Any]:
 
 
 def _complete_spec(additions: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
+    """Return a component's spec with each setting that it lacks and one format's ``additions`` list for it."""
     return spec | {key: value for key, value in additions.get(f"{kind} {spec['name']}", {}).items() if key not in spec}
 
 
@@ -133,6 +135,7 @@ def strip_added_settings(current_settings: Mapping[str, Any]) -> dict[str, Any]:
 def _strip_spec_additions(
     additions: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]
 ) -> dict[str, Any]:
+    """Return a component's spec without those of one format's ``additions`` that have their earlier value."""
     return _strip_earlier_values(additions.get(f"{kind} {spec['name']}", {}), spec)
 
 

@@ -1,7 +1,8 @@
 """The additions of each format, and the values that files of earlier formats imply by lacking them.
 
-A setting that is added to ``Config`` needs a row in ``SETTINGS``. One that is added to a component needs a row if its
-default changes models. The row holds the value that reproduces the models of earlier releases.
+A format is a numbered version of the files that a run stores. A setting that is added to ``Config`` needs a row in
+``SETTINGS``. One that is added to a component needs a row if its default changes models. The row holds the value that
+reproduces the models of earlier releases.
 """
 
 from __future__ import annotations
@@ -50,7 +51,9 @@ _PENALTIES = (
     *("robust-mtl", "smtl", "trace-norm"),
 )
 FIRST_FORMAT_WITH_TRUST = 7
-"""Before this format, 'auto' chose a 'median-pull' without trust_majority, and the seals of wide tasks had no nonce."""
+"""Before this format, 'auto' chose a 'median-pull' without trust_majority, and 'empirical-bayes' hashed its summaries
+without a nonce.
+"""
 FIRST_FORMAT_WITH_KEPT_CLASSES = 7
 """Before this format, held-out groups with several classes could remove all rows of one class from training."""
 FIRST_FORMAT_WITH_TASK_DIGESTS = 3

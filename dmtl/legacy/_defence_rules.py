@@ -1,6 +1,7 @@
 """The rules of the defence for settings of earlier formats, with which a stored study continues as it began.
 
-Each class restores the rules that the next format changed.
+These rules decide what ``--screen auto`` chooses. A format is a numbered version of a run's stored files, and each
+class restores the rules that the next format changed.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ class _Format8(_Format9):
         return None
 
     def choose_budget(self, network: Network) -> int:
+        """Return the largest number of Byzantine neighbours that an honest rank really has, and at least 1."""
         return max(count_byzantine_neighbours(network.topology, network.byzantine).values(), default=1)
 
     def substitute_screen(self, name: str) -> str:
@@ -57,6 +59,10 @@ class _Format6(_Format7):
     def list_candidates(
         self, config: Config, method: Method, network: Network, tasks_differ: bool, judging: Judging
     ) -> list[Spec]:
+        """Return one screen: the average for a self-contained method, or else the validating screen or 'cs-plus'.
+
+        The screen that validates models on held-out rows is chosen if the tasks differ and such validation is possible.
+        """
         if method.self_contained:
             return [{"name": "average"}]
         if tasks_differ and judging is not Judging.IMPOSSIBLE:

@@ -1,4 +1,8 @@
-"""The final personalisation step by groups of neighbours, in the form that runs of format 9 use."""
+"""The final personalisation step by groups of neighbours, in the form that stored runs up to format 9 use.
+
+The step shrinks a rank's model towards centres, which are weighted means of its neighbours' slopes. A neighbour's first
+and last models are those from the start and the end of the run.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +21,16 @@ class _Format9(GroupStep):
     ties_level = False
 
     def find_echoes(self, own_rows: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
+        """Return a mask (k,) of the neighbours whose first slopes fit the rank's rows about as well as its own do."""
         return compute_misfits(own_rows, first_slopes) <= compute_echo_limit(own_rows)
 
     def weigh_centres(self, group_weights: Vec, equal_weights: Vec, selection_cost: float) -> tuple[Mat, Vec]:
+        """Return the neighbours' weights (3, k) in the three centres, and the prior weight (3,) of each centre."""
         prior = np.exp([-selection_cost, -selection_cost, 0]) / 3
         return np.array([group_weights, group_weights, equal_weights]), prior
 
     def estimate_spread(self, own_rows: OwnRows, slopes: Vec, distances: Vec) -> float:
+        """Return the uncertainty of the local model, capped at the squared norm of ``slopes``."""
         return min(own_rows.alone.uncertainty, float(slopes @ slopes))
 
 

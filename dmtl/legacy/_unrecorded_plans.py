@@ -1,4 +1,4 @@
-"""Estimates of how a run was planned, for the formats whose settings do not record that in ``planning``."""
+"""Estimates of how a run was planned, for the earlier file formats whose settings have no table ``planning``."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ def is_possibly_from_auto(config: Config) -> bool:
 
 
 def can_stored_run_personalise(stored_config: Mapping[str, Any]) -> bool:
-    """Return an estimate of ``Planning.can_personalise`` from stored settings. No code of the user is loaded."""
+    """Return whether a stored run probably allows the final personalisation step. No code of the user is loaded.
+
+    This estimates ``Planning.can_personalise`` from the stored settings.
+    """
     if (
         stored_config.get("stream")
         or stored_config.get("private")

@@ -59,7 +59,10 @@ def _adapt_plan(function: Function) -> Function:
 
 
 def _adapt_run(function: Function) -> Function:
-    """Wrap ``dmtl.run``, so that it accepts the keyword ``horizon`` and a callback ``record(state, inbox)``."""
+    """Wrap ``dmtl.run``, so that it accepts the keyword ``horizon`` and a callback ``record(state, inbox)``.
+
+    A call that looks as if it was meant for ``dmtl.simulate`` raises a TypeError that says so.
+    """
 
     def run(*arguments: Any, **keywords: Any) -> Any:
         has_exchange = len(arguments) > 1 or "exchange" in keywords
@@ -82,7 +85,11 @@ def _adapt_run(function: Function) -> Function:
 
 
 def _adapt_simulate(function: Function) -> Function:
-    """Wrap ``dmtl.simulate``, so that it accepts a list of nodes as its first argument."""
+    """Wrap ``dmtl.simulate``, so that it accepts a list of nodes as its first argument.
+
+    If the second positional argument holds the data, the wrapper also accepts the keyword ``tasks`` to select from
+    them.
+    """
 
     def simulate(*arguments: Any, **keywords: Any) -> Any:
         from dmtl.core.node import Node

@@ -115,7 +115,10 @@ _BASES: Mapping[str, Any] = {"algorithm": Algorithm, "attack": Attack, "compress
 
 
 def adapt_class(kind: str, user_class: Any) -> Any:
-    """Return a subclass that adds the successors of a class's former members, or the class itself if it has none."""
+    """Return a subclass that adds the successors of a class's former members, or the class itself if it needs none.
+
+    Each former member gives a warning. A task without its base class also gets a ``build`` that adapts its result.
+    """
     adapter, warnings = _build_adapter_class(kind, user_class)
     for former_usage, successor in warnings:
         warn_deprecated(former_usage, successor)

@@ -26,12 +26,12 @@ _ESTIMATE = "(estimate, without Python and its libraries)"
 
 
 def make_former_round_keys(event: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the entries that an evaluation event had under its former keys."""
+    """Return the statuses of messages and the rejections of an evaluation event, under their former keys."""
     return {"verdicts": [_to_former_status(status) for status in event["status"]], "refused": event["rejected"]}
 
 
 def add_former_report_keys(document: dict[str, Any]) -> dict[str, Any]:
-    """Return the document of ``dmtl report --json`` with its former keys."""
+    """Return the document of ``dmtl report --json`` with its former keys added."""
     runs = [
         {
             **_add_former_keys(run, _RUN),
@@ -44,7 +44,7 @@ def add_former_report_keys(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def add_former_check_keys(document: dict[str, Any]) -> dict[str, Any]:
-    """Return the document of ``dmtl check --json`` with its former keys."""
+    """Return the document of ``dmtl check --json`` with its former keys added."""
     screen = _add_former_keys(document["screen and Byzantine ranks"], _SCREEN)
     if "byzantine_neighbours" in screen:
         screen["liars_among_neighbours"] = [

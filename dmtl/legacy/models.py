@@ -1,4 +1,4 @@
-"""Rebuild the trained models of format 1, which stored final states and no model files.
+"""Rebuild the trained models of a run in format 1, the earliest layout, which has final states and no model files.
 
 A state lacks the scale of the features and their names. So the plan of the run is made again, from its data.
 """
@@ -29,9 +29,10 @@ __all__ = ["rebuild_model_files"]
 
 
 def rebuild_model_files(folder: Path, rank: int | None = None) -> Mapping[int, bytes]:
-    """Return the model file of each finished rank, or only of ``rank``. The result is empty unless the format is 1.
+    """Return the bytes of the model file of each finished rank, or only of ``rank``.
 
-    Raises ResultsError if the data of the run are missing or have changed.
+    The result is empty unless the run has format 1 and no ``shift``. Raises ResultsError if the data of the run are
+    missing or have changed.
     """
     stored_config = read_config(folder)
     if not stored_config or detect_format(stored_config) != 1 or stored_config.get("shift"):

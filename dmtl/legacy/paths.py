@@ -306,6 +306,7 @@ class _Finder:
     """
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: Any = None) -> ModuleSpec | None:
+        """Return the spec of a moved module or of one that has former names, or None for any other module."""
         if not name.startswith("dmtl."):
             return None
         requested_path = name.removeprefix("dmtl.")

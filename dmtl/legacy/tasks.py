@@ -47,9 +47,10 @@ An ability that has no class in ``core.task`` belongs to ``Task`` itself.
 
 
 def adopted_task(task: Any) -> Any:
-    """Wrap a task without a base class in an adapter that declares its abilities. Anything else is returned unchanged.
+    """Wrap a task without a base class in an adapter that declares its abilities, and warn that this is deprecated.
 
-    Pickles of adapted tasks refer to this function by its name.
+    A task that has none of the ``ABILITIES``, and anything else, is returned unchanged. Pickles of adapted tasks refer
+    to this function by its name.
     """
     if isinstance(task, Task) or not all(hasattr(task, name) for name in ("dim", "loss", "grad", "evaluate")):
         return task

@@ -19,13 +19,13 @@ __all__ = ["find_connected_parts", "find_small_cut", "find_worst_cut"]
 Neighbours = Sequence[Sequence[int]]
 
 SWEEP_WORK = 20_000
-"""The total number of links that the sweeps of one component may visit. In a small graph, every rank starts one."""
+"""The number of links that the breadth-first sweeps of a component may visit. In a small one, each rank starts one."""
 EXACT_RANKS = 64
 """The largest number of ranks for which the minimum cut is computed by maximum flows, in a tenth of a second."""
 
 
 def find_connected_parts(links: Links, removed_ranks: Collection[int]) -> list[list[int]]:
-    """Return the (strongly) connected components that remain without the ``removed_ranks`` ranks, the largest first."""
+    """Return the (strongly) connected components that remain without the ``removed_ranks``, the largest first."""
     remaining_ranks = set(range(links.size)).difference(removed_ranks)
     if not links.directed:
         return sorted(_split_into_components(_list_neighbours(links), remaining_ranks), key=len, reverse=True)
@@ -39,7 +39,7 @@ def find_connected_parts(links: Links, removed_ranks: Collection[int]) -> list[l
 def find_small_cut(links: Links) -> list[int]:
     """Return one or two ranks whose removal disconnects a connected graph, or an empty list.
 
-    In a large graph, the search may miss such a pair.
+    The list is also empty if the graph is disconnected already. In a large graph, the search may miss such a pair.
     """
     import networkx as nx
 
@@ -59,10 +59,10 @@ def find_small_cut(links: Links) -> list[int]:
 def find_worst_cut(links: Links, count: int, candidates: Sequence[int]) -> list[int]:
     """Return ``count`` of the ``candidates`` whose removal leaves small components. Their order breaks ties.
 
-    The best choice is NP-hard, so the largest component is cut repeatedly where a sweep finds it narrowest. If too few
-    ranks are left for a further cut, they surround the rank with the fewest neighbours, whose screen they are likeliest
-    to defeat. The candidates of the highest degree are returned instead if their removal leaves a smaller largest
-    component, as it does in a scale-free graph.
+    The best choice is NP-hard, so the largest component is cut repeatedly where a breadth-first sweep finds it
+    narrowest. If too few ranks are left for a further cut, they surround the rank with the fewest neighbours, whose
+    screen they are likeliest to defeat. The candidates of the highest degree are returned instead if their removal
+    leaves a smaller largest component, as it does in a scale-free graph.
     """
     neighbours = _list_neighbours(links)
     hubs = sorted(candidates, key=lambda rank: -len(neighbours[rank]))[:count]

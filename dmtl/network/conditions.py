@@ -142,6 +142,7 @@ class Conditions:
         return has_arrived
 
     def _mark_working_links(self, round: int, sources: Ranks, targets: Ranks) -> Mask:
+        """Return a mask that is True for each link whose ranks have joined, and which no split cuts in ``round``."""
         is_split = any(split.first <= round < split.end for split in self.splits)
         if not is_split and round >= max(self.joins.values(), default=0):
             return np.ones(len(sources), bool)

@@ -10,6 +10,8 @@ If the positions of the Byzantine ranks are known, the graph is that of the hone
 Byzantine neighbours besides. Otherwise every set of ranks is considered that has at most b members among the neighbours
 of each honest rank. Every honest rank then keeps all but b of its links, so an r-robust graph stays (r - b)-robust, and
 mu_2 falls by at most b times the largest weight, because |x|^2 with zeros for the Byzantine ranks gains at most that.
+Here mu_2 is the algebraic connectivity, B is b times the largest weight, and rho is the constant in a rule's error
+bound, which ``_judge_by_spectrum`` states. A rank's outsiders are its in-neighbours outside a set to which it belongs.
 """
 
 from __future__ import annotations
@@ -119,7 +121,10 @@ class HonestGraph:
         return self.allowed(np.ones(len(self.links)))
 
     def allowed(self, factor: NDArray[np.float64]) -> float:
-        """Return the ``allowance`` after scaling each rank's weights by ``factor`` (n,), or 0 if that is asymmetric."""
+        """Return the ``allowance`` after scaling each rank's weights by ``factor`` (n,).
+
+        It is 0 if the scaled weights are asymmetric, or if none is positive.
+        """
         scaled_weights = np.where(self.links, self.weights, 0.0) * factor[:, None]
         max_weight = float((self.heaviest * factor).max())
         if not (max_weight > 0 and np.allclose(scaled_weights, scaled_weights.T, rtol=1e-9, atol=0.0)):
@@ -175,7 +180,7 @@ class HonestGraph:
         return ""
 
     def averaging(self) -> Finding:
-        """Judge a fixed weighted average."""
+        """Judge a fixed weighted average, with which consensus is 'impossible' unless b is 0."""
         return (
             Finding("impossible", "one Byzantine rank moves it without limit")
             if self.b
@@ -183,7 +188,10 @@ class HonestGraph:
         )
 
     def outvoting(self) -> Finding | None:
-        """Judge a rule that keeps the local vector where at most b neighbours differ from all others."""
+        """Judge a rule that keeps the local vector where at most b neighbours differ from all others.
+
+        The finding is 'impossible' if the graph is known not to be (b + 1)-robust, and otherwise there is none.
+        """
         return self._find_stuck_sets(self.b + 1)
 
     def trimming(self) -> Finding:
@@ -284,7 +292,10 @@ class HonestGraph:
         return Finding("possible", "no rank is Byzantine, but a weight is 0, or the graph may not be connected")
 
     def _find_stuck_sets(self, min_outsiders: int) -> Finding | None:
-        """Return 'impossible' if in two disjoint sets no member receives from ``min_outsiders`` outsiders, or None."""
+        """Return 'impossible' if the graph is known not to be r-robust for r = ``min_outsiders``, and otherwise None.
+
+        Such a graph has two disjoint sets in which no member has that many outsiders, so the sets stay apart.
+        """
         max_robustness = self.robust.most
         if max_robustness >= min_outsiders:
             return None

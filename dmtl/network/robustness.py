@@ -149,6 +149,7 @@ def compute_algebraic_connectivity(links: Links) -> float:
 
 
 def _build_laplacian(links: Links) -> NDArray[np.float64]:
+    """Return the Laplacian (n, n) with unit weights, ignoring the direction of links."""
     undirected_links = (links | links.T).astype(np.float64)
     laplacian: NDArray[np.float64] = np.diag(undirected_links.sum(axis=1)) - undirected_links
     return laplacian
@@ -160,8 +161,9 @@ def _view_sets_containing(table: Reach, rank: int) -> Reach:
 
 
 def _count_outsiders(links: Links, rank: int) -> NDArray[np.uint8]:
-    """Return the number of outsiders of ``rank`` in each set that contains it, in the shape of
-    ``_view_sets_containing``.
+    """Return, for each set that contains ``rank``, the number of its in-neighbours outside that set.
+
+    The result has the shape that ``_view_sets_containing`` returns.
     """
     n = len(links)
     sets = np.arange(1 << n, dtype=np.uint32).reshape(-1, 2, 1 << rank)[:, 1]

@@ -179,7 +179,7 @@ class _Search(NamedTuple):
 
 
 def _run_lanczos(product: Product, size: int) -> _Search:
-    """Run Lanczos' iteration until the lowest eigenvalue converges, or for ``_MOST`` steps."""
+    """Run Lanczos' iteration until the lowest eigenvalue converges or no direction is left, up to ``_MOST`` steps."""
     from scipy.linalg import eigh_tridiagonal, eigvalsh_tridiagonal
 
     steps, diagonal, off_diagonal = _iterate_lanczos(product, size), list[float](), list[float]()

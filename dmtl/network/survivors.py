@@ -53,7 +53,7 @@ class Survivors(Topology):
         return graph
 
     def find_live_sources(self, rank: int) -> NDArray[np.intp]:
-        """Return the indices of the sources that still work, among all sources of ``rank`` in the full topology."""
+        """Return the indices of the working links among all links to ``rank``, numbered as in the full topology."""
         start, end = self._whole.mixing.links.start[rank : rank + 2]
         return np.flatnonzero(self._working[start:end])
 

@@ -215,7 +215,7 @@ def _make_mixing(graph: Graph, matrix: Matrix) -> Mixing:
 
 
 def _get_neighbours(links: Links, rank: int) -> tuple[int, ...]:
-    """Return the ranks at the other ends of a rank's links."""
+    """Return the in-neighbours of a rank in ascending order. For reversed ``links`` these are its out-neighbours."""
     start, end = links.start[rank : rank + 2].tolist()
     return tuple(links.source[start:end].tolist())
 

@@ -129,7 +129,10 @@ class Mixing(NamedTuple):
         return weights
 
     def given(self, rank: int, others: Sequence[int]) -> Vec:
-        """Return the weight that ``rank`` gives to each of the ranks ``others``, which is 0 without a link."""
+        """Return the weight that ``rank`` gives to each of the ranks ``others``, which is 0 for one without a link.
+
+        ``others`` may include ``rank``, which gets the self weight.
+        """
         start, end = self.links.start[rank : rank + 2]
         weights = dict(zip([rank, *self.links.source[start:end].tolist()], self.row(rank).tolist(), strict=True))
         return np.array([weights.get(source, 0.0) for source in others])

@@ -37,9 +37,12 @@ _BLOCK_BYTES = 2**20
 
 
 def keep_own_rows(data: Rows, config: Config, method: Method, byzantine: Mapping[int, Byzantine]) -> Rows:
-    """Return the rows that this process needs, in double precision. ``config`` has the settings of the data stage.
+    """Return the data with only the rows that this process needs, and with features in double precision.
 
-    A process keeps all rows if one of its Byzantine ranks uses the rows of other ranks.
+    ``config`` has the settings of the data stage. No rows are discarded outside a job, if honest ranks need the rows of
+    others, or if the partition is the natural one and no Byzantine rank uses the rows of others.
+
+    A process also keeps all rows if one of its Byzantine ranks uses the rows of other ranks.
     """
     own_ranks = data.own
     omniscient_ranks = {rank for rank, faults in byzantine.items() if _is_using_other_rows(faults)}
@@ -87,6 +90,7 @@ def _check_same_table(pool: Pool, own_ranks: OwnRanks, config: Config) -> None:
 
 
 def _hash_table(pool: Pool) -> str:
+    """Return the exact hexadecimal hash of a pool's arrays and of the names of its features, tasks and classes."""
     labels = pool.labels if pool.task_count > 1 else ()  # A single task may be named after its copy of the file.
     digest = hashlib.sha256(repr((pool.x.shape, pool.features, labels, pool.kinds)).encode())
     for array in (*get_storage_arrays(pool.x), pool.y, pool.task, pool.group, pool.test, pool.weights, pool.exposure):
@@ -103,7 +107,11 @@ def _is_using_other_rows(faults: Byzantine) -> bool:
 
 
 def _is_whole_table_needed(data: Rows, config: Config, method: Method) -> bool:
-    """Return whether honest ranks need the rows of others. All processes come to the same answer."""
+    """Return whether every process must keep all rows. All processes come to the same answer.
+
+    That is so if ranks share rows or a test set, in a job of one process, for settings of format 1 or 2, and if
+    features are missing although the source does not declare that they may be.
+    """
     if method._sharing is Sharing.ROWS or config.shared_rows or config.test_set == "common":
         return True
     if config.format < FIRST_FORMAT_WITH_TASK_DIGESTS or (data.own and data.own.collective.size == 1):

@@ -1,4 +1,8 @@
-"""Run the stages for the data and the network, which depend on each other through the number of ranks."""
+"""Run the stages for the data and the network, which depend on each other through the number of ranks.
+
+The log holds the configuration and the planner's decisions about it. The facts of a run are the results of both stages,
+on which the later decisions rest.
+"""
 
 from __future__ import annotations
 
@@ -149,7 +153,10 @@ def _read_rows_and_build_network(
 
 
 def _decide_shared_rows(log: DecisionLog, data: Rows) -> DecisionLog:
-    """Decide whether tasks with the same rows also have the same test rows."""
+    """Return the log with the setting ``shared_rows``, which says whether tasks with the same rows share test rows.
+
+    They do, unless the user or the format of a stored run says otherwise, which earns a warning if test rows are drawn.
+    """
     request = log.request
     # A source whose tasks can be read one by one has no row in two tasks, and no process could detect one.
     if data.local_rows_only or not has_shared_rows(data.pool) or make_from_spec("data", request.data).splits:

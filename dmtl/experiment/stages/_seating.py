@@ -93,7 +93,10 @@ class Seating:
         return self._match_names(labels, codes, graph)
 
     def predict_nodes(self, ranks: int) -> list[int]:
-        """Return the node of each task before the tasks are read, assuming that they are in natural order."""
+        """Return the node of each task before the tasks are read, assuming that they are sorted by name.
+
+        The list is empty if the names of the tasks need not match those of the nodes.
+        """
         graph = self.make_graph(ranks)
         if isinstance(graph, Links) or not self._must_match_names:
             return []
@@ -106,7 +109,10 @@ class Seating:
         return self.has_own_tasks and (bool(self.generator.graph_file) or isinstance(self.generator, GivenGraph))
 
     def _match_names(self, labels: Sequence[str], codes: Sequence[str] | None, graph: nx.Graph) -> Seats:
-        """Return the assignment that matches the names of tasks and nodes; raise ConfigError if they disagree."""
+        """Return the assignment that matches the names of tasks and nodes, or else keeps the order of the tasks.
+
+        Raises ConfigError if the names disagree in a way that the module's docstring does not allow.
+        """
         names = list_node_names(graph)
         aliases = graph.graph.get("aliases", ())
         identity_assignment = Seats([*range(len(labels))])

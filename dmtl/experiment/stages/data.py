@@ -1,4 +1,7 @@
-"""The data stage of a plan: the rows that this process reads, the rank of each row, and the loss on them."""
+"""The data stage of a plan: the rows that this process reads, the rank of each row, and the loss on them.
+
+A pool is a table of rows with the task of each row, and a partition divides its rows among the ranks.
+"""
 
 from __future__ import annotations
 
@@ -127,6 +130,7 @@ def read_rows(
     positions: list[int] = []
 
     def order_labels(names: tuple[str, ...]) -> list[str]:
+        """Return the names of the selected tasks that have rows, in the order of the ranks."""
         labels = [names[index] for index in parse_tasks(config.tasks, names, len(names))] if config.tasks else [*names]
         labels = [label for label in labels if not (collective and label in collective.empty_tasks)]
         order = assigner.assign_tasks(labels, ranks, None).order
@@ -136,6 +140,7 @@ def read_rows(
         return [labels[index] for index in order]
 
     def predict_links() -> Links:
+        """Return the links that the ranks are expected to have, by which they are placed in processes."""
         # A wrong prediction only puts more neighbours into different processes.
         is_predictable = rank_order == "tasks" and not (assignment.order or config.tasks)
         order = assigner.predict_nodes(ranks) if is_predictable else nodes
@@ -227,7 +232,10 @@ def read_rows(
 
 
 def _adapt_source(data: Data, config: Config, earlier_run: EarlierRun | None) -> Data:
-    """Return the data source, adapted to the schema of an earlier run or to the loss of this run."""
+    """Return the data source, adapted to the schema of an earlier run or to the loss of this run.
+
+    Only the built-in sources of files, images and samples are adapted. Any other is returned unchanged.
+    """
     if is_instance_of(data, "dmtl.data._images.sources:Images") or is_instance_of(data, "dmtl.data.samples:Samples"):
         return _adapt_image_source(data, config)
     if not is_instance_of(data, _FILE):
@@ -262,7 +270,10 @@ def _adapt_image_source(data: Data, config: Config) -> Data:
 
 
 def _make_narrow_source(source: Data, data: Data, config: Config) -> Data | None:
-    """Return a source that keeps the file's dtype to save memory until the rows are divided, or None."""
+    """Return a source that keeps the file's dtype to save memory until the rows are divided.
+
+    The result is None unless the data come from a file and the partition is a built-in one.
+    """
     # A user-defined partition may compute with the features, and so needs double precision.
     is_built_in = type(make_from_spec("partition", config.partition or NATURAL)).__module__.startswith("dmtl.")
     if not (is_built_in and is_instance_of(data, _FILE)):
@@ -315,6 +326,7 @@ def _partition_single_task(pool: Pool, config: Config, ranks: int) -> tuple[Spec
 
 
 def _choose_default_loss(pool: Pool) -> str:
+    """Return 'poisson' for data with an exposure, or else the name of the loss for the number of classes."""
     if pool.exposure is not None:
         return "poisson"
     return {0: "least-squares", 2: "logistic"}.get(pool.classes, "softmax")
@@ -332,7 +344,7 @@ def _find_dense_component(config: Config, task: TaskSettings, method: Method) ->
 
 
 def _is_generated_separately(data: Data, config: Config, ranks: int) -> bool:
-    """Return whether a process gains by generating only its own tasks."""
+    """Return whether each process generates only its own tasks, as it does for large synthetic data sets."""
     if type(data) is not Synthetic or config.tasks or config.format < FIRST_FORMAT_WITH_TASK_DIGESTS:
         return False
     count = data.tasks or ranks
@@ -373,7 +385,7 @@ def _warn_of_untested_ranks(
 
 
 def _warn_of_unlearnt_classes(pool: Pool, rows: list[NDArray[np.int64]], own_ranks: OwnRanks | None) -> list[str]:
-    """Return a warning for each class that occurs in test rows and in no training rows.
+    """Return a warning for each class that the data's own test rows have, and no rank's training rows.
 
     If ``own_ranks`` is given, the pool has only the rows of these ranks, and the other processes are asked for their
     classes.

@@ -1,4 +1,8 @@
-"""The method stage of planning: the rows on which models are validated, and the checks of method and screen."""
+"""The method stage of planning: the rows on which models are validated, and the checks of method and screen.
+
+The log holds the configuration and the planner's decisions about it. The facts of a run are what the planner knows of
+its data and network.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,11 @@ HELD_OUT = 0.3
 
 
 def decide_held_out(log: DecisionLog, method: Method, screen: Screen, facts: RunFacts) -> DecisionLog:
-    """Decide the folds of ``--tune``, and the share of the training rows on which models are validated."""
+    """Return the log with the folds of ``--tune``, and the fraction of training rows held out for validation.
+
+    Unless the user has set a fraction, rows are held out only if the screen, the method or tuning on a single split
+    needs them, or if the user's tasks bring their own.
+    """
     config = log.config
     if config.tune:
         from dmtl.experiment._tuning_folds import choose_folds  # It loads most penalties.
@@ -89,6 +97,6 @@ def describe_unfinished(method: Method, config: Config, planned_rounds: int = 0)
 
 
 def bind_and_wrap(method: Method, config: Config, info: GraphInfo) -> Algorithm[Any]:
-    """Bind a method to a graph, and apply its wrappers."""
+    """Return the method bound to a graph, inside the wrappers for ``--private``, ``--stream`` and ``--stop``."""
     algorithm: Algorithm[Any] = apply_wrappers(method._bind_to_graph(info), config, info)
     return algorithm

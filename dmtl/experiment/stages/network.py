@@ -224,6 +224,7 @@ def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
 
 
 def _parse_conditions(config: Config) -> Conditions:
+    """Return the network conditions from the settings ``link``, ``splits``, ``join``, ``slow`` and ``pace``."""
     joins = parse_joins(config.join, config.ranks)
     return Conditions(
         config.seed,
@@ -239,7 +240,8 @@ def _parse_conditions(config: Config) -> Conditions:
 def _place_byzantine(groups: list[ByzantineGroup], links: Links, seed: int, sites: Sites) -> list[ByzantineGroup]:
     """Return the Byzantine groups with their ranks filled in: the named ranks, and ``count`` further ones.
 
-    The seed decides random placements and breaks ties.
+    The further ranks are drawn at random, or are those with the most receivers ('hubs'), or cut the graph into small
+    components ('cut'). The seed decides random placements and breaks ties.
     """
     rank_count = links.size
     taken_ranks: set[int] = set()

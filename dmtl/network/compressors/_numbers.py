@@ -102,6 +102,6 @@ def check_share(name: str, share: float) -> None:
 
 
 def check_gamma(name: str, gamma: float | None) -> None:
-    """Raise ConfigError if ``gamma`` is not in (0, 1]."""
+    """Raise ConfigError unless ``gamma`` is None or in (0, 1]."""
     if gamma is not None and not 0 < gamma <= 1:
         raise ConfigError(f"{name!r} has gamma={gamma}. gamma is a step towards the average, in (0, 1].")

@@ -62,6 +62,7 @@ class TopK(Compressor):
         return _count_index_bytes(k, d) + k * get_item_size(self.values, dtype)
 
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> Raw:
+        """Return the bytes (f, size) of the indices and then the values of each vector's k largest coordinates."""
         d = vectors.shape[1]
         k = count_sent_coordinates(self.share, d)
         indices = np.argpartition(np.abs(vectors), d - k, axis=1)[:, d - k :]

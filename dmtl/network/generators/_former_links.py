@@ -1,4 +1,7 @@
-"""The reader of edge lists that runs of formats 1 and 2 need to resume. It splits at blanks, commas and semicolons."""
+"""The reader of edge lists that stored runs of formats 1 and 2, the earliest file versions, need in order to resume.
+
+It splits lines at blanks, commas and semicolons.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ def _is_number(text: str) -> bool:
 
 
 def _is_matrix(rows: list[list[str]]) -> bool:
-    """Return whether the lines are a symmetric matrix with zeros on its diagonal, which no list of links is."""
+    """Return whether the rows are a symmetric matrix of numbers whose diagonal is zero from the second row on."""
     size = len(rows)
     if size < 2 or any(len(row) != size for row in rows) or not all(map(_is_number, chain(*rows))):
         return False

@@ -47,7 +47,10 @@ def list_lines(text: str, comment_signs: str) -> Iterator[Line]:
 
 
 def strip_comment(line: str, is_blank_separated: bool) -> str:
-    """Return a line without the comment at its end. A # inside a name or between quotes does not begin a comment."""
+    """Return a line without the comment at its end. A # inside a name or between quotes does not begin a comment.
+
+    Raises ValueError if blanks separate the names and a # could be either a comment or part of a name.
+    """
     for match in _WORD.finditer(line) if "#" in line else ():
         word = match[0]
         follows_blank = line[match.start() - 1 : match.start()].isspace()

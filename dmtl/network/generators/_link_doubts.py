@@ -1,4 +1,7 @@
-"""Checks that raise ValueError for a table that fits two forms, such as a list of links and lists of neighbours."""
+"""Checks that raise ValueError for a table that fits two forms, such as a list of links and lists of neighbours.
+
+The table is the content of a graph file. The ends of a link are its two nodes.
+"""
 
 from __future__ import annotations
 
@@ -96,7 +99,7 @@ def check_not_ragged_lists(rows: Rows) -> None:
 
 
 def check_separator(lines: Sequence[str], separator: str) -> None:
-    """Raise ValueError if the first line lacks the usual ``separator``, and another one splits all lines equally."""
+    """Raise ValueError if the first line lacks the detected ``separator``, and another splits all lines equally."""
     if separator == " " or separator in lines[0]:
         return
     for candidate in "\t;, ":

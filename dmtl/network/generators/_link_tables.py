@@ -1,7 +1,8 @@
 """Readers of graphs in tables, which are lists of links or adjacency matrices from programs and spreadsheets.
 
 A table that could have either form, such as three rows of three numbers, is read as a matrix only if no list of links
-would look like it.
+would look like it. ``Choices`` holds the user's options for reading the file. Those that are false for earlier formats,
+which are the numbered versions of a run's stored files, let a stored run read its graph as it did at first.
 """
 
 from __future__ import annotations
@@ -140,7 +141,11 @@ def _replace_attributes_by_weight(line: str) -> str:
 
 
 def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") -> Any:
-    """Return the graph in the cells of a table, which is an adjacency matrix or a list of links."""
+    """Return the graph in the cells of a table, which is an adjacency matrix or a list of links.
+
+    Titles, empty rows and empty columns are skipped, and a first line may give the number of nodes. Raises ValueError
+    if the table is malformed or ambiguous.
+    """
     rows = [row for row in rows if any(cell not in ("", "-") for cell in row)]  # Rows of units have dashes.
     filled_columns = sorted({column for row in rows for column, cell in enumerate(row) if cell})
     rows = [[row[column] if column < len(row) else "" for column in filled_columns] for row in rows]
@@ -252,7 +257,10 @@ def _is_clearly_adjacency(matrix: Mat) -> bool:
 
 
 def _parse_named_matrix(rows: Rows, separator: str, choices: Choices) -> tuple[list[str], Mat] | None:
-    """Return the names of the nodes and the adjacency matrix in a table, or None if the table is no matrix."""
+    """Return the names of the nodes and the adjacency matrix in a table, or None if the table is no matrix.
+
+    A matrix without names gets the numbers from 0. Raises ValueError if the table could also be a list of links.
+    """
     if not rows or abs(len(rows) - len(rows[0])) > 1:
         return None
     rows = _convert_r_cells(rows) if choices.by_names else rows
@@ -375,7 +383,11 @@ def _check_equal_weights(names: Sequence[str], matrix: Mat) -> None:
 
 
 def _from_matrix(names: Sequence[str], matrix: Mat, directed: bool | None) -> Any:
-    """Return the graph that has a link for each non-zero entry of a matrix."""
+    """Return the graph that has a link for each non-zero entry of a matrix.
+
+    An undirected link with entries in both directions gets their mean. Raises ValueError if ``directed`` is None and a
+    link goes one way only, unless the matrix is triangular.
+    """
     has_link = matrix != 0
     is_triangular = not (np.triu(has_link, 1).any() and np.tril(has_link, -1).any())
     if directed is None and not is_triangular and not np.array_equal(has_link, has_link.T):
@@ -480,7 +492,10 @@ def _parse_link_rows(rows: Rows, separator: str, choices: Choices) -> _Links:
 
 
 def _check_columns(header: Sequence[str], body: Rows, ends: tuple[int, int], choices: Choices) -> None:
-    """Raise ValueError if a column that is not read would change the graph."""
+    """Raise ValueError if a column besides the two ``ends`` of the links calls them directed, or may hold nodes.
+
+    The user's choice of a direction or of a form turns the respective check off.
+    """
     words = [*map(_normalise_column_name, header)]
     extra_columns = [column for column in range(len(header)) if column not in ends]
     if choices.directed is None and any(row[column].lower() == "directed" for column in extra_columns for row in body):
@@ -538,6 +553,7 @@ def _find_link_columns(header: Sequence[str], body: Rows) -> tuple[int, int, int
     candidates = [column for column in candidates if column != weight]
 
     def find_column(keywords: frozenset[str]) -> int | None:
+        """Return the first column whose name is a keyword, or else contains one as a word, or None."""
         exact_matches = (column for column in candidates if words[column] in keywords)
         partial_matches = (
             column for column in candidates if keywords - {*"uvij"} & {*re.split(r"[\W_]+", header[column].lower())}

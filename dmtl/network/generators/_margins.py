@@ -79,7 +79,10 @@ def _has_index(rows: Rows, lacks_corner: bool) -> bool:
 
 
 def _has_default_header(rows: Rows) -> bool:
-    """Return whether a first row 0,1 is the default header of pandas. Raise ValueError if it could also be a link."""
+    """Return whether a first row 0,1 is the default header of pandas, as it is if no other node is a whole number.
+
+    Otherwise the row is a link, but ValueError is raised if the other rows cast doubt on that.
+    """
     first_row, *body = rows
     nodes = {cell for row in body for cell in row[:2]}
     if not any(classify_cell(node) == Kind.WHOLE for node in nodes):

@@ -77,7 +77,7 @@ def check_declared_nodes(nodes: Sequence[str], ends: Iterable[str]) -> None:
 
 
 def _check_elements(root: Any, graph: Any) -> None:
-    """Raise ValueError unless an XML file has exactly one graph, and all its nodes were read."""
+    """Raise ValueError if an XML file has several or nested graphs, or a repeated or undeclared node."""
     nodes = [repr(element.get("id")) for element in root.iter() if _get_tag(element) == "node"]
     if sum(_get_tag(element) == "graph" for element in root) > 1 or len(graph) < len({*nodes}):
         raise ValueError("it has several graphs, or one inside another")

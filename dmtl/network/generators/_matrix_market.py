@@ -59,6 +59,7 @@ def from_matrix_market(source: str, text: str, directed: bool | None) -> Any:
 
 
 def _read_sparse(lines: Sequence[Line], size: int, has_weights: bool) -> Iterator[tuple[int, int, float]]:
+    """Yield the row, the column and the value of the entry in each line. Without weights, each value is 1."""
     grammar = re.compile(r"(\d{1,18})\s+(\d{1,18})" + rf"\s+({NUMBER_PATTERN})" * has_weights)
     for line in lines:
         entry = grammar.fullmatch(line.text)
@@ -68,6 +69,10 @@ def _read_sparse(lines: Sequence[Line], size: int, has_weights: bool) -> Iterato
 
 
 def _read_dense(lines: Sequence[Line], size: int, is_symmetric: bool) -> Iterator[tuple[int, int, float]]:
+    """Yield the row, the column and the value of each non-zero entry, from lines in column-major order.
+
+    A symmetric matrix lists only its lower triangle.
+    """
     nodes = range(1, size + 1)
     positions = ((row, column) for column in nodes for row in nodes if row >= column or not is_symmetric)
     for line, (row, column) in zip(lines, positions, strict=True):
@@ -78,7 +83,10 @@ def _read_dense(lines: Sequence[Line], size: int, is_symmetric: bool) -> Iterato
 
 
 def _build_graph(entries: _Entries, size: int, has_weights: bool, directed: bool | None) -> Any:
-    """Return the graph of the non-zero entries. If ``directed`` is None, asymmetry makes the graph directed."""
+    """Return the graph of the non-zero entries. If ``directed`` is None, asymmetry makes the graph directed.
+
+    A matrix with only one triangle then raises ValueError, and a mixing matrix is undirected if its links go both ways.
+    """
     is_mixing = _is_mixing(entries, size)
     if directed is None:
         if len({row < column for row, column in entries if row != column}) == 1:

@@ -120,7 +120,7 @@ def _split_lines(source: str, lines: Sequence[Line]) -> Rows:
 def _count_header_rows(rows: Rows) -> int:
     """Return the number of rows up to and including the header, or 0 if there is no header.
 
-    A header has no name in common with the lists below it.
+    A header has no name in common with the lists below it. Raises ValueError if the first row could be either.
     """
     last_rows = {cell: number for number, row in enumerate(rows) for cell in row}
     for number, row in enumerate(rows[:-1]):

@@ -27,7 +27,10 @@ _ASK_FOR_DIGRAPH = "make it symmetric, or give networkx.DiGraph(matrix) for link
 
 
 def number_graph(user_graph: nx.Graph | nx.DiGraph) -> nx.Graph | nx.DiGraph:
-    """Return the graph on the nodes 0 to n - 1, without repeated links, and with the names of the nodes as labels."""
+    """Return the graph on the nodes 0 to n - 1, without repeated links, and with the names of the nodes as labels.
+
+    A simple graph whose nodes are these numbers and have only one naming is returned itself.
+    """
     graph = _merge_links(user_graph) if user_graph.is_multigraph() else user_graph.copy()
     identifiers = order_labels({node: format_node_name(node) for node in graph})
     are_ranks = set(graph) == set(range(len(graph)))
@@ -70,7 +73,11 @@ def convert_matrix(adjacency: Any) -> nx.Graph:
 
 
 def _align_rows_and_columns(adjacency: Any, matrix: Mat) -> tuple[list[str], Mat]:
-    """Return the names of the rows, and the matrix with its columns in the same order."""
+    """Return the names of the rows, and the matrix with its columns in the same order.
+
+    Only a data frame has names, and other matrices get numbers. Raises ConfigError if the names of the rows and the
+    columns differ or repeat.
+    """
     numbers = [*map(str, range(len(matrix)))]
     rows, columns = (
         [normalise_name(format_node_name(name)) for name in getattr(adjacency, axis, numbers)]

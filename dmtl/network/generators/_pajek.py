@@ -76,12 +76,14 @@ def _divide_sections(text: str) -> list[tuple[Line, list[Line]]]:
 
 
 def _parse_node(word: str, line: Line, size: int) -> int:
+    """Return the number of a vertex. Raise ValueError, quoting the line, unless it is from 1 to ``size``."""
     if not (word.isdecimal() and len(word) < 19 and 1 <= int(word) <= size):
         raise line.refuse(f"about vertices from 1 to {size}")
     return int(word)
 
 
 def _read_names(lines: Sequence[Line], size: int) -> dict[int, str]:
+    """Return the name of each vertex that has a line, by its number. The name is empty if the line gives none."""
     names: dict[int, str] = {}
     for line in lines:
         vertex = _VERTEX.fullmatch(line.text)
@@ -93,6 +95,7 @@ def _read_names(lines: Sequence[Line], size: int) -> dict[int, str]:
 
 
 def _read_links(lines: Sequence[Line], size: int) -> Iterator[_Link]:
+    """Yield the two vertices and the attributes of the link in each line of ``*Edges`` or ``*Arcs``."""
     for line in lines:
         if not (link := _LINK.fullmatch(line.text)):
             raise line.refuse("the numbers of two vertices and optionally a weight")
@@ -100,12 +103,14 @@ def _read_links(lines: Sequence[Line], size: int) -> Iterator[_Link]:
 
 
 def _read_lists(lines: Sequence[Line], size: int) -> Iterator[_Link]:
+    """Yield a link from the first vertex of each line to every other vertex in that line."""
     for line in lines:
         node, *neighbours = (_parse_node(word, line, size) for word in line.text.split())
         yield from ((node, neighbour, {}) for neighbour in neighbours)
 
 
 def _read_matrix(lines: Sequence[Line], size: int) -> Iterator[_Link]:
+    """Yield a weighted link from the row to the column of each non-zero entry of a ``*Matrix``."""
     if len(lines) != size:
         raise ValueError(f"its *Matrix has {len(lines)} rows for {size} vertices")
     for row, line in enumerate(lines, 1):

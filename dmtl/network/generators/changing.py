@@ -103,6 +103,7 @@ class Pull(GraphGenerator):
 
 
 def _check_candidate_count(name: str, candidate_count: int, s: int) -> None:
+    """Raise ConfigError unless the number of ranks among which each rank draws is 0, for all, or at least ``s``."""
     if candidate_count and candidate_count < max(s, 1):
         raise ConfigError(f"{name!r} has known={candidate_count}. Give at least {max(s, 1)} ranks to draw among, or 0.")
 

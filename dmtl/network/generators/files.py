@@ -167,7 +167,7 @@ def _read_file_text(path: pathlib.Path) -> str:
 def _read_graph(path: pathlib.Path, choices: Choices, is_former_format: bool = False) -> Any:
     """Return the graph in a file, using the reader for its suffix. Raise ConfigError if it cannot be read.
 
-    With ``is_former_format``, a list of links is read as in formats 1 and 2.
+    With ``is_former_format``, a list of links is read as it was by stored runs of the file formats 1 and 2.
     """
     try:
         reader, text = READERS[_get_format_suffix(path)], _read_file_text(path)

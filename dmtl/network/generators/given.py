@@ -23,7 +23,7 @@ class GivenGraph(GraphGenerator):
     """
 
     def __init__(self, graph: nx.Graph | nx.DiGraph) -> None:
-        """Raise ConfigError for a graph without nodes."""
+        """Number the nodes of a networkx graph from 0. Raise ConfigError for a graph without nodes."""
         from dmtl.network.generators._objects import format_node_name, number_graph  # This loads the file readers.
 
         is_numbered = any(isinstance(node, Real) or str(node).isdecimal() for node in graph)
@@ -39,7 +39,7 @@ class GivenGraph(GraphGenerator):
         return self._graph
 
     def check_order(self) -> None:
-        """Raise ConfigError if the numbers of the nodes do not determine which node each unnamed task gets."""
+        """Raise ConfigError if nodes have numbers other than 0 to n - 1 or 1 to n, which unnamed tasks cannot match."""
         if self._has_task_numbers:
             raise ConfigError(
                 f"the graph has the nodes {join_first_items(list_node_names(self._graph), 4)}, and the tasks have no "

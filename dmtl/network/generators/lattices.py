@@ -30,7 +30,10 @@ def _parse_sides(name: str, shape: str) -> tuple[int, ...]:
 
 
 def _fit_sides(name: str, shape: str, ranks: int | None) -> tuple[int, ...]:
-    """Return the side lengths of ``shape``, or of the most square rectangle of ``ranks`` if the shape is empty."""
+    """Return the side lengths of ``shape``, or of the most square rectangle of ``ranks`` if the shape is empty.
+
+    Raises ConfigError if the shape does not have ``ranks`` nodes.
+    """
     sides = _parse_sides(name, shape)
     if not sides:
         n = check_rank_count(name, ranks)

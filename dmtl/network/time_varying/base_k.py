@@ -135,7 +135,10 @@ def _build_block_sequence(n: int, k: int) -> list[Round]:
 
 
 def _link_blocks(part: Numbers, n: int, k: int) -> Iterable[Round]:
-    """Link the ranks of later blocks to one rank in each part of a block; the other ranks average among themselves."""
+    """Yield the links from the ranks of later blocks to one rank in each part of a block, and those of the idle ranks.
+
+    The first axis of ``part`` runs over the block's parts. Its ranks without such a link average in groups of k + 1.
+    """
     rows = part.reshape(len(part), -1)
     first_rank, last_rank = int(rows[0, 0]), int(rows[-1, -1])
     later_ranks = np.arange(last_rank + 1, n)

@@ -120,7 +120,7 @@ class ChangingGraph(LinkSchedule):
             )
 
     def row(self, rank: int, round: int) -> Links:
-        """Return the links and weights of ``rank`` in ``round``."""
+        """Return the mixing weights of ``rank`` in ``round``, with masks of its active incoming and outgoing links."""
         _, is_active, degree, link_weights = self._get_round(round)
         receives = is_active[self._incoming[rank]]
         weights = np.empty(1 + len(receives))
@@ -165,6 +165,7 @@ class ChangingGraph(LinkSchedule):
         return cached_round
 
     def _draw_round(self, round: int) -> _Round:
+        """Return the active links of a round, with the in-degrees and the component's own weights, if it has any."""
         is_active = self.piece.active(self.links, self.size, round, self.seed)
         is_active.flags.writeable = False
         source, target = self.links[is_active].T
@@ -174,6 +175,7 @@ class ChangingGraph(LinkSchedule):
 
 
 def _get_weight_rule(weights: str, directed: bool) -> Rule:
+    """Return the rule named ``weights``. Raise an error if it does not suit a time-varying or a directed graph."""
     if weights not in RULES:
         raise CompatibilityError(
             f"the weights {weights!r} are defined for a fixed graph, and this one is time-varying. "
@@ -211,6 +213,7 @@ def measure_coverage(changing_graph: ChangingGraph, rounds: int = 200) -> Covera
 
 
 def _count_rounds_to_connect(changing_graph: ChangingGraph, rounds: int) -> int | None:
+    """Return the number of rounds until the links used so far connect all ranks strongly, or None beyond ``rounds``."""
     from scipy.sparse import coo_array  # It is imported late, because a run does not need it.
     from scipy.sparse.csgraph import connected_components
 
@@ -228,6 +231,10 @@ def _count_rounds_to_connect(changing_graph: ChangingGraph, rounds: int) -> int 
 
 
 def _count_rounds_to_1e6(changing_graph: ChangingGraph, rounds: int) -> int | None:
+    """Return the number of rounds until any disagreement has shrunk by a factor of 1e6, extrapolated beyond ``rounds``.
+
+    The result is None if the disagreement does not shrink, or if there are more than 200 ranks.
+    """
     n = changing_graph.size
     if n > 200:
         return None

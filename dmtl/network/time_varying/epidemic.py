@@ -88,7 +88,8 @@ def _check_sample_size(name: str, s: int) -> None:
 def _draw_links(name: str, links: NDArray[np.int64], end: int, s: int, ranks: int, round: int, seed: int) -> Mask:
     """Return a mask with ``s`` random links of each rank, or all its links if it has fewer.
 
-    The sources draw if ``end`` is 0, and the targets if it is 1.
+    The sources draw if ``end`` is 0, and the targets if it is 1. An ``s`` of 0 stands for log2 of the number of ranks,
+    rounded up. Raises ConfigError if the graph is undirected.
     """
     if len(links) and not (links[:, 0] > links[:, 1]).any():  # Undirected links are listed once, lower rank first.
         raise ConfigError(f"{name!r} needs links with a direction. Use --topology {name} in place of --time-varying.")

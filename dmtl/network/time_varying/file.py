@@ -74,7 +74,10 @@ class File(TimeVarying):
         return Schedule(max(by_round) + 1, table[:, 0], table[:, 2:], table[:, 1])
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
-        """Return a mask of the links that the file names for this round."""
+        """Return a mask of the links that the file names for this round.
+
+        In round 0, raise ConfigError if the base graph lacks any link of the file.
+        """
         schedule = self.schedule
         base_keys = links[:, 0] * ranks + links[:, 1]
         # Undirected links have u < v; a strongly connected directed graph has a link from a higher to a lower rank.
@@ -109,6 +112,7 @@ Parsed = dict[int, tuple[int, list[tuple[int, int]]]]
 
 
 def _parse_text_schedule(text: str, path: str) -> Parsed:
+    """Return the line number and the links of each round. Raise ConfigError for malformed lines or repeated rounds."""
     by_round: Parsed = {}
     bad_lines = []
     for number, round, links in _parse_lines(text):
@@ -139,6 +143,7 @@ def _parse_lines(text: str) -> Iterator[tuple[int, int, list[tuple[int, int]] | 
 
 
 def _parse_json_schedule(text: str, path: str) -> Parsed:
+    """Return the links of each round, with the round in place of a line number. Raise ConfigError for bad JSON."""
     import msgspec  # It is imported late, because few schedules are in JSON.
 
     rank_type = Annotated[int, msgspec.Meta(ge=0, lt=RANK_LIMIT)]

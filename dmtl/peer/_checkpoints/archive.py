@@ -125,7 +125,10 @@ class _Writer:
         self._ancestor_ids: set[int] = set()
 
     def encode(self, value: Any, label: str) -> Any:
-        """Return the JSON form of a value; ``label`` names the value in error messages."""
+        """Return the JSON form of a value, writing its arrays into the archive.
+
+        Raises ConfigError, naming the value by ``label``, if it contains itself or has a type that cannot be restored.
+        """
         value_type = type(value)
         if value is None or value_type in (bool, int, float, str):
             return value
@@ -248,7 +251,10 @@ def _load_with_torch(content: bytes) -> Any:
 
 
 def _decode(encoding: Any, archive: zipfile.ZipFile) -> Any:
-    """Return the value that a JSON form from ``_Writer.encode`` represents."""
+    """Return the value that a JSON form from ``_Writer.encode`` represents.
+
+    Raises ConfigError if the class of a value has not been imported, and ValueError for an unknown form.
+    """
 
     def decode_items(values: list[Any]) -> list[Any]:
         return [_decode(value, archive) for value in values]
