@@ -34,9 +34,7 @@ def guard_imports(check: Callable[[str], None]) -> Iterator[None]:
 
 
 def run_checks(import_path: str) -> None:
-    """Call the checks that ``guard_imports`` has installed on an import path, even if another process will run the
-    code.
-    """
+    """Call the checks of ``guard_imports`` on an import path, even if another process will run the code."""
     for check in tuple(_CHECKS):
         check(import_path)
 

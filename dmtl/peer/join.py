@@ -161,7 +161,7 @@ def join(
 
 
 def _warn_of_substitute(coupling: Coupling) -> None:
-    """Warn if a training loop runs another method than the one named; 'auto' promises no particular one."""
+    """Warn if a training loop runs a method other than the one named; 'auto' promises no particular one."""
     from dmtl.experiment.registry import find_component, get_component_name
 
     method_class = coupling.form.kind

@@ -1,4 +1,7 @@
-"""The backend of a peer that is an MPI rank."""
+"""The backend of a peer that is an MPI rank.
+
+A rank *serves* other ranks if it takes part in their exchanges after its own training loop has ended.
+"""
 
 from __future__ import annotations
 
@@ -131,7 +134,7 @@ class MpiPeerBackend:
                 self._warn_if_alone()
 
     def _warn_if_alone(self) -> None:
-        """Warn that no rank has exchanged, unless the run was resumed and did so earlier."""
+        """Warn on rank 0 that no rank has exchanged, unless the run was resumed and so logs in a subfolder."""
         if self.rank == 0 and self.settings["out"] == self.folder:
             issue_warnings([_NO_EXCHANGE_WARNING])
 

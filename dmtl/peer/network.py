@@ -35,7 +35,10 @@ def bound_diameter(plan: Plan) -> int:
 
 
 def check_screen_requirements(settings: Mapping[str, Any], loop: Loop) -> None:
-    """Raise ConfigError if the screen needs a judge or a multi-task method that the loop has not provided."""
+    """Raise ConfigError if the screen needs held-out losses or a multi-task method that the loop has not provided.
+
+    Nothing is checked for the screen 'auto', or with ``force``.
+    """
     config = parse_config(settings)
     if config.screen[-1] == {"name": "auto"} or config.force:
         return

@@ -23,7 +23,10 @@ _removed_arguments: list[str] = []
 
 
 def take_from_command_line() -> None:
-    """Remove ``--dmtl`` and all later arguments from ``sys.argv``, so that the script's parser does not see them."""
+    """Remove ``--dmtl`` and all later arguments from ``sys.argv``, so that the script's parser does not see them.
+
+    They are kept for ``read_options``. Nothing is removed if the program is the ``dmtl`` command itself.
+    """
     # While "python -m NAME" looks for its module, the name is in the original arguments only.
     program = sys.orig_argv[-len(sys.argv)].removeprefix("-m") if sys.argv[0] == "-m" else sys.argv[0]
     if os.path.basename(program) != "dmtl":  # The dmtl command passes the options on to a script.

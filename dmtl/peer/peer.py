@@ -1,4 +1,7 @@
-"""``Peer``, one rank of a network whose models are trained by the user's own loop."""
+"""``Peer``, one rank of a network whose models are trained by the user's own loop.
+
+A *site* is a rank with its own data. A rank *serves* the others by taking part in their exchanges while it waits.
+"""
 
 from __future__ import annotations
 
@@ -585,7 +588,10 @@ class Peer:
         return Checkpoints(self, bool(self._backend.settings.get("overwrite")))
 
     def _leave(self, error: BaseException | None) -> bool:
-        """Leave the network unless the rank has left already; return whether the end of training changed the model."""
+        """Leave the network unless the rank has left already; return whether the end of training changed the model.
+
+        Only if there is no ``error`` does the rank first end its training and run the actions of ``before_leaving``.
+        """
         if self._scheduler.has_left:
             return False
         has_changed = False
@@ -611,6 +617,7 @@ class Peer:
             raise ConfigError("an exchange is under way. Call finish before the next one.")
 
     def _check_weight(self, weight: float | None) -> float:
+        """Return the weight as a float, or 0 for None; raise an error if it is invalid or ranks are asynchronous."""
         if weight is not None and self._backend.settings.get("transport") == "async":
             raise CompatibilityError("weights need synchronous ranks. Leave out weight, or transport='async'.")
         return check_weight(weight)
@@ -623,7 +630,10 @@ def flush_steps(peer: Peer) -> None:
 
 
 def end_training(peer: Peer) -> bool:
-    """Make the model final, and wait until all ranks have finished; return whether the model has changed meanwhile."""
+    """Make the model final, and wait until all ranks have finished; return whether the model has changed meanwhile.
+
+    A later call does nothing, and returns False.
+    """
     if peer._has_training_ended:
         return False
     exchanges_before = peer.averages
@@ -638,7 +648,7 @@ def end_training(peer: Peer) -> bool:
 
 
 def _report_following(peer: Peer) -> None:
-    """Print how far a rank under 'auto' has followed its neighbours, and warn if most of them look unreliable."""
+    """Print how far a rank under 'auto' has moved towards its neighbours, and warn if most of them look unreliable."""
     summary, warning = describe_following([peer._loop.following.get], peer.rank)
     if summary:
         sys.stderr.write(f"dmtl: {summary}\n")  # A single write keeps the lines of several ranks apart.

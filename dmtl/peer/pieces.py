@@ -1,7 +1,8 @@
 """The placeholder data, task and method of a run whose training is the user's own loop.
 
 A run is built from settings alone, so these components have names like all others, and stored runs refer to them.
-The components find each rank's tensors and metrics in ``loops``.
+The components find each rank's tensors and metrics in ``loops``. A *judge* is the user's function that returns a
+model's losses on held-out rows.
 """
 
 from __future__ import annotations

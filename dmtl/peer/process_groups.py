@@ -24,7 +24,11 @@ def hide_ranks_from_accelerate() -> None:
 
 
 def refuse_ddp(size: int) -> None:
-    """Raise CompatibilityError if this process, one of ``size`` ranks, trains one model with other processes."""
+    """Raise CompatibilityError if this process, one of ``size`` ranks, trains one model with other processes.
+
+    That is assumed if it is in a ``torch.distributed`` group of several processes, and has imported a training
+    framework or holds a ``DistributedDataParallel`` model.
+    """
     distributed = sys.modules.get("torch.distributed")
     if size < 2 or not (distributed and distributed.is_available() and distributed.is_initialized()):
         return

@@ -18,7 +18,11 @@ _LOADER_SETTINGS = (
 
 
 def take_shard(data: Any, rank: int, size: int) -> Any:
-    """Return the rows rank, rank + size, ... of ``data``. All ranks get equally many rows, and hence steps."""
+    """Return the rows rank, rank + size, ... of ``data``. All ranks get equally many rows, and hence steps.
+
+    Leftover rows are dropped. A ``DataLoader`` is copied with its data set sharded, and a mapping has each value
+    sharded.
+    """
     if _is_instance(data, "torch.utils.data", "DataLoader"):
         return _copy_loader(data, take_shard(data.dataset, rank, size))
     is_torch_dataset = _is_instance(data, "torch.utils.data", "Dataset")
@@ -68,7 +72,7 @@ def _slice_rows(data: Any, rows: range) -> Any:
 
 
 def _copy_loader(loader: Any, dataset: Any) -> Any:
-    """Return a loader of another data set with the same settings."""
+    """Return a loader of another data set with the same settings; raise ConfigError if it has a custom sampler."""
     from torch.utils.data import DataLoader, RandomSampler, SequentialSampler
 
     if loader.batch_size is None or not isinstance(loader.sampler, RandomSampler | SequentialSampler):

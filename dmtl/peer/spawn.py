@@ -123,7 +123,7 @@ class _Network:
         """The value that each rank has contributed, by the index of the collective call and then by rank."""
 
     def run(self, train: Callable[[], Any]) -> None:
-        """Let the ranks compute in turn until all have ended."""
+        """Let the ranks compute in turn until all have ended; raise ConfigError if all running ranks wait in vain."""
         for thread in self.threads:
             thread.start(train)
         while running_threads := [thread for thread in self.threads if thread.is_running]:
@@ -133,6 +133,7 @@ class _Network:
         self._finish_run()
 
     def _finish_run(self) -> None:
+        """Write the ranks' last metrics, and finish and close the runner, if one is open."""
         if self.runner:
             self.runner.states = self.states
             for state in self.states:  # Write the metrics logged since the last exchange.
@@ -263,7 +264,7 @@ class _ThreadRank:
         return Connection(network.runner.plan, network.nodes[self.rank], self, bound_diameter(network.runner.plan))
 
     def is_needed_by_others(self, can_serve: bool) -> bool:
-        """Return whether this rank can and must serve other ranks. If no rank exchanges, mark the run as finished."""
+        """Return whether this rank can and must join others' exchanges; if there are none, mark the run finished."""
         self._has_announced = True
         # Each rank contributes True if it exchanges, False if it can serve, and None if it cannot.
         is_needed = any(self.allgather(False if can_serve else None))
@@ -291,7 +292,10 @@ class _ThreadRank:
                 self._network.threads[target]._queues[self.rank].append(copy)
 
     def collect(self, buffers: Mapping[int, NDArray[Any]], flush: bool = True) -> dict[int, int]:
-        """Receive one message from each source into its buffer, and return the number of bytes of each."""
+        """Receive one message from each source into its buffer, and return the number of bytes of each.
+
+        A source that has left or sends too long a message is marked as lost, and is missing from the result.
+        """
         threads = self._network.threads
         lengths = {}
 
@@ -365,6 +369,7 @@ class _ThreadRank:
             self._scheduler_turn.acquire()
 
     def _run_training(self, train: Callable[[], Any]) -> None:
+        """Run ``train`` in this thread, store its result or exception, and hand control back to the scheduler."""
         thread_context.make_backend = self.join_network
         thread_context.peers = []
         try:
@@ -377,8 +382,9 @@ class _ThreadRank:
         self._scheduler_turn.release()
 
     def _hand_over_control(self, action: Callable[[], None]) -> None:
-        """Wake the rank by ``action``, with its own generator states, and block until it waits or ends; raise its
-        error.
+        """Wake the rank by ``action``, with its own generator states, and block until it waits or ends.
+
+        An exception of the rank is raised here.
         """
         _set_generator_states(self._generator_states)
         action()

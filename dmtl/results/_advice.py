@@ -55,6 +55,8 @@ def advise_on_strength(config: Mapping[str, Any], lacks_screen: bool = False) ->
 def advise_on_neural_network(config: Mapping[str, Any]) -> str:
     """Return the advice to try ``auto`` after a bad result of a neural network, or an empty string for other runs.
 
+    The result is also empty if the run used that method already, learnt alone or read a stream.
+
     ``auto`` learns a model for each task, so it is not advised where all ranks are scored on a common test set.
     """
     is_neural_network = (config.get("task") or {}).get("name") in NEURAL_LOSSES
@@ -65,7 +67,7 @@ def advise_on_neural_network(config: Mapping[str, Any]) -> str:
 
 
 def advise_on_one_model(config: Mapping[str, Any], is_directed: bool) -> str:
-    """Return a note for the start of a run on several tasks, if they will all get the same model."""
+    """Return a note that the method gives all tasks the same model, or an empty string if their models can differ."""
     method = config["algorithm"]["name"]
     if method not in _ONE_MODEL_METHODS or config.get("personalise") or config.get("private"):
         return ""
@@ -76,11 +78,13 @@ def advise_on_one_model(config: Mapping[str, Any], is_directed: bool) -> str:
 
 
 def _can_learn_strength(config: Mapping[str, Any]) -> bool:
+    """Return whether ``strength=auto`` is possible: the loss supports it, and the run is not streamed or private."""
     has_rows = not (config.get("stream") or config.get("private"))
     return has_rows and (config.get("task") or {}).get("name") in ADAPTIVE_LOSSES
 
 
 def _can_use_empirical_bayes(config: Mapping[str, Any]) -> bool:
+    """Return whether the model is linear and the run has no sampled graph, privacy, stream or tuning."""
     is_linear = (config.get("task") or {}).get("name") in LINEAR_LOSSES
     is_sampled = (config.get("topology") or {}).get("name") in ("pull", "epidemic")
     algorithm = config.get("algorithm", {})
@@ -118,7 +122,10 @@ def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened:
 
 
 def _read_planning(config: Mapping[str, Any]) -> Planning:
-    """Return the planner's record in stored settings, or an empty one if it is malformed."""
+    """Return the facts that the planner stored with the settings, or the defaults if they are malformed.
+
+    For settings that were stored before such facts were, only ``can_personalise`` is inferred.
+    """
     if detect_format(config) < FIRST_FORMAT_WITH_PLANNING:
         return Planning(can_personalise=can_stored_run_personalise(config))
     try:
@@ -128,6 +135,7 @@ def _read_planning(config: Mapping[str, Any]) -> Planning:
 
 
 def _describe_common_model(method: str, data: Mapping[str, Any]) -> str:
+    """Return a clause which says that the method fits one model to all tasks, or to several clusters of tasks."""
     is_clustered = (data.get("name"), data.get("shape")) == ("synthetic", "clustered") and data.get("clusters", 1) > 1
     tasks = f"{data['clusters']} clusters of tasks" if is_clustered else "all tasks"
     return f"{method!r} fits one model to {tasks}"

@@ -73,7 +73,7 @@ def _describe_defence(defence: Defence) -> Iterator[str]:
 
 
 def _describe_message_shares(defence: Defence) -> str:
-    """Return a line with the mean shares of the honest and of the Byzantine messages that were used."""
+    """Return a line with the mean fractions of the honest and of the Byzantine messages that were used, or ''."""
     shares = []
     for kind, is_byzantine in (("honest", False), ("Byzantine", True)):
         if weights := [

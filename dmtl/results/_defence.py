@@ -125,7 +125,7 @@ def read_screen(config: Mapping[str, Any], start: Mapping[str, Any]) -> str:
 def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | None:
     """Return the outcome of the attack on a run, or None if it has no Byzantine rank.
 
-    A verdict needs the files of all ranks.
+    The verdict is 'unknown' if the files of some ranks are missing, or no honest rank has logged a round.
 
     The ``summary`` of a mixed model has the reasons for its weights, and is read unless it is given.
     """
@@ -184,6 +184,7 @@ def tally_message_use(plan: Plan, rounds: Mapping[int, Sequence[Mapping[str, Any
 
 
 def _summarise_message_use(logs: _Logs) -> MessageUse:
+    """Return the number of isolated honest ranks, and whether the logs show that no valid attack message arrived."""
     attackers = {rank for rank, start in logs.starts.items() if start.byzantine}
     targets = {rank for rank, start in logs.starts.items() if attackers.intersection(start.sources)} - attackers
     is_attack_received = any(reason != "invalid" for rank in attackers for reason in logs.tallies[rank].reasons)
@@ -192,6 +193,7 @@ def _summarise_message_use(logs: _Logs) -> MessageUse:
 
 
 def _read_logs(folder: Path, config: Mapping[str, Any]) -> _Logs:
+    """Return the digest of the events in a run folder and its continuations, with the ranks whose files are absent."""
     rank_logs = append_continuations(folder, read_rank_logs(folder))
     events = ((rank, list(_decode_events(log.lines))) for rank, log in rank_logs.items())
     logs = _tally_events(events, config.get("algorithm", {}).get("name", ""), not config.get("time_varying"))
@@ -315,7 +317,7 @@ def _describe_isolation(logs: _Logs) -> str:
 
 
 def _find_used_sources(sources: Sequence[int], evaluations: Sequence[Event], has_fixed_links: bool) -> set[int] | None:
-    """Return the neighbours whose messages a rank has used, or None if it has logged too few rounds to know."""
+    """Return the in-neighbours whose messages a rank has used, or None if it has logged too few rounds to know."""
     used_sources: set[int] = set()
     informative_rounds = 0
     for event in evaluations:
@@ -379,6 +381,7 @@ def _list_reasons(statuses: tuple[str, ...]) -> Iterable[str]:
 
 
 def _decode_events(lines: Sequence[bytes]) -> Iterator[Event]:
+    """Yield the event in each line of JSON, skipping damaged lines."""
     decode = msgspec.json.Decoder(Event).decode
     for line in lines:
         try:

@@ -40,7 +40,7 @@ class Influence:
     """Whether all ranks have the same test rows, so that their errors are not independent evidence."""
 
     def as_reported(self) -> Influence:
-        """Return the influence on the error that a run prints, which for a classifier is its error rate."""
+        """Return this influence in terms of the error that a run prints, which for a classifier is its error rate."""
         if self.error_rates is None:
             return self
         return Influence(

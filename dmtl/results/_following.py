@@ -1,4 +1,8 @@
-"""Describes how far the neural network of each rank has followed the models of its neighbours."""
+"""Describes how far the neural network of each rank has followed the models of its neighbours.
+
+A rank *follows* its neighbours if it moves its model towards theirs. It reports the weight that it gave them
+('followed'), the reason for giving none ('obstacle'), and whether most of them looked unreliable ('doubted').
+"""
 
 from __future__ import annotations
 

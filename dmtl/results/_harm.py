@@ -1,8 +1,8 @@
 """Decides whether an attack has harmed the honest ranks.
 
-A several-fold rise of an error is harm. A smaller one is harm if the choice of the test rows does not explain it. A
-statistical test alone would miss the worst cases: one wild prediction inflates the standard error as much as the error
-itself.
+Each error is compared with the *silent* error, that of the same run with the Byzantine ranks silent. A several-fold
+rise of an error is harm. A smaller one is harm if the choice of the test rows does not explain it. A statistical test
+alone would miss the worst cases: one wild prediction inflates the standard error as much as the error itself.
 """
 
 from __future__ import annotations
@@ -118,7 +118,10 @@ def _has_significantly_more_mistakes(rates: Collection[Influence], level: float)
 
 
 def average_influences(influences: Collection[Influence]) -> Influence:
-    """Return the influence on the mean error of the ranks with the commonest test metric, or else the training loss."""
+    """Return the influence on the mean error of the ranks with the commonest test metric, or else the training loss.
+
+    Its ``shift`` is not computed, and is 0.
+    """
     counts = Counter(influence.metric for influence in influences)
     metric = max(sorted(counts), key=lambda name: (name != "loss", counts[name]))
     influences = [influence for influence in influences if influence.metric == metric]

@@ -78,7 +78,10 @@ def allgather_values(peer: CheckpointPeer, value: Any) -> list[Any]:
 
 
 def choose_log_folder(peer: CheckpointPeer, averages: int) -> None:
-    """Direct the log of a run that resumes after ``averages`` exchanges to an unused subfolder. All ranks call this."""
+    """Direct the log of a run that resumes after ``averages`` exchanges to an unused subfolder. All ranks call this.
+
+    Without a run folder nothing happens.
+    """
     if not peer.folder:
         return
     matches = (

@@ -58,6 +58,7 @@ def load_state(part: Any, state: Any, label: str) -> bool:
 
 
 def _load_array(part: Any, state: Any) -> None:
+    """Copy ``state`` into an array or tensor in place; raise ValueError if the shapes differ."""
     if tuple(part.shape) != (shape := tuple(np.shape(state))):  # Otherwise the state might be broadcast.
         raise ValueError(f"it has the shape {tuple(part.shape)}, and the checkpoint {shape}")
     if isinstance(part, np.ndarray):

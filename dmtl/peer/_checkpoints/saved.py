@@ -147,7 +147,10 @@ class Checkpoints:
             partial_file.unlink()
 
     def _has_other_rank_count(self, key: _Key, path: Path) -> bool:
-        """Return whether a job with another number of ranks wrote a file, such as a script started without mpirun."""
+        """Return whether a job with another number of ranks wrote a file; False if the file is damaged.
+
+        An example is a script that was started without mpirun.
+        """
         with suppress(archive.DamagedError):
             return self._count_ranks(key, path) != self._peer.size
         return False
@@ -263,13 +266,18 @@ class Checkpoints:
         return offers, target, own_head, values if own_head else {}
 
     def _gather_offers(self, own_offer: _Offer) -> list[_Offer]:
+        """Return the offers of all ranks; raise TransportError if one is malformed. All ranks call this."""
         try:
             return msgspec.convert(allgather_values(self._peer, own_offer), list[_Offer])
         except msgspec.ValidationError:
             raise TransportError("not all ranks call restore. Call it on all of them, at the same place.") from None
 
     def _choose_checkpoint(self, offers: Sequence[_Offer]) -> _Head | None:
-        """Return the checkpoint to resume from, or None to start afresh; raise ResultsError if all are unusable."""
+        """Return the checkpoint to resume from, or None to start afresh.
+
+        Raises ResultsError if a rank reports an error, has only damaged files or lacks a checkpoint that it should
+        have, or if fewer ranks wrote the checkpoints than run now.
+        """
         advice = f"or give another out than {self._run_folder} to start afresh"
         heads = [head for offer in offers for head in offer.heads]
         for offer in offers:
@@ -305,7 +313,7 @@ class Checkpoints:
         )
 
     def _begin_afresh(self, offers: Sequence[_Offer]) -> None:
-        """Warn if an earlier start has left files, and move the log to a subfolder so that its results are kept."""
+        """Warn if an earlier start has left checkpoints or results; to keep results, log in a subfolder."""
         has_results_to_keep = any(offer.results for offer in offers) and not self._overwrite
         if has_results_to_keep or any(offer.heads for offer in offers):
             self._warn_on_rank_0(
@@ -356,6 +364,7 @@ def _load_parts(parts: Mapping[str, Any], values: dict[str, Any], path: Path) ->
 
 
 def _read_head(key: _Key, path: Path, ranks: int) -> _Head:
+    """Return the header of a checkpoint file; for a file of an earlier release, make one up for ``ranks`` ranks."""
     if not key[0]:  # A file of an earlier release does not record whether neighbours were lost.
         return _Head(key, key[1], key[1], ranks, False, True, _select_counters(_read_legacy_file(path)))
     head = archive.read_head(path)

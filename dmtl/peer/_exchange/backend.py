@@ -78,7 +78,10 @@ class PeerBackend(Protocol):
         """
 
     def is_needed_by_others(self, can_serve: bool) -> bool:
-        """Return whether this rank, which ends without any exchange, must serve other ranks. The call is collective."""
+        """Return whether this rank, which ends without any exchange, must still join the other ranks' exchanges.
+
+        The call is collective.
+        """
 
     def record(self, state: NodeState) -> None:
         """Write the statistics of the last exchange to the run's log."""

@@ -2,9 +2,10 @@
 
 Theory of operation
 -------------------
-Each group has a node of its own, with the screen, the attack and the links of the run. Its f vectors always travel as
-the same sequence of messages: chunk by chunk, and within a chunk vector by vector. An empty message means *silence*:
-the rank has nothing to send on this edge.
+A tensor group is a set of tensors that a training loop shares, and a site weight is the importance that a rank states
+for itself, such as its number of samples. Each group has a node of its own, with the screen, the attack and the links
+of the run. Its f vectors always travel as the same sequence of messages: chunk by chunk, and within a chunk vector by
+vector. An empty message means *silence*: the rank has nothing to send on this edge.
 
 A rank whose screen works coordinate by coordinate *streams*: it sends a copy of some chunks, and receives, screens and
 writes them one by one. A message that is not finite is then rejected in its bad chunks only. Any rank that does not
@@ -263,7 +264,10 @@ class TensorChannel:
         )
 
     def stream(self, tensors: TensorView, access: ChunkAccess, edges: ActiveEdges) -> None:
-        """Average chunk by chunk. A window of chunks is sent at once, so that ranks rarely wait for each other."""
+        """Replace the vectors behind ``access`` by their screened averages, chunk by chunk.
+
+        A window of consecutive chunks is sent at once, so that ranks rarely wait for each other.
+        """
         self._loop.tensors = tensors
         f, d = self.node.message_shape
         distance_squares = np.zeros(len(self.view.sources)) if self._loop.has_new_metrics else None
@@ -299,7 +303,10 @@ class TensorChannel:
         self.view = self.view._replace(round=view.round + 1)
 
     def _screen_chunk(self, mixer: Mixer, access: ChunkAccess, offset: int, length: int) -> MessageStatistics:
-        """Write the screened averages of one chunk, and return the statistics of its messages."""
+        """Write the screened averages of one chunk, and return the statistics of its messages.
+
+        Raises DivergedError if the first average or this rank's own vector is not finite.
+        """
         output_buffer = access.output_buffer(offset, length) if access.output_buffer and mixer.linear else None
         if output_buffer is not None:
             mixer.into(output_buffer)
@@ -394,7 +401,10 @@ class TensorChannel:
                 self._loop.bytes_sent += chunk.nbytes * len(targets)
 
     def _post_per_target(self, targets: Sequence[int], messages: Block) -> None:
-        """Send each target its own row of ``messages`` (k_out, f, d)."""
+        """Send each target its own row of ``messages`` (k_out, f, d).
+
+        A row that stands for silence is sent as empty chunks or, under a protocol attack, as malformed messages.
+        """
         silent_indices = list_silent_rows(messages)
         attack = next((part for part in walk_attacks(self.node.attack) if isinstance(part, ProtocolAttack)), None)
         for target in targets:
@@ -407,6 +417,7 @@ class TensorChannel:
                 self._post_message([target], None if row in silent_indices else messages[row])
 
     def _receive_inbox(self, source_rows: Mapping[int, int], age: NDArray[np.int64] | None = None) -> Inbox:
+        """Receive whole messages into the mailbox, and return an inbox in which incomplete ones count as missing."""
         mailbox = self._mailbox
         arrived_ranks = self._receive_chunks(mailbox.received, source_rows, self._chunks)
         mailbox.forget([row for row, rank in enumerate(self.view.sources) if rank not in arrived_ranks])

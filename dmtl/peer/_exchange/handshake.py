@@ -3,9 +3,10 @@
 Theory of operation
 -------------------
 All ranks take *turns* in lockstep. A turn begins with a header of some twenty bytes on every edge, in both directions.
-It holds the key of the group that the rank wants to exchange, its site weight, and the keys of the groups that it can
-serve on demand. Both ends of an edge have both headers, so they decide alike, without a further message, which groups
-travel on it. Groups travel in the order of their keys, which rules out a deadlock.
+It holds the key (a hash of names and shapes) of the group of tensors that the rank wants to exchange, its site weight
+(such as its number of samples), and the keys of the groups that it can *serve*, that is, exchange at a neighbour's
+request. Both ends of an edge have both headers, so they decide alike, without a further message, which groups travel on
+it. Groups travel in the order of their keys, which rules out a deadlock.
 
 A rank is *idle* if its loop has ended or has reached a checkpoint: it requests nothing. Idle ranks forward the keys
 that they have received, once for each hop of the graph's diameter. So they all learn in the same turn whether any rank

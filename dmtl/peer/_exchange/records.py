@@ -101,6 +101,7 @@ class _LoggedTask(Task):
         return np.zeros_like(w)
 
     def evaluate(self, w: Vec) -> Mapping[str, float]:
+        """Return the loop's current metrics other than the loss, and mark them as no longer new."""
         self.loop.has_new_metrics = False
         return self.loop.following | {name: value for name, value in self.loop.metrics.items() if name != "loss"}
 

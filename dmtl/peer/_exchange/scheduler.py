@@ -8,9 +8,10 @@ exchanged. The first groups of all ranks are compared before the first exchange,
 ranks. Later a rank knows only its neighbours, and must not let one of them end its run: it goes on without a neighbour
 whose group differs, and raises an error only if most of them differ.
 
-A rank *serves* an exchange if it takes part at a neighbour's request. A rank whose loop has ended is *idle*, and serves
-the exchanges of the others until all have ended. It also waits in this way before it exchanges a group that it could
-not serve on demand, because other ranks may still be taking optimiser steps.
+Synchronous ranks proceed in *turns*, each of which is a swap of headers followed by the requested exchanges. A rank
+*serves* an exchange if it takes part at a neighbour's request. A rank whose loop has ended is *idle*, and serves the
+exchanges of the others until all have ended. It also waits in this way before it exchanges a group that it could not
+serve on demand, because other ranks may still be taking optimiser steps.
 """
 
 from __future__ import annotations
@@ -137,12 +138,12 @@ class ExchangeScheduler:
         return self.channels[group.key]
 
     def release_channel(self, key: int) -> None:
-        """Free the channel of a key that no group has any longer."""
+        """Free the channel of ``key`` if no group has that key any longer and the network is synchronous."""
         if self.is_synchronous and all(group.key != key for group in self.groups):
             self.channels.pop(key, None)
 
     def connect(self, group: SharedTensors) -> None:
-        """Connect for a first exchange of this group, unless the rank is connected already. All ranks call this."""
+        """Connect for a first exchange of this group, unless the rank is connected or alone. All ranks call this."""
         if self.has_left:
             raise ConfigError(f"rank {self.backend.rank} has left the network. Average inside the with block.")
         if self.connection or self.backend.size == 1:
@@ -195,7 +196,10 @@ class ExchangeScheduler:
             self._log_last_exchange()
 
     def serve_until_idle(self, is_final: bool = False) -> None:
-        """Serve other ranks' exchanges until all ranks are idle or, if ``is_final``, until all loops have ended."""
+        """Serve other ranks' exchanges until all ranks are idle or, if ``is_final``, until all loops have ended.
+
+        After too many turns the rank warns and stops waiting. Only a synchronous network serves exchanges.
+        """
         self.wait()
         self._log_last_exchange(force=is_final)
         if not self._handshake:
@@ -264,6 +268,7 @@ class ExchangeScheduler:
         return requested_keys
 
     def _count_exchange(self, group: SharedTensors, channel: TensorChannel | None) -> None:
+        """Count an exchange and keep its statistics, unless the group's exchanges are not counted."""
         if group.counted:
             self.exchange_count += 1
             self.last_statistics = channel.statistics if channel else None

@@ -20,7 +20,10 @@ def flatten_state(state: NodeState) -> dict[str, Any]:
 
 
 def restore_state(start: NodeState, saved_arrays: Mapping[str, Any]) -> NodeState:
-    """Return the state ``start`` with the arrays from ``flatten_state``; raise ResultsError if they do not fit."""
+    """Return the state ``start`` with the arrays from ``flatten_state``, or unchanged if no state was saved.
+
+    Raises ResultsError if the arrays do not fit.
+    """
     if "trust" not in saved_arrays:
         return start
     template = make_checkpoint(start)
@@ -33,10 +36,9 @@ def restore_state(start: NodeState, saved_arrays: Mapping[str, Any]) -> NodeStat
 
 
 def has_legacy_auto(peer_state: Mapping[str, Any]) -> bool:
-    """Return whether a peer's saved state is of a run begun in release 0.4.0 or earlier, when 'auto' was another
-    method.
+    """Return whether a peer's saved state is of a run begun in release 0.4.0 or earlier.
 
-    Those releases did not write the key ``earlier_auto``.
+    In those releases 'auto' chose another method. They did not write the key ``earlier_auto``.
     """
     return bool(peer_state.get("earlier_auto", "lanes" in peer_state))
 

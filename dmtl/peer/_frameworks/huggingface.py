@@ -2,10 +2,11 @@
 
 Theory of operation
 -------------------
-A site with few rows takes its last step early, and its model goes on changing while it serves the others. It writes its
-last checkpoint at once, so that it can resume after a crash, and replaces the weights in it when all sites have
-finished. Where the Trainer selects the best checkpoint by a metric, weights must stay those that were evaluated: there
-the site waits for the others before its last evaluation, and nothing is replaced.
+A site is one rank with its own data. A site with few rows takes its last step early, and its model goes on changing
+while it serves the others, that is, takes part in their remaining exchanges. It writes its last checkpoint at once, so
+that it can resume after a crash, and replaces the weights in it when all sites have finished. Where the Trainer selects
+the best checkpoint by a metric, weights must stay those that were evaluated: there the site waits for the others before
+its last evaluation, and nothing is replaced.
 """
 
 from __future__ import annotations

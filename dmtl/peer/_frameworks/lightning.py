@@ -23,7 +23,7 @@ class LightningEvents(SiteCallback):
     _resumed_step = 0
 
     def setup(self, trainer: Any, module: Any, stage: str) -> None:
-        """Give each rank its own folder for the default logger, and so for checkpoints."""
+        """Give each rank its own folder for the default logger, and so for checkpoints, if ranks share a path."""
         if stage != "fit":
             return
         self._check_unused()
@@ -64,7 +64,7 @@ class LightningEvents(SiteCallback):
         self._peer.close()
 
     def on_fit_end(self, trainer: Any, module: Any) -> None:
-        """Serve the other ranks if this rank has resumed after its last epoch, when Lightning skips training events."""
+        """Run the start and end of training if Lightning has skipped them, as on resuming after the last epoch."""
         if not self._optimizers:
             self.on_train_start(trainer, module)
             self.on_train_end(trainer, module)

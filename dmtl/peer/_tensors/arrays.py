@@ -129,7 +129,10 @@ class FlatTensors:
             position = end
 
     def _get_flat_tensor(self, index: int, for_writing: bool) -> Any:
-        """Return a flattened tensor: a view of its memory where possible (as a NumPy array if it can be), or a copy."""
+        """Return a flattened tensor: a view of its memory where possible (as a NumPy array if it can be), or a copy.
+
+        The copy is kept in ``_staged``, and later calls return it again.
+        """
         tensor = _to_local(self.tensors[index])
         if index in self._staged:
             return self._staged[index]
@@ -214,7 +217,7 @@ def _is_frozen(leaf: Any) -> bool:
 
 
 def _get_identity(leaf: Any) -> Any:
-    """Return a key that is equal for tied tensors, which share their memory."""
+    """Return a key that is equal for tied PyTorch tensors, which share their memory; for other arrays, the ``id``."""
     is_torch_tensor = type(leaf).__name__ in ("Tensor", "Parameter")
     return (leaf.data_ptr(), leaf.shape, leaf.stride()) if is_torch_tensor else id(leaf)
 

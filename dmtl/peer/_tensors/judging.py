@@ -48,6 +48,7 @@ class Judge:
         return np.array(losses)
 
     def _compute_losses(self) -> Vec:
+        """Call the closure, and return its losses as a flat array; raise ConfigError if it returns none."""
         losses = self.closure()
         losses = losses.detach().double().cpu().numpy() if hasattr(losses, "detach") else losses
         if not isinstance(losses, float | int | np.ndarray | np.generic) or not np.size(losses):

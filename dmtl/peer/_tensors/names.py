@@ -135,7 +135,7 @@ def _find_running_statistics(module: Any) -> set[int]:
 
 
 def select_buffers(module: Any, rules: SharingRules) -> dict[str, Any]:
-    """Return the shared buffers of a module."""
+    """Return a module's shared buffers by name: running statistics and those that ``rules`` names, unless private."""
     buffers = [buffer for buffer in module.buffers() if buffer.is_floating_point()] if rules.buffers else []
     if not buffers:
         return {}
@@ -145,7 +145,7 @@ def select_buffers(module: Any, rules: SharingRules) -> dict[str, Any]:
 
 
 def refuse_buffers(module: Any, rules: SharingRules) -> None:
-    """Raise ConfigError if the user has asked to share buffers that the module has, which 'auto' cannot do."""
+    """Raise ConfigError if the user has explicitly asked to share buffers of the module, which 'auto' cannot do."""
     if rules.buffers is not BY_DEFAULT and (names := list(select_buffers(module, rules))):
         raise ConfigError(
             f"buffers={rules.buffers!r} asks to share {names[0]!r}, but with method='auto' each site has a model of "

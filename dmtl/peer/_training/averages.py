@@ -1,4 +1,8 @@
-"""Exchange of the models that a loop passes to ``Peer.average``, which are recognised by their names and shapes."""
+"""Exchange of the models that a loop passes to ``Peer.average``, which are recognised by their names and shapes.
+
+The shared tensors of one model form a *group*. A group is *coupled* if a multi-task method updates it, and is otherwise
+averaged. A *judge* is the user's function that returns the model's loss on held-out data.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +88,7 @@ class ModelAverager:
         return self._models[group.signature]
 
     def agree(self, model: Any) -> Any:
-        """Give the model the initial weights on which the ranks agree."""
+        """Give the model the initial weights on which the ranks agree; return it, or a new object if immutable."""
         tensors = flatten_model(model, self._rules)
         agreement = InitialWeights(tensors, TensorView(tensors.size, tensors.to_vector), may_change=True)
         self._scheduler.connect(agreement)
@@ -134,6 +138,7 @@ class ModelAverager:
         return group
 
     def _flatten_model(self, model: Any, coupling: Coupling | None) -> FlatTensors:
+        """Return a flat view of the model's shared tensors, which has no buffers under a multi-task method."""
         rules = self._rules if is_module(model) or not self._scheduler.groups else self._rules._replace(strict=False)
         return flatten_model(model, rules, buffers=coupling is None)
 

@@ -1,4 +1,8 @@
-"""Hooks that start exchanges after the steps of one optimiser, without a change to the training loop."""
+"""Hooks that start exchanges after the steps of one optimiser, without a change to the training loop.
+
+A round consists of ``every`` steps and one exchange of the optimiser's *group* of shared tensors. A *judge* is the
+user's function that returns the model's loss on held-out data.
+"""
 
 from __future__ import annotations
 
@@ -106,7 +110,7 @@ class OptimizerHooks:
         return select_optimizer_parameters(self.optimizer, self._module, self._rules, include_frozen)
 
     def flush(self) -> None:
-        """End an incomplete round with an exchange, because no further steps will come."""
+        """At the end of training, exchange the steps of an incomplete round if the ranks learn a common model."""
         if self.has_unshared_steps:
             self.scheduler.wait()
             self.group.refresh()
@@ -127,6 +131,7 @@ class OptimizerHooks:
         return {} if self._module is None else select_buffers(self._module, self._rules)
 
     def _get_tensors(self) -> FlatTensors:
+        """Return a flat view of the shared parameters and, under the plain average, of the shared buffers."""
         buffers = self._select_buffers() if self._includes_buffers else {}
         return FlatTensors(self._parameters | buffers, ordered=self._has_unnamed_layout)
 
@@ -176,11 +181,13 @@ class OptimizerHooks:
             self.scheduler.exchange(self.group)
 
     def _save_method_state(self, _: Any, optimizer_state: dict[str, Any]) -> None:
+        """Add the local-step method's state, if it has one yet, to the optimiser's ``state_dict``."""
         assert isinstance(self.group, OuterSteps)
         if method_state := self.group.state_dict():
             optimizer_state[STATE_KEY] = method_state | {"steps": self.steps, "former": self._has_unnamed_layout}
 
     def _load_method_state(self, _: Any, optimizer_state: dict[str, Any]) -> None:
+        """Restore the local-step method's state from the optimiser's ``state_dict``, if that holds one."""
         assert isinstance(self.group, OuterSteps)
         if STATE_KEY in optimizer_state:
             self.steps = optimizer_state[STATE_KEY]["steps"]

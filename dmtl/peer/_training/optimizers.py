@@ -106,7 +106,11 @@ class OptimizerRegistry:
         return any(change_flags)
 
     def _agree_on_parameters(self, hooks: OptimizerHooks, new_parameters: dict[str, Any]) -> None:
-        """Compare new parameters with those of the other ranks, and agree on their values if they are untrained."""
+        """Compare new parameters with those of the other ranks, and agree on their values if they are untrained.
+
+        The first call covers the parameters of all optimisers. Values change only with ``common_start``, and nothing
+        happens on a single rank or with the asynchronous transport.
+        """
         scheduler = self._scheduler
         if scheduler.backend.size == 1 or self._is_asynchronous:
             return

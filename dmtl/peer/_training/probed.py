@@ -1,4 +1,8 @@
-"""The tensor group of 'median-pull', which is exchanged and updated chunk by chunk where the links allow it."""
+"""The tensor group of 'median-pull', which is exchanged and updated chunk by chunk where the links allow it.
+
+A tensor group is a set of tensors that a training loop shares. The *record* measures how far the rank has followed its
+neighbours, and a *judge* is the user's function that returns the model's loss on held-out data.
+"""
 
 from __future__ import annotations
 
@@ -85,6 +89,10 @@ class _ProbedTensors(CoupledTensors):
         self._state_key = self.key
 
     def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
+        """Pull the tensors towards the neighbours, and return the channel, or None on a single rank.
+
+        The record is updated only if the loop has trained since the last exchange and the method's strength is not 0.
+        """
         if not self.scheduler.connection:
             return None
         self.ensure_start()

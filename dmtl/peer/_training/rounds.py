@@ -1,4 +1,8 @@
-"""The outer steps of a local-step method whose inner steps are those of the user's optimiser."""
+"""The outer steps of a local-step method whose inner steps are those of the user's optimiser.
+
+A round consists of several inner steps, an exchange, and an outer step that updates the model and the method's *memory*
+(its state between rounds) from the averaged messages. A tensor group is the set of tensors that is shared.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +66,7 @@ class OuterSteps(NamedTensors):
         self.view.dim = self.outer.get_vector_length(model.size) if model.size else 0
 
     def prepare_inner_step(self) -> None:
-        """Begin the first round if the tensors are new, and correct the gradients."""
+        """Begin the first round if the tensors are new, correct the gradients, and add them to the round's sums."""
         import torch
 
         if self._saved_state:
@@ -86,7 +90,7 @@ class OuterSteps(NamedTensors):
                 torch._foreach_add_(self.gradient_sums, gradients)
 
     def apply_offsets(self) -> None:
-        """Add one step's share of the method's offset to the parameters."""
+        """Add ``1 / every`` of the method's model offset, if it has one, to the parameters."""
         import torch
 
         if self.offsets:
@@ -94,7 +98,7 @@ class OuterSteps(NamedTensors):
                 torch._foreach_add_(list(self.model.tensors), self.offsets)
 
     def end_round(self) -> None:
-        """Take the outer step."""
+        """Exchange and take the outer step; a method that overlaps merges the last exchange and starts the next."""
         if self.outer.overlaps:
             self._start_exchange(self._merge_in_flight())
         else:
@@ -124,7 +128,7 @@ class OuterSteps(NamedTensors):
         return channel
 
     def serve(self, edges: ActiveEdges) -> TensorChannel | None:
-        """End the round early, with the inner steps taken so far."""
+        """End the round early at a neighbour's request, with the inner steps taken so far."""
         if self.outer.overlaps:
             self._prepare_message(self._merge_in_flight())
         return self.exchange(edges)
@@ -184,6 +188,7 @@ class OuterSteps(NamedTensors):
         _flatten_tensors(self.gradient_sums).write(_to_numpy(saved_state["sums"]))
 
     def _begin_first_round(self) -> None:
+        """Reset the method's state to the current tensors, and exchange at once if the method begins so."""
         self.scheduler.wait()
         self.start = self.model.to_vector()
         self._state_key = self.key
@@ -203,6 +208,7 @@ class OuterSteps(NamedTensors):
         return self._read_inner_chunk(self._get_inner_tensors(), 0, self.model.size)
 
     def _read_inner_chunk(self, tensors: Sequence[FlatTensors], offset: int, length: int) -> Inner:
+        """Return the result of the inner steps for one chunk; ``tensors`` comes from ``_get_inner_tensors``."""
         end, gradient_sum, squares = (
             flat_tensors.read(np.empty(length if flat_tensors.size else 0, self.dtype), offset)
             for flat_tensors in tensors
@@ -239,6 +245,7 @@ class OuterSteps(NamedTensors):
         return ChunkAccess(read, write)
 
     def _step_by_chunks(self, edges: ActiveEdges | None) -> TensorChannel | None:
+        """Exchange and take the outer step chunk by chunk; return the channel, or None on a single rank."""
         access = self._make_chunk_access()
         if self.scheduler.connection:
             channel = self._get_channel()
@@ -251,6 +258,7 @@ class OuterSteps(NamedTensors):
         return None
 
     def _get_channel(self) -> TensorChannel:
+        """Return the group's channel; raise ConfigError if the rank has a weight that the method cannot use."""
         if self.weight and not self.outer.renormalises:
             raise ConfigError(
                 "the method keeps a sum over all ranks, which weights would break. Leave out weight, or use "
@@ -269,6 +277,7 @@ class OuterSteps(NamedTensors):
         return channel
 
     def _prepare_message(self, inner: Inner) -> None:
+        """Mark ``inner`` as in flight, and store a copy of its message for the exchange to overwrite."""
         self._is_final = False
         self.in_flight = inner
         self.in_flight_averages = tuple([vector.copy() for vector in self.outer.make_message(self.memory, inner)])

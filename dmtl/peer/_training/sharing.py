@@ -1,4 +1,9 @@
-"""Tensor groups that are averaged, and those that a multi-task method couples."""
+"""Tensor groups that are averaged, and those that a multi-task method couples.
+
+A tensor group is a set of tensors that a training loop shares, and its *key* is a hash by which ranks match their
+groups. A rank *serves* an exchange that a neighbour has requested. A *judge* is the user's function that returns the
+model's loss on held-out data.
+"""
 
 from __future__ import annotations
 
@@ -183,7 +188,7 @@ class CoupledTensors(NamedTensors):
         return self.start
 
     def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
-        """Take the method's step, with the loop's training as its gradient."""
+        """Take the method's step with the loop's update as its gradient; return the channel, or None if alone."""
         if not self.scheduler.connection:
             return None
         start = self._get_start()
@@ -214,11 +219,14 @@ class CoupledTensors(NamedTensors):
         return channel
 
     def _suspend_judge(self) -> None:
-        """Keep the user's judge from being called until the tensors are read again."""
+        """Replace the user's judge by one that returns constant losses, until the tensors are read again."""
         self.view.judge = (lambda models: np.ones((len(models), self.view.rows))) if self.view.rows else None
 
     def _warn_if_isolated(self, channel: TensorChannel, has_trained: bool) -> None:
-        """Warn, once, if the rank has trained but trusted no neighbour in many consecutive exchanges."""
+        """Warn, once, if the rank has trained but trusted no neighbour in many consecutive exchanges.
+
+        Methods that need a judge never warn.
+        """
         is_isolated = has_trained and not channel.statistics.trust.any()
         self._isolated_exchanges = self._isolated_exchanges + 1 if is_isolated else 0
         if (

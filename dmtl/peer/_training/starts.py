@@ -65,7 +65,7 @@ class InitialWeights(SharedTensors):
         """The neighbours whose weights still differ after the exchange."""
 
     def exchange(self, edges: ActiveEdges | None) -> None:
-        """Adopt the best weights on offer, unless at least half of the neighbours already have this rank's weights."""
+        """Adopt the best plausible weights on offer, unless this rank is firm or may not change its weights."""
         if edges is None:
             return
         edges.resolve()

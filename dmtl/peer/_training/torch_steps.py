@@ -68,6 +68,7 @@ class StepListener:
             hooked_optimizer.register_step_post_hook(disable_tracing(self._on_step_exit))
 
     def _on_step_entry(self, *_: Any) -> None:
+        """Call ``before_step``, unless this step is nested in another one that is still running."""
         # A step that raises an exception runs no post-hook, so the depth alone cannot be trusted.
         if self._depth and _is_running(self._outermost_step):
             self._depth += 1
@@ -77,6 +78,7 @@ class StepListener:
         self._before_step()
 
     def _on_step_exit(self, *_: Any) -> None:
+        """Call ``after_step`` if the outermost step is ending."""
         self._depth -= 1
         if self._depth == 0:
             self._outermost_step = None
@@ -84,6 +86,8 @@ class StepListener:
 
 
 def _has_same_parameters(inner_optimizer: Any, outer_optimizer: Any) -> bool:
+    """Return whether the inner optimiser can take hooks and has exactly the parameters of the outer one."""
+
     def collect_ids(optimizer: Any) -> set[int]:
         return {id(tensor) for group in optimizer.param_groups for tensor in group["params"]}
 
@@ -99,7 +103,7 @@ def _find_calling_step() -> FrameType | None:
 
 
 def _is_running(step_frame: FrameType | None) -> bool:
-    """Return whether the frame of a ``step_frame`` call is still on the call stack."""
+    """Return whether ``step_frame`` is still on the call stack."""
     frame: FrameType | None = sys._getframe()
     while frame and frame is not step_frame:
         frame = frame.f_back

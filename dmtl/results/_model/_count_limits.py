@@ -1,4 +1,7 @@
-"""The upper limits on the predicted counts of stored models. ``tasks._count_limit`` defines these limits."""
+"""The upper limits on the predicted counts of stored models. ``tasks._count_limit`` defines these limits.
+
+A limit caps the logarithm of a predicted rate at a constant *base* plus a *trend* that depends on the row's features.
+"""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ def record_training_moments(model: Model, task: Task) -> Model:
 
 
 def use_scale_of_run(model: Model) -> Model:
-    """Return the model with the training moments of the whole run, for use by a task without training rows."""
+    """Return the model with its training moments, if it has any, replaced by those of the whole run, for a new task."""
     if model.training_moments is None:
         return model
     return model._replace(training_moments=np.array([model.mean, model.deviation]))
@@ -97,7 +97,7 @@ def describe_extrapolation(
 
 
 def _find_far_cells(rows: Any, low: Vec, high: Vec) -> tuple[NDArray[np.int64], NDArray[np.int64], Vec]:
-    """Return the row, column and value of each cell outside the limits (p,), except the 1 of a rare category."""
+    """Return the row, column and value of each cell outside the limits (p,), except the values of indicator columns."""
     if is_sparse(rows):
         cells = rows.tocoo()
         is_far = ((cells.data < low[cells.col]) | (cells.data > high[cells.col])) & (cells.data != 1)

@@ -28,7 +28,8 @@ EXCESSIVE_COUNTS_PREFIX = (
 def describe_excessive_counts(model: Model, task: Task) -> list[str]:
     """Return a note if a single column makes the predicted count of a training row of ``task`` far too large.
 
-    The note names that column. Without such a column, the list is empty.
+    The note names that column. The list is empty without such a column, and for any model but a linear count model of
+    an honest rank.
     """
     facts = model.facts
     is_linear = facts.task.get("name") in COUNT_LOSSES and not facts.mapping and len(model.models) == 1

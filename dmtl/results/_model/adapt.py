@@ -1,4 +1,7 @@
-"""Fitting models for new tasks from their rows and the population of a finished run, without communication."""
+"""Fitting models for new tasks from their rows and the population of a finished run, without communication.
+
+The *population* is the distribution of the tasks' parameters that a mixed model has estimated. It serves as the prior.
+"""
 
 from __future__ import annotations
 

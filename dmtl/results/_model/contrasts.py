@@ -42,7 +42,7 @@ class Contrasts(NamedTuple):
 
 
 def get_linear_layout(model: Model) -> tuple[bool, int]:
-    """Return whether a linear model has intercepts, and its number of scores."""
+    """Return whether a linear model has intercepts, and its number of scores: one per class for softmax, else 1."""
     facts = model.facts
     return bool(facts.task.get("bias", True)), facts.classes if facts.task.get("name") == "softmax" else 1
 
@@ -99,7 +99,8 @@ def _name_effects(facts: Facts, coding: Coding) -> tuple[str, ...]:
 def build_centre_contrasts(model: Model) -> Contrasts:
     """Return the contrasts that give the score of a typical row.
 
-    That row has each number at its centre, and weights the levels of each category by their shares.
+    That row has each numeric column at its centre ``model.mean``, and weights the levels of each category by their
+    frequencies.
     """
     facts = model.facts
     centre = model.mean.copy()
@@ -148,5 +149,5 @@ def _add_class_labels(model: Model, names: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def name_columns(facts: Facts) -> tuple[str, ...]:
-    """Return the name of each feature."""
+    """Return the name of each feature: the stored names, or else x0, x1 and so on."""
     return facts.features or tuple(f"x{column}" for column in range(facts.columns))

@@ -5,9 +5,10 @@ Theory of operation
 A curve is a partial dependence: the mean score when one column is set to a value. The importance of a column is the
 square root of the mean variance of the score when that column alone varies, which includes its interactions.
 
-A model file has no rows, so the means are taken over independent columns with the marginal distributions on which the
-ranks have agreed. Every feature is a product of functions of single columns, and these means are therefore exact
-products of means.
+The *dictionary* is the feature map of ``--features auto``, and the *population* is the estimated distribution of the
+tasks' parameters. A model file has no rows, so the means are taken over independent columns with the marginal
+distributions on which the ranks have agreed. Every feature is a product of functions of single columns, and these means
+are therefore exact products of means.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The effects of the population and of each task in the user's names and units, and the notes on them."""
+"""The effects of the population and of each task in the user's names and units, and the notes on them.
+
+The *population* is a mixed model's estimate of what the tasks have in common, and a *contrast* is a linear combination
+of parameters. A *certified* interval holds even if a stated number of tasks are Byzantine.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,10 @@ _MAX_DETERMINED_VARIANCE = 1e3
 
 
 def estimate_effects(contrasts: Contrasts, population: Population) -> tuple[Effect, ...]:
-    """Return the estimate and interval of each contrast of the population's parameters, from their covariance."""
+    """Return the estimate and interval of each contrast of the population's parameters, from their covariance.
+
+    An effect that the data do not determine has only its name.
+    """
     estimates = contrasts.matrix @ population.effects + contrasts.offsets
     effect_variances = compute_contrast_variances(contrasts.matrix, population.effects_covariance)
     effects = []
@@ -89,7 +96,11 @@ def _add_t_test(effect: PopulationEffect, dof: float) -> PopulationEffect:
 
 
 def _convert_effect_row(name: str, row: EffectRow, unit: float) -> PopulationEffect:
-    """Return a stored row of the effect table as an effect in the user's units, with its certified interval."""
+    """Return a stored row of the effect table as an effect in the user's units.
+
+    The effect has a certified interval or the reason why there is none. If its standard error is not finite, it has
+    only its name.
+    """
     if not isfinite(row.error):
         return PopulationEffect(name)
     if row.is_separated:

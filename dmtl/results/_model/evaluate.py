@@ -57,7 +57,11 @@ def build_design_matrix(model: Model, inputs: Mat) -> Mat:
 
 
 def compute_outputs(model: Model, inputs: Mat) -> Mat:
-    """Return predicted numbers (m,) or class probabilities (m, classes) for inputs from ``prepare_model_inputs``."""
+    """Return predicted numbers (m,) or class probabilities (m, classes) for inputs from ``prepare_model_inputs``.
+
+    The result is the weighted sum of the outputs of the model's parameter vectors. Counts are capped at the stored
+    limits.
+    """
     facts = model.facts
     # A task evaluates its test rows, so new rows are passed as test rows and predicted by the same code.
     row_count = inputs.shape[0]

@@ -28,7 +28,10 @@ _MIN_OWN_RELIANCE_SHARE = 0.05
 
 
 def rank_features(summary: FitSummary, models: Mapping[str, Model]) -> FitSummary:
-    """Return the summary with the shared and task-specific features of linear ``models``, if they have enough."""
+    """Return the summary with the shared and task-specific features of the honest, unflagged linear ``models``.
+
+    It is returned unchanged if there is no such model, or there are fewer than ``MIN_FEATURES_TO_RANK`` features.
+    """
     flagged_names = {task.name for task in summary.flagged}
     unflagged_models = {
         name: model for name, model in models.items() if name not in flagged_names and not model.facts.byzantine

@@ -203,7 +203,11 @@ class Calibration:
         return float(self._pooled[order[min(index, len(order) - 1)]])
 
     def compute_bounds(self, task: str, predictions: Vec) -> tuple[Vec, Vec]:
-        """Return the ends (m,) of the intervals around a task's ``predictions``; raise ConfigError for a new task."""
+        """Return the lower and upper ends (m,) of the intervals around a task's ``predictions``.
+
+        A task with too few calibration rows uses the pooled ones. Raises ConfigError for a new task, or if even the
+        pooled rows are too few.
+        """
         scores = self._scores.get(task, ())
         if len(scores) >= self._least:
             margin = scores[max(ceil(round(self._level * (len(scores) + 1), 9)), 1) - 1]

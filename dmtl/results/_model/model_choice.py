@@ -1,4 +1,7 @@
-"""Choosing the model that predicts for a task: its own, one that all tasks share, or that of the population."""
+"""Choosing the model that predicts for a task: its own, one that all tasks share, or that of the population.
+
+The *population* is the distribution of the tasks' parameters that a mixed model has estimated.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ class _Fallback(NamedTuple):
 
 @cache
 def is_single_model_method(method: str, private_layers: str) -> bool:
-    """Return whether all ranks of a built-in method aim at the same model."""
+    """Return whether a built-in method gives all ranks the same model, which is never so with private layers."""
     is_model_shared = method in _AVERAGING_METHODS or get_family_name("algorithm", method) in (
         "one model",
         "task weights",
@@ -54,7 +57,10 @@ class ModelChoice:
         self._facts = next(iter(models.values())).facts
 
     def choose(self, task: str) -> Model:
-        """Return the model for a task, or for rows without a task name. Raise ConfigError if there is no such model."""
+        """Return the model for a task, or for rows without a task name. Raise ConfigError if there is no such model.
+
+        A new task gets the population model, or else the common model, or else the median of the models.
+        """
         models = self.models
         if task in models:
             return models[task]
@@ -92,7 +98,7 @@ class ModelChoice:
         return task not in self.models and task in self._tasks_of_run
 
     def describe_new(self, tasks: Iterable[str]) -> list[str]:
-        """Return a note on those of ``tasks`` that have no model of their own and are predicted by a fallback model."""
+        """Return a note on the ``tasks`` that have no model here and get a fallback model, or an empty list."""
         new_tasks = [task for task in tasks if task and task not in self.models]
         if not new_tasks or self._facts.ranks == 1:
             return []

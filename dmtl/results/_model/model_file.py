@@ -1,6 +1,8 @@
 """Building and serialising the trained model of one rank, with everything that a prediction needs.
 
-See also ``experiment.saved_models``.
+A model's *facts* are its metadata, such as feature names and settings. An *inference* is a method's posterior of the
+rank's own model and of the *population*, the distribution of all tasks' parameters. See also
+``experiment.saved_models``.
 """
 
 from __future__ import annotations
@@ -37,7 +39,10 @@ __all__ = ["extract_model", "pack_arrays", "pack_model", "pack_predictors"]
 
 
 def extract_model(plan: Plan, node: Node, state: NodeState) -> Model | None:
-    """Return the trained model of a rank, or None if the run shifts each rank's features, which new rows are not."""
+    """Return the trained model of a rank, or None if the run shifts each rank's features.
+
+    Such a model could not predict for new rows, which are not shifted.
+    """
     if plan.config.shift:
         return None
     models, shares = node.algorithm.predictors(state.model)
@@ -129,7 +134,10 @@ def _assemble_model(
 def _split_inference(
     plan: Plan, rank: int, inference: Inference | None, size: int
 ) -> tuple[OwnPosterior | None, Population | None]:
-    """Split an inference into the posterior of the rank's own model, of ``size`` parameters, and the population."""
+    """Split an inference into the posterior of the rank's own model, of ``size`` parameters, and the population.
+
+    Both are None without an inference, and the population is None if the inference has no effects.
+    """
     if inference is None:
         return None, None
     index = int(inference.ranks.searchsorted(rank))

@@ -1,4 +1,7 @@
-"""Converting new rows to the features of a trained model, by the schema of its run, which they never change."""
+"""Converting new rows to the features of a trained model, by the schema of its run, which they never change.
+
+The *schema* says how the run encoded its table's columns, and the *facts* are a model's metadata, which include it.
+"""
 
 from __future__ import annotations
 
@@ -131,7 +134,10 @@ def _replace_missing_codes(rows: Mat, schema: Schema, options: ReadOptions) -> M
 
 
 def add_formula_offset(facts: Facts, rows: NewRows, tables: Sequence[Table], options: ReadOptions) -> NewRows:
-    """Return the rows with the offset of the run's formula, evaluated on ``tables``. A missing cell gives NaN."""
+    """Return the rows with the offset of the run's formula, if it has one, evaluated on ``tables``.
+
+    An offset that stands for an exposure multiplies the rows' exposure instead. A missing cell gives NaN.
+    """
     schema = facts.schema
     if not (schema and schema.formula and (offset := schema.formula.offset)):
         return rows
@@ -166,7 +172,10 @@ def resolve_task_name(facts: Facts, task: str) -> str:
 
 
 def match_task_spellings(known_tasks: Sequence[str], tasks: Text) -> Text:
-    """Return the task names of rows as the run spelt them, since a spreadsheet or a person may have changed them."""
+    """Return the task names of rows as the run spelt them, since a spreadsheet or a person may have changed them.
+
+    A name is replaced only if exactly one known task has the same normalised name.
+    """
     spellings = dict[str, list[str]]()
     for name in known_tasks:
         spellings.setdefault(normalise_task_name(name), []).append(name)
@@ -253,7 +262,10 @@ def _infer_schema(facts: Facts, table: Table) -> Schema:
 
 
 def encode_frame_rows(facts: Facts, frame: Any, task: str = "") -> tuple[Any, Text | None, list[str]]:
-    """Return the features of a data frame, the task of each row if a column names it, and notes."""
+    """Return the features of a data frame, the task of each row (None unless a column names all), and notes.
+
+    If the run's features have no names that apply, the frame itself is returned as the features.
+    """
     frame = to_pandas(frame) if hasattr(frame, "to_pandas") else frame
     options = build_read_options(facts, ReadOptions(site=task))
     notes = list[str]()

@@ -1,4 +1,7 @@
-"""The model for a task that was not in a run and has no rows."""
+"""The model for a task that was not in a run and has no rows.
+
+The *population* is the distribution of the tasks' parameters that a mixed model has estimated.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The feature dictionary of ``--features auto``, expressed as ONNX operators in double precision."""
+"""The feature map ("dictionary") of ``--features auto``, expressed as ONNX operators in double precision."""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Computing the ``FitSummary`` of stored models."""
+"""Computing the ``FitSummary`` of stored models.
+
+The *population* is the distribution of the tasks' parameters that a mixed model has estimated. The *record* holds the
+cross-validated errors and notes of the fit. A task is *flagged* if it does not fit the others, and a *camp* is a
+cluster of tasks with similar slopes or units.
+"""
 
 from __future__ import annotations
 
@@ -113,7 +118,10 @@ def summarise_models(models: Mapping[str, Model], record: FitRecord) -> Displaye
 
 
 def is_summary_complete(models: Mapping[str, Model]) -> bool:
-    """Return whether further honest models would add only the standard errors of their own effects to the summary."""
+    """Return whether further honest models would add only the standard errors of their own effects to the summary.
+
+    That needs a population with the statistics of every task, and too few features for a ranking.
+    """
     model_and_population = find_largest_population(models)
     if not model_and_population:
         return False
@@ -230,7 +238,7 @@ def _describe_cautions(models: Mapping[str, Model]) -> str:
 
 
 def _list_curves(model: Model, population: Population | None) -> tuple[Curve, ...]:
-    """Return the curves of a model with a linear loss, and no curves for any other loss."""
+    """Return the partial dependence curves of a linear model of ``--features auto``, and none for other models."""
     return compute_curves(model, population) if model.facts.task.get("name") in LINEAR_LOSSES else ()
 
 

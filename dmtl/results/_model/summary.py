@@ -1,4 +1,8 @@
-"""The summary of a fitted model, in the user's names and units. ``summarise`` computes it."""
+"""The summary of a fitted model, in the user's names and units. ``summarise`` computes it.
+
+The *population* is the distribution of the tasks' parameters. A *score* is a model's linear predictor, except in the
+class ``Score`` and the fields that hold it, which are errors on held-out rows.
+"""
 
 from __future__ import annotations
 

@@ -44,7 +44,10 @@ class DisplayedSummary(FitSummary, frozen=True, kw_only=True):
 
 
 def format_summary(summary: FitSummary, all_tasks: bool = False, task_table: bool = True) -> str:
-    """Return the summary as paragraphs and tables."""
+    """Return the summary as paragraphs and tables.
+
+    With ``all_tasks`` no table is shortened. Without ``task_table`` the table of each task's effects is left out.
+    """
     reduced_summary = summary if all_tasks else _keep_shared_effects(summary)
     sections = [
         _format_heading(summary),
@@ -104,6 +107,7 @@ def _describe_features(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
 
 
 def _format_effects(summary: FitSummary) -> Iterator[str]:
+    """Yield the table of the population effects and the reference levels, or nothing if there are no effects."""
     if not summary.effects:
         return
     deviations = summary.between.sd if summary.between else {}
@@ -146,7 +150,7 @@ def _format_p_value(p: float | None) -> str:
 
 
 def _describe_certified(summary: FitSummary) -> Iterator[str]:
-    """Yield the table of the certified intervals, and their assumptions."""
+    """Yield the table of the intervals that hold despite Byzantine tasks, and their assumptions, if there are any."""
     if not summary.assumptions:
         return
     rows = [["", "95 % low", "95 % high", "sign survives"]]
@@ -169,6 +173,7 @@ def _describe_certified(summary: FitSummary) -> Iterator[str]:
 
 
 def _format_importances(summary: FitSummary, all_columns: bool) -> Iterator[str]:
+    """Yield the table of the standard deviation that each column causes, or nothing if there are no curves."""
     if not summary.curves:
         return
     curves = summary.curves if all_columns else summary.curves[:_MAX_TABLE_ROWS]
@@ -184,6 +189,7 @@ def _format_importances(summary: FitSummary, all_columns: bool) -> Iterator[str]
 
 
 def _format_curves(summary: FitSummary, all_columns: bool) -> Iterator[str]:
+    """Yield the table of each curve at a few quantiles or levels; ``all_columns`` shows all curves and levels."""
     if not summary.curves:
         return
     curves = summary.curves if all_columns else summary.curves[:_MAX_TABLE_COLUMNS]
@@ -250,6 +256,7 @@ def _describe_camps(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
 
 
 def _format_task_effects(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
+    """Yield the table of each task's effects; without ``all_tasks``, only some tasks and effects that vary."""
     names = next(([effect.name for effect in task.effects] for task in summary.tasks if task.effects), [])
     if not names:
         return

@@ -61,7 +61,10 @@ def _list_conditions(schema: Schema, term_index: int) -> tuple[str, ...]:
 
 
 def _test_term(name: str, effects: Sequence[PopulationEffect], matrix: Mat, population: Population) -> TermTest:
-    """Return the F test that all these ``effects`` are zero. ``matrix`` has their contrasts as its rows."""
+    """Return the F test that all these ``effects`` are zero. ``matrix`` has their contrasts as its rows.
+
+    With too few degrees of freedom, the result has only its name and the number of effects.
+    """
     count = len(effects)
     dof = min(effect.dof or 0.0 for effect in effects)
     # A covariance that is estimated from the scatter of the tasks is Wishart distributed, so the statistic is

@@ -614,7 +614,7 @@ def get_file_notes(run: Trained) -> tuple[str, ...]:
 
 
 def attach_record(run: Trained, record: FitRecord) -> None:
-    """Give a run without a folder the record of its fit."""
+    """Give a run without a folder the record of its fit: cross-validated errors, conformity scores and notes."""
     run._record = record
 
 
@@ -676,7 +676,7 @@ def compute_prediction_intervals(
 
 
 def _fill_method_facts(models: dict[str, Model], folder: Path) -> dict[str, Model]:
-    """Return the models with the facts about their method, read from the folder's settings if their files lack them."""
+    """Return the models with the metadata on their method, read from the folder's settings if their files lack it."""
     if next(iter(models.values())).facts.method:
         return models
     config = read_config(folder)
@@ -691,7 +691,10 @@ def _fill_method_facts(models: dict[str, Model], folder: Path) -> dict[str, Mode
 
 
 def compute_linear_form(model: Model) -> tuple[Mat, Vec] | None:
-    """Return a linear model's slopes (p, outputs) and intercepts (outputs,) in the units of the data, or else None."""
+    """Return a linear model's slopes (p, outputs) and intercepts (outputs,) in the units of the data.
+
+    The result is None for a model with a feature map or layers, or whose size does not fit slopes and intercepts.
+    """
     facts = model.facts
     w = compute_weighted_sum(model.shares, list(model.models))
     output_count = len(w) // (facts.columns + 1)
