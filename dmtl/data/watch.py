@@ -52,6 +52,7 @@ class Watch(Data):
         return deepcopy(_read_cached_pool(self, path))
 
     def _read_pool(self, path: Path) -> Pool:
+        """Read the recordings, and return a pool with one row of features for each window."""
         # A pickle may run code, but this one is part of an installed package, which may do so anyway.
         contents = np.load(path, allow_pickle=True).item()
         parts = [self._extract_features(recording) for recording in contents["X"]]
@@ -100,7 +101,7 @@ def _list_quartiles(windows: Mat) -> list[Mat]:
 
 
 def _compute_window_features(windows: Mat) -> Mat:
-    """Return (w, 111) statistics of windows (w, 8, s)."""
+    """Return the features (w, 111) of w windows (w, 8, s), each of which has 8 channels and s samples."""
     size = windows.shape[-1]
     mean = windows.mean(axis=-1)
     residuals = windows - mean[..., None]

@@ -153,6 +153,7 @@ def describe_missing_component(kind: str, name: str) -> str:
 
 
 def _find_row(rows: Iterable[Alias], kind: str, name: str) -> Alias | None:
+    """Return the first row of this kind that lists the name in any spelling, or None."""
     normalised_name = normalise_alias(name)
     return next(
         (row for row in rows if row.kind == kind and normalised_name in map(normalise_alias, row.names.split())), None

@@ -35,7 +35,10 @@ _MAX_GRAM_ENTRIES = 500_000
 
 
 def plan_local(local: Local, draft: Draft) -> Plan:
-    """Return the plan of the method ``local``. By default it trains a neural network as 'median-pull' does."""
+    """Return the plan of the method ``local``. By default it trains a neural network as 'median-pull' does.
+
+    With ``best=true``, attackers report true statistics for the common scale, unless the user has stated otherwise.
+    """
     loss = (draft.config.task or {}).get("name")
     is_neural_network = loss in NEURAL_LOSSES
     if local.best and (draft.config.stream or is_neural_network or loss == "hinge"):
@@ -60,7 +63,7 @@ def score_baseline(plan: Plan, nodes: Sequence[Node]) -> dict[int, Mapping[str, 
 
     These are the metrics of ``local:best=true``, whatever the method of the run; see ``Datasets.prepare_baseline``.
     In a large run, only a random sample of the honest ranks is scored, which does not depend on how they are divided
-    among processes.
+    among processes. The result is empty if the run has no baseline, or if its method shares nothing.
     """
     config = plan.config
     tasks = {node.view.rank: node.task for node in nodes if isinstance(node.task, LinearTask)}

@@ -63,7 +63,10 @@ class BatchedCache(Generic[T]):
         return self._values.pop(rank) if rank in self._values else self._compute_one(rank)
 
     def _compute_block(self, rank: int) -> None:
-        """Compute and store the values of the block that contains ``rank``, unless it is too small or was tried."""
+        """Compute and store the values of the block with ``rank``, unless it is too small or was tried.
+
+        Errors are logged.
+        """
         start = bisect_left(self._ranks, rank) // self._block_size * self._block_size
         block = self._ranks[start : start + self._block_size]
         if start in self._tried_blocks or len(block) < MIN_BATCH_NODES or rank not in block:

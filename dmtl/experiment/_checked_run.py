@@ -454,6 +454,7 @@ class Plan:
 
     @cached_property
     def _factory(self) -> NodeFactory:
+        """The factory of the ranks' nodes. Its first use resolves the strengths and runs the method's ``setup``."""
         method = self.absolute_method
         dishonest_algorithms = self._set_up_method()
         return NodeFactory(
@@ -559,12 +560,16 @@ def get_tasks(plan: Plan) -> RankTasks:
 
 
 def count_tuning_rounds(plan: Plan) -> int:
-    """Return the total number of rounds of all trials of ``--tune``, in a run whose trials have a fixed length."""
+    """Return the total rounds of all trials of ``--tune``, given that they have a fixed length, or 0 without tuning."""
     return plan._grid.total_rounds if plan.config.tune else 0
 
 
 def choose_rounds(plan: Plan) -> tuple[int, int]:
-    """Return the numbers of tuning rounds and training rounds for a run without a length or stopping criterion."""
+    """Return the numbers of tuning rounds and training rounds for a run without a length or stopping criterion.
+
+    With Byzantine ranks and ``agreement="robust"`` they follow from the steps that ranks need to converge alone, and
+    the call is collective. Otherwise the result is 0 and the configured rounds.
+    """
     if not (plan.config.agreement == "robust" and plan.byzantine):
         return 0, plan.config.rounds
 

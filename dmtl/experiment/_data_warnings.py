@@ -36,7 +36,7 @@ def get_column_name(pool: Pool, feature: int) -> str:
 
 
 def warn_of_missing_values(pool: Pool, task_names: Sequence[str], observed_values: Sequence[KnownValues]) -> list[str]:
-    """Return a warning for each column of which some tasks have no value, or too few to disclose their mean."""
+    """Return a warning for each of up to five columns of which some tasks have too few values to disclose a mean."""
     lacks_values = np.array([values.count == 0 for values in observed_values])
     if pool.min_count > 1:
         lacks_values[lacks_values.all(axis=1)] = False  # These sites are too small to disclose anything.
@@ -49,7 +49,10 @@ def warn_of_missing_values(pool: Pool, task_names: Sequence[str], observed_value
 
 
 def warn_of_scales(pool: Pool, task_names: Sequence[str], statistics: Sequence[Statistics], scale: Scale) -> list[str]:
-    """Return a warning for each column whose scale differs in some tasks, or one if no site has disclosed a scale."""
+    """Return a warning for each of up to five columns whose scale differs in some tasks.
+
+    If no site has disclosed its statistics, the only warning says that nothing is standardised.
+    """
     if len(scale.mean) and all(np.isnan(moments.mean).all() for moments in statistics):
         return [
             f"no site has {pool.min_count} training rows, so features and targets are not standardised. "

@@ -72,11 +72,17 @@ class EarlierRun:
         return replace(pool, x=x, image_shape=facts.image_shape)
 
     def find_scale_model(self, label: str) -> Model | None:
-        """Return the stored model whose scales a task reuses, or None for a new task if there was no common scale."""
+        """Return the stored model whose scales a task reuses: its own, or for a new task one with the common scale.
+
+        The result is None for a new task if the earlier run had no common scale.
+        """
         return self.models.get(label) or self._common_scale_model
 
     def first_model(self, label: str) -> Vec:
-        """Return the stored parameters of a task, or for a new task the mean parameters of the honest tasks."""
+        """Return a task's initial model: its stored parameters, or for a new task the mean over the honest tasks.
+
+        The components of a stored mixture are averaged by their weights.
+        """
         models = [self.models[label]] if label in self.models else self._honest
         parameters: Vec = np.mean([model.shares @ model.models for model in models], axis=0)
         return parameters

@@ -1,4 +1,8 @@
-"""Assign the rows of all tasks to the folds of a cross-validation."""
+"""Assign the rows of all tasks to the folds of a cross-validation.
+
+A site, which is the owner of a task, may disclose a summary (sufficient statistics) only of enough rows. A ``Gate``
+holds that minimum.
+"""
 
 from __future__ import annotations
 

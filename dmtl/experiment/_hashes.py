@@ -43,7 +43,7 @@ def hash_stored_run(settings: Mapping[str, Any], inputs_hash: str) -> str:
 def hash_job(config: Config, inputs_hash: str) -> str:
     """Hash the settings and inputs that all processes of a job must share.
 
-    Each may read its own copy of the data from another path.
+    With ``--out`` the path of the data is left out, so that each process may read its own copy from another path.
     """
     settings = select_result_settings(config)
     # Without --out the name of the run folder is derived from the data path, so the paths must be equal.
@@ -53,5 +53,6 @@ def hash_job(config: Config, inputs_hash: str) -> str:
 
 
 def _hash_settings(settings: Mapping[str, Any], inputs_hash: str) -> str:
+    """Return the hexadecimal SHA-256 hash of the settings, as JSON with sorted keys, and of the hash of the inputs."""
     payload = msgspec.json.encode((settings, inputs_hash), order="deterministic")
     return hashlib.sha256(payload).hexdigest()

@@ -40,7 +40,8 @@ def warn_of_ignored_batches(method: Method, config: Config, tasks: Sequence[Task
 def explain_stale_inboxes(attacks: Iterable[Attack | None]) -> list[str]:
     """Return a note for each user-defined attack that reads its inbox without declaring ``rushing``.
 
-    Such an attack sees the messages of the previous round, which its author may not expect.
+    A rushing attack sees the messages of the current round. Any other sees those of the previous round, which its
+    author may not expect.
     """
     return [
         f"the attack {attack_class.__name__!r} sees the messages of the previous round, whereas 'alie' and its like "
@@ -57,6 +58,7 @@ def _is_user_function(function: Any) -> bool:
 
 
 def _has_declared_rushing(attack_class: type[Attack]) -> bool:
+    """Return whether an attack class overrides the attribute ``rushing`` of ``Attack``."""
     return getattr_static(attack_class, "rushing") is not getattr_static(Attack, "rushing")
 
 
@@ -106,6 +108,7 @@ def _collect_names(owner: type) -> set[str]:
 
 
 def _list_functions(owner: type) -> list[Any]:
+    """Return the functions that a class itself defines, with their decorators unwrapped."""
     members = (unwrap(getattr(member, "__func__", member)) for member in vars(owner).values() if callable(member))
     return [member for member in members if isfunction(member)]
 

@@ -83,14 +83,17 @@ class RankTasks:
         return self.data.allgather(f"{topic}, {task_settings}", statistic)
 
     def gather_lipschitz_constants(self, method: Method) -> list[float]:
-        """Return the Lipschitz constant of each rank's gradient, multiplied by the method's gain."""
+        """Return the Lipschitz constant of each rank's gradient, times the method's ``gain``. It is collective."""
         constants = self.allgather(
             "curvature", lambda rank: [np.array([compute_lipschitz_constant(self.get(rank), method)])]
         )
         return [float(constant[0]) for (constant,) in constants]
 
     def resolve_strengths(self, method: Method, members: Sequence[int]) -> Method:
-        """Return the method with relative strengths, such as ``"10%"``, converted to numbers for these ranks."""
+        """Return the method with relative strengths, such as ``"10%"``, converted to numbers.
+
+        The numbers follow from the gradients of the ranks in ``members``. The call may be collective.
+        """
 
         def gather_gradients(gradient: Callable[[Task], Vec]) -> list[Vec]:
             key = (gradient.__name__, self.config.held_out, repr(self.settings))

@@ -12,7 +12,7 @@ the screen, sees only the fold's training rows.
 A summary holds the sufficient statistics of some rows. The difference of two summaries of a site reveals the summary of
 the rows that only one of them covers. So that difference must cover either no rows, or at least the minimum that the
 site requires of any summary. A site with fewer incomplete rows than that keeps them out of all its summaries, and only
-its own model learns from them.
+its own model learns from them. They are called private rows. A ``Gate`` holds a site's minimum.
 """
 
 from __future__ import annotations
@@ -113,7 +113,9 @@ def choose_excluded_rows(
     """Return the rows that a site excludes from the estimate of effects, or None if too few remain for a summary.
 
     ``is_missing`` (m, p) marks the missing values. ``has_weight`` (m,) marks the rows with a positive weight, since
-    only these enter a summary. The rows of one group, such as a patient, have the same number in ``groups`` (m,).
+    only these enter a summary. The rows of one group, such as a patient, have the same number in ``groups`` (m,). The
+    excluded rows are the incomplete ones, and a few random complete rows if the values of the incomplete ones could
+    otherwise be inferred.
     """
 
     def count_groups(rows: Mask) -> int:
@@ -263,6 +265,7 @@ def list_test_weights(data: Dataset) -> Vec:
 
 
 def _list_training_rows(plan: Plan, rank: int) -> Labels:
+    """Return the indices in the pool of a rank's training rows."""
     rows = plan.rows[rank]
     return rows[is_training(get_datasets(plan).parts(rank))] if plan.config.test or plan.config.held_out else rows
 

@@ -37,7 +37,11 @@ SHORTHANDS = (*_COLUMN_OPTIONS, "step_size", "lr_decay", "local_steps")
 
 
 def replace_option_synonyms(arguments: Sequence[str], valid_options: Collection[str]) -> list[str]:
-    """Return a command's arguments with each synonym replaced by the option in ``valid_options`` that it stands for."""
+    """Return a command's arguments with each synonym replaced by the option in ``valid_options`` that it stands for.
+
+    ``--task`` becomes ``--task-column`` if its value cannot name a loss, or if both ``--target`` and ``--loss`` are
+    given.
+    """
     new_arguments = list(arguments)
     flags = [argument.partition("=")[0] for argument in arguments]
     for index, argument in enumerate(arguments):
@@ -56,6 +60,7 @@ def replace_option_synonyms(arguments: Sequence[str], valid_options: Collection[
 
 
 def _can_be_loss_name(text: str) -> bool:
+    """Return whether a value of ``--task`` is the name of a loss, has a colon as a spec does, or is empty."""
     from dmtl.experiment.registry import (  # The help of a command does not need the components.
         BUILTIN,
         list_component_names,
@@ -184,6 +189,7 @@ def _list_assignments(component: str, flags: Mapping[str, Any]) -> list[str]:
 
 
 def _is_same_value(first: Any, second: Any) -> bool:
+    """Return whether two values are equal as texts or as numbers."""
     try:
         return str(first) == str(second) or float(first) == float(second)
     except (TypeError, ValueError):

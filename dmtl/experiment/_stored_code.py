@@ -130,7 +130,7 @@ def is_own_code(import_path: str, settings_file: Path, is_from_model: bool = Fal
 
 
 def is_in_run_folder(file: Path) -> bool:
-    """Return whether any file of a run lies beside a settings file, which may then have been passed on with it."""
+    """Return whether a settings file lies beside a file that runs write, and so may have come from somebody else."""
     patterns = _RUN_FILES if file.name == "config.toml" else _RUN_FILES[:2]
     return any(any(file.parent.glob(pattern)) for pattern in patterns)
 
@@ -155,7 +155,10 @@ def list_import_paths(settings: Mapping[str, Any]) -> list[str]:
 
 
 def _is_loaded(import_path: str) -> bool:
-    """Return whether an import path names an object that is already loaded, and that a sender cannot misuse."""
+    """Return whether an import path names a class or function that is already loaded, and that a sender cannot misuse.
+
+    Nothing in the standard library counts, nor does a function of dmtl or of an installed package.
+    """
     name, _, attribute = import_path.rpartition(":")
     module = sys.modules.get(name)
     if name.endswith(".py"):  # The program may have imported the file under another name.
@@ -219,7 +222,7 @@ def has_import_path(text: str) -> bool:
 
 
 def sign_config(text: str) -> str:
-    """Return the text of a configuration, with its working folder and a signature if it names code."""
+    """Return a configuration's text, with its working folder and a signature if it names code and a key exists."""
     key = _read_key(can_create=True) if has_import_path(text) else b""
     if not key:
         return text

@@ -33,7 +33,10 @@ __all__ = [
 
 
 class Verdict(NamedTuple):
-    """The weight and the flag that a rank has given to one task; ``Inference`` explains the fields."""
+    """A rank's judgement of one task: its weight, and a flag that says why it does not fit the others.
+
+    ``Inference`` explains the fields.
+    """
 
     rows: int
     weight: float
@@ -146,6 +149,7 @@ def compress_posterior(posterior: OwnPosterior) -> OwnPosterior:
 
 
 def _expand_factor(factor: NDArray[np.float32], size: int) -> Mat:
+    """Return the covariance L L^T (size, size), given the lower triangle of L row by row."""
     root = np.zeros((size, size))
     root[np.tril_indices(size)] = factor
     return root @ root.T
@@ -168,7 +172,7 @@ def pack_posterior(posterior: OwnPosterior) -> dict[str, NDArray[Any]]:
 
 
 def get_verdict(tasks: Inference | Population, index: int) -> Verdict:
-    """Return the verdict on the task at ``index`` of the arrays."""
+    """Return the row count, the weight, the flag and the flagged columns of the task at ``index``."""
     flag = Flag(int(tasks.flags[index]))
     return Verdict(
         int(tasks.rows[index]), float(tasks.task_weights[index]), flag, *tasks.flagged_columns[index].tolist()
@@ -225,7 +229,10 @@ def read_population(arrays: Mapping[str, Any], size: int, names: Sequence[str]) 
 
 
 def _read_fields(arrays: Mapping[str, Any], prefix: str, shapes: Mapping[str, tuple[int, ...]]) -> dict[str, Any]:
-    """Return the arrays with these shapes by their field names, and a number where the shape is empty."""
+    """Return the arrays ``PREFIX.NAME`` with these shapes by name, and a number where the shape is empty.
+
+    Raises ValueError if an array is missing, has another shape, or holds NaN or a forbidden infinity.
+    """
     fields = dict[str, Any]()
     for name, shape in shapes.items():
         array = arrays.get(f"{prefix}.{name}")

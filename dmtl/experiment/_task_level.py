@@ -26,7 +26,7 @@ _MAX_LISTED_NAMES = 3
 def warn_of_task_level_columns(
     method: Method, task: TaskSettings, pool: Pool, rows: Sequence[NDArray[np.int64]], own_ranks: OwnRanks | None
 ) -> list[str]:
-    """Return a warning if columns are constant within every task and the method does not estimate their effects.
+    """Return a warning if the method is 'empirical-bayes' and some columns are constant within every task.
 
     ``own_ranks`` is given if the pool has the rows of this process only. All processes then call this function
     together.
@@ -85,7 +85,10 @@ def _find_task_level_columns(tables: Iterable[Any]) -> list[int]:
 
 
 def _gather_task_level_columns(pool: Pool, rows: Sequence[NDArray[np.int64]], own_ranks: OwnRanks) -> list[int]:
-    """Return the columns that are constant on every rank and not 0 on all. No value leaves a rank."""
+    """Return the columns that are constant on every rank and non-zero on at least one. The call is collective.
+
+    Ranks send only these two flags for each column, and no value.
+    """
 
     def pack_column_flags(rank: int) -> tuple[bytes, bytes]:
         constants = _find_constant_values(pool.x[rows[rank]]) if len(rows[rank]) else np.zeros(pool.x.shape[1])

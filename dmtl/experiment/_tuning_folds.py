@@ -39,7 +39,10 @@ _NO_FOLD = -1
 
 
 def choose_folds(config: Config, method: Method, info: GraphInfo, has_byzantine: bool, screen: Screen) -> Decision:
-    """Decide the setting ``tune_folds`` of a run with ``--tune``."""
+    """Decide ``tune_folds``: the stated number, or else five for a convex penalty that allows them, or else one.
+
+    Raises CompatibilityError if the user has stated several folds and the run cannot have them.
+    """
     if get_true_format(config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
         return Decision("tune_folds", None, "settings of this format are tuned on one split.")
     bound_method = method if info.topology.directed else method._bind_to_graph(info)

@@ -57,7 +57,7 @@ class TuningGrid:
 
     @property
     def _loss_unit(self) -> float:
-        """The loss log(2) of a coin toss for classes and counts, and 0 for other targets; see ``Voted``."""
+        """The loss below which ``Voted`` compares differences and not ratios: log(2) for classes and counts, or 0."""
         has_unit = (self.config.task or {}).get("name") in ("logistic", "softmax", "hinge", *COUNT_LOSSES)
         return log(2) if has_unit and get_true_format(self.config) >= FIRST_FORMAT_WITH_RARE_EVENTS else 0.0
 

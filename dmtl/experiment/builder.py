@@ -56,6 +56,10 @@ class Builder:
         self._test_part = task.parts.test
 
     def _build_unshared(self, data: Datasets, settings: TaskSettings, rank: int) -> Any:
+        """Return a rank's task with its own test rows.
+
+        A tuned linear task is derived from the cached one without a ridge.
+        """
         linear_settings: Any = settings
         if not can_change_ridge(linear_settings):
             return settings.build(data.prepare_dataset(rank))

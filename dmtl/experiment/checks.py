@@ -76,7 +76,7 @@ TASK_ABILITIES: Mapping[Needs, tuple[type[Any], str]] = MappingProxyType(
 WHOLE_TASK_NEEDS = Needs.SMOOTH | Needs.PROX | Needs.DUAL | Needs.CURVED | Needs.LIKELIHOOD
 """The requirements that involve all parameters and all rows of a task."""
 _NEUTRAL_VALUES: Mapping[str, tuple[Any, ...]] = MappingProxyType({"l2": ("auto", 1e-3, "0.001"), "batch": (0, "0")})
-"""For each task setting that a self-contained method ignores, the values that count as not given."""
+"""For each task setting that is ignored by a method which learns its own ridge, the values that count as not given."""
 
 
 def check_run(
@@ -114,7 +114,7 @@ def check_run(
 
 
 def has_plain_links(topology: Topology, is_time_varying: bool, compressor: Compressor | None) -> bool:
-    """Return whether the graph is static and undirected, with no coarse compression; see ``Method.for_links``."""
+    """Return whether the graph is static and undirected, and no compressor is ``coarse``; see ``Method.for_links``."""
     return not (is_time_varying or topology.directed or (compressor and compressor.coarse))
 
 
@@ -150,7 +150,10 @@ def _check_method_on_graph(
 
 
 def _check_cnn(config: Config) -> list[str]:
-    """Refuse 'frank-wolfe' with the loss 'cnn', which it cannot train although it needs only gradients."""
+    """Object to 'frank-wolfe' with the loss 'cnn', which it cannot train although it needs only gradients.
+
+    Under ``--force``, and for the settings of an earlier format, the objection is returned as a warning.
+    """
     if (config.algorithm["name"], (config.task or {}).get("name")) != ("frank-wolfe", "cnn"):
         return []
     objection = (
@@ -235,6 +238,7 @@ def _check_wrappers(method: Method, conditions: Conditions, byzantine: Collectio
 
 
 def _check_private(method: Method, config: Config) -> None:
+    """Raise CompatibilityError if the method or another option rules out the unshared layers of ``--private``."""
     name = config.algorithm["name"]
     if method.needs & (WHOLE_TASK_NEEDS | Needs.WEIGHTED) or method._sharing is Sharing.ROWS:
         raise CompatibilityError(
@@ -256,6 +260,7 @@ def _check_private(method: Method, config: Config) -> None:
 
 
 def _check_stream(method: Method, config: Config) -> None:
+    """Raise CompatibilityError if ``--stream`` has ``--stop``, or a method that needs all rows or a step size."""
     name = config.algorithm["name"]
     # Methods that need every link work on all rows, except those that are made for streams.
     unsupported_needs = WHOLE_TASK_NEEDS if isinstance(method, wrappers.Serving) else WHOLE_TASK_NEEDS | Needs.STATIC
@@ -274,7 +279,7 @@ def _check_stream(method: Method, config: Config) -> None:
 
 
 def _check_tune(method: Method, conditions: Conditions, byzantine: Collection[int], config: Config) -> None:
-    """Check that all ranks can choose settings together."""
+    """Raise CompatibilityError if the method or another option keeps the ranks from choosing settings together."""
     if method.self_contained:
         raise CompatibilityError(
             f"{config.algorithm['name']!r} learns its ridge and its strengths from the data. Leave out --tune."
@@ -453,7 +458,7 @@ def _check_layers(task: Task, rank: int, config: Config) -> None:
 
 
 def _check_compressible(algorithm: Algorithm[Any], task: Task, config: Config) -> None:
-    """Check that a method sends models of its task, and no other numbers that must arrive exactly."""
+    """Raise CompatibilityError unless a method sends models or parts of them. Other numbers must arrive exactly."""
     if (
         not has_model_sized_messages(algorithm, task, config) and not algorithm.alternates
     ):  # Such a method sends parts of models.

@@ -73,6 +73,7 @@ _NON_NEGATIVE_KEYS = (
 
 
 def _make_component_field(key: str) -> Any:
+    """Return a struct field whose default is the spec of the default component for the setting ``key``."""
     return msgspec.field(default_factory=lambda: {"name": DEFAULTS[key]})
 
 
@@ -408,8 +409,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
 
 
 def get_true_format(config: Config) -> int:
-    """Return the format version of the settings, which is the current one for new settings; see
-    ``NEW_SETTINGS_MARKER``.
+    """Return the version of the storage format that the settings follow, which for new settings is the current one.
+
+    This can differ from ``config.format``; see ``NEW_SETTINGS_MARKER``.
     """
     return detect_format({"format": config.format, "preprocessing": config.preprocessing})
 
@@ -459,6 +461,7 @@ def _convert_to_struct(settings: object, struct_type: type[S], key_path: str) ->
 
 
 def _parse_group(index: int, settings: dict[str, Any]) -> ByzantineGroup:
+    """Convert the settings of the Byzantine group at ``index`` to a struct, with numbered ranks as integers."""
     faults = {key: settings.pop(key, None) for key in ("attack", "poison")}
     group = _convert_to_struct(settings, ByzantineGroup, f"byzantine[{index}]")
     ranks = tuple(rank if is_task_name(rank) else int(rank) for rank in group.ranks)
@@ -502,6 +505,7 @@ def hash_config(config: Config) -> str:
 
 
 def _drop_none(value: Any) -> Any:
+    """Return nested settings without the dictionary entries that are None, which TOML cannot store."""
     if isinstance(value, dict):
         return {key: _drop_none(item) for key, item in value.items() if item is not None}
     return [_drop_none(item) for item in value] if isinstance(value, list | tuple) else value

@@ -1,8 +1,12 @@
 """Preprocessing: the rows of each rank are split, imputed, shifted, standardised, poisoned and mapped to features.
 
+The pool holds all rows that this process has read, and a gap is a missing value. The population is the distribution of
+the column means over all ranks, which guides imputation. The dictionary is the feature map of ``--features auto``.
+
 Quantities that all ranks share, such as the scale of the features, come from a few statistics that each rank sends.
 These all pass through ``Datasets.allgather``, and so through the disclosure rules of ``data._disclosure``. In a job of
-several processes the methods ``agree_on_...`` and ``_gather_...`` are therefore collective on their first call.
+several processes the methods ``agree_on_...`` and ``_gather_...`` are therefore collective on their first call. A
+``Gate`` applies these rules, by which a rank with too few rows withholds its statistics.
 """
 
 from __future__ import annotations
@@ -223,8 +227,9 @@ class Datasets:
 
     @property
     def has_scale(self) -> bool:
-        """Whether the rows can be scaled without another collective call, once ``agree_on_preprocessing`` has been
-        called.
+        """Whether the rows can be scaled without a collective call, once ``agree_on_preprocessing`` has run.
+
+        Here they always can.
         """
         return True
 
@@ -284,10 +289,11 @@ class Datasets:
         return int(is_training_row.sum())
 
     def is_attacker(self, rank: int) -> bool:
-        """Return whether a rank has an attack. Such a rank reports extreme statistics before round 0."""
+        """Return whether a rank has an attack. By default such a rank reports extreme statistics before round 0."""
         return rank in self.byzantine and self.byzantine[rank].attack is not None
 
     def _has_false_scales(self, rank: int) -> bool:
+        """Return whether a rank is an attacker that reports extreme statistics in place of those of its rows."""
         return self.is_attacker(rank) and not self.config.truthful_scales
 
     def get_label(self, rank: int) -> str:
@@ -296,7 +302,7 @@ class Datasets:
 
     @cache_on_instance
     def hash_roughly(self) -> str:
-        """Return a hash of all rows that tolerates rounding errors. It is collective if other processes hold rows."""
+        """Return a hash of all rows that tolerates rounding errors. With several processes it may be collective."""
         if self.pool.whole_hash:
             return self.pool.whole_hash
         if self.own and self.local_rows_only:
@@ -381,6 +387,7 @@ class Datasets:
 
     @cache_on_instance
     def _scale_test_images(self) -> Mat:
+        """Return the standardised images of the common test set, which all ranks of this process share."""
         return self._standardise_data(
             self._prepare_raw_data(self.ranks[0], self._common_test_rows), self.ranks[0]
         ).test_x
@@ -423,6 +430,7 @@ class Datasets:
                 yield [group[index] for index in indices], divide_rows_batched(self.pool, rows[indices], parts[indices])
 
     def _has_repeats(self, rank: int) -> bool:
+        """Return whether some rows of a rank repeat one observation, by being a group with a single target value."""
         rows = self.rows[rank]
         return count_repeats(self.pool.y[rows], self.pool.group[rows]) > 1
 
@@ -434,6 +442,7 @@ class Datasets:
         return self._standardise_data(self._prepare_raw_data(rank), rank)
 
     def _standardise_data(self, data: Dataset, rank: int) -> Dataset:
+        """Return a rank's data with scaled targets and features, on the earlier run's, the common or its own scale."""
         data = rescale_targets(data, *self.get_target_units(rank, data.y))
         if self.config.start_from:  # The earlier models are valid only on the earlier scale.
             return standardise(data, self._find_earlier_scale(rank))
@@ -442,6 +451,7 @@ class Datasets:
         return standardise(data, self._agree_on_scale() or self._measure_own_scale(data.x, rank))
 
     def _measure_own_scale(self, x: Mat, rank: int) -> Scale:
+        """Return the scale of a rank's own training features ``x``. The pixels of images share one deviation."""
         observed_statistics = self._measure_without_gaps(rank) if self._has_gaps_to_ignore(rank) else None
         is_strict = self.config.strict_scales
         return (compute_pixel_scale([compute_statistics(x)]) if self.pool.image_shape else None) or compute_local_scale(
@@ -630,6 +640,7 @@ class Datasets:
 
     @cache_on_instance
     def _gather_feature_statistics(self) -> list[Statistics]:
+        """Gather each rank's means and variances of the features, with NaN for those that it lacks or withholds."""
         observed_values = self._gather_observed_values() if self._has_population else None
 
         def is_measured(rank: int) -> Mask | bool:
@@ -679,7 +690,7 @@ class Datasets:
         ]
 
     def has_flattened_targets(self) -> bool:
-        """Return whether the targets of many ranks look nearly constant on the common scale. It is collective."""
+        """Return whether targets have a common scale on which those of many ranks look constant. It is collective."""
         return self.config.targets == "common" and is_variation_hidden(self._gather_target_statistics())
 
     def _make_measure(
@@ -744,6 +755,7 @@ class Datasets:
         return Scale(model.mean, model.deviation) if model else None
 
     def _find_earlier_model(self, rank: int) -> Model | None:
+        """Return the model of ``--start-from`` whose scales a rank reuses, or None if there is none."""
         return self._earlier_run.find_scale_model(self.get_label(rank)) if self.config.start_from else None
 
     @cached_property
@@ -798,9 +810,11 @@ class _BaselineData(Datasets):
         return config.standardise == "common" and not (config.held_out or self.run._has_false_scales(rank))
 
     def _encode_features(self, rank: int) -> bytes:
+        """Return a rank's feature statistics as bytes, or empty bytes if the run gathers the same ones anyway."""
         return b"" if self._is_gathered_by_run(rank) else np.array(self._describe_features(rank), np.float64).tobytes()
 
     def _decode_features(self, rank: int, payload: bytes) -> Statistics:
+        """Return a rank's feature statistics from its payload, or those of the run if they are the same."""
         if self._is_gathered_by_run(rank):
             return self.run._gather_feature_statistics()[rank]
         if len(payload) != 2 * self.pool.x.shape[1] * np.dtype(np.float64).itemsize:
@@ -809,6 +823,7 @@ class _BaselineData(Datasets):
         return Statistics(*np.frombuffer(payload, np.float64).reshape(2, -1).copy())
 
     def _describe_features(self, rank: int) -> Statistics:
+        """Return the means and variances of a rank's training features. Under strict scales, gaps do not enter them."""
         if not self._has_gaps_to_ignore(rank):
             return self._measure_features(rank) if self.shift else self._get_unscaled_statistics(rank)
         observed_values = self._describe_observed(rank)

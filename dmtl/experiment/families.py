@@ -159,12 +159,15 @@ def is_recommended(kind: str, name: str) -> bool:
 
 
 def is_screened_variant(method: Mapping[str, Any]) -> bool:
-    """Return whether a method's spec selects the screened variant of a penalty, which differs from its paper's."""
+    """Return whether a method's spec selects the variant of a penalty that has a built-in defence.
+
+    That variant differs from the method in its paper.
+    """
     return method.get("name") in _WITH_SCREENED_VARIANT and bool(method.get("screened"))
 
 
 def format_method_name(method: Mapping[str, Any]) -> str:
-    """Return the display name of a run's method."""
+    """Return the name of a run's method, followed by "(screened variant)" where that applies."""
     return f"{method.get('name', '')}{' (screened variant)' * is_screened_variant(method)}"
 
 
@@ -195,7 +198,10 @@ def list_families(kind: str) -> list[Family]:
 
 
 def get_family_name(kind: str, name: str) -> str:
-    """Return the name of the family of a registered component, or an empty string if it has none."""
+    """Return the name of a component's family, which is "others" for a registered one of another package.
+
+    The result is an empty string for an unknown name, or for a kind without families.
+    """
     for family in FAMILIES.get(kind, ()):  # This comes first, to spare every rank reading all entry points.
         if name in family.members:
             return family.name

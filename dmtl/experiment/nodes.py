@@ -218,7 +218,10 @@ class NodeFactory:
         return compute_common_smoothness(self.constants(), self.screen.linear, self.algorithm.steepest, self._is_robust)
 
     def _make_channel(self, view: View, shape: tuple[int, int], is_consensus: bool) -> Channel | None:
-        """Return a rank's channel, or None if its links are perfect and its attack is not rushing."""
+        """Return a rank's channel, which applies loss, delay, late joining, changing links and compression to messages.
+
+        The result is None if none of these applies, and the rank has no rushing attack, which receives before it sends.
+        """
         conditions = self.conditions
         age = None
         if conditions.unreliable and not self.config.asynchronous:  # Asynchronous transports drop messages themselves.
@@ -300,7 +303,7 @@ def _check_first_message(wrapped_method: Algorithm[Any], task: Task, view: View)
 
 
 def compute_lipschitz_constant(task: Task, method: Method) -> float:
-    """Return the Lipschitz constant of a task's gradient times the method's gain, or 0 if it is not known."""
+    """Return the Lipschitz constant of a task's gradient times the method's ``gain``, or 0 for a non-smooth task."""
     if not isinstance(task, Smooth):
         return 0.0
     return task.smoothness * (method.gain(task) if isinstance(method, Algorithm) else 1.0)

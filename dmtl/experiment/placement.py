@@ -32,7 +32,8 @@ def agree_on_placement(
 ) -> NDArray[np.int64]:
     """Return the process of each rank, given the ranks' ``row_counts``. The call is collective.
 
-    Process 0 stands in for ranks that may join at any time. Only two processes compute the assignment, and they
+    Process 0 stands in for ranks that may join at any time. Without ``--place``, if all ranks beyond the number of
+    processes are of that kind, process i runs rank i. Otherwise only two processes compute the assignment, and they
     broadcast it.
     """
     rank_count = len(row_counts)

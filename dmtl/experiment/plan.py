@@ -122,7 +122,10 @@ def plan_for_runner(
 def _plan_with_rank_count(
     config: Config, ranks: int, collective: Collective | None, tasks: Sequence[Any] | None, caller: _Caller
 ) -> Plan:
-    """Return the plan for the number of ranks that the arguments, the processes or the data call for."""
+    """Return the plan for the number of ranks that the arguments, the processes or the data call for.
+
+    A job of several processes plans again if its data turn out to have more tasks than it has assumed.
+    """
     if tasks is not None:
         if collective or not len(tasks) or (ranks or config.ranks) not in (0, len(tasks)):
             raise ConfigError(f"there are {len(tasks)} tasks. Give one for each rank, all in one process.")

@@ -99,7 +99,7 @@ def enable_regrouping(plan: Plan, nodes: Sequence[Node]) -> None:
 
 
 def count_rounds_for_rejoin(plan: Plan, round: int) -> int:
-    """Return the length that a run needs if a rank rejoins in ``round`` and all ranks then restart."""
+    """Return the total rounds that a run needs to regroup and catch up, if a rank rejoins in ``round``."""
     return (
         Census.begin(round, round).compute_end_round(plan.info.diameter, 1)
         + 1
@@ -152,7 +152,7 @@ class _Network:
         self._graph = lru_cache(_MAX_CACHED_GRAPHS)(make_graph)
 
     def describe_component(self, rank: int, silent: NDArray[np.int64]) -> GraphInfo:
-        """Return the properties of the connected component that contains ``rank`` when these links are silent."""
+        """Return the properties of the connected component of ``rank`` once the ``silent`` links have failed."""
         graph = self._graph(silent.tobytes())
         if (component := int(graph.part[rank])) not in graph.infos:
             survivors = Survivors(self._plan.topology, np.flatnonzero(graph.part == component), graph.working)
@@ -160,7 +160,7 @@ class _Network:
         return graph.infos[component]
 
     def count_catch_up_rounds(self, changed: int, info: GraphInfo) -> int:
-        """Return the number of rounds in which a restart catches up with a run that was interrupted in ``changed``."""
+        """Return the rounds in which a restart on ``info`` regains the progress made before round ``changed``."""
         rounds_per_step = _count_rounds_per_step(self._plan, info)
         equivalent_rounds = changed // _count_rounds_per_step(self._plan, self._plan.info) * rounds_per_step
         return (
@@ -170,7 +170,10 @@ class _Network:
         )
 
     def node(self, rank: int, silent: NDArray[np.int64]) -> tuple[Node, NDArray[np.intp]]:
-        """Return a rank's node on its connected component, and the indices of its remaining neighbours among all."""
+        """Return a rank's node on its connected component, and the indices of its remaining neighbours among all.
+
+        An isolated rank trains locally where the settings allow that.
+        """
         graph = self._graph(silent.tobytes())
         plan = self._plan
         if rank not in graph.nodes:
@@ -184,7 +187,9 @@ class _Network:
         return graph.nodes[rank]
 
     def _make_local_node(self, plan: Plan, rank: int) -> Node | None:
-        """Return a node of local training for an isolated rank, or None if the settings need the run's method.
+        """Return a node of local training for an isolated rank, or None if it keeps the run's method.
+
+        It does so if that method simply goes on after a failure, or if the settings rule out local training.
 
         A penalty that was chosen for many tasks would only harm the model of a single one.
         """

@@ -43,6 +43,7 @@ _CONFUSABLE_KINDS = {"algorithm": ("screen", "task"), "attack": ("poison",), "po
 
 
 def _collect_builtin_paths() -> dict[str, Mapping[str, str]]:
+    """Return the import path of each component in the ``COMPONENTS`` of the ``FOLDERS``, by kind and name."""
     paths_by_kind: dict[str, Mapping[str, str]] = {}
     for folder in FOLDERS:
         components: Mapping[str, Mapping[str, str]] = import_module(f"dmtl.{folder}").COMPONENTS
@@ -152,7 +153,7 @@ def find_component(kind: str, name: str) -> Any:
 
 
 def format_tasks_with(ability: type[Any]) -> str:
-    """Return the names of the tasks that inherit from ``ability`` as a phrase, such as "'hinge' or 'softmax'"."""
+    """Return the losses whose tasks inherit from ``ability`` as a phrase, such as "'hinge' or 'softmax'"."""
     task_names = []
     for name in list_component_names("task"):
         task = typing.get_type_hints(find_component("task", name).build).get("return")
@@ -168,5 +169,6 @@ def format_methods_without(needs: Needs) -> str:
 
 
 def _join_with_or(choices: list[str]) -> str:
+    """Return quoted names as a phrase such as "'a', 'b' or 'c'", or "'local'" if there are none."""
     *leading_names, last_name = [repr(name) for name in choices] or ["'local'"]
     return f"{', '.join(leading_names)} or {last_name}" if leading_names else last_name

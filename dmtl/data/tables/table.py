@@ -1,4 +1,8 @@
-"""The types that all readers share: the options that they take, and the tables and text columns that they return."""
+"""The types that all readers share: the options that they take, and the tables and text columns that they return.
+
+A schema records how the columns of a run's tables become features and targets. A numbered format, such as format 2, is
+a version of dmtl's stored runs, whose data must be read again by the rules of that version.
+"""
 
 from __future__ import annotations
 
@@ -195,15 +199,15 @@ class Rules:
         return match_name_spellings(names, wanted_names)
 
     def choose_reader(self, default_reader: _Reader) -> _Reader:
-        """Return the reader for a file, given the default reader for its suffix."""
+        """Return ``default_reader``, the reader for a file's suffix. Rules of earlier formats may choose another."""
         return default_reader
 
     def convert_types(self, tables: list[Table], options: ReadOptions) -> list[Table]:
-        """Return the tables of a process with the types from which their schema is made."""
+        """Return the tables unchanged. The rules of earlier formats override this to convert the types of columns."""
         return tables
 
     def prepare_categories(self, table: Table, name: str) -> Table:
-        """Return a table from which the column ``name`` is read as categories."""
+        """Return the table unchanged. The rules of earlier formats override this to prepare a categorical column."""
         return table
 
 
@@ -279,7 +283,7 @@ class ReadOptions(NamedTuple):
 
     @property
     def implies_counts(self) -> bool:
-        """Whether the formula alone says that the targets are counts."""
+        """Whether the formula implies counts, and no loss, stored schema, trials or exposure decides otherwise."""
         is_open = not (self.loss or self.stored or self.trials or self.exposure)
         return bool(is_open and self.formula and self.formula.implies_counts)
 
@@ -390,7 +394,10 @@ class Table(NamedTuple):
     """The categories of each column in the order that a data frame declares."""
     is_sheet: bool = False
     parsed_rows: int = 0
-    """The number of parsed text rows, including empty ones. The ``lines`` of a share omit earlier shares' rows."""
+    """The number of parsed text rows, including empty ones.
+
+    If each process reads one part of a file, the counts of the earlier parts are added to its ``lines``.
+    """
     has_text_target: bool = False
     """Whether a data frame holds a target as strings, even if they look like numbers."""
     ordered: tuple[str, ...] = ()
@@ -422,6 +429,7 @@ class Table(NamedTuple):
         return f"{self.location}, row {self._get_row_number(row)}"
 
     def _get_row_number(self, row: int) -> int:
+        """Return the number that a row of the table has in its file, counted from 1 below the header."""
         return (row if self.lines is None else int(self.lines[row])) + 1
 
     @property
@@ -473,7 +481,7 @@ class Table(NamedTuple):
         return self._replace(columns=columns, lines=rows if self.lines is None else self.lines[rows])
 
     def get_row_tasks(self, how: ReadOptions) -> Text:
-        """Return the task of each row."""
+        """Return the task of each row: its cell in the task column, or without that column the table's name."""
         if how.task in self.columns:
             return self.get_text_column(how.task)
         return Text.from_constant(self.name, len(self.columns[how.targets[0]]))
@@ -541,7 +549,10 @@ def match_name_spellings(names: Collection[str], wanted_names: Iterable[str]) ->
 
 
 def make_unreadable_error(source: str, error: BaseException, advice: str) -> ConfigError:
-    """Return the error for a file that a library has failed to read. A broken file can cause nearly any exception."""
+    """Return the error for a file that a library has failed to read. A broken file can cause nearly any exception.
+
+    A ConfigError is returned as it is, and a lack of memory gets its own advice in place of ``advice``.
+    """
     if isinstance(error, ConfigError):
         return error
     reason = escape_controls(" ".join(str(error).split())[:300]).rstrip(".") or type(error).__name__

@@ -1,4 +1,8 @@
-"""Deciding whether the targets of all ranks are classes or quantities, and reading their values."""
+"""Deciding whether the targets of all ranks are classes or quantities, and reading their values.
+
+Each table reports its distinct targets to all ranks. A site, which is the owner of a table, withholds a value that
+fewer than ``min_count`` of its rows have. Such a value is called rare.
+"""
 
 from __future__ import annotations
 
@@ -79,7 +83,7 @@ class _Values(msgspec.Struct, frozen=True):
     withheld: bool = False
     """Whether some values are too rare to be disclosed."""
     spellings: list[tuple[float, str]] = []
-    """The spellings of the ``requires_quantities`` in the cells, if they are texts such as 01."""
+    """The spellings of the ``numbers`` in the cells, if they are texts such as 01."""
 
 
 class _Unnamed(msgspec.Struct, frozen=True):
@@ -206,6 +210,7 @@ class _TargetReader:
         return values.tolist(), rows.tolist()
 
     def _report_values(self, table: Table) -> _Values:
+        """Return a table's report: its distinct targets except rare ones, or the reason why they are no classes."""
         columns = self._columns[id(table)]
         missing_count = sum(int(np.count_nonzero(_find_gaps(column))) for column in columns)
         if not self.is_text and any((column % 1 > 0).any() for column in columns):
@@ -228,7 +233,10 @@ class _TargetReader:
         )
 
     def _list_spellings(self, table: Table, values: Collection[float]) -> list[tuple[float, str]]:
-        """Return the spellings of some values, if the cells are strings of a data frame or have leading zeros."""
+        """Return each of the numeric ``values`` with the text of its cells, such as (1.0, "01").
+
+        The list is empty unless the cells are strings of a data frame or have leading zeros.
+        """
         if not (self._is_padded or (table.has_text_target and self._how.by_codes)):
             return []
         spellings = []
@@ -265,7 +273,7 @@ class _TargetReader:
         return sorted(unnamed, key=lambda table: -table.values) if any(table.values for table in unnamed) else []
 
     def _agree_on_values(self, answers: Sequence[_Values]) -> list[float] | None:
-        """Return the sorted distinct integers of all tables, or None if there are too many for classes."""
+        """Return the sorted distinct integers of all tables, or None if too many or too rare to be classes."""
         values = {number for answer in answers for number in answer.numbers}
         if len(values) > self._limit or any(answer.many for answer in answers):
             return None
@@ -297,7 +305,7 @@ class _TargetReader:
         )
 
     def _check_texts(self, names: Sequence[str]) -> None:
-        """Raise ConfigError if texts are amounts, or if numbers were asked for."""
+        """Raise ConfigError if the target texts look like quantities, or if numbers were asked for."""
         target = self._how.targets[0]
         if (
             names
@@ -311,6 +319,7 @@ class _TargetReader:
             raise SharedError(f"{self._asked.place} holds text{example} and numbers were asked for. Convert it.")
 
     def _encode_classes(self, table: Table, index_by_class: Mapping[str, float]) -> list[Vec]:
+        """Return each target's class indices (m,), with NaN for a text of no class. Variant spellings are refused."""
         y = []
         for name, column in zip(self._how.targets, self._columns[id(table)], strict=True):
             check_consistent_spelling(table, name, column, index_by_class, self._how)
@@ -318,6 +327,7 @@ class _TargetReader:
         return y
 
     def _refuse_fractions_as_classes(self) -> None:
+        """Raise TableError if classes were asked for. The caller has found that some targets have fractions."""
         if not self._asked.requires_classes:
             return
         numbers = np.concatenate([column for columns in self._columns.values() for column in columns])
@@ -328,6 +338,7 @@ class _TargetReader:
         )
 
     def _as_quantities(self, reason: str) -> Targets:
+        """Return the targets as quantities, with a note that consists of their name and the ``reason``."""
         return Targets([*self._columns.values()], (), [f"{'+'.join(self._how.targets)!r} " + reason])
 
     def _as_classes(self, values: Sequence[float] | None, answers: Sequence[_Values]) -> Targets:
@@ -383,6 +394,7 @@ def _is_rating_scale(values: Sequence[float]) -> bool:
 
 
 def _get_class_limit(is_text: bool, target_options: Asked) -> int:
+    """Return the largest number of distinct values with which the targets can still be read as classes."""
     if target_options.only_two_classes and not is_text:
         return 2
     if is_text or target_options.requires_classes or target_options.by_type:
@@ -428,11 +440,12 @@ def _read_stored_classes(table: Table, name: str, options: ReadOptions, classes:
 
 
 def _find_gaps(column: Any) -> Mask:
+    """Return the mask (m,) that is true where a target is missing, which means an empty text or NaN."""
     return ~column.match_rows(bool) if isinstance(column, Text) else np.isnan(column)
 
 
 def _name_classes(names: Sequence[str], target_options: Asked, limit: int) -> tuple[str, ...]:
-    """Return the names of the classes; raise ConfigError if there are too few or too many."""
+    """Return the names, padded to the requested number of classes; raise ConfigError for too few or too many."""
     max_classes = target_options.classes if target_options.classes > 0 else MAX_CLASSES
     if not 2 <= len(names) <= max_classes:
         count = f"above {limit}" if len(names) > limit else str(len(names))
@@ -450,5 +463,5 @@ def _make_class_count_error(target_options: Asked, count: str, too_many: bool) -
 
 
 def describe_classes(options: ReadOptions, classes: Sequence[str], count: int) -> str:
-    """Return the note that lists the classes."""
+    """Return the note that gives the number of classes, ``count``, and the names of the first ten."""
     return escape_controls(f"{'+'.join(options.targets)!r} has {count} classes: {', '.join(classes[:10])}")

@@ -48,7 +48,10 @@ class _Sheet(NamedTuple):
 
 
 def read_workbook(path: Path, options: ReadOptions) -> list[Table]:
-    """Return a table for each sheet that has the wanted columns. With several, each sheet's name is its task."""
+    """Return a table for each sheet whose header resembles the one with the wanted columns.
+
+    If there are several such sheets, each sheet's name is its task.
+    """
     sheets, hidden_sheets = _read_sheets(path, options.sheet, options.model.sheet if options.model else "")
     if not sheets:
         raise ConfigError(f"{str(path)!r} has no rows.")
@@ -76,7 +79,7 @@ def read_workbook(path: Path, options: ReadOptions) -> list[Table]:
 
 
 def _find_header(sheets: Iterable[_Sheet], wanted_names: set[str]) -> set[str]:
-    """Return the row with the most wanted names, preferring sheets with more numbers, or else an empty set."""
+    """Return the row with the most wanted names, or an empty set if none has any. Sheets without numbers come last."""
 
     def score_row(candidate: tuple[int, set[str]]) -> tuple[bool, int, int, int]:
         numbers, row = candidate
@@ -181,6 +184,7 @@ def _parse_column(letters: bytes) -> int:
 
 
 def _format_cell(value: Any) -> str:
+    """Return a cell as text. A time of midnight is dropped, and a float such as 1.234 gets a trailing zero."""
     if isinstance(value, datetime.datetime) and value.time() == datetime.time():
         value = value.date()
     text = "" if value is None else str(value)

@@ -38,7 +38,7 @@ _MAX_VOTERS = 25
 
 
 def choose_step_size(plan: Plan, trusts_majority: bool) -> float:
-    """Return the step size that the ranks choose by vote. In a job of several processes this is a collective call."""
+    """Return the step size that up to 25 random ranks choose by vote. With several processes the call is collective."""
     rank_count = plan.topology.size
     voters = make_rng(plan.config.seed, Purpose.INIT, rank_count).permutation(rank_count)[:_MAX_VOTERS].tolist()
     tasks = get_tasks(plan)
@@ -64,7 +64,10 @@ def count_ballots(ballots: Iterable[Vec], trusts_majority: bool) -> float:
 
 
 def _score_candidates(plan: Plan, rank: int) -> list[float]:
-    """Return a rank's held-out loss after the trial of each step size, or an empty list if it cannot hold out a row."""
+    """Return a rank's held-out loss after a short trial of each of the ``STEP_SIZES``.
+
+    The list is empty if the task is not a neural network, or cannot hold out a row.
+    """
     task = get_tasks(plan).get(rank)
     if not isinstance(task, NetworkTask):
         return []

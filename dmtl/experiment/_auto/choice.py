@@ -1,4 +1,8 @@
-"""The choice of a method by ``--algorithm auto``, and the note that reports this choice."""
+"""The choice of a method by ``--algorithm auto``, and the note that reports this choice.
+
+An obstacle is a clause that says why a method cannot be used. A sealed record is a signed message that ranks relay, and
+that they verify by a commitment (the seal) which its author has announced before round 0.
+"""
 
 from __future__ import annotations
 
@@ -89,6 +93,8 @@ def _has_requested_effects(auto: Auto, plan: Plan) -> bool:
 
 def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
     """Return the plan of 'median-pull'. ``has_rows`` says whether the tasks are neural networks whose rows dmtl holds.
+
+    With ``has_rows``, the ranks may also get their own scales, and vote on a step size that the user has left unset.
 
     Raises ConfigError if ``auto`` has settings that belong to the methods for linear models.
     """

@@ -1,7 +1,9 @@
 """Set up ``mixed-model`` for a run: its design, its schedule, and the seals that ranks announce before round 0.
 
 A summary holds the sufficient statistics of one task. Ranks relay summaries as signed records, and a seal is the
-commitment by which the other ranks verify the records of a rank.
+commitment by which the other ranks verify the records of a rank. A pass is the rounds in which one set of records
+spreads over the graph, and the first summaries are those of the first pass. A session holds the state that the ranks of
+a process share for this.
 """
 
 from __future__ import annotations
@@ -87,7 +89,7 @@ def renew_gossip(plan: Plan) -> Plan:
 
 
 def _drop_disputed_scales(plan: Plan, draft: Draft) -> Plan:
-    """Return the plan without scaling where the sites dispute a common scale that the user has not asked for.
+    """Return the plan with scaling switched off where it is ``auto`` and no common scale suits enough ranks.
 
     The mixed model needs the same units on all ranks, but no particular units: each fit scales its tasks itself.
     """
@@ -104,7 +106,7 @@ def _drop_disputed_scales(plan: Plan, draft: Draft) -> Plan:
 
 
 def _can_share_summary(plan: Plan, rank: int, design: Design) -> bool:
-    """Return whether a rank of this process has enough rows for a summary."""
+    """Return whether a rank of this process has enough rows to disclose a summary."""
     return get_datasets(plan).can_disclose(rank, design.features)
 
 
@@ -223,7 +225,7 @@ def _is_relayed_by_processes(plan: Plan, method: MixedModel, design: Design, has
 
 
 def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
-    """Return a clause that says why records must be relayed link by link, or an empty string."""
+    """Return a clause that says why a process cannot relay records for all its ranks at once, or an empty string."""
     conditions = plan.conditions
     conducts = [faults.attack._conduct_with_summaries() for faults in plan.byzantine.values() if faults.attack]
     if method.flooding == "processes" and _is_every_attacker_silent(plan):
@@ -383,7 +385,10 @@ def _build_design(plan: Plan, method: MixedModel) -> Design:
 
 
 def _find_coding(plan: Plan, slope_count: int) -> Coding | None:
-    """Return the linear map from the user's columns to the features, or None unless all ranks have the same one."""
+    """Return the linear map from the user's columns to the features, or None unless all ranks have the same one.
+
+    The result is also None with a feature map, or if the number of scaled columns is not ``slope_count``.
+    """
     config = plan.config
     has_own_scales = config.shift or "own" in (config.standardise, config.targets)
     if config.features or has_own_scales or isinstance(plan.task, GivenTasks):
@@ -396,7 +401,10 @@ def _find_coding(plan: Plan, slope_count: int) -> Coding | None:
 
 
 def _list_deciding_tasks(plan: Plan, design: Design) -> tuple[int, ...]:
-    """Return the pool's ``deciding_tasks`` without the entries of reference levels, which have no coefficient."""
+    """Return for each coefficient the fewest tasks that can change its meaning; see ``Pool.deciding_tasks``.
+
+    Reference levels have no coefficient, and are left out. The result is empty if the design has no coding.
+    """
     if not design.coding:
         return ()
     reference_indices = {1 + levels[0] for levels in design.coding.levels}
@@ -404,7 +412,9 @@ def _list_deciding_tasks(plan: Plan, design: Design) -> tuple[int, ...]:
 
 
 def _find_random_features(plan: Plan, text: str, feature_count: int) -> tuple[int, ...] | None:
-    """Return the indices of the features that the setting ``random`` names, or None if ``text`` is empty.
+    """Return the indices of the features with random slopes that ``text`` names, or None if ``text`` is empty.
+
+    ``text`` is the value of the setting ``random``, in which "0" and "1" name no feature.
 
     A categorical column stands for all its levels.
     """

@@ -1,7 +1,7 @@
 """Set up ``empirical-bayes`` with sealed=true: the first records, and the seals that ranks announce before round 0.
 
 A record is a signed message that other ranks relay. A seal is the commitment by which they verify the records of a
-rank.
+rank. It covers the rank's first record, which is computed from its own rows alone.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _MAX_VOTERS = 40
 
 
 def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
-    """Return the plan of a run; raise CompatibilityError if it asks for sealed records and cannot have them."""
+    """Return the plan of 'empirical-bayes'; raise CompatibilityError if it has sealed=true and cannot seal records."""
     plan = draft.assemble(method)
     if not method.sealed:
         if method.trust_majority or get_true_format(plan.config) < FIRST_FORMAT_WITH_TRUST:
@@ -96,7 +96,8 @@ def find_obstacle_to_seals(plan: Plan) -> str:
 def has_sparse_models(plan: Plan) -> bool:
     """Return whether at least half of the ranks have fewer rows than features and clearly prefer a sparse model.
 
-    The alternative is a ridge model. The call is collective. In a large network only a sample of the ranks votes.
+    The alternative is a ridge model. The result is False with fewer than 50 features, or if records cannot be sealed.
+    The call is collective. In a large network only a sample of the ranks votes.
     """
     if count_features(
         get_tasks(plan).get(get_datasets(plan).ranks[0])
@@ -141,7 +142,11 @@ def make_author(rank: int, task: Likelihood) -> Author:
 
 
 def _seal_first_records(plan: Plan) -> Mapping[int, Algorithm[Any]]:
-    """Write the first records of the ranks of this process, and gather the seals of all ranks."""
+    """Write the first records of the ranks of this process, and gather the seals of all ranks.
+
+    A rank whose rows are uninformative, or too few to disclose, writes no record. A forging attacker writes a false
+    one, and then runs the honest algorithm, so the returned mapping of dishonest algorithms is empty.
+    """
     algorithm = cast("Sealed", plan.algorithm)
     tasks = {rank: cast(Likelihood, get_tasks(plan).get(rank)) for rank in get_datasets(plan).ranks}
     contents: dict[int, tuple[Vec, Vec]] = {}

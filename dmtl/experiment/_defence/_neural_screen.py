@@ -1,7 +1,8 @@
 """The screen that ``--screen auto`` gives to neural networks: a gate, and then a clipped average.
 
 A median of each parameter discards what only a few ranks have learnt, such as a rare class. A clipped average keeps it.
-Clipping alone would let a distant message pull as hard as an honest one, so the gate first removes such messages.
+Clipping alone would let a distant message pull as hard as an honest one, so the pre-screen 'gate' first removes such
+messages.
 
 The budget is the number of Byzantine neighbours that a screen withstands. A large budget costs honest ranks little,
 because their models are about equally far from each other. With a small budget, attackers inside the gate set the
@@ -37,7 +38,12 @@ _SAMPLED_ROUNDS = 21
 
 
 def choose_neural_screen(config: Config, method: Method, facts: RunFacts) -> list[Spec]:
-    """Return the parts of the screen that replace ``auto``, or an empty list if the general rules apply."""
+    """Return the specs of the pre-screen, if any, and the screen that replace ``auto`` for a neural network.
+
+    The list is empty, so that the general rules apply, if the tasks are not neural networks, if the method does not
+    average models or does badly with clipping, or if the graph has too few neighbours. A pre-screen that the user has
+    already named is left out.
+    """
     if not (facts.rules.clips_neural_networks and _is_neural(config, facts)):
         return []
     network = facts.network._replace(byzantine={})
@@ -49,6 +55,10 @@ def choose_neural_screen(config: Config, method: Method, facts: RunFacts) -> lis
 
 
 def _is_neural(config: Config, facts: RunFacts) -> bool:
+    """Return whether all given tasks are neural networks or have several layers.
+
+    Without given tasks the name of the loss decides, and a user's own training loop counts as a neural network.
+    """
     if facts.tasks:
         return all(isinstance(task, NetworkTask) or len(task.layers) > 1 for task in facts.tasks)
     return (config.task or {}).get("name") in (*NEURAL_LOSSES, _USER_LOOP_TASK)
@@ -70,7 +80,11 @@ def _is_model_averaging(method: Method, facts: RunFacts, network: Network) -> bo
 
 
 def _choose_screen_for_graph(network: Network) -> list[Spec]:
-    """Return the parts of the screen that suit the degrees of the graph, or an empty list if none do."""
+    """Return the specs of the gate and a clipping screen whose budget suits the degrees of the graph.
+
+    The result is the geometric median alone if the smallest degree is 2 or the degrees differ widely, and an empty list
+    if a rank has fewer than two neighbours.
+    """
     degrees = _compute_typical_degrees(network)
     if min(degrees) < 2:  # Each screen below would leave a rank with a single neighbour to learn alone.
         return []
@@ -91,7 +105,7 @@ def _choose_screen_for_graph(network: Network) -> list[Spec]:
 
 
 def _compute_typical_degrees(network: Network) -> list[int]:
-    """Return each rank's degree, which on a time-varying graph is the median over the first rounds."""
+    """Return each rank's in-degree, which on a time-varying graph is the median over the first rounds."""
     ranks = range(network.topology.size)
     if not (changing_graph := network.changing):
         return [len(network.topology.sources(rank)) for rank in ranks]

@@ -1,5 +1,8 @@
 """The candidate screens of ``--screen auto``. The module ``choice`` takes the first one that has a guarantee.
 
+A screen judges if it scores the neighbours' models on held-out rows. An anchor is a model of the rank's own, near which
+a screen keeps its result. To personalise is to adapt each rank's model to its own rows after the last round.
+
 A method that has a screened form, which is a variant with a built-in defence, takes that form. If the method then does
 not use a screen, it gets none and holds out no rows. A run stores the chosen screen and not ``auto``.
 
@@ -155,12 +158,12 @@ class DefenceRules:
         return None
 
     def choose_budget(self, network: Network) -> int:
-        """Return the number of Byzantine neighbours that a screen is set to withstand."""
+        """Return the number of attackers to withstand: a fifth of the smallest in-degree, rounded up, at least 1."""
         degrees = (len(network.topology.sources(rank)) for rank in range(network.topology.size))
         return max(ceil(ASSUMED_ATTACKER_SHARE * min(degrees)), 1)
 
     def substitute_screen(self, name: str) -> str:
-        """Return the name of the screen that is tried in place of ``name``. The median needs no count of attackers."""
+        """Return 'median' for 'trimmed-mean', because it needs no count of attackers, and any other name unchanged."""
         return "median" if name == "trimmed-mean" else name
 
     def describe_graph(self, network: Network) -> GraphInfo:
@@ -211,7 +214,10 @@ def _list_preferred_screens(
 
 
 def is_screen_feasible(spec: Spec, config: Config, method: Method, network: Network) -> bool:
-    """Return whether every rank has enough neighbours for the screen ``spec``, placed after the user's pre-screens."""
+    """Return whether the screen ``spec`` is compatible with the user's pre-screens, and suits every honest rank.
+
+    A rank must have enough neighbours for the screen, and no more Byzantine ones than the screen withstands.
+    """
     try:
         screen = make_screen([*fill_budgets([*config.screen[:-1], {"name": "average"}])[:-1], spec])
     except CompatibilityError:  # A pre-screen is incompatible with this screen.

@@ -1,4 +1,4 @@
-"""Facts that decide a run's guarantee: the attacked ranks, a start at the local models, and final personalisation."""
+"""Properties of a run that its guarantee depends on: the attacked ranks, the initial models, and personalisation."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ __all__ = ["count_byzantine_neighbours", "has_learnt_strength", "has_local_start
 
 
 def is_sure_to_personalise(config: Config) -> bool:
-    """Return whether a run is sure to reach the final step of ``--personalise``, which makes other bounds needless."""
+    """Return whether a run has ``--personalise``, and no time limit that could end it before that final step.
+
+    That step bounds an attack by itself, so the run then needs no other bound.
+    """
     return bool(config.personalise) and not config.seconds
 
 
@@ -31,7 +34,7 @@ def has_learnt_strength(config: Config) -> bool:
 
 
 def count_byzantine_neighbours(topology: Topology, byzantine: Collection[int]) -> dict[int, int]:
-    """Return the number of Byzantine neighbours of each honest rank that has at least one."""
+    """Return the number of Byzantine in-neighbours of each honest rank that has at least one."""
     honest_ranks = (rank for rank in range(topology.size) if byzantine and rank not in byzantine)
     counts = {rank: sum(source in byzantine for source in topology.sources(rank)) for rank in honest_ranks}
     return {rank: count for rank, count in counts.items() if count}

@@ -1,7 +1,8 @@
 """Choose the budget of a screen, ``b`` or ``f``, if the user has not set it.
 
 The budget is the number of Byzantine neighbours that the screen withstands. A user-defined screen has one too, if one
-of its integer settings has such a name.
+of its integer settings has such a name. A ``chain`` lists the specs of the parts of a screen: any pre-screens, and then
+the screen itself.
 
 The budget becomes the largest number of Byzantine neighbours of an honest rank, and at least 1. It is lower if the
 screen could not work with that budget on some rank's neighbours; the run is then beyond the screen's guarantee.
@@ -58,7 +59,10 @@ def fill_budgets(chain: list[Spec], budget: int = 1) -> list[Spec]:
 
 
 def choose_budget(chain: list[Spec], network: Network) -> int:
-    """Return the most Byzantine neighbours of an honest rank, lowered to a budget that the graph allows, or 1."""
+    """Return the largest number of Byzantine neighbours of an honest rank, but at least 1.
+
+    The number is lowered until the screen can run on the degrees of all honest ranks.
+    """
     topology = network.topology
     degrees = [len(topology.sources(rank)) for rank in range(topology.size) if rank not in network.byzantine]
     for budget in range(max(count_byzantine_neighbours(topology, network.byzantine).values(), default=1), 1, -1):
@@ -70,7 +74,7 @@ def choose_budget(chain: list[Spec], network: Network) -> int:
 
 
 def decide_budgets(log: DecisionLog, method: Method, network: Network, info: GraphInfo) -> DecisionLog:
-    """Fill in the unset budgets of the screen, and record the reason."""
+    """Fill in the screen's unset budgets and record the reason, unless they keep their default."""
     chain = log.config.screen
     budget_names = list_unset_budgets(chain)
     if not any(budget_names):

@@ -30,7 +30,7 @@ class ByzantineCount(NamedTuple):
 
 
 def is_task_name(member: int | str) -> bool:
-    """Return whether a member of a Byzantine group is the name of a task, and not a number."""
+    """Return whether a member of a Byzantine group is the name of a task, which means any text but an integer."""
     return isinstance(member, str) and not re.fullmatch(r"\s*[-+]?\d{1,18}\s*", member)
 
 

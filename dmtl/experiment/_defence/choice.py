@@ -1,4 +1,7 @@
-"""Decide the screen of a run, and record its guarantee and the reason for the choice."""
+"""Decide the screen of a run, and record its guarantee and the reason for the choice.
+
+A guarantee is a bound on the effect of an attack over the whole run, or else the weakness that rules a bound out.
+"""
 
 from __future__ import annotations
 
@@ -107,7 +110,10 @@ def _try_candidates(
 
 
 def _add_guarantee(plan: Plan, guarantee: Guarantee, advice: str) -> Plan:
-    """Return the plan with its guarantee, and with a warning if only single rounds are bounded."""
+    """Return the plan with its guarantee. With Byzantine ranks it also gets the guarantee's warning, if there is one.
+
+    Otherwise, if only single rounds of the attack are bounded, it gets a warning that ends with ``advice``.
+    """
     warnings = plan.warnings
     if plan.byzantine and guarantee.warning:
         warnings += (guarantee.warning,)
@@ -132,6 +138,7 @@ def _format_screen(screen: Spec) -> str:
 
 
 def _explain_choice(parts: list[Spec], guarantee: Guarantee) -> str:
+    """Return the note that names the screen which ``auto`` has chosen, with its bound or its weakness."""
     name = "+".join(map(_format_screen, parts))
     if guarantee.bound:
         return f"--screen auto chose {name}: {guarantee.bound}."

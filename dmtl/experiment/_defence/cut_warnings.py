@@ -33,7 +33,7 @@ def find_cut_off_ranks(plan: Plan) -> list[int]:
 def warn_of_cuts(plan: Plan) -> list[str]:
     """Return a warning if the Byzantine ranks disconnect the graph, or if one or two ranks could.
 
-    The list is empty for a run that has neither a Byzantine rank nor a screen.
+    The list is empty for a run that has neither a Byzantine rank nor a screen, and for a method that shares nothing.
     """
     if cut_off_ranks := find_cut_off_ranks(plan):
         return [

@@ -1,7 +1,8 @@
 """The number of Byzantine neighbours that a screen withstands in every draw of a time-varying graph.
 
-The screen of a round sees only the links that were drawn, and a draw may consist mostly of attackers. Every possible
-draw counts here, and not only the draws that follow from the run's seed, because a run can be resumed for more rounds.
+A draw is the set of links that are active in one round. The screen of a round sees only the links that were drawn, and
+a draw may consist mostly of attackers. Every possible draw counts here, and not only the draws that follow from the
+run's seed, because a run can be resumed for more rounds.
 """
 
 from __future__ import annotations

@@ -5,10 +5,11 @@ Theory of operation
 A screen's ``capacity`` applies to one round only. Most screens bound an attack by the distances between honest vectors,
 which the attack widens, so the error can grow exponentially although the bound holds in every round. A fixed radius is
 no better unless it is tiny, because a steady pull outweighs short steps. A run therefore has a guarantee only in one of
-these cases, and each is a ``Claim`` with its width, its assumptions and its evidence.
+these cases, and each is a ``Claim`` with its width (the bound, in words), its assumptions and its evidence.
 
 * The run personalises: its final step limits the estimated distance from the locally trained model.
-* The method limits the force of each neighbour, and the resulting ball is not vacuous; see ``widths``.
+* The method limits the force of each neighbour, which keeps the model in a ball around the locally trained one, and
+  this ball is not vacuous. A vacuous ball is so large that it contains the zero model; see ``widths``.
 * The method reads the messages itself, and declares a bound in ``_declare_bound``.
 * The screen is 'gate-cap-anchor': its result stays in a ball around a model that no message can move.
 * The screen keeps each parameter in the *range* of the honest values, and the local steps do not let that range grow.
@@ -125,7 +126,10 @@ def assess_guarantee(plan: Plan) -> Guarantee:
 
 
 def _assess_method(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
-    """Return the guarantee of a method with a built-in defence, where a screen can only lower the trust weights."""
+    """Return the guarantee of a method with a built-in defence, from its declared bound or its limit on forces.
+
+    A screen can only lower the weights that such a method gives to neighbours, so it does not enter the guarantee.
+    """
     name = plan.config.algorithm.get("coupling") or plan.config.algorithm["name"]  # A user's loop names a coupling.
     if claim := bind_method(plan)._declare_bound():
         residual_defence = f"{name!r} rejects only what a rank's own rows refute"
@@ -190,6 +194,7 @@ def _assess_force(plan: Plan, limit: ForceLimit, attacker_counts: Mapping[int, i
 
 
 def _describe_vacuous_ball(ball: Ball) -> str:
+    """Return a clause that says why a ball is too large to bound the model of its rank."""
     if ball.relative_radius == inf:
         return f"nothing is known to resist a force on the model of rank {ball.rank}"
     return (
@@ -199,7 +204,10 @@ def _describe_vacuous_ball(ball: Ball) -> str:
 
 
 def _assess_anchor(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
-    """Return the guarantee of an anchored screen: a ball around the local model, unless its radius is vacuous."""
+    """Return the guarantee of a screen that stays near a locally trained model, its anchor.
+
+    The result is a weakness unless the screen is 'gate-cap-anchor', and also if its radius is vacuous.
+    """
     from dmtl.screens.gate_cap_anchor import GateCapAnchor  # Runs with other screens need not load it.
 
     screen = plan.screen.screen if isinstance(plan.screen, Piped) else plan.screen
@@ -223,7 +231,10 @@ def _assess_anchor(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
 
 
 def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
-    """Return the guarantee over a whole run of a screen that withstands the attackers of each rank in one round."""
+    """Return the guarantee that each parameter stays in the range of the honest values, or the reason why it may not.
+
+    The caller has checked that the screen withstands the attackers of each rank in one round with all links active.
+    """
     screen = plan.screen
     degrees = {rank: len(plan.topology.sources(rank)) for rank in attacker_counts}
     for rank, count in attacker_counts.items():

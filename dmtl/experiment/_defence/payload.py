@@ -30,7 +30,10 @@ _TOLERANCE = 0.25
 
 
 def find_payload(method: Method, topology: Topology) -> Payload:
-    """Return the kind of vectors that a method sends. The method must be bound to its graph."""
+    """Return the kind of vectors that a method sends: as declared, or for a user's ``send`` as observed in a trial.
+
+    The method must be bound to its graph.
+    """
     if not isinstance(method, Algorithm):
         return Payload.OTHER
     return observe_payload(method, topology) if _is_payload_undeclared(method) else method._payload

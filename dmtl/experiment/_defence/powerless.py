@@ -1,4 +1,7 @@
-"""Attacks that have no way to act on a method, so that a run with them tests no defence."""
+"""Attacks that have no way to act on a method, so that a run with them tests no defence.
+
+If a method signs its models or seals its summaries, receivers discard an altered message, which then acts as silence.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ def find_powerless_attackers(method: Method, byzantine: Mapping[int, Byzantine])
 
 
 def warn_of_powerless_attacks(method: Method, byzantine: Mapping[int, Byzantine]) -> list[str]:
-    """Return a warning for each reason why an attack tests nothing.
+    """Return a warning for each reason why an attack tests nothing. Silent ranks cause none.
 
     A method without messages is a baseline, and gets none.
     """

@@ -1,4 +1,7 @@
-"""Resolve conflicts between a requested defence and other options: the defence stays, and the option is dropped."""
+"""Resolve conflicts between a requested defence and other options: the defence stays, and the option is dropped.
+
+The screened form or variant of a penalty relays signed models, called records, which must arrive exactly and on time.
+"""
 
 from __future__ import annotations
 

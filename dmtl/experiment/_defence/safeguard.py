@@ -27,7 +27,7 @@ def name_defence(plan: Plan) -> str:
 
 
 def has_built_in_screen(plan: Plan) -> bool:
-    """Return whether a method processes the messages itself and declares no weakness.
+    """Return whether a method handles the raw messages itself, and its ``exposure`` reports no weakness.
 
     A user-defined method that works edge by edge does not count, because it may only have omitted the declaration.
     """

@@ -1,4 +1,8 @@
-"""Checks of a screen against the graph, the tasks and the method, and the warnings of a method without a defence."""
+"""Checks of a screen against the graph, the tasks and the method, and the warnings of a method without a defence.
+
+Neighbours are in-neighbours here. A screen's budget, ``b`` or ``f``, is the number of attackers that it is set to
+withstand, and its capacity is the number that it does withstand. To judge a model is to score it on local rows.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +66,10 @@ def list_graph_objections(
 def describe_shortfalls(
     method: Method, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config
 ) -> Iterator[str]:
-    """Yield a message for the first honest rank that has too few neighbours or too many attackers for the screen."""
+    """Yield a message for the first honest rank that has too few neighbours or too many attackers for the screen.
+
+    Attackers are not counted for a linear screen, or for a method that treats each edge by itself.
+    """
     screen_label, budget_name = _name_screen(screen)
     min_neighbours = screen.least_neighbours()
     sources_by_rank = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine}
@@ -133,7 +140,7 @@ def warn_of_low_degrees(
 
 
 def warn_of_small_draws(screen: Screen, topology: Topology, changing: ChangingGraph, config: Config) -> list[str]:
-    """Return a warning if a screen withstands attackers among all neighbours, but none in some draw of the links."""
+    """Return a warning if a screen withstands attackers with all links active, but none with those of some round."""
     for degree in sorted({len(topology.sources(rank)) for rank in range(topology.size)}):
         if screen.capacity(degree) and not find_capacity_in_draws(screen, changing, degree):
             return [
@@ -179,7 +186,7 @@ def list_data_objections(
 
 
 def has_model_sized_messages(algorithm: Algorithm[Any], task: Task, config: Config) -> bool:
-    """Return whether the vectors of a message are as long as the shared part of a model."""
+    """Return whether the vectors of a message are as long as the shared part of a model, or there are no messages."""
     vector_count, vector_length = algorithm.message_shape(task)
     if vector_count and config.private:
         return vector_length == wrappers.Shared(task, list_private_layers(config), np.zeros(0)).dim
@@ -187,7 +194,7 @@ def has_model_sized_messages(algorithm: Algorithm[Any], task: Task, config: Conf
 
 
 def name_task(task: Task) -> str:
-    """Return the name of a task for messages."""
+    """Return the class name of a task without the suffix "Task", for error messages."""
     return type(task.task if isinstance(task, PlainTask) else task).__name__.removesuffix("Task")
 
 

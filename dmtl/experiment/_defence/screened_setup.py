@@ -1,7 +1,8 @@
 """Set up the screened form of a penalty: its schedule, and the seals that ranks announce before round 0.
 
 In this form, ranks relay signed records of their models. A seal is the commitment by which the other ranks verify the
-records of a rank.
+records of a rank. A pass is the rounds in which one record of every task spreads over the graph, and the first records
+are those of the first pass. A session holds the state that the ranks of a process share for this.
 """
 
 from __future__ import annotations
@@ -48,7 +49,11 @@ _VARIANT_NOTE = (
 
 
 def plan_screened(method: Screenable, draft: Draft) -> Plan:
-    """Return the plan of a run; raise CompatibilityError if it has screened=true and cannot have that form."""
+    """Return the plan of a penalty's screened form, after dropping the options that conflict with it.
+
+    If that form is not possible, ``--screen auto`` falls back to the unscreened method with a warning, whereas a stated
+    screened=true raises CompatibilityError.
+    """
     log = drop_conflicting_options(draft.settings, draft.rules)
     config = log.config
     obstacles = list_seal_obstacles(config) | {

@@ -1,4 +1,7 @@
-"""The plan of the silent twin: the same run, in which all Byzantine ranks send nothing."""
+"""The plan of the silent twin: the same run, in which all Byzantine ranks send nothing.
+
+Comparing a run with its twin measures the harm of the attack.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ __all__ = ["is_twin_needed", "plan_twin"]
 
 
 def is_twin_needed(plan: Plan) -> bool:
-    """Return whether a run has an attack that a silent twin can measure, and the user has not switched the twin off."""
+    """Return whether a synchronous run has an attack or poison that can act, and the twin is not switched off.
+
+    Silence does not count as such an attack, and at least one rank must be honest.
+    """
     if not (plan.config.twin and 0 < len(plan.byzantine) < plan.topology.size) or plan.config.asynchronous:
         return False
     powerless_ranks = find_powerless_attackers(plan.method, plan.byzantine)
@@ -49,7 +55,7 @@ def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
 
 
 def _renew_session(twin: Plan) -> Plan:
-    """Return the twin with its own session if its method relays records, so that it shares none with the run."""
+    """Return the twin with a new algorithm if its method relays signed messages, so that it has its own state."""
     method = twin.method
     if method._sharing is Sharing.SIGNED_MODELS:
         from dmtl.experiment._defence.screened_setup import add_screened_rounds  # Other runs need not load these.

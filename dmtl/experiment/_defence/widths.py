@@ -1,8 +1,8 @@
 """Measure the bounds that are a distance from the locally trained model, and find out whether they are vacuous.
 
-A method that limits the force of its neighbours ends within the radius r = force / curvature of that model, and an
-anchored screen may be given its radius. If r exceeds the norm of the model, the ball contains the zero model too, so
-the bound is true but useless.
+A method that limits the force of its neighbours ends within the radius r = force / curvature of that model, and a
+screen that stays near that model (its anchor) may be given its radius. If r exceeds the norm of the model, the ball
+contains the zero model too, so the bound is true but useless.
 """
 
 from __future__ import annotations

@@ -110,10 +110,10 @@ def has_auto_screen(request: Config) -> bool:
 
 
 def name_method_and_screen(config: Config) -> tuple[str, str]:
-    """Return the value of ``Planning.auto_defence`` for a run whose screen ``auto`` has chosen."""
+    """Return the names of the method and the screen, as ``Planning.auto_defence`` stores them."""
     return config.algorithm["name"], config.screen[-1]["name"]
 
 
 def list_reasons(decisions: Iterable[Decision], *notices: Notice) -> tuple[str, ...]:
-    """Return the reasons of the decisions that have one of these notices, without duplicates."""
+    """Return the reasons of the decisions whose ``Notice`` level is among ``notices``, without duplicates."""
     return tuple(dict.fromkeys(decision.describe() for decision in decisions if decision.notice in notices))

@@ -46,7 +46,10 @@ _CHEAP_ROWS = 1000
 
 
 def decide_evaluations(plan: Plan) -> Plan:
-    """Fill in the rounds between two evaluations, once the length of the run is known. The call may be collective."""
+    """Fill in the rounds between two evaluations and any sample size, unless the user has set ``eval_every``.
+
+    The length of the run must be known. The call may be collective.
+    """
     if plan.config.eval_every:
         return plan
     interval, sample_rows = _choose_interval_and_sample(plan, plan.config)
@@ -121,7 +124,10 @@ def can_sample(config: Config) -> bool:
 
 
 def _count_rows(plan: Plan) -> tuple[int, int]:
-    """Return the median numbers of training rows and of other evaluated rows, which no minority of ranks controls."""
+    """Return the medians over all ranks of the numbers of training rows and of other evaluated rows. It is collective.
+
+    No minority of ranks can control a median.
+    """
     datasets = get_datasets(plan)
 
     def count_rank_rows(rank: int) -> list[Vec]:

@@ -30,6 +30,8 @@ def decide_exact_local(
 ) -> Plan:
     """Return a new plan with ``local:exact=true`` if the user has set no option of the training of ``local``.
 
+    The losses must also have a minimiser and a proximal map. Otherwise ``plan`` is returned as it is.
+
     ``log`` is the decision log from which ``plan_method`` has made ``plan``. The call may be collective. It raises
     CompatibilityError if the user has stated ``exact=true`` for a loss without a proximal map.
     """
@@ -54,7 +56,10 @@ def decide_exact_local(
 
 
 def _has_unsolved_minimiser(config: Config, facts: RunFacts) -> bool:
-    """Return whether the losses have a minimiser that is yet to be found. An unpenalised classifier may have none."""
+    """Return whether the losses are sure to have a minimiser, which the task does not already compute for l2=auto.
+
+    An unpenalised classifier may have none.
+    """
     if facts.tasks:
         return all(task.strong_convexity > 0 or getattr(task, "direct_prox", False) for task in facts.tasks)
     loss = config.task or {}

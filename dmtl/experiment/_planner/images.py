@@ -62,7 +62,10 @@ def decide_step_size(log: DecisionLog, method: Method, data: Rows, batches: int)
 
 
 def _sum_momentum(method: Any, batches: int) -> float:
-    """Return the total weight of a round's first gradient. The momentum starts at zero in each round."""
+    """Return the total weight 1 + momentum + momentum^2 + ... that a round's steps give to its first gradient.
+
+    The momentum starts at zero in each round.
+    """
     momentum = method.momentum or 0.0
     steps = method.steps or (method.epochs or 0) * batches or 1
     return float((1 - momentum**steps) / (1 - momentum))

@@ -47,7 +47,7 @@ def check_honest_rank(config: Config) -> None:
 
 
 def list_explanations(config: Config) -> list[str]:
-    """Return the explanations attached to specs that differ from the user's input, without duplicates."""
+    """Return the distinct sentences that explain how specs differ from the user's input, as for a translated alias."""
     specs = [getattr(config, key) for key in SPEC_KEYS]
     specs += config.screen
     specs += [fault for group in config.byzantine for fault in (group.attack, group.poison)]

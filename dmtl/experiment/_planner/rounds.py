@@ -1,7 +1,8 @@
 """Decide the length of a run. ``termination`` has the stopping criteria, and explains when ranks can apply one.
 
 ``decide_rounds`` serves most runs. Two lengths are known only once the tasks have been built, and then replace its
-estimate: the length of a method that relays signed records, and the length on which the ranks of an attacked run agree.
+estimate: the length of a method that relays signed records (each task's model or summary, passed on from rank to rank),
+and the length on which the ranks of an attacked run agree.
 """
 
 from __future__ import annotations
@@ -51,7 +52,10 @@ TUNING_ROUNDS_FACTOR = 5
 
 
 def decide_rounds(log: DecisionLog, method: Method, screen: Screen, facts: RunFacts) -> DecisionLog:
-    """Fill in the number of rounds, and a stopping criterion if the ranks can evaluate one together."""
+    """Fill in the number of rounds, and a stopping criterion if the ranks can evaluate one together.
+
+    A number of rounds that is already set stays, and then only a run with ``--tune`` may get a criterion.
+    """
     config = log.config
     network = facts.network
     has_lost_stop = bool(log.request.stop) and not config.stop  # A defence has made the planner drop it.
@@ -85,6 +89,8 @@ def decide_relay_rounds(plan: Plan, requested_rounds: int, needed_rounds: int) -
 
 def agree_on_rounds(plan: Plan, facts: RunFacts) -> Plan:
     """Let the ranks agree on the length of a run that has no requested length and no stopping criterion.
+
+    A stream, or a method with a length of its own, leaves the plan unchanged.
 
     The plan also records the round at which the last third of the training begins. The call is collective.
     """
@@ -137,7 +143,10 @@ def _get_method_rounds(method: Method) -> int:
 
 
 def _is_stop_vote_distrusted(config: Config, screen: Screen, facts: RunFacts) -> bool:
-    """Return whether ``auto`` has chosen the screen, so that the run gets a length that no message can change.
+    """Return whether ``auto`` has chosen a robust screen, so that the run gets a length that no message can change.
+
+    With ``--tune`` this holds only under ``agreement="robust"``, and for a screen that starts at or stays near the
+    locally trained model.
 
     A screened run need not converge, and where ranks may lie they cannot vote on its end.
     """

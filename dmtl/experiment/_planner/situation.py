@@ -1,4 +1,4 @@
-"""The facts of a run that are known once its rows have been read and its network is built."""
+"""The properties of a run that are known once its rows have been read and its network is built."""
 
 from __future__ import annotations
 

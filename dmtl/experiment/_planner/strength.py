@@ -24,7 +24,11 @@ _STRENGTH_SETTING = METHOD_PREFIX + "strength"
 
 
 def decide_strength(log: DecisionLog, method: Method, facts: RunFacts) -> tuple[DecisionLog, Method]:
-    """Let ``--screen auto`` choose ``strength=auto``, and replace this value by 1 if the run cannot learn it."""
+    """Let ``--screen auto`` choose ``strength=auto``, and replace this value by 1 if the run cannot learn it.
+
+    A run that learns its strength drops ``--tune``, and gets a default number of rounds if messages may be late or
+    lost.
+    """
     if not isinstance(method, Laplacian):
         return log, method
     if has_auto_strength(method):
@@ -49,7 +53,11 @@ def decide_strength(log: DecisionLog, method: Method, facts: RunFacts) -> tuple[
 
 
 def _is_left_to_auto(log: DecisionLog, method: Laplacian, facts: RunFacts) -> bool:
-    """Return whether the user has asked for ``--screen auto``, and for nothing that refers to a fixed strength."""
+    """Return whether ``--screen auto`` may choose ``strength=auto``.
+
+    The run must personalise, leave 'laplacian' at its defaults, and be able to learn the strength. It must have neither
+    ``--tune`` nor mini-batches, and some rank must have more than two neighbours.
+    """
     config = log.config
     if not (
         is_screen_auto(config) and config.personalise and get_true_format(config) >= FIRST_FORMAT_WITH_LEARNT_STRENGTH
