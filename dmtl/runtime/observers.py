@@ -1,4 +1,8 @@
-"""The observers that follow a run while it lasts, and the outcome that it returns at its end."""
+"""The observers that follow a run while it lasts, and the outcome that it returns at its end.
+
+The last steps are those that personalise the models after the rounds. The silent twin is a copy of an attacked run in
+which the attackers send nothing.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +60,8 @@ class Message(NamedTuple):
     text: str
     warning: bool = False
     urgent: bool = False
-    """Whether even a quiet run shows it. Any process may emit urgent messages, but only the first emits others."""
+    """Whether even a quiet run shows it. Any process may emit urgent messages, and only the first emits the rest.
+    """
 
 
 class LastSteps(NamedTuple):

@@ -57,6 +57,7 @@ class TimeLeft:
 
 
 def _describe_duration(seconds: float) -> str:
+    """Return a rounded duration such as "3 min", in the largest unit of which it has at least two, or in seconds."""
     units = (("days", 86400), ("h", 3600), ("min", 60))
     unit, unit_seconds = next((pair for pair in units if seconds >= 2 * pair[1]), ("s", 1))
     return f"{max(1, round(seconds / unit_seconds))} {unit}"
@@ -81,7 +82,7 @@ class Plateau:
         self._subject = ""
 
     def update(self, evaluation: Evaluation) -> None:
-        """Record the mean error of the honest ranks in an evaluation."""
+        """Record the mean error of the honest ranks, by the first of ``_METRIC_LABELS`` with a finite value."""
         ranks = (node.view.rank for node in evaluation.nodes)
         honest_metrics = {
             rank: metrics
@@ -99,7 +100,10 @@ class Plateau:
                 return
 
     def describe(self) -> str:
-        """Return a sentence if the error has stopped moving, and otherwise an empty string."""
+        """Return a sentence if the error has stopped moving, and otherwise an empty string.
+
+        It must have stayed within 1 % of its last value for at least five evaluations and half of the rounds so far.
+        """
         if not self._errors:
             return ""
         last_round, last_error = self._errors[-1]
@@ -149,6 +153,7 @@ class ProgressBar(Observer):
             self._bar.update(self._task, description=describe_last_steps(progress))
 
     def _show_if_due(self) -> None:
+        """Start the bar after ``PROGRESS_DELAY`` seconds, if it is wanted and standard error is a terminal."""
         if (
             self._bar is None
             and monotonic() - self._start_time >= PROGRESS_DELAY

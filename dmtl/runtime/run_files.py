@@ -1,6 +1,8 @@
 """One process's access to the run folder: checking and claiming it, resuming, and writing events and checkpoints.
 
-A *start* is one launch of a job in the folder, so a run that has been resumed has several. Starts are numbered.
+A *start* is one launch of a job in the folder, so a run that has been resumed has several. Starts are numbered. The
+*record* of a fit is the description that is stored beside its models. The *silent twin* is a copy of an attacked run in
+which the attackers send nothing.
 """
 
 from __future__ import annotations
@@ -240,7 +242,9 @@ class RunFiles(Observer):
         return True
 
     def _is_finished(self, lagging_ranks: list[int], backend: Backend) -> bool:
-        """Return whether all ranks have written their models, in a run whose rounds are done. The call is collective.
+        """Return whether a run whose rounds are done has nothing left to write. The call is collective.
+
+        That is so if all ranks have written their models, or if there are ``lagging_ranks`` and all are Byzantine.
 
         Raises ResultsError if any of the ``lagging_ranks`` is honest, because no rounds are left in which it could
         rejoin.
@@ -261,12 +265,14 @@ class RunFiles(Observer):
         return all(backend.gather_results(lambda: int(has_models()))[1])
 
     def _describe_sites(self, ranks: Sequence[int]) -> str:
+        """Return the ranks and their labels as a phrase for a message to the user."""
         return name_sites(ranks, {rank: Site(rank, self._plan.label(rank)) for rank in ranks})
 
     def load(self, nodes: Sequence[Node]) -> list[NodeState]:
         """Return the states to resume from, or an empty list if the run begins at round 0.
 
-        Raises ResultsError if they are of different rounds, and the method would end at wrong models.
+        Raises ResultsError if they are of different rounds, and the method would end at wrong models, unless the user
+        has accepted that risk.
         """
         plan = self._plan
         if not self._resume_round:
@@ -349,7 +355,10 @@ class RunFiles(Observer):
         )
 
     def note(self, event: str, about: Collection[int] | None, **values: Any) -> None:
-        """Write an event other than an evaluation; see ``Run.note``."""
+        """Write an event other than an evaluation into the log of each node.
+
+        With ``about``, a node gets one event for each of these ranks that is its neighbour, and no other.
+        """
         for recorder in self._recorders.values():
             if about is None:
                 recorder.note(event, **values)
@@ -379,7 +388,7 @@ class RunFiles(Observer):
             recorder.note("stopped", round=state.view.round, signal=signal)
 
     def finish(self, states: States, influences: Mapping[int, Influence]) -> None:
-        """Write the final states, the models and the last events, and before them the record of a fit."""
+        """Write the final states, the models and the last events. A fit writes its record before them."""
         if self._is_fit:
             from dmtl.results._model.fit_record import write_fit_record  # Other runs need not load these two.
             from dmtl.results._model.validation import collect_fit_results

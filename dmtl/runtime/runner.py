@@ -1,5 +1,7 @@
 """The driver of every run, on any backend and from any entry point.
 
+The silent twin is a copy of an attacked run in which the attackers send nothing. It shows the influence of the attack.
+
 Theory of operation
 -------------------
 ``open`` refuses settings that the backend does not support, checks and claims the run folder if there is one, and
@@ -340,7 +342,7 @@ class Runner:
         self.backend.report(Site(view.rank, "", neighbours, gaps, is_finished, has_write_failed))
 
     def _is_cut_off(self) -> bool:
-        """Return whether an edge between honest ranks has fallen silent and has not been reconnected."""
+        """Return whether an edge between honest ranks was given up for silence and has not been reconnected."""
         byzantine = self.plan.byzantine
         if all(node.view.rank in byzantine for node in self.nodes):
             return False
@@ -353,6 +355,7 @@ class Runner:
         return self._find_end_reason() == "death"
 
     def _find_end_reason(self) -> Reason:
+        """Return the reason why the run ends. Of several, a death counts first and the method's goal second."""
         if not self.backend.signal and self._deaths.has_halted(self.states):
             return "death"
         if has_method_terminated(self.nodes, self.states):
@@ -397,9 +400,10 @@ class Runner:
         return text
 
     def _report_ending(self, outcome: Outcome) -> Outcome:
-        """Assess and report the final losses of the honest ranks, and return the outcome with these findings.
+        """Report whether the honest ranks' losses have risen or still fall, and return the outcome with these findings.
 
-        This is called once all processes have written their files.
+        This is called once all processes have written their files. The outcome is unchanged if the run was stopped, or
+        if it has a folder and another process writes its summary.
         """
         if outcome.stopped or (self.files and not (self.backend.first and self.backend.closes)):
             return outcome
@@ -431,11 +435,18 @@ class Runner:
             self.files.claim_folder(self.backend)
 
     def evaluate(self, states: States) -> None:
-        """Pass the models of some nodes to the observers; raise DivergedError if a loss grows without bound."""
+        """Pass an evaluation of the ``states`` to the observers, unless the run has halted for a lost rank.
+
+        Raises DivergedError if a loss grows without bound.
+        """
         if not self._deaths.halt_reason:  # Otherwise the states are of a round in which a message was missing.
             self._evaluate(states)
 
     def _evaluate(self, states: States, is_last: bool = False) -> None:
+        """Pass an evaluation of the ``states`` to the observers, and check its losses for divergence.
+
+        After the first evaluation, a node is left out if the user's own loop has logged nothing new for it.
+        """
         nodes = (
             self.nodes if len(states) == len(self.nodes) else [self._nodes_by_rank[state.view.rank] for state in states]
         )
@@ -479,7 +490,7 @@ class Runner:
             self.files.save(states, self._twin.pack(get_round(states)) if self._twin else ())
 
     def note(self, event: str, about: Collection[int] | None = None, **values: Any) -> None:
-        """Write an event, if there is a folder; see ``Run.note``."""
+        """Write an event if there is a folder, and keep track of lost and returned neighbours; see ``Run.note``."""
         if event == "lost":
             values |= {"why": str(values["why"]), "kind": find_kind(values["why"]).value}
         if event in ("lost", "returned"):

@@ -1,5 +1,9 @@
 """The transport for several ranks in one process. It copies messages, and its results are bitwise equal to MPI's.
 
+A board is the array into which all nodes of one message format write their latest messages. A batch is a set of similar
+nodes that step together, and a port connects one node or one batch to the board. A rushing rank is an attacker that
+receives before it sends.
+
 If some ranks are in other processes, a ``Border`` carries the messages between the processes; see ``groups``.
 """
 
@@ -170,6 +174,7 @@ class LocalRound:
         self._make_ports(form_batches(nodes.values()))
 
     def _make_ports(self, batches: list[NodeBatch]) -> None:
+        """Adopt the ``batches``, and make a port for each node outside them and then one for each batch."""
         self.batches = batches
         self._indices = {rank: index for index, rank in enumerate(self.nodes)}
         batched_ranks = {node.view.rank for batch in batches for node in batch.nodes}
@@ -200,6 +205,7 @@ class LocalRound:
         return self._join_states(new_states, get_round(states) + 1)
 
     def _divide_by_degree(self) -> None:
+        """Split each batch whose method needs equal numbers of neighbours into batches of one degree."""
         batches_to_divide = [batch for batch in self.batches if batch.needs_one_degree]
         reason = "the method can batch only ranks of equal degree, and theirs are rare"
         new_batches = [
@@ -208,7 +214,7 @@ class LocalRound:
         self._make_ports([batch for batch in self.batches if batch not in batches_to_divide] + new_batches)
 
     def _divide_states(self, states: Sequence[NodeState]) -> list[Any]:
-        """Return the state of each port."""
+        """Return the state of each port, given the ``states`` in the order of the nodes."""
         if isinstance(states, States) and states.indices is self._indices:
             return [*states.single.values(), *states.batched]
         states_by_rank = dict(zip(self.nodes, states, strict=True))
@@ -223,6 +229,7 @@ class LocalRound:
         return [states_by_rank[rank] for rank in self._single_ranks] + batch_states
 
     def _join_states(self, states: list[Any], round: int) -> States:
+        """Return the states of the ports as one sequence in the order of the nodes."""
         single_states = dict(zip(self._single_ranks, states, strict=False))
         return States(self._indices, single_states, states[len(single_states) :], round)
 
@@ -238,6 +245,7 @@ class LocalRound:
         return states
 
     def _deliver_messages(self, to_rushing: bool) -> None:
+        """Swap messages with the other processes, and fill the inboxes of the rushing ports or else of the others."""
         if self._border:
             self._border.swap(next(iter(self._boards.values())))
         for port in self._ports:

@@ -48,7 +48,7 @@ class AnchoredMedian(Screen):
             raise ConfigError(f"'anchored-median' has tie={self.tie}. It must be a weight from 0 to 1.")
 
     def capacity(self, neighbours: int) -> int:
-        """Return half the number of neighbours, rounded down, or 1 if there is a single neighbour."""
+        """Return half the number of neighbours, rounded down, or 1 for a single one, whose message is not used."""
         return 1 if neighbours == 1 else neighbours // 2
 
     def init(self, task: Task, view: View) -> Memory:

@@ -58,7 +58,7 @@ class Budgeted(Screen):
         return self.budget if neighbours >= self.least_neighbours() else 0
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
-        """Return the proven factor of ``Screen.bound``, or infinity if none is known.
+        """Return the proven factor c in |output - local vector| <= c * (largest honest distance), or infinity if none.
 
         The number ``byzantine`` of malicious neighbours must be within the screen's capacity.
         """

@@ -1,6 +1,7 @@
 """Distances from the local vector and averages of nearby vectors, for screens that clip or drop the farthest.
 
-The array ``rows`` (1 + k, d) holds the local vector x, followed by the vectors x_j of the k neighbours.
+The array ``rows`` (1 + k, d) holds the local vector x, followed by the vectors x_j of the k neighbours. A neighbour's
+share is the fraction, from 0 to 1, of its weight or of its difference x_j - x that a screen keeps.
 """
 
 from __future__ import annotations

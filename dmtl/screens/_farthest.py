@@ -13,11 +13,11 @@ __all__ = ["compute_removal_bound", "remove_outliers"]
 def remove_outliers(
     squared_distances: NDArray[np.float64], weights: NDArray[np.float64], f: int, first: int = 0
 ) -> NDArray[np.float64]:
-    """Return the share (m,) of each row that is left after removing the farthest row f times.
+    """Return the fraction (m,), from 0 to 1, of each row that is left after removing the farthest row f times.
 
     Each removal takes the row farthest from the weighted mean of the remaining rows. ``squared_distances`` has shape
     (m, m), and ``weights`` (m,) must not all be zero. Rows before the index ``first`` are never removed. Rows that tie
-    lose equal fractions of their shares, which add up to one row.
+    lose equal parts of what is left of them, which add up to at most one row.
     """
     share = np.ones(len(weights))
     removals_left = float(f)
@@ -35,5 +35,8 @@ def remove_outliers(
 
 
 def compute_removal_bound(m: int, f: int) -> float:
-    """Return the factor of ``Screen.bound`` for f removals from m vectors. The proof is in ``faba``."""
+    """Return 1 + 2 f m / ((m - f)(m - 2f)), the factor of ``Screen.bound`` for f removals from m vectors.
+
+    The proof is in ``faba``.
+    """
     return 1 + 2 * f * m / ((m - f) * (m - 2 * f))

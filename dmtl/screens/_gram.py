@@ -1,5 +1,8 @@
 """Accurate pairwise squared distances, tie-breaking and means of selected rows, for screens that select vectors.
 
+The rows are the local vector and then those of the k neighbours. A row's share says how far it is selected: 1 fully, 0
+not at all, and a fraction in a tie. A tile is a block of adjacent columns that fits in the cache.
+
 All sums are in float64, whatever the type of the rows. Sums of products in float32 keep six digits at best, and the
 lost digits would decide between neighbours with nearly equal scores. Converting a tile costs less than multiplying it,
 and memory is still read in float32.
@@ -134,7 +137,7 @@ def select_smallest(scores: NDArray[np.float64], count: int) -> NDArray[np.float
 
 
 def average_by_shares(rows: Mat, shares: NDArray[np.float64], status: Status = Status.UNCHOSEN) -> Mixed:
-    """Return a screen's output whose value is the mean of ``rows`` (1 + k, d), weighted by ``shares`` (1 + k,).
+    """Return a screen's output with the weighted mean ``shares @ rows / shares.sum()`` of ``rows`` (1 + k, d).
 
     The neighbours' shares become the trust, and a neighbour with a share below 1 gets ``status``.
     """

@@ -1,4 +1,7 @@
-"""Losses of received models on local data, for screens that judge neighbours by these losses."""
+"""Losses of received models on local data, for screens that judge neighbours by these losses.
+
+The array ``rows`` holds one model in each row. A gain is the decrease of the loss on one data row.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,8 @@ Judge = Callable[[Mat], Mat]
 def compute_mean_losses(rows: Mat, task: Task, view: View, held_out: bool) -> NDArray[np.float64]:
     """Return the mean loss (m,) of each model in ``rows`` (m, d), with infinity in place of NaN.
 
-    The loss is taken on the held-out data if ``held_out`` is true, and otherwise on this round's training batch.
+    The loss is taken on the held-out data if ``held_out`` is true, and otherwise on this round's training batch. It is
+    infinite if held-out data are asked for and there are none.
     """
     mean_losses: NDArray[np.float64]
     with np.errstate(all="ignore"):  # A malicious model may overflow.

@@ -1,4 +1,7 @@
-"""The mean of the values nearest to a centre in each column, which mean-around-median and Phocas share."""
+"""The mean of the values nearest to a centre in each column, which mean-around-median and Phocas share.
+
+The columns are processed in tiles, which are blocks of adjacent columns that fit in the cache.
+"""
 
 from __future__ import annotations
 
@@ -36,10 +39,11 @@ class _Tile(NamedTuple):
 
 
 def average_nearest_values(rows: Mat, f: int, around_median: bool) -> Mixed:
-    """Return the mean of the m - f values nearest to the centre of each column of ``rows`` (m, d), m > 2f.
+    """Return a screen's output with the mean of the m - f values nearest to the centre of each column, for m > 2f.
 
-    The centre is the median, or else the mean without the ``f`` largest and the ``f`` smallest values. If two values
-    are equally far from it, up to rounding, and only one can be kept, each counts by half.
+    ``rows`` has shape (m, d). The centre is the median if ``around_median``, or else the mean without the ``f`` largest
+    and the ``f`` smallest values. If two values are equally far from it, up to rounding, and only one can be kept, each
+    counts by half.
     """
     m, width = len(rows), compute_tile_width(rows)
     kept_count, tolerance = m - f, (m + 4) * float(np.finfo(rows.dtype).eps)

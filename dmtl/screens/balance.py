@@ -72,7 +72,10 @@ def check_balance_settings(name: str, gamma: float, kappa: float, alpha: float, 
 
 
 def compute_acceptance_limit(gamma: float, kappa: float, stop: int | None, view: View) -> float:
-    """Return the largest distance that is accepted in this round, relative to the norm of the local vector."""
+    """Return gamma exp(-kappa min(t / stop, 1)) for round t, or gamma if ``stop`` is None.
+
+    This is the largest distance that is accepted, relative to the norm of the local vector.
+    """
     decay = 1.0 if stop is None else math.exp(-kappa * min(view.round / stop, 1.0))
     return gamma * decay * (1 + 1e-9)  # The margin keeps rounding from deciding acceptance.
 

@@ -43,9 +43,11 @@ class Bucketing(PreScreen):
             raise ConfigError(f"'bucketing' has s={self.s}. s is the number of neighbours per bucket, at least 1.")
 
     def left(self, neighbours: int) -> int:
+        """Return the number of buckets, ceil(neighbours / s)."""
         return -(-neighbours // self.s)
 
     def groups(self, neighbours: int, view: View) -> NDArray[np.intp]:
+        """Return the bucket of each neighbour, which is drawn from the seed and the round."""
         bucket = np.empty(neighbours, np.intp)
         bucket[view.rng(Purpose.SCREEN).permutation(neighbours)] = np.arange(neighbours) // self.s
         return bucket

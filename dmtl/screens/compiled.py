@@ -62,7 +62,7 @@ def _import_numba() -> Any:
 
 
 def can_compile(rows: Mat) -> bool:
-    """Return whether there are compiled loops for ``rows`` (m, d)."""
+    """Return whether numba is usable and ``rows`` are 2 to 17 contiguous float vectors of length at least ``LONG``."""
     if rows.shape[1] < LONG or not 2 <= len(rows) <= _MAX_ROWS or rows.dtype not in (np.float32, np.float64):
         return False
     return rows.strides[1] == rows.itemsize and _import_numba() is not None
@@ -79,7 +79,10 @@ def can_compile_sums(rows: Mat, pairs: bool = False) -> bool:
 
 
 def choose_sum_backend(node: Node, sums: str) -> str:
-    """Return 'compiled' or 'numpy', the backend that sums distances for the node's screen under ``sums``."""
+    """Return 'compiled' or 'numpy', the backend that sums distances for the node's screen.
+
+    It is 'compiled' if ``sums`` is 'auto', the vectors are long, the screen is not linear and numba is usable.
+    """
     is_worth_compiling = node.message_shape[1] >= LONG and not node.screen.linear
     return "compiled" if sums == "auto" and is_worth_compiling and _import_numba() else "numpy"
 

@@ -1,4 +1,9 @@
-"""A screen that accepts neighbours by local losses, caps their weights, and stays near the local baseline."""
+"""A screen that accepts neighbours by local losses, caps their weights, and stays near the local baseline.
+
+The baseline v, or anchor, is a model that is trained on local data alone. A neighbour's gain is the decrease of the
+local loss after half a step towards its model, and its record is the moving average of its gains. ``slots`` are the
+indices of this round's senders in the memory, and ``block`` is the slice of the shared parameters.
+"""
 
 from __future__ import annotations
 
@@ -130,6 +135,7 @@ class GateCapAnchor(Screen):
         check_schedule(self.step_size, "'gate-cap-anchor' step_size")
 
     def lacks(self, task: Task, halves: bool) -> str:
+        """Describe the missing ``step_size`` or ``radius`` if the task cannot supply it, or return an empty string."""
         if self.step_size is None and not isinstance(task, Smooth):
             return (
                 "it takes its step size from the task, which has no smooth gradient. "
@@ -214,9 +220,10 @@ class GateCapAnchor(Screen):
     def _compute_relative_gains(
         self, rows: Mat, is_near: Mask, radius: float, memory: Memory, task: Task, block: slice
     ) -> Row | None:
-        """Return each neighbour's decrease (k,) of the loss, relative to the local loss, or -1 if it is far.
+        """Return a lower confidence bound (k,) on each neighbour's gain, relative to the local loss and within [-1, 1].
 
-        The result is None if this round's validation rows allow no comparison.
+        A far neighbour gets -1. The result is None if the radius is 0 or this round's validation rows allow no
+        comparison.
         """
         split = _choose_validation_split(memory)
         relative_gains = np.full(len(is_near), -1.0, like=rows)
@@ -244,7 +251,8 @@ class GateCapAnchor(Screen):
     ) -> Row:
         """Return the weights a (k,) of the neighbours, which are proportional to their records and capped.
 
-        A neighbour gets no weight if it is far, still in its warm-up, or harmful on the held-out rows.
+        A neighbour gets no weight if its record is not positive, or if it is far, still in its warm-up, or harmful on
+        the held-out rows.
         """
         scores = np.where(is_near & (memory.judged[slots] > self.warm_up), np.maximum(memory.record[slots], 0.0), 0.0)
         candidates = np.flatnonzero(is_true_on_any_node(scores != 0))
@@ -284,7 +292,10 @@ def _record_gains(memory: Memory, slots: NDArray[np.int64], gain: Row | None, nu
 
 
 def _estimate_widening(memory: Memory, task: Task) -> float:
-    """Return the factor q, the estimated error of the baseline over the distance of the two half-data models."""
+    """Return the factor q in [1, 3], the estimated error of the baseline over the distance of the half-data models.
+
+    Without held-out rows it is 1.
+    """
     if not task.held_out_rows:
         return 1.0
     midpoint = memory.halves.mean(axis=0, keepdims=True)

@@ -61,7 +61,7 @@ class MDA(Budgeted):
 
 
 def select_by_diameter(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
-    """Return, for each row, the share (m,) of the minimum-diameter subsets of m - f rows that contain it.
+    """Return, for each row, the fraction (m,) of the minimum-diameter subsets of m - f rows that contain it.
 
     ``squared_distances`` has shape (m, m).
     """
@@ -117,7 +117,7 @@ def _iterate_members(rows: int) -> Iterator[int]:
 
 
 def _compute_kept_shares(families: Iterator[tuple[int, int, int]], m: int) -> NDArray[np.float64]:
-    """Return, for each row, the share (m,) of the subsets from ``_enumerate_covers`` that keep it."""
+    """Return, for each row, the fraction (m,) of the subsets from ``_enumerate_covers`` that keep it."""
     total, kept_counts = 0, [0] * m
     for kept_rows, free_rows, drops in families:
         size = free_rows.bit_count()

@@ -46,9 +46,11 @@ class NNM(PreScreen):
         return 2 * self.f
 
     def _count_confined(self, neighbours: int) -> int:
+        """Return f, the largest number of malicious vectors with which the honest outputs stay bounded."""
         return self.f
 
     def spread(self, rows: int) -> float:
+        """Return 1 + 2 f / (m - f) for m ``rows``, the factor by which honest vectors may move from the local one."""
         return 1 + 2 * self.f / max(rows - self.f, 1)
 
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:

@@ -1,4 +1,8 @@
-"""A pipeline of pre-screens that ends with a screen."""
+"""A pipeline of pre-screens that ends with a screen.
+
+The rows are the vectors that a stage receives: the local one and then one for each neighbour, unless an earlier stage
+has merged some. The capacity of a stage is the number of Byzantine neighbours that it withstands.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +82,11 @@ class Piped(Screen):
         return self.screen.lacks(task, halves)
 
     def capacity(self, neighbours: int) -> int:
-        """Return the largest capacity of any stage, given the number of rows that reach that stage."""
+        """Return the largest capacity of any stage, given the number of rows that reach that stage.
+
+        A stage counts only up to the number of attackers with which the earlier stages keep the honest rows bounded,
+        unless it is a final screen that withstands any number.
+        """
         max_capacity = 0
         confined_count = neighbours
         for part in self.pre:
@@ -92,11 +100,19 @@ class Piped(Screen):
         )
 
     def _range_capacity(self, neighbours: int) -> int:
+        """Return the most attackers with which each coordinate of the result stays between honest values.
+
+        That is the final screen's number for the rows that reach it, or 0 if a pre-screen may leave that range.
+        """
         for part in self.pre:
             neighbours = part.left(neighbours)
         return self.screen._range_capacity(neighbours) if all(part._keeps_range for part in self.pre) else 0
 
     def _holds_with(self, rows: int, neighbours: int, suspects: int) -> bool:
+        """Return whether every stage is as strong with ``rows`` received vectors as with ``neighbours`` of them.
+
+        At most ``suspects`` of the vectors can be malicious.
+        """
         for part in self.pre:
             if not part._holds_with(rows, neighbours, min(suspects, rows)):
                 return False
@@ -105,7 +121,10 @@ class Piped(Screen):
         return self.screen._holds_with(rows, neighbours, min(suspects, rows))
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        """Compose the bounds of the stages, or return None if a stage merges rows, whose weights are unknown."""
+        """Return the composition of the stages' bounds, or None if the final screen has none.
+
+        It is also None if a stage merges rows, because their weights are unknown.
+        """
         spread, rows = 1.0, len(weights)
         row_bound: Bound | None = None  # It bounds all rows, even malicious ones, so all can count as honest.
         for part in self.pre:

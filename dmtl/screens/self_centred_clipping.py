@@ -127,13 +127,19 @@ class SelfCentredClipping(Budgeted):
 
 
 def _compute_practical_radius(distance: NDArray[np.float64], weights: Vec, b: int) -> float:
-    """Return the paper's practical radius for the distances (k,) and the neighbours' weights (k,)."""
+    """Return sqrt(sum_j w_j d_j^2 / delta) over the neighbours that remain without the farthest of weight delta.
+
+    Here delta is the sum of the b largest of the neighbours' ``weights`` (k,). The radius is infinite if delta is 0.
+    """
     delta = number(np.sort(weights.astype(np.float64))[::-1][:b].sum())
     return compute_clipping_radius(distance, weights * drop_farthest(distance, weights, delta), delta)
 
 
 def _compute_oracle_radius(distance: NDArray[np.float64], weights: Vec, view: View) -> float:
-    """Return the paper's theoretical radius, which depends on the Byzantine ranks."""
+    """Return sqrt(sum_j w_j d_j^2 / delta) over the honest neighbours, where delta is the weight of the others.
+
+    The radius is infinite if delta is 0.
+    """
     is_byzantine = np.array([source in view.colluders for source in view.sources], dtype=np.bool_)
     return compute_clipping_radius(
         distance, np.where(is_byzantine, 0.0, weights), float(weights[is_byzantine].sum(dtype=np.float64))

@@ -57,6 +57,7 @@ class SMEA(Budgeted):
             )
 
     def most_neighbours(self) -> int:
+        """Return the largest number of neighbours for which the search over all subsets stays within ``MAX_WORK``."""
         k = 2 * self.f
         while _estimate_work(k + 2, self.f) <= MAX_WORK:
             k += 1
@@ -80,7 +81,7 @@ def _estimate_work(m: int, f: int) -> int:
 
 
 def _select_by_eigenvalue(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
-    """Return, for each of m rows, the share (m,) of the best subsets of m - f rows that contain it.
+    """Return, for each of m rows, the fraction (m,) of the best subsets of m - f rows that contain it.
 
     A subset is best if it minimises the largest eigenvalue of its scatter matrix.
     """
@@ -118,7 +119,7 @@ def _list_subsets(m: int, n: int) -> NDArray[np.intp]:
 
 
 def _sum_over_pairs(membership: NDArray[np.float64], pair_values: NDArray[Any]) -> NDArray[np.float64]:
-    """Return the sum of ``pair_values`` (m, m) over all pairs of members of each subset.
+    """Return the sum of ``pair_values`` (m, m) over all ordered pairs of members of each subset.
 
     ``membership`` (c, m) is the indicator matrix of the c subsets.
     """

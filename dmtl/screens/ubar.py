@@ -63,7 +63,7 @@ class UBAR(Screen):
         return self.held_out
 
     def capacity(self, neighbours: int) -> int:
-        """Return the share 1 - rho of the neighbours. With more attackers, all of the nearest may be Byzantine."""
+        """Return k - ceil(rho k) for k neighbours. With more attackers, all of the nearest may be Byzantine."""
         return neighbours - self._count_nearest(neighbours)
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:

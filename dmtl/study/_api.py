@@ -293,7 +293,10 @@ def _get_option_name(keyword: str) -> str:
 
 
 def _label_values(option: str, values: Any) -> dict[str, Any]:
-    """Return the values of an option, keyed by their labels in the table."""
+    """Return the values of an option by their labels in the table, with scalars converted to text.
+
+    Raises ConfigError unless ``values`` is a non-empty collection whose members can be told apart.
+    """
     if isinstance(values, str) or not isinstance(values, Iterable) or hasattr(values, "columns"):
         raise ConfigError(f"over[{option!r}] is of type {type(values).__name__}. Give a list of values.")
     if isinstance(values, Mapping):
@@ -350,7 +353,7 @@ def _has_user_object(value: Any) -> bool:
 
 
 def _read_options(options: dict[str, Any]) -> dict[str, Any]:
-    """Return the settings of one run. The spec of a frame gains a digest of its cells, which identifies the run."""
+    """Return the settings of one run. A data frame's path gains a digest of its cells, which identifies the run."""
     arguments = dict(options)
     data = arguments.pop("data", DEFAULTS["data"])
     tasks = arguments.pop("tasks", None)

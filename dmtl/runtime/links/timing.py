@@ -21,6 +21,7 @@ class Timing:
     """Records the time spans that a rank spends in each phase of its rounds."""
 
     def __init__(self, nodes: list[Node]) -> None:
+        """Start the recording, and replace the screen of each node by a wrapper that times it."""
         self._start_time = perf_counter()
         self._start_timestamp = time()
         self.round = 0
@@ -46,6 +47,7 @@ class Timing:
         return {"began": self._start_timestamp, "sums": sums, "spans": self._spans}
 
     def _add_span(self, phase: str, start: float) -> None:
+        """Add the time since ``start`` to the sum of ``phase``, and store the span unless ``MAX_SPANS`` are stored."""
         duration = perf_counter() - start
         self._sums[phase] = self._sums.get(phase, 0.0) + duration
         if len(self._spans) < MAX_SPANS:

@@ -74,7 +74,10 @@ class Local(Backend):
             self.run.evaluate([state])
 
     def get_virtual_times(self, states: States) -> Sequence[float]:
-        """Return the virtual time of each state, or nothing unless ranks are asynchronous or delays are emulated."""
+        """Return the virtual time of each state, or nothing if the run has no virtual clock.
+
+        Asynchronous ranks have one. Synchronous ranks have one if delays are emulated and the rounds have a limit.
+        """
         if self.plan.config.asynchronous:
             return [self._now] * len(states)
         if not self.plan.conditions.timed or self.plan.config.rounds == OPEN_END:

@@ -9,6 +9,7 @@ neighbour at most, because it waits at the barrier in every round.
 
 The barrier spans each connected group of processes. Its first member has a socket to each of the others, and exchanges
 one byte with each in a round. So the open files grow with the number of processes, and not with that of their pairs.
+The silent twin, a copy of an attacked run in which the attackers send nothing, has buffers and sockets of its own.
 
 A signal reaches the parent. It chooses a round that no process can have passed, and the others read it from shared
 memory. A process that fails closes its sockets, the others of its group notice that and end too, and the parent raises
@@ -60,7 +61,11 @@ _LINK_BYTES = 200
 
 
 def choose_process_count(plan: Plan) -> int:
-    """Return the number of processes for a simulation: 1, or with many ranks as many as cores and memory allow."""
+    """Return the number of processes for a simulation: 1, or with many ranks as many as cores and memory allow.
+
+    It is always 1 with asynchronous ranks, emulated delays, a task on a device or a set-up before round 0, and on a
+    system that cannot fork or report the usable cores.
+    """
     if (
         plan.topology.size < MIN_RANKS_TO_FORK
         or plan.config.asynchronous
@@ -73,7 +78,7 @@ def choose_process_count(plan: Plan) -> int:
     if not (hasattr(os, "sched_getaffinity") and hasattr(os, "fork")):
         return 1
     max_processes = min(count_cores() // count_threads(), plan.topology.size // _MIN_RANKS_PER_PROCESS)
-    # A process may come to copy all pages of its parent except the rows, which it only reads.
+    # A process may come to copy all pages of its parent except the data, which it only reads.
     copied_bytes = measure_resident_memory() - sum(array.nbytes for array in get_storage_arrays(plan.pool.x))
     return limit_processes(
         max_processes, _FILES_PER_PROCESS, copied_bytes + _LINK_BYTES * len(plan.topology.mixing.links.source)
@@ -266,13 +271,13 @@ class SharedExchange(TwinExchange):
         return self._mailbox.open()
 
     def _notify(self, processes: Iterable[int]) -> None:
-        """Send the barrier byte to each process."""
+        """Send each process the barrier byte, which says whether this process's run has ended."""
         for process in processes:
             with suppress(OSError):  # The next wait for that process fails.
                 self._sockets[process].send(bytes([self.has_run_ended]))
 
     def _wait_for(self, processes: Iterable[int]) -> None:
-        """Wait for the barrier byte of each process. Raise TransportError if one has ended."""
+        """Wait for the barrier byte of each process. Raise TransportError unless it comes and equals this one's."""
         for process in processes:
             try:
                 answer = self._sockets[process].recv(1)

@@ -156,7 +156,7 @@ class _VirtualExchange(Exchange):
                 link.send(_Message(arrival_time, self.round, vectors), self.now)
 
     def receive(self) -> Inbox:
-        """Return the newest messages that have arrived."""
+        """Return the newest message of each in-neighbour with its age. One older than ``max_age`` is missing."""
         for row, link in enumerate(self.incoming_links):
             message = link.receive(self.now)
             if message:

@@ -25,7 +25,7 @@ _OUTPUT_DESCRIPTORS = (1, 2)
 
 
 def abort_job(code: int) -> None:
-    """Abort all ranks with this exit code, once the launcher has read the output of this rank."""
+    """Abort all ranks with this exit code, once the launcher has read this rank's output or after ``LONGEST_WAIT``."""
     for stream in filter(None, (sys.stdout, sys.stderr)):
         with suppress(OSError, ValueError):  # The user's program may have closed it.
             stream.flush()
@@ -37,6 +37,7 @@ def abort_job(code: int) -> None:
 
 
 def _has_unread_bytes(descriptor: int) -> bool:
+    """Return whether a file descriptor is a pipe that still holds bytes for its reader."""
     try:
         return stat.S_ISFIFO(os.fstat(descriptor).st_mode) and any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
     except OSError:

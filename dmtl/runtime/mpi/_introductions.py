@@ -1,4 +1,8 @@
-"""Before round 0, neighbours in an MPI job exchange the contacts and keys that they need to reconnect over TCP."""
+"""Before round 0, neighbours in an MPI job exchange the contacts and keys that they need to reconnect over TCP.
+
+A contact holds the addresses and the port on which a rank listens. A key is a secret that the two ends of an edge
+share.
+"""
 
 from __future__ import annotations
 

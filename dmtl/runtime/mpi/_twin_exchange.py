@@ -48,7 +48,10 @@ class MpiTwinExchange(TwinExchange):
         self._status_bytes = {process: np.zeros(1, np.uint8) for process in (*self._view.sources, *self._view.targets)}
 
     def send(self, outbox: Outbox) -> None:
-        """Swap the messages of a round. Raise TransportError if the run or its twin has lost a neighbour."""
+        """Send and receive the messages of a round.
+
+        Raises TransportError if the run or its twin has lost a neighbour, or if a neighbour's status byte differs.
+        """
         self._wait_start_time = read_waiting_clock()
         if not self._run_connections.lost:
             self._wire.run_round(lambda: self._swap_messages(outbox))
@@ -95,7 +98,10 @@ class MpiTwinExchange(TwinExchange):
         self._wire.post([*self._status_bytes], np.array([_LEAVES], np.uint8), with_lost=True)
 
     def close(self) -> None:
-        """Receive the last status bytes, and free the communicator. All processes must have called ``leave``."""
+        """Receive the last status bytes, and free the communicator unless a neighbour is lost.
+
+        All processes must have called ``leave``.
+        """
         self._wait_start_time = read_waiting_clock()
         while not self._wire.lost:
             pending_buffers = {process: byte for process, byte in self._status_bytes.items() if byte[0] != _LEAVES}

@@ -190,7 +190,7 @@ class AsynchronousExchange(Exchange):
             target.send(mailbox.edges[index] if per_edge else mailbox.sent)
 
     def receive(self) -> Inbox:
-        """Return the newest message of each neighbour."""
+        """Return the newest message of each in-neighbour with its age, without waiting."""
         age = self._age
         # Messages are read straight into the mailbox, so a row without a new message keeps its old one.
         for row, source in enumerate(self._sources):
@@ -207,12 +207,15 @@ class AsynchronousExchange(Exchange):
         return self.mailbox.open(np.array(age)) if any(age) else self.mailbox.open()
 
     def give_up(self, rank: int, why: str) -> None:
-        """Give up the edge to a neighbour."""
+        """Give up the edge from ``rank``, if it is an in-neighbour that is not lost already."""
         if rank in self._source_ranks and rank not in self.lost:
             self._give_up(rank, why)
 
     def drain(self) -> None:
-        """Discard unexpected MPI messages, which are all those from ranks that share memory or were given up."""
+        """Call ``poll``, and discard the MPI messages of in-neighbours that share memory or were given up.
+
+        A neighbour that shares memory has no reason to send any, so it is given up for flooding if it does.
+        """
         if self._poll:
             self._poll()
         for rank in self._source_ranks:
@@ -221,7 +224,10 @@ class AsynchronousExchange(Exchange):
                 self._give_up(rank, FLOODS)
 
     def leave(self) -> None:
-        """Mark the newest message as the last, and wait until all neighbours have finished. Nothing is freed."""
+        """Mark the newest message as the last, and wait until each neighbour has finished, failed or timed out.
+
+        Nothing is freed.
+        """
         if self._has_left:
             return
         self._has_left = True
@@ -262,7 +268,8 @@ class AsynchronousExchange(Exchange):
     def _advance_age(self, row: int, source: Source) -> int:
         """Return the new age of a row whose sender has sent nothing new.
 
-        If the row is too old or its sender has failed, the row is marked as missing and its age is -1.
+        If the row is too old, it is marked as missing and its age is -1. The same holds if its sender has failed, which
+        is then given up, unless a last message can still be read.
         """
         failure = source.describe_failure()
         if failure:
@@ -281,7 +288,7 @@ class AsynchronousExchange(Exchange):
             self._on_loss(rank, self.lost[rank])
 
     def _find_unfinished(self, sources: dict[int, Source], senders: dict[int, Outgoing]) -> set[int]:
-        """Return the neighbours that have not sent their last message, or not received this rank's."""
+        """Return the neighbours, except lost ones, that have yet to send their last message or receive this rank's."""
         pending_ranks = {rank for rank, target in senders.items() if not target.is_done}
         pending_ranks |= {
             rank for rank, source in sources.items() if not (source.finished or source.describe_failure())

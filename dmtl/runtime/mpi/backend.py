@@ -1,5 +1,8 @@
 """The backend of one process in an MPI job: how it connects, stops after a signal, fails and leaves.
 
+A notice is a short message with the status of a rank; see ``notices``. The silent twin is a copy of an attacked run in
+which the attackers send nothing.
+
 Theory of operation
 -------------------
 *Stopping.* A rank that stopped as soon as it gets a signal would leave its neighbours waiting. So the handler lets the
@@ -122,9 +125,10 @@ class MpiBackend(Connected):
         return self.collective.compare_and_close(identity.encode())
 
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
-        """Raise AgreedError if any process has an ``error`` or another ``identity``. The call is collective.
+        """Raise AgreedError if any process has an ``error``, another ``identity`` or another message ``shape``.
 
-        The collective is closed first, so that no process waits for the answers of one that has failed.
+        The call is collective. ``self.collective`` is closed first, so that no process waits for the answers of one
+        that has failed.
         """
         self._is_awaited = False
         self.collective.close(failed=True)
@@ -149,7 +153,7 @@ class MpiBackend(Connected):
         return results[0]
 
     def gather(self, numbers: Sequence[int]) -> list[list[int]]:
-        """Return the ``numbers`` of each process."""
+        """Return the first 256 ``numbers`` of each process, without negative ones. The call is collective."""
         was_awaited = self._is_awaited
         self._is_awaited = False  # After an error all ranks know of it.
         numbers_by_process = gather_rounds(self.comm, numbers)
@@ -283,12 +287,16 @@ class MpiBackend(Connected):
         return arrivals
 
     def on_signal(self, round: int, number: int) -> None:
-        """Set the time for an emergency checkpoint if the launcher will soon kill this process."""
+        """Set the time for an emergency checkpoint, ``SAVE_DELAY`` from now, unless the signal is SIGUSR1."""
         if self._is_killed_soon:
             self._save_time = monotonic() + SAVE_DELAY
 
     def run_to_common_stop(self, states: States) -> States:
-        """Run to the latest round that any rank has voted for, if all vote in time."""
+        """Vote for a stop round, run to the latest vote if all ranks vote in time, and return the states.
+
+        If the votes are slow and the launcher will soon kill this process, the states are saved first. An asynchronous
+        rank runs no further, and neither does one whose signal most others did not get.
+        """
         from dmtl.runtime.mpi.shutdown import agree_on_stop_round
 
         config = self.plan.config
@@ -372,10 +380,10 @@ class MpiBackend(Connected):
             finalize(code, limit, warning if self.comm.rank == 1 else "")
 
     def _would_end_others(self) -> bool:
-        """Wait for all other ranks after a finished run with a lost edge; return whether some may still be running.
+        """Return whether an exit code above 0 could kill ranks that are still running, after waiting for them.
 
-        A fault-tolerant mpirun kills them at the first exit code above 0. So only the ranks that end later return such
-        a code.
+        A fault-tolerant mpirun kills them at the first such code, so only the ranks that end later return one. The
+        result is False, without a wait, if the job is not fault tolerant or the run has not begun or has halted.
         """
         from dmtl.runtime.mpi.shutdown import wait_for_finish
 
@@ -460,7 +468,10 @@ class MpiBackend(Connected):
             self.notices.publish_notice(notice, self.notices.other_ranks)
 
     def _poll(self) -> None:
-        """Process the notices of other ranks, stop too if most have got a signal, and save if the vote is too slow."""
+        """Process the notices of other ranks, stop too if most have got a signal, and save if the vote is too slow.
+
+        Neighbours that flood this rank with notices, or that have left, are given up.
+        """
         from dmtl.runtime.mpi.shutdown import find_majority_signal
 
         senders = self.notices.read()
@@ -479,7 +490,10 @@ class MpiBackend(Connected):
             self._save_now(self.get_round_start_states(self.stop))
 
     def _find_finished(self) -> list[int]:
-        """Return the neighbours that have finished before the present round: they send nothing more."""
+        """Return the neighbours that have finished or failed by the present round, and are not yet given up.
+
+        In an asynchronous run the result is all ranks that have failed.
+        """
         from dmtl.runtime.mpi.notices import Status
 
         if self.stop.state is None:
@@ -527,7 +541,10 @@ class MpiBackend(Connected):
         return f"{'the process of ' if len(ranks) > 1 else ''}{name_sites(ranks, {})}"
 
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
-        """Log an edge that was given up. Dead ranks are reported to the user only at the end, by one rank."""
+        """Log an edge that was given up, and warn the user unless the neighbour has died or the run has halted.
+
+        Dead ranks are reported to the user only at the end, by one rank.
+        """
         if isinstance(self.unit, Group):  # The exchange counts messages, and a round may have several.
             loss = loss._replace(round=self.stop.state.view.round if self.stop.state else self.start_round)
             cast(dict[int, LostEdge], self.exchange.lost)[neighbour] = loss

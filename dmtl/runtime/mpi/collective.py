@@ -1,5 +1,7 @@
 """The ``Collective`` of an MPI rank, which gathers answers to queries from all ranks before round 0.
 
+A query is an all-gather that is named by a ``topic``. The bytes that a rank contributes are its answer, or ``fact``.
+
 Theory of operation
 -------------------
 A rank whose file is missing must not leave the others waiting for its answer. So each answer is preceded by a record of
@@ -57,7 +59,11 @@ class MpiCollective(Collective):
         self._is_open = True
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
-        """Send ``fact`` to all ranks, and return the answer of each. Raise ElsewhereError if a rank has failed."""
+        """Send the bytes ``fact`` to all ranks, and return the bytes that each rank has sent for this ``topic``.
+
+        Raises ElsewhereError if a rank has failed, and ConfigError if the ranks have different topics or their answers
+        together exceed ``MAX_TOTAL_BYTES``.
+        """
         assert self._is_open, f"{topic} is asked after the ranks have agreed"
         digest = int.from_bytes(hashlib.sha256(f"{topic} {_PROTOCOL}".encode()).digest()[:7], "little")
         digests, lengths = gather_records(self._comm, digest, len(fact))
@@ -106,7 +112,7 @@ class MpiCollective(Collective):
 
 
 def gather_records(comm: MPI.Intracomm, first: int, second: int) -> tuple[list[int], list[int]]:
-    """Gather two numbers from every rank, and return the list of first numbers and the list of second numbers.
+    """All-gather the integers ``first`` and ``second``, and return one list for each, in the order of the ranks.
 
     The lists hold Python integers, whose sums cannot overflow.
     """

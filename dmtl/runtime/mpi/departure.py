@@ -36,7 +36,10 @@ _lock = Lock()
 
 
 def schedule_notice(tell: Callable[[], object], wait: Callable[[], object] | None = None) -> None:
-    """Schedule one call of ``tell``, soon or at exit, and a call of ``wait`` after it at the exit of the process."""
+    """Schedule ``tell``, which notifies the other ranks, and ``wait``, which is called at the exit of the process.
+
+    ``tell`` is called once: after ``DELAY`` seconds if MPI is thread-safe, and at the latest before ``wait``.
+    """
     pid = os.getpid()
 
     def at_exit() -> None:

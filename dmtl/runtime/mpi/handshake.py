@@ -76,7 +76,7 @@ def compare_ranks(
 
 
 def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int] | None) -> list[list[int]]:
-    """Return the first 256 ``rounds``, or other non-negative integers, of every rank. The call is collective.
+    """Return the first 256 ``rounds``, or other integers, of every rank, without negative ones. The call is collective.
 
     ``rounds`` is None if this rank has left. The others then raise TransportError, as all do if a rank claims more than
     256 numbers. The first number travels with the count, so that a single one needs no second call.

@@ -89,6 +89,7 @@ def detect_launcher(environment: Mapping[str, str] = os.environ) -> Launch:
 
 
 def _read_launch(environment: Mapping[str, str]) -> Launch:
+    """Return the launch that the first matching variables describe, even if this process has only inherited them."""
     is_slurm = environment.get("PMIX_NAMESPACE", "").startswith("slurm.")
     for name, rank_variable, size_variable in _LAUNCHERS:
         rank_text = environment.get(rank_variable, "")

@@ -38,7 +38,7 @@ def build_job_environment() -> dict[str, str]:
 
 
 def share_cores(ranks: int) -> dict[str, str]:
-    """Return the environment variable that divides the cores among ``ranks`` ranks, unless the user has set threads."""
+    """Return the variable OMP_NUM_THREADS: the user's thread count if one is set, or else the cores per rank."""
     user_threads = os.environ.get("OMP_NUM_THREADS") or os.environ.get("DMTL_THREADS")
     return {"OMP_NUM_THREADS": user_threads or str(max(1, count_cores() // ranks))}
 

@@ -1,5 +1,7 @@
 """The exchange of an attacker that violates the protocol, between synchronous MPI ranks.
 
+A side channel is a communicator that ranks poll besides that of the models; see ``notices``.
+
 Where its attack sends silence to a target, something malformed is transmitted instead: too much, too little, too often,
 of another type, or nothing at all; or the silence itself, together with malformed messages on the side channels. All
 other messages are sent in the ordinary way, so that the attacker can be honest at first. In the simulator such a rank
@@ -77,11 +79,12 @@ class MalformedExchange(NeighbourExchange):
         return self.mailbox.open()
 
     def close(self) -> None:
-        """Free requests and communicator."""
+        """Wait up to ``FLUSH_TIMEOUT`` for the malformed messages, and free the requests and the communicator."""
         self._flush(FLUSH_TIMEOUT)
         super().close()
 
     def _send_malformed(self, target: int) -> None:
+        """Send ``target`` the buffers that the attack makes of its message, and stop if too many stay in flight."""
         tag = self.connections.requests.take_send_tag(target)
         # The message is copied, because it may still be in flight when the next round writes the mailbox.
         message = self.mailbox.edges[self._view.targets.index(target)].copy()

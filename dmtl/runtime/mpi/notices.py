@@ -152,11 +152,11 @@ class Notices:
         longest: float = inf,
         progress: Callable[[], None] | None = None,
     ) -> set[int]:
-        """Wait until each of ``ranks`` has agreed and has received this rank's notice, or is dead.
+        """Wait until each of ``ranks`` is dead, or satisfies ``has_agreed`` and has received this rank's notice.
 
         Returns the ranks that are still pending when the wait ends. It ends early once all of them have been silent for
-        ``patience`` seconds, or after ``longest`` seconds. ``has_agreed`` is called only with ranks that have sent a
-        notice, and ``progress`` is called repeatedly.
+        ``patience`` seconds, after ``longest`` seconds, or ``GRACE`` seconds after all ranks have reached the barrier.
+        ``has_agreed`` is called only with ranks that have sent a notice, and ``progress`` is called repeatedly.
         """
         start_time = last_send_time = read_waiting_clock()
         last_seen_times = dict.fromkeys(ranks, start_time)
@@ -231,6 +231,7 @@ class Notices:
         self._comm.Free()
 
     def _send_notice(self, ranks: Iterable[int]) -> None:
+        """Start to send this rank's present notice to ``ranks``, without waiting."""
         self._pending_requests = [request for request in self._pending_requests if not has_ended(request)]
         for rank in ranks:
             with suppress(MPI.Exception):  # That rank is dead.
@@ -239,12 +240,13 @@ class Notices:
                 self._pending_requests.append(self._last_requests[rank])
 
     def _count_messages(self, rank: int, messages: int) -> None:
+        """Add to the number of messages from ``rank``, and mark it as flooding beyond ``MAX_NOTICES``."""
         self._message_counts[rank] += messages
         if self._message_counts[rank] > MAX_NOTICES:
             self.flooding_ranks.add(rank)
 
     def _is_delivered(self, rank: int) -> bool:
-        """Return whether a rank has received the newest notice that was sent to it."""
+        """Return whether no notice to a rank is in flight: the newest was received or has failed, or none was sent."""
         return rank not in self._last_requests or has_ended(self._last_requests[rank])
 
 

@@ -99,7 +99,7 @@ class Incoming:
         """Whether the message that was read last was its sender's last."""
 
     def read(self, out: Mat) -> bool:
-        """Copy the newest message to ``out`` (f, d) and return True. Without a new message, only return False."""
+        """Copy the newest intact message to ``out`` (f, d) and return True, or return False if none is new."""
         has_new_message = False
         for _ in range(MAX_READS):
             if not self._poll_frame():
@@ -132,7 +132,10 @@ class Incoming:
         return True
 
     def _start_receive(self) -> MPI.Request | None:
-        """Start to receive the next message and return its request, or None if none has come or it is malformed."""
+        """Start to receive the next message and return its request, or None if none has come.
+
+        The result is also None if the message is malformed or a second one has come. The edge has then failed for good.
+        """
         status = MPI.Status()
         message = self._comm.Improbe(self._source, MPI.ANY_TAG, status)
         if message is None:

@@ -357,13 +357,12 @@ class Connections:
             self._mailbox.forget(lost_rows)
 
     def give_up(self, rank: int, reason: str) -> None:
-        """Give up the edge to a neighbour for the reason ``reason``. The ``poll`` callback may call this."""
+        """Give up the edge to ``rank`` for good, if it is a neighbour. The ``poll`` callback may call this."""
         if rank in self._view.sources or rank in self._view.targets:
             self._give_up(rank, reason)
 
     def keep_alive(self, chain_length: int) -> None:
-        """Call ``poll`` and send heartbeats if they are due, while this rank waits for something other than these
-        edges.
+        """Call ``poll`` and send the heartbeats that are due, during a wait for something other than these edges.
 
         ``chain_length`` is the number of waiting ranks behind this one.
         """
@@ -409,7 +408,10 @@ class Connections:
                 batch = self._drop_faulty_neighbours(batch, now)
 
     def _match_arrivals(self, batch: Batch) -> bool:
-        """Begin to receive the long messages that have arrived; return whether all have."""
+        """Begin to receive the long messages that have arrived, and return whether all have.
+
+        The sender of a message that does not fit is given up.
+        """
         status = MPI.Status()
         for source, tag in list(batch.unmatched.items()):
             message = self._comm.Improbe(source, tag, status)
@@ -422,7 +424,10 @@ class Connections:
         return not batch.unmatched
 
     def _drop_failed_edges(self, batch: Batch, error: MPI.Exception) -> Batch:
-        """Give up the edges on which MPI has reported an error, and return the rest of the batch."""
+        """Give up the edges on which MPI has reported an error, and return the rest of the batch.
+
+        Raises RevokedError if another rank has ended the job, and TransportError if the error belongs to no edge.
+        """
         # This comes first, because a revoked communicator fails on every edge and no neighbour is to blame.
         if is_fault_tolerant() and self._comm.Is_revoked():
             raise RevokedError("another rank has failed and ended the job.") from None
@@ -439,7 +444,10 @@ class Connections:
         return batch.drop_peers(self.lost)
 
     def _drop_faulty_neighbours(self, batch: Batch, now: float) -> Batch:
-        """Give up neighbours that flood or do not answer, and return the rest of the batch."""
+        """Give up neighbours that flood or do not answer, and return the rest of the batch.
+
+        This is the periodic check of a long wait, so it also calls ``poll``, serves the TCP edges and warns of a stall.
+        """
         earlier_losses = set(self.lost)
         if self._poll:
             self._poll()
@@ -504,7 +512,7 @@ class Connections:
                     self._heartbeats.append(self._comm.Isend(content, target, HEARTBEAT_TAG))
 
     def _check_floods(self, now: float, unmatched_sources: Container[int] = ()) -> None:
-        """Give up neighbours that send unexpected messages, and discard those messages."""
+        """Receive the heartbeats, give up in-neighbours that flood, and discard the messages of all lost ones."""
         for source in self._view.sources:
             if source not in self.lost and (
                 self._receive_heartbeats(source, now) or self._is_flooding(source, source in unmatched_sources)
@@ -542,7 +550,7 @@ class Connections:
             return False
 
     def _has_skipped(self, peer: int, now: float) -> bool:
-        """Return whether a neighbour's next message has been there for a while, and the present one has not arrived."""
+        """Return whether a neighbour's next message has waited over ``GRACE`` seconds for the missing present one."""
         # This happens if two messages had the same tag: the second one then waits for the next round.
         with suppress(MPI.Exception):
             if self._comm.Iprobe(peer, self.requests.get_next_tag(peer)):
@@ -600,6 +608,7 @@ def _make_send(comm: MPI.Intracomm, row: NDArray[Any], target: int, tag: int) ->
 
 
 def _make_request_pair(make_request: Any, comm: MPI.Intracomm, row: NDArray[Any], peer: int) -> _Pair:
+    """Return two persistent requests for the buffer ``row`` and ``peer``, with the tags 0 and 1."""
     return make_request(comm, row, peer, 0), make_request(comm, row, peer, 1)
 
 

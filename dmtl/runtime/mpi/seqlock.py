@@ -122,7 +122,11 @@ class Reader:
         self._fence = fence
 
     def read(self, out: Mat) -> bool:
-        """Copy the newest message to ``out`` (f, d) and return True. Without a new message, only return False."""
+        """Copy the newest message to ``out`` (f, d) and return True.
+
+        The result is False, and ``out`` is unchanged, if no message is new or the writer has torn ``TRIES`` copies in a
+        row.
+        """
         for _ in range(TRIES):
             counter = self._header[_WHOLE]
             if counter == self.last_counter:

@@ -157,7 +157,8 @@ def agree_on_stop_round(notices: Notices, max_lead: float, timeout: float) -> tu
     """Wait for the votes, and return the round before which this rank stops and whether all others stop too.
 
     Returns None if not all ranks have voted within ``timeout`` seconds. This rank must have sent its vote. No honest
-    rank can be more than ``max_lead`` rounds ahead of it, so later votes are ignored.
+    rank can be more than ``max_lead`` rounds ahead of it, so later votes are ignored. If most ranks got no signal and
+    some run on, the result is this rank's own vote and False.
     """
     peer_notices = notices.peer_notices
     own_notice = notices.own_notice
@@ -231,13 +232,16 @@ def die_by_signal(number: int) -> NoReturn:
 
 def exit_at_once(code: int) -> None:
     """End this process without MPI_Finalize, which might wait for a dead rank."""
-    sys.stdout.flush()  # ``os._on_step_exit`` flushes nothing.
+    sys.stdout.flush()  # ``os._exit`` flushes nothing.
     sys.stderr.flush()
     os._exit(code)
 
 
 def finalize(code: int, limit: float = FINALIZE_TIMEOUT, warning: str = "") -> None:
-    """Finalise MPI with all other ranks. If that takes ``limit`` seconds, log ``warning`` and exit with ``code``."""
+    """Finalise MPI with all other ranks.
+
+    After ``limit`` seconds without success, log ``warning`` and exit with ``code``.
+    """
 
     def enforce_limit() -> None:
         start_time = read_waiting_clock()

@@ -135,7 +135,7 @@ def _watch_wait(end_event: Event, is_mpi_init: bool) -> None:
 
 
 def _end_job(reason: str, can_abort: bool) -> NoReturn:
-    """Log ``reason`` and end the job, even if a rank is frozen. With ``can_abort``, MPI_Abort is called."""
+    """Exit with the code of TransportError, by MPI_Abort if ``can_abort``. One rank per machine logs ``reason``."""
     if watchdog.is_first_on_machine("end"):
         logging.getLogger("dmtl").error("dmtl: error: %s", reason)
     if can_abort:

@@ -215,7 +215,7 @@ class RushingExchange(NeighbourExchange):
         self._sends = self.connections.start((), targets, self._per_edge)
 
     def _list_rushing_sources(self) -> list[int]:
-        """Return the rushing neighbours, whose messages of the last round are still to be received."""
+        """Return the rushing in-neighbours, whose messages of the last round are still due, or none in round 0."""
         return (
             [source for source in self._view.sources if source in self._rushing_ranks] if self.connections.round else []
         )

@@ -42,7 +42,10 @@ _stop_event = Event()
 
 
 def arm() -> None:
-    """Start the watchdog thread if the job is fault tolerant, since its launcher would not end the job by itself."""
+    """Start the watchdog thread if the job is fault tolerant, unless ``disarm`` has been called.
+
+    The launcher of such a job would not end it by itself.
+    """
     if is_fault_tolerant() and not _stop_event.is_set():
         Thread(target=_watch_siblings, daemon=True).start()
 
@@ -59,7 +62,10 @@ def exit_after_deaths(dead_ranks: Iterable[int]) -> NoReturn:
 
 
 def is_first_on_machine(marker: str) -> bool:
-    """Return whether this is the first rank of this machine to claim ``marker`` in this job, by creating a file."""
+    """Return whether this is the first rank of this machine to claim ``marker`` in this job, by creating a file.
+
+    The result is also True if no file can be created.
+    """
     # The launcher deletes this folder when the job ends.
     folder = os.environ.get("PMIX_SERVER_TMPDIR")
     job = os.environ.get("PMIX_NAMESPACE", "")
@@ -73,6 +79,7 @@ def is_first_on_machine(marker: str) -> bool:
 
 
 def _exit_with_error(reason: str) -> NoReturn:
+    """Exit at once. The first rank of this machine logs ``reason`` and has an error code, and the others have 0."""
     is_reporter = is_first_on_machine("end")
     if is_reporter:
         logging.getLogger("dmtl").error("dmtl: error: %s", reason)
@@ -81,6 +88,7 @@ def _exit_with_error(reason: str) -> NoReturn:
 
 
 def _watch_siblings() -> None:
+    """Poll the ranks of this machine until ``disarm``, and exit if one is found dead twice in a row."""
     siblings = Siblings()
     suspects = set[int]()
     while not _stop_event.wait(PAUSE):
@@ -151,5 +159,5 @@ class Siblings:
 
 
 def _parse_rank(variables: dict[str, str], job: str) -> int | None:
-    """Return the rank that a process's environment variables give, or None if the process is not part of ``job``."""
+    """Return the rank in a process's environment, -1 if it has none, or None if the process is not part of ``job``."""
     return int(variables.get("PMIX_RANK", -1)) if variables.get("PMIX_NAMESPACE") == job else None

@@ -43,6 +43,10 @@ class _Rooms(Connections):
     _status = MPI.Status()
 
     def _match_arrivals(self, batch: Batch) -> bool:
+        """Begin to receive the messages that have arrived, and return whether no source is still awaited.
+
+        A source is given up if it has died or its message does not fit into its buffer.
+        """
         for source in list(batch.unmatched):
             try:
                 message = self._comm.Improbe(source, _TAG, self._status)
@@ -117,7 +121,7 @@ class MpiWire(Exchange):
         return self._connections.round
 
     def post(self, targets: Sequence[int], message: NDArray[Any], with_lost: bool = False) -> None:
-        """Start to send a message to ``targets``. With ``with_lost``, edges that were given up are used too."""
+        """Start to send a message to ``targets``. Targets that were given up are skipped unless ``with_lost``."""
         for target in targets:
             if with_lost or target not in self.lost:
                 try:

@@ -112,7 +112,10 @@ def _relocate_segments(environment: Mapping[str, str] = os.environ) -> dict[str,
 
 
 def has_started() -> bool:
-    """Return whether this process is one of several that MPI has connected. This does not import MPI."""
+    """Return whether this process is one of several that MPI has connected, and MPI is not finalised yet.
+
+    This does not import MPI.
+    """
     module = sys.modules.get("mpi4py.MPI")
     if not (module and module.Is_initialized()) or module.Is_finalized():
         return False

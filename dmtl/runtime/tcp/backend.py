@@ -75,7 +75,7 @@ SILENT = "does not answer"
 
 
 class Closing(msgspec.Struct):
-    """The facts that the launcher needs for the summary at the end of a run.
+    """The description of a run that the launcher needs for the summary at its end.
 
     ``judged`` is true if the training loss shows how well the run went.
     """
@@ -97,6 +97,7 @@ class _Tcp(Connected):
     address: str
 
     def open(self, plan: Plan) -> None:
+        """Adopt the plan, and decide whether ranks may return and how the loss of a rank is handled."""
         super().open(plan)
         channel = self.nodes[0].channel
         self.admits = plan.config.returns and not (channel and channel.feedback)
@@ -119,6 +120,10 @@ class _Tcp(Connected):
         return not self._handling.regroups or count_rounds_for_rejoin(self.plan, round) <= self.plan.config.rounds
 
     def open_transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
+        """Connect to the neighbours, and return the exchange. A neighbour that is due and does not answer is lost.
+
+        The port stays open only if ranks may return or join.
+        """
         (node,) = self.nodes
         config = self.plan.config
         arrivals, initial_edges = self._connect_neighbours()
@@ -145,6 +150,10 @@ class _Tcp(Connected):
         return TcpExchange(node, mailbox, edges, self.start_round, self._report_progress)
 
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
+        """Log an edge that was given up, and warn the user unless the neighbour has left or has never answered.
+
+        Only the first rank to notice a death warns of it.
+        """
         self.run.note("lost", neighbour=neighbour, round=loss.round, why=loss.why)
         if loss.why == DIED and is_first_to_claim(self.folder, f".rank-{neighbour:04d}.died"):
             self.run.notify(
@@ -156,6 +165,7 @@ class _Tcp(Connected):
             self.run.notify(text, warning=True, urgent=True)
 
     def run_rounds(self, states: States) -> States:
+        """Run the rounds. If all neighbours leave, set ``abandoned`` and return the states before the present round."""
         try:
             return super().run_rounds(states)
         except AllLeftError:
@@ -210,6 +220,7 @@ class Launched(_Tcp):
         ]
 
     def _connect_neighbours(self) -> tuple[Arrivals, Mapping[int, Edge]]:
+        """Open a port, swap contacts through the launcher, connect to all neighbours, and wait for all ranks."""
         (node,) = self.nodes
         relay = self._relay
         neighbours = sorted(rank for rank in {*node.view.sources, *node.view.targets} if rank < relay.size)
@@ -333,6 +344,7 @@ class Rejoining(_Tcp):
         """Do nothing: this rank begins alone, and raises its own errors."""
 
     def _connect_neighbours(self) -> tuple[Arrivals, Mapping[int, Edge]]:
+        """Log that this rank has joined, and return the port and the edges that ``__init__`` has opened."""
         rank = self.unit.view.rank
         self.run.notify(f"rank {rank} takes part from round {self.start_round} on")
         checkpoint_rounds = [round for round in self._checkpoints.list_rounds(rank) if round <= self.start_round]
@@ -343,6 +355,7 @@ class Rejoining(_Tcp):
 
 
 def _decode_contact(rank: int, content: bytes) -> Contact:
+    """Return the addresses and the port that ``rank`` has sent as JSON. Raise ConfigError if they are malformed."""
     try:
         return msgspec.json.decode(content, type=Contact)
     except msgspec.DecodeError as error:

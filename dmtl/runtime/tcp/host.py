@@ -1,5 +1,7 @@
 """Starts the ranks of one host for a network without MPI: ``python -m dmtl.runtime.tcp.host``.
 
+A question is any message from a rank to the launcher. It has a topic, and its content in bytes is called a fact.
+
 This program communicates with ``dmtl launch`` in lines of JSON on standard input and output. It receives the ranks that
 it is to start, and starts one process for each. From then on it passes on questions and exit codes to the launcher, and
 answers and signals to the ranks; see ``relay``. It also sends a heartbeat every second. If the launcher or its host is

@@ -1,4 +1,8 @@
-"""Connects a rank outside any MPI job to its neighbours, at the start of a network or when it joins a running one."""
+"""Connects a rank outside any MPI job to its neighbours, at the start of a network or when it joins a running one.
+
+A contact holds the addresses and the port on which a rank listens, and the address book has those of the neighbours. To
+call a rank is to open a connection to it. An offer proposes to use a connection as an edge from some round on.
+"""
 
 from __future__ import annotations
 
@@ -51,8 +55,7 @@ class RankAssignment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def connect_all_neighbours(node: Node, connector: Connector, first_round: int) -> dict[int, Edge]:
-    """Connect to every neighbour in the address book, and return the edges, which are used from round ``first_round``
-    on.
+    """Connect to every neighbour in the address book, and return the edges, which begin in ``first_round``.
 
     Raises TransportError if a neighbour cannot be connected in time.
     """
@@ -162,6 +165,6 @@ def _collect_edges(node: Node, connector: Connector, seconds: float) -> dict[int
 
 
 def _can_expect_call(book: AddressBook) -> bool:
-    """Return whether a neighbour that does not answer may be running behind a firewall."""
+    """Return whether any neighbour is on another machine and in no MPI job, and so may call from behind a firewall."""
     contacts = [contacts[0] for contacts in book.contacts.values()]
     return any(contact.machine != compute_machine_id() and not contact.in_mpi_job for contact in contacts)

@@ -1,5 +1,7 @@
 """Collective operations for the ranks of ``dmtl launch``, which are relayed through their hosts and the launcher.
 
+A fact is the bytes that one rank contributes to an all-gather.
+
 Theory of operation
 -------------------
 A rank writes a ``Question`` to its host, which passes it on. Once every living rank has asked, the launcher sends all
