@@ -17,7 +17,7 @@ __all__ = ["assign_new_folder", "find_free_folder"]
 
 
 def assign_new_folder(plan: Plan, gather: Callable[[Sequence[int]], list[list[int]]]) -> Plan:
-    """Return the plan with a numbered folder, if its default folder has results that are not to be replaced.
+    """Return the plan with a numbered folder if its default folder is not empty, unless --out or --overwrite is set.
 
     Hosts with disks of their own have different earlier runs, so the processes agree on the number by ``gather``.
     """

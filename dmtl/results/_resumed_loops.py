@@ -61,7 +61,11 @@ def _read_end_marker(folder: Path, rank: int) -> list[dict[str, Any]]:
 def _join_events(
     earlier_events: list[dict[str, Any]], later_events: list[dict[str, Any]], first_round: int
 ) -> list[dict[str, Any]]:
-    """Return the earlier events up to the checkpoint, and then the later ones with their counters carried on."""
+    """Return the earlier starts and evaluations up to ``first_round``, followed by the later events.
+
+    The later events lose their 'start' event and their evaluation of round 0, and their rounds, bytes and seconds are
+    counted on from the earlier ones.
+    """
     events = [event for event in earlier_events if event["event"] == "start"]
     evaluations = [event for event in earlier_events if event["event"] == "round" and event["round"] <= first_round]
     events += evaluations

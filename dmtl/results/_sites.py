@@ -1,4 +1,7 @@
-"""Describes the sites of a run that were cut off or could not write their models, for its closing lines and report."""
+"""Describes the sites of a run that were cut off or could not write their models, for its closing lines and report.
+
+A site is a rank, seen as one participant of the run.
+"""
 
 from __future__ import annotations
 
@@ -229,6 +232,7 @@ def _find_isolated_periods(neighbours: set[int], gaps: Sequence[Gap]) -> Iterato
 
 
 def _get_end_round(gap: Gap) -> float:
+    """Return the first round after a gap, or infinity if the connection never returned."""
     return inf if gap.end is None else gap.end
 
 

@@ -1,5 +1,8 @@
 """The verdict on an attack. Its effect is measured on the models, and the guarantee comes from the plan.
 
+The influence on an honest rank is the change of its model and error from the silent run, which is the same run with
+Byzantine ranks that send nothing. The weight of a rank is the share of its messages that honest ranks used.
+
 The effect is not measured after a lost rank, in asynchronous runs or under ``dmtl launch``. Nor is it under ``mpirun``
 with privacy noise, an attack on the transport, or an attack that makes ranks stop in different rounds. The use of
 messages is known only for the logged rounds, which are about 50 unless ``--eval-every`` is given.
@@ -99,6 +102,7 @@ def _explain_inaction(
 
 
 def _describe_guarantee(threat: Threat, defender: str) -> str:
+    """Return a clause on the bound of the attack's influence, or on why there is none or none was recorded."""
     if threat.weakness is None:
         return "this earlier run does not record a guarantee"
     if threat.weakness:

@@ -89,14 +89,17 @@ def suggest_fairer_baseline(baseline: Settings, config: Settings | None = None) 
 
 
 def _is_best_alone(config: Settings) -> bool:
-    """Return whether a run of linear tasks is ``BEST_ALONE`` on the common scale, with no rows held out."""
+    """Return whether a run of linear tasks is ``BEST_ALONE`` on the common scale, with no rows held out.
+
+    Any scale is accepted if it is part of the model.
+    """
     is_common = config.get("standardise", "auto") in ("auto", "common")
     has_right_scale = is_common or is_scale_part_of_model(config.get("task"), config.get("features"))
     return bool(config["algorithm"].get("best")) and has_right_scale and not config.get("held_out")
 
 
 def _choose_local_method(method: Settings, loss: str | None, is_stream: bool) -> dict[str, Any]:
-    """Return the method that takes the local steps of ``method``, and uses no message."""
+    """Return the spec of a method that takes the local steps of ``method``, and uses no message."""
     name = method.get("name")
     is_neural_network = loss in NEURAL_LOSSES
     has_plain_adam = name == "median-pull" and is_neural_network

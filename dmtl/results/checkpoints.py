@@ -12,9 +12,9 @@ After a death the survivors save rounds that the dead rank lacks. A resumed run 
 ranks have, and each rank takes its newest state, whether that is earlier or later.
 
 A checkpoint holds the state that the next round needs, and nothing of the transport. It also names its run and its rank
-(``Origin``), so it is refused if it was copied between folders or renamed. Checkpoints of format 1 lack the origin; if
-their round was evaluated, the loss of the model must be the one in the rank's events. Incomplete or damaged checkpoints
-are ignored.
+(``Origin``), so it is refused if it was copied between folders or renamed. Checkpoints of format 1, the first version
+of the file layout, lack the origin; if their round was evaluated, the loss of the model must be the one in the rank's
+events. Incomplete or damaged checkpoints are ignored.
 """
 
 from __future__ import annotations
@@ -247,7 +247,10 @@ class Saved:
     """The saved states in a run folder: checkpoints and final states."""
 
     def __init__(self, folder: Path, infix: str = "") -> None:
-        """Index the state files that have ``infix`` after the rank in their names, as those of the silent twin do."""
+        """Index the state files that have ``infix`` after the rank in their names.
+
+        The states of the run itself have no infix. Those of its copy with silent Byzantine ranks have one.
+        """
         self._folder = folder
         self._members: dict[int, list[Place]] = {}
         for name, member in choose_files(folder).members.items() if folder.is_dir() else ():
@@ -312,7 +315,8 @@ class Saved:
 def _unpack_checkpoint(initial_state: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
     """Return the checkpoint in ``arrays``, for a rank whose state before round 0 is ``initial_state``.
 
-    A resumed run has all ranks again. So if a rank had regrouped without some ranks, only its model is of use.
+    A resumed run has all ranks again. So if a rank had restarted its method without some lost ranks
+    (``wrappers.Regrouped``), only its model is of use.
     """
     template = make_checkpoint(initial_state)
     view = initial_state.view
@@ -349,7 +353,7 @@ def _restore_state(node: Node, initial_state: NodeState, saved_checkpoint: Check
 
 
 def choose_resume_round(rounds: Sequence[Sequence[int]], min_round: int = 0) -> int:
-    """Return the latest round that all ranks have saved, or else the round that most have saved, or else 0.
+    """Return the round that most ranks have saved, the latest one in a tie, or 0 if none is saved.
 
     ``rounds[r]`` are the saved rounds of rank r. Rounds before ``min_round`` do not count.
     """
@@ -358,8 +362,7 @@ def choose_resume_round(rounds: Sequence[Sequence[int]], min_round: int = 0) -> 
 
 
 def find_ranks_out_of_step(rounds: Sequence[Sequence[int]], min_round: int = 0) -> Mapping[int, int]:
-    """Return the ranks that resume from another state than that of ``choose_resume_round``, with the round of that
-    state.
+    """Map each rank that does not resume from the round of ``choose_resume_round`` to the round of its own state.
 
     Unless all ranks have that round, each takes its newest state, which may also be a later one.
     """
@@ -418,7 +421,7 @@ def read_saved_settings(folder: Path) -> dict[str, Any]:
 
 
 def check_same_settings(folder: Path, plan: Plan) -> None:
-    """Raise ResultsError if ``plan`` is not the run in that folder; it may have more rounds and not fewer."""
+    """Raise ResultsError unless ``plan`` has the settings of the run in that folder, and at least as many rounds."""
     config = plan.config
     old_config = _add_later_defaults(parse_config(read_saved_settings(folder)))
     if locate_run_folder(config) != folder:

@@ -52,7 +52,8 @@ def claim_start(folder: Path, number: int) -> int:
 def check_claim(folder: Path, number: int, job_tokens: Collection[int]) -> int:
     """Return the random number in the file of a start, which is that of the process that created the file.
 
-    Raises ResultsError unless that process belongs to this job; ``job_tokens`` are the random numbers of all its ranks.
+    Raises ResultsError if that process belongs to another job, or if a later start exists. ``job_tokens`` are the
+    random numbers of all ranks of this job.
     """
     with translate_write_errors(folder):
         stored_token = _locate_start_file(folder, number).read_text("utf-8").strip()

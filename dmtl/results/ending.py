@@ -1,4 +1,7 @@
-"""Summarises the result of a run in a few sentences for the end of its output."""
+"""Summarises the result of a run in a few sentences for the end of its output.
+
+An evaluation is the 'round' event in which a rank logs its loss and metrics. Evaluations are passed by rank.
+"""
 
 from __future__ import annotations
 
@@ -182,6 +185,7 @@ def _describe_absent(ranks: list[int]) -> str:
 
 
 def _has_rejected_all(evaluation: Mapping[str, Any]) -> bool:
+    """Return whether a rank had messages in the evaluated round, and rejected all of them."""
     statuses = evaluation.get("status")
     return isinstance(statuses, list) and bool(statuses) and all("rejected" in str(status) for status in statuses)
 
@@ -197,7 +201,10 @@ def _describe_unpersonalised(last_evaluations: Mapping[int, Mapping[str, Any]]) 
 def _describe_log_loss(
     config: Mapping[str, Any], first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]
 ) -> str:
-    """Return a line with a classifier's log loss, also without personalising and alone if all ranks record these."""
+    """Return a line with a classifier's mean test log loss, or an empty string if it is unknown.
+
+    The line adds the losses without personalising and of learning alone, if all ranks have recorded them.
+    """
     if (config.get("task") or {}).get("name") not in PROBABILISTIC_LOSSES:
         return ""
     test_evaluations = {rank: event for rank, event in last_evaluations.items() if "test_error" in event}
@@ -225,7 +232,9 @@ def judge_losses(
     should_converge: bool,
     earlier_round: int = 0,
 ) -> Ending:
-    """Return the warnings on the training losses at the start, before the last third of the rounds, and at the end.
+    """Return an ``Ending`` with at most one sentence: that the losses rose, did not converge, or were still falling.
+
+    The training losses are those at the start, before the last third of the rounds, and at the end.
 
     ``should_converge`` says whether the losses should have converged in the last third, because dmtl has chosen the
     length of the run. ``earlier_round`` is the round of the ``earlier_losses``, or 0 if the run has not reached its
@@ -267,7 +276,10 @@ def _align_losses(*evaluations: Losses) -> list[Any]:
 
 
 def _compare_with_alone(first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]) -> tuple[str, bool]:
-    """Return a line with the error of learning alone that the ranks have recorded, and whether the run is worse."""
+    """Return a line with the error of learning alone that the ranks have recorded, and whether the run is worse.
+
+    The line is empty if no comparable error was recorded.
+    """
     baselines = {
         rank: baseline
         for rank in last_evaluations
@@ -354,7 +366,7 @@ def _identify_rank_order(config: Mapping[str, Any]) -> object:
 
 
 def _collect_errors(evaluations: Mapping[int, Mapping[str, Any]]) -> _Errors:
-    """Return the test errors in these evaluations, one of each rank."""
+    """Return each rank's test error in the first of ``METRICS`` that any evaluation has; null becomes NaN."""
     events = evaluations.values()
     metric = next((name for name in METRICS if any(name in event for event in events)), "")
     values = [event[metric] for event in events if metric in event]

@@ -1,5 +1,8 @@
 """The only reader of the files in a run folder, for report, watch and resume. ``choose_files`` selects the files.
 
+An event is a line of JSON in a rank's log. A rank logs a 'start' event whenever the run begins or resumes, and an
+evaluation, which is a 'round' event, for some rounds. The ranks of a host may share one file of events.
+
 Somebody else may have made the folder, and a crash may have damaged it. So every file is checked before it is used: it
 is a regular file of bounded size; its values have the expected types; an array takes no more memory than its file has
 bytes; and no number of ranks is much larger than the number of files. Anything that fails a check is left out, and the
@@ -171,7 +174,7 @@ def open_run(folder: Path) -> ChosenFiles:
 
 
 def read_rank_logs(folder: Path) -> dict[int, Log]:
-    """Return the log of each rank of the run's latest start, in ascending order of rank.
+    """Return the log of each rank that took part in the run's latest start, in ascending order of rank.
 
     Raises ResultsError if there is no such folder.
     """
@@ -179,7 +182,10 @@ def read_rank_logs(folder: Path) -> dict[int, Log]:
 
 
 def read_logs(files: ChosenFiles, with_outdated: bool = False) -> dict[int, Log]:
-    """Return each rank's log, in ascending order. An outdated rank has only lines from before the run last resumed."""
+    """Return each rank's log, in ascending order of rank.
+
+    Ranks that have only lines from before the run last resumed are left out unless ``with_outdated`` is true.
+    """
     logs = dict[int, Log]()
     for path, file_rank in files.events.items():
         if file_rank >= 0:
@@ -210,7 +216,7 @@ def parse_line_rank(line: bytes) -> int:
 
 
 def count_run_ranks(config: Mapping[str, Any], ranks_with_files: Collection[int]) -> int:
-    """Return the number of ranks, from the configuration and the ranks that have files."""
+    """Return the stored number of ranks if it is plausible, but at least 1 plus the highest rank that has files."""
     stored_count = int(config.get("ranks", 0))
     return max(
         stored_count if stored_count <= len(ranks_with_files) + MAX_MISSING_RANKS else 0,
@@ -241,7 +247,10 @@ def read_events(log: Log) -> tuple[list[dict[str, Any]], int]:
 
 
 def _find_seconds_before(start: Mapping[str, Any], events: Sequence[Mapping[str, Any]]) -> float:
-    """Return the seconds that a rank had run for before a start, at the last evaluation up to the resumed round."""
+    """Return the seconds of the last evaluation up to the round from which the event ``start`` resumes.
+
+    The result is 0 for a new run, and for an earlier release whose events have the total seconds already.
+    """
     if start.get("resumed") is None or start.get("seconds") is None:  # Otherwise each event has the total already.
         return 0.0
     evaluations = [event for event in events if event["event"] == "round" and event["round"] <= start["resumed"]]

@@ -20,6 +20,8 @@ def pack_final_files(
 ) -> Iterator[tuple[str, bytes]]:
     """Yield the name and the content of each node's state file and, if it has one, of its model file.
 
+    A node whose final state is stored already and has not changed is left out.
+
     ``models`` maps task labels to the models that a fit has already built, if there are any.
     """
     for node, state in zip(nodes, states, strict=True):

@@ -115,7 +115,7 @@ def prepare_run_folder(plan: Plan, run_number: int, answers: bytes = b"") -> Pat
 
 
 def read_answers(folder: Path) -> bytes:
-    """Return the data that the ranks exchanged before round 0, or empty bytes if no rank can rejoin the run."""
+    """Return the stored results of the collective calls before round 0, or empty bytes if no rank can rejoin."""
     try:
         with open_regular(folder / ANSWERS_FILE, 2**30) as file:
             return file.read()
@@ -152,7 +152,7 @@ def translate_write_errors(folder: Path) -> Iterator[None]:
 
 @contextlib.contextmanager
 def open_atomically(path: Path, mode: int = 0o666) -> Iterator[IO[bytes]]:
-    """Open a temporary file that replaces ``path`` at the end, with the permissions of ``mode`` at most.
+    """Open a temporary file that replaces ``path`` if the block succeeds, with at most the permissions of ``mode``.
 
     So ``path`` is never incomplete, neither after a crash nor where several ranks write it at once. Content and name
     are on the disk when the block has ended, so older files may be deleted then.
@@ -184,7 +184,7 @@ def is_first_to_claim(folder: Path, name: str) -> bool:
 
 
 def describe_environment() -> dict[str, Any]:
-    """Return the facts beside the configuration that results may depend on: versions, host, MPI library, threads."""
+    """Return the host, process ID, software versions, MPI library, batch job and thread settings of this process."""
     job = {
         key: os.environ[key]
         for key in ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", EXPERIMENT_VARIABLE)

@@ -105,7 +105,11 @@ class Recorder:
 
 
 def collect_diagnostics(node: Node, state: NodeState) -> dict[str, Any]:
-    """Return the fields of an evaluation that describe the messages and the method, for a node or a batch of nodes."""
+    """Return the fields of an evaluation that describe the messages and the method, for a node or a batch of nodes.
+
+    These are the trust, status, age and distance of each message, the number of invalid messages ('rejected'), and the
+    method's own metrics.
+    """
     view = state.view
     inbox = state.inbox
     is_valid = inbox.valid
@@ -134,6 +138,7 @@ def start_recorders(
 
 
 def _write_start_events(recorders: Sequence[Recorder], resumed_round: int | None) -> None:
+    """Write each recorder's 'start' event and restart its clock. A run in round 0 also scores learning alone."""
     files = recorders[0].files
     plan = recorders[0]._plan
     # ``files.read_events`` adds up the seconds, and ``find_absent_ranks`` compares the numbers of the starts.
@@ -161,7 +166,11 @@ def _write_start_events(recorders: Sequence[Recorder], resumed_round: int | None
 
 
 def describe_defence(plan: Plan) -> dict[int, dict[str, Any]]:
-    """Return the fields for the table of the defence that the 'start' events of Byzantine and cut-off ranks record."""
+    """Return further fields for the 'start' events, by rank, from which the verdict on an attack is made later.
+
+    A Byzantine rank gets the run's weakness and guarantee, and any reason why it is powerless. An honest rank that
+    reaches the main group of honest ranks only through Byzantine ones is marked as cut off.
+    """
     clauses = {"weakness": plan.weakness, "guarantee": plan.guarantee}
     powerless_reasons = find_powerless_attackers(plan.method, plan.byzantine)
     notes = {rank: clauses | {"powerless": powerless_reasons.get(rank, "")} for rank in plan.byzantine}
@@ -257,7 +266,10 @@ def write_final_results(
 
 
 def score_test_rows(plan: Plan, task: Task, algorithm: Algorithm[Any], state: Any) -> ClassScores | None:
-    """Return log loss, AUC and calibration on a rank's test rows, if it predicts the probabilities of classes."""
+    """Return log loss, AUC and calibration on a rank's test rows.
+
+    The result is None unless the rank has test rows, and predicts finite probabilities of classes for them.
+    """
     probabilistic = plan.pool.classes and (plan.config.task or {}).get("name") in PROBABILISTIC_LOSSES
     if not (probabilistic and isinstance(task, RowTask) and len(task.parts.test.y)):
         return None
@@ -278,7 +290,7 @@ def _describe_gap_bound(node: Node, state: NodeState) -> dict[str, float]:
 
 
 def _compute_distances(inbox: Inbox) -> Vec:
-    """Return the distance of each neighbour's first vector from this rank's own, with shape (k,)."""
+    """Return the distance between the first vector of each in-neighbour's message and this rank's own, (k,)."""
     own_row, *neighbour_rows = inbox.rows[0]
     with np.errstate(all="ignore"):  # A malicious message may overflow.
         distances: Vec = np.sqrt(

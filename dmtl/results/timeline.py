@@ -1,4 +1,8 @@
-"""``dmtl timeline``: the time that a run spent in each phase, for Perfetto and chrome://tracing, and as a sentence."""
+"""``dmtl timeline``: the time that a run spent in each phase, for Perfetto and chrome://tracing, and as a sentence.
+
+A span is one timed interval of a phase. The phase 'twin' is the copy of an attacked run whose Byzantine ranks send
+nothing.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +65,7 @@ def describe_time_shares(folder: Path) -> str:
 
 
 def _read_timings(folder: Path) -> Iterator[tuple[int, Mapping[str, Any], Mapping[str, Any]]]:
-    """Yield each rank with its first event and its times."""
+    """Yield each rank that has logged its times, with its first event and its last 'timeline' event."""
     for rank, log in read_rank_logs(folder).items():
         if any(b'"event": "timeline"' in line[:60] for line in log.lines[-3:]):
             events, _ = read_events(log)
@@ -73,7 +77,10 @@ def _read_timings(folder: Path) -> Iterator[tuple[int, Mapping[str, Any], Mappin
 def _generate_trace_events(
     rank: int, start: Mapping[str, Any], timing: Mapping[str, Any], hosts: list[str]
 ) -> Iterator[dict[str, Any]]:
-    """Yield the trace events of a rank: a process for each host, and a thread for each rank."""
+    """Yield the trace events of a rank: a process for each host, and a thread for each rank.
+
+    The time between the spans counts as learning. A new host is appended to ``hosts``.
+    """
     host = str(start.get("host", ""))
     if host not in hosts:
         hosts.append(host)

@@ -27,7 +27,7 @@ class SharedSettings:
     """The configuration of a resumed run, for the processes whose folder lacks it."""
 
     def __init__(self, folder: Path, backend: Backend, is_forced: bool) -> None:
-        """Find the processes that lack the configuration, and send it to them if any has ``--force``.
+        """Find the processes that lack the configuration, and send it to them if any process has ``--force``.
 
         All processes must call this together.
         """

@@ -98,12 +98,16 @@ def measure_influences(attacked_evaluation: Evaluation, twin_evaluation: Evaluat
 
 
 def _list_test_losses(node: Node, state: NodeState) -> Any:
+    """Return the loss of a node's model on each of its test rows, or () if its task has no rows."""
     task = node.task
     return task.test_losses(state.x) if isinstance(task, RowTask) else ()
 
 
 def _estimate_uncertainty(losses: Sequence[float], twin_losses: Sequence[float]) -> float:
-    """Return the standard error of the log ratio of two mean losses on the same rows, by the jackknife."""
+    """Return the standard error of the log ratio of two mean losses on the same rows, by the jackknife.
+
+    The result is at most pi, and 0 if it is undefined.
+    """
     pairs = np.array([losses, twin_losses], np.float64)
     count = len(losses)
     if count < 2:  # With one row, the whole ratio may be due to chance.
@@ -119,4 +123,5 @@ def _estimate_uncertainty(losses: Sequence[float], twin_losses: Sequence[float])
 
 
 def _make_finite(number: float) -> float:
+    """Return the number, or ``_INFINITY_SUBSTITUTE`` if it is NaN or at least that large in magnitude."""
     return float(number) if abs(number) < _INFINITY_SUBSTITUTE else _INFINITY_SUBSTITUTE

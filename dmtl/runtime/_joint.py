@@ -42,6 +42,7 @@ class JointNodes:
         """Return the states after one round. A process that has all ranks needs no ``exchange``."""
 
         def swap(contents: Sequence[bytes]) -> list[bytes]:
+            """Send one content to each neighbouring process, and return theirs; a missing one is empty."""
             assert exchange is not None
             if self._send_buffer is None:
                 self._send_buffer = np.zeros((len(contents), *self.message_shape), self._dtype)

@@ -1,4 +1,8 @@
-"""Times the personalising last step, which can take as long as all rounds of a process with many ranks."""
+"""Times the personalising last step, which can take as long as all rounds of a process with many ranks.
+
+The twin of an attacked run is its copy with silent Byzantine ranks. It takes the last step too, and so doubles the
+work.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +66,7 @@ class LastStepClock(Observer):
 
     @contextmanager
     def _time_step(self) -> Iterator[None]:
+        """Time the block as one last step, and report the progress."""
         start_time = monotonic()
         yield
         if self._finished_steps < self._total_steps:  # A batch may repeat the step of a member to check its result.
@@ -70,6 +75,7 @@ class LastStepClock(Observer):
             self._report_progress()
 
     def _report_progress(self) -> None:
+        """Pass the number of finished steps and the predicted remaining seconds to the observers."""
         seconds_per_step = self._seconds / (self._trial_count + self._finished_steps)
         progress = LastSteps(
             self._finished_steps, self._total_steps, seconds_per_step * (self._total_steps - self._finished_steps)

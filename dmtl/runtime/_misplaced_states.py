@@ -100,13 +100,16 @@ def _gather_progress(folder: Path, backend: Backend, ranks: Sequence[int]) -> ND
 
 
 def _decode_name(codes: Sequence[int]) -> str:
+    """Return the printable host name whose bytes another process has sent as numbers."""
     return escape_controls(bytes(code % 256 for code in codes).decode(errors="replace"))
 
 
 def _find_order(is_complete: NDArray[np.bool_], owners: NDArray[np.int64]) -> list[int]:
     """Return for each process the number of a process whose folder has the states of all its ranks.
 
-    The list is empty if the states of some process are scattered over several folders.
+    ``is_complete`` (processes, ranks) is true where a process's folder has the latest state of a rank, or no folder has
+    any. ``owners`` holds the process of each rank. The list is empty if the states of some process are scattered over
+    several folders.
     """
     order = []
     for process in range(len(is_complete)):

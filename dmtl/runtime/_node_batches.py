@@ -121,7 +121,7 @@ class NodeBatch:
 
     @property
     def needs_one_degree(self) -> bool:
-        """Whether the batch has had to be split so often that one batch for each degree would be faster."""
+        """Whether the members differ in degree, and were split so often that a batch for each degree is faster."""
         return not self._has_one_degree and 2 * self._divided_rounds > 2 + self.rounds
 
     def log_fallback(self, work: str, error: Exception) -> None:
@@ -132,7 +132,7 @@ class NodeBatch:
             log_fallback(f"{work} of {len(self.nodes)} nodes", error)
 
     def batch_initial_states(self, states: list[NodeState]) -> BatchStates:
-        """Batch the members' states before round 0."""
+        """Return the members' states before round 0, joined into one batched state if that is possible."""
         try:
             return BatchStates(self, self.node.join_states(make_pieces(states)), states)
         except Exception as error:
@@ -181,6 +181,7 @@ class NodeBatch:
         self._next_pause = 2 * self._next_pause + 1
 
     def _send_as_batch(self, state: NodeState, inbox: Inbox | None) -> tuple[Outbox, BatchStates]:
+        """Return the outbox and states of ``Node.send`` on the batched node, called in groups if members branch."""
         arguments = (self.node, state, inbox)
         groups = call_in_groups(Node.send, arguments, len(self.nodes), _raise_error)
         outbox, new_state = groups[0].value
@@ -198,6 +199,7 @@ class NodeBatch:
         return outbox, BatchStates(self, new_state)
 
     def _step_as_batch(self, state: NodeState, inbox: Inbox) -> BatchStates:
+        """Return the states of ``Node.step`` on the batched node, called in groups if members branch."""
         arguments = (self.node, state, inbox)
         groups = call_in_groups(Node.step, arguments, len(self.nodes), _raise_error)
         new_state = self.node.join_states(groups)
@@ -341,6 +343,7 @@ def map_nodes(function: Callable[[Node, NodeState], T], nodes: Sequence[Node], s
 
 
 def _apply_to_members(function: Callable[[Node, NodeState], T], states: BatchStates) -> list[T]:
+    """Return the result of ``function`` for each member of a batch, by batched calls if the states are joined."""
     batch = states.batch
     state = states.joined
     if state is None:

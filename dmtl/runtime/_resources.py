@@ -72,6 +72,7 @@ def measure_resident_memory() -> int:
 
 
 def _find_memory_limit() -> int:
+    """Return the bytes of physical memory, or the lowest limit of this process's control groups if that is less."""
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     for group in _list_control_groups("memory"):
         limits += _read_limits(group, "memory.max", "memory.limit_in_bytes")

@@ -53,6 +53,10 @@ class SampledEvaluation(Evaluation):
         return [self._score_node(node, state) for node, state in zip(self.nodes, self.states, strict=True)]
 
     def _score_node(self, node: Node, state: NodeState) -> dict[str, float]:
+        """Return a node's loss, metrics and sample size, which is 0 if all rows are used.
+
+        Only neural networks are scored on samples, and only while their method has not terminated.
+        """
         method = node.algorithm
         task = node.task
         iterate = method._get_iterate(state.model)

@@ -18,6 +18,7 @@ class ScreenWatch:
     """Records whether any node of a process calls its screen, from ``first_round`` on."""
 
     def __init__(self, plan: Plan, nodes: Sequence[Node], first_round: int) -> None:
+        """Wrap the screen of each node, unless the method is built in or needs no screen, or the screen is linear."""
         self._config = plan.config
         self._first_round = first_round
         is_built_in = type(plan.method).__module__.startswith("dmtl.")

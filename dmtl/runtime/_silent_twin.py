@@ -64,6 +64,7 @@ class SilentTwin:
                 self._nodes[0].algorithm._resume(saved_models, backend.gather_hashes)
 
     def _make_nodes(self, collective: Collective | None) -> None:
+        """Plan the twin, and make its nodes, their group and their initial states."""
         plan = plan_twin(self._plan, collective)
         self._nodes = [plan.node(node.view.rank) for node in self._backend.nodes]
         self._group = self._backend.make_twin_group(plan, self._nodes)
@@ -71,6 +72,7 @@ class SilentTwin:
         self._shifts = Shifts(self._states)
 
     def _load_states(self, round: int) -> None:
+        """Load the twin's states of ``round`` and its largest shifts so far; raise ResultsError if any is not saved."""
         checkpoints = Saved(locate_run_folder(self._plan.config), _INFIX)
         for index, node in enumerate(self._nodes):
             if not (location := checkpoints.locate_states(node.view.rank).get(round)):
@@ -81,7 +83,10 @@ class SilentTwin:
         self._states = [checkpoints.load(node, round, self._plan) for node in self._nodes]
 
     def pack(self, round: int, is_final: bool = False) -> Iterator[tuple[str, bytes]]:
-        """Yield the names and contents of the files from which the twin can resume, if it is at ``round``."""
+        """Yield the names and contents of the files from which the twin can resume.
+
+        There are none if the twin has stopped, is not at ``round``, or runs only after the attacked run.
+        """
         if not (self._is_running and self._runs_in_step and get_round(self._states) == round):
             return
         suffix = f"{_INFIX}.npz" if is_final else f"{_INFIX}.ckpt-{round:06d}.npz"

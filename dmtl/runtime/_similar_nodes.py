@@ -1,4 +1,8 @@
-"""Finds the nodes of a process that are similar enough to step as a batch, and logs why the others are not."""
+"""Finds the nodes of a process that are similar enough to step as a batch, and logs why the others are not.
+
+A batch computes a round for all its nodes at once, on stacked arrays, and may compute it more than once. So its
+components must be pure (without side effects), which a user's class declares by ``stackable = True``.
+"""
 
 from __future__ import annotations
 
@@ -73,6 +77,7 @@ def group_by_degree(nodes: Sequence[Node], reason: str) -> list[list[Node]]:
 
 
 def _count_neighbours(node: Node) -> tuple[int, int]:
+    """Return a node's numbers of in-neighbours and out-neighbours, which together are its degree here."""
     return len(node.view.sources), len(node.view.targets)
 
 

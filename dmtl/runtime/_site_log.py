@@ -31,7 +31,7 @@ def write_site_log(folder: Path, rank: int, texts: Iterable[str]) -> str:
 def redact_error(error: DmtlError, process: int) -> str:
     """Return the text of an error that other processes and the launcher may see.
 
-    An error that quotes a site's data has the attribute ``public_text``, with the site and the kind of fault. Its whole
+    An error that quotes a site's data has the attribute ``public``, with the site and the kind of fault. Its whole
     text goes into a private log in the working folder, because the run has no folder yet.
     """
     public_text = getattr(error, "public", None)

@@ -14,7 +14,12 @@ _MIN_SECRET_BYTES = 32
 
 
 def choose_noise_key(plan: Plan, is_simulated: bool, is_resuming: bool) -> tuple[bytes | None, str]:
-    """Return this process's key for ``draw_noise_from``, and a warning or an empty string."""
+    """Return this process's key for ``draw_noise_from``, and a warning or an empty string.
+
+    The key is the site's secret from the environment, if that is long enough. Otherwise it is empty in a simulation,
+    whose noise follows from the seed, and None elsewhere, which means fresh noise. A method that does not clip for
+    privacy gets None.
+    """
     if Needs.CLIPPING not in plan.algorithm.needs:
         return None, ""
     from dmtl.experiment._auto.mixed_setup import SITE_SECRET  # Other runs need not load the mixed model.

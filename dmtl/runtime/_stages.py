@@ -60,5 +60,6 @@ class Stages:
             self._bar.update(self._task, description=text, completed=done, total=total)
 
     def _repeat_line(self, write_line: Callable[[str], None]) -> None:
+        """Write the current stage and the elapsed seconds every ``LOG_INTERVAL`` seconds, until the block ends."""
         while not self._end_event.wait(LOG_INTERVAL):
             write_line(f"{self._text} ({monotonic() - self._start_time:.0f} s)")

@@ -2,7 +2,8 @@
 
 Theory of operation
 -------------------
-A backend has the nodes of one process, and knows the other processes of the run, if there are any.
+A backend has the nodes of one process, and knows the other processes of the run, if there are any. The silent twin of
+an attacked run is a copy whose Byzantine ranks send nothing, and has an exchange of its own.
 
 *Before round 0* all processes call ``together`` and ``gather`` in the same order. A process that left alone after an
 error would let the others wait for ever, so ``together`` passes the error to all processes, and all raise
@@ -152,7 +153,10 @@ class Backend(ABC):
     """A callback that receives the states after every synchronous round."""
 
     def open(self, plan: Plan) -> None:
-        """Adopt a plan whose features this backend supports, and make the nodes."""
+        """Adopt a plan whose features this backend supports, and prepare its stop and the handling of signals.
+
+        A subclass makes the nodes here, unless it has made them already.
+        """
         self.plan = plan
         self.stop = self._make_stop(plan.config.rounds)
         self.signals = StopSignals(self.stop, self.find_earliest_stop, self.on_signal)
@@ -243,7 +247,7 @@ class Backend(ABC):
         return self.signals.number
 
     def find_earliest_stop(self) -> int:
-        """Return the first round before which the loop is certain to be able to stop."""
+        """Return the earliest round at whose start the loop is certain to be able to stop."""
         return 0
 
     def on_signal(self, round: int, number: int) -> None:  # noqa: B027  # an optional hook
@@ -299,7 +303,10 @@ def describe_shape_mismatch(shapes: Sequence[tuple[int, int]]) -> str:
 
 
 def describe_run_mismatch(digests: Sequence[str], shapes: Sequence[tuple[int, int]]) -> str:
-    """Return an error message if the processes have different ``digests`` of their run, or else an empty string."""
+    """Return an error message if the processes have different ``digests`` of their run, or else an empty string.
+
+    If the ``shapes`` of their messages differ too, the message names that as the cause.
+    """
     differing_ranks = [rank for rank, digest in enumerate(digests) if digest != digests[0]]
     if not differing_ranks:
         return ""

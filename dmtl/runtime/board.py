@@ -1,4 +1,7 @@
-"""The array of all messages of a round, from which nodes, batches and other processes read their incoming messages."""
+"""The board: an array of all messages of a round, from which nodes, batches and other processes read their own.
+
+A row of the board is one message, of the shape (f, d).
+"""
 
 from __future__ import annotations
 
@@ -89,7 +92,7 @@ class Writer:
             board.rows[self._edge_rows] = common_messages[layout.owners] if layout else common_messages
 
     def get_common_messages(self) -> Block:
-        """Return the last common message of each node."""
+        """Return the message that each node has last posted for all its neighbours."""
         return self._board.rows[self._common_rows]
 
     def _mark_edges(self) -> None:

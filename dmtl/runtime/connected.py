@@ -1,4 +1,8 @@
-"""The base class of the backends with several processes, which plans the run collectively and opens the exchange."""
+"""The base class of the backends with several processes, which plans the run collectively and opens the exchange.
+
+The twin of an attacked run is its copy with silent Byzantine ranks, which the ``watch`` callback advances after each
+round.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +98,7 @@ class Connected(Backend):
         return plan
 
     def can_listen(self, plan: Plan, restrictions: Sequence[UnsupportedFeatures]) -> bool:
-        """Return whether the processes of this job may open a port. The result is the same in all of them."""
+        """Return whether the processes may open a port for ranks that return or join. All get the same result."""
         return (
             is_feature_supported(restrictions, Feature.ANY_TIME)
             and plan.config.returns
@@ -111,6 +115,10 @@ class Connected(Backend):
     def _plan_and_make_nodes(
         self, config: Config, planner: Planner, restrictions: Sequence[UnsupportedFeatures]
     ) -> Plan:
+        """Return the plan, and make this process's ``nodes`` and its ``unit``.
+
+        Raises CompatibilityError if the number of processes or the backend does not suit the settings.
+        """
         collective = self.collective
         late_rank_count = config.join.count(ANY_TIME)
         if late_rank_count and not config.returns:
@@ -199,7 +207,10 @@ class Connected(Backend):
         return self._find_guaranteed_round(round)
 
     def find_earliest_stop(self) -> int:
-        """Return the first round before which the loop can stop. It may have begun the round after ``stop.state``."""
+        """Return the earliest round at whose start the loop can stop, or 0 in an asynchronous run.
+
+        The loop may already have begun the round after that of ``stop.state``.
+        """
         if self.plan.config.asynchronous:
             return 0
         return self.stop.state.view.round + 2 if self.stop.state else self.start_round + 1
@@ -269,6 +280,7 @@ class Connected(Backend):
                 self._pacing.exclude_time(monotonic() - start_time)
 
     def _evaluate(self, states: States) -> None:
+        """Let the runner evaluate the states, and time that as the phase 'write'."""
         with self._timing.measure_span("write") if self._timing else nullcontext():
             self.run.evaluate(states)
 

@@ -1,8 +1,8 @@
 """The runner's reaction to the death of a rank: it lets the others regroup or halts them, and reports the outcome.
 
-To regroup is to restart the method on the remaining graph. Ranks that can neither continue nor regroup halt, with their
-states from before the round in which a message was missing. Their neighbours then miss them and do the same, so no rank
-keeps a model that a missing message has changed.
+To regroup is to restart the method on the remaining graph, on which the ranks first agree in a census. Ranks that can
+neither continue nor regroup halt, with their states from before the round in which a message was missing. Their
+neighbours then miss them and do the same, so no rank keeps a model that a missing message has changed.
 """
 
 from __future__ import annotations
@@ -47,7 +47,10 @@ class Deaths:
         """The reason why this process halts, or an empty string."""
 
     def prepare_states(self, states: States) -> States:
-        """Enable regrouping in the nodes if it may be needed, and return the states from which they begin."""
+        """Enable regrouping in the nodes if it may be needed, and return the states from which they begin.
+
+        If the ranks resume from different rounds, these states begin with a census.
+        """
         if not self._can_regroup:
             return states
         enable_regrouping(self._plan, self._backend.nodes)
@@ -56,7 +59,10 @@ class Deaths:
         return [state._replace(model=wrappers.start_census(state.model, state.view)) for state in states]
 
     def record_lost_ranks(self, ranks: Collection[int], round: int) -> None:
-        """Record that ``ranks`` are missing from ``round`` on, and halt the process if its method cannot continue."""
+        """Record that ``ranks`` are missing from ``round`` on, and halt the process if its method cannot continue.
+
+        The loss of Byzantine ranks alone never halts it.
+        """
         if self._files:
             self._files.mark_lost_rank()
         # A lost Byzantine rank must not halt the run. The user has been warned of its effect on such a method.

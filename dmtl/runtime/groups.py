@@ -4,9 +4,9 @@ Theory of operation
 -------------------
 ``Places`` assigns the ranks to processes, and all processes compute the same assignment. A ``Group`` has the nodes of
 one process. Within it messages are copied, as in the simulator. Messages to another process are bundled: there is one
-message for each pair of processes and round, with a slot for each rank that has neighbours there. A rank that sends the
-same message to all neighbours has one slot, and any other rank has one for each neighbour. So the nodes get the same
-bytes as with a process for each rank, and their models are bitwise equal.
+message for each pair of processes and round, with a slot (the room for one rank's message) for each rank that has
+neighbours there. A rank that sends the same message to all neighbours has one slot, and any other rank has one for each
+neighbour. So the nodes get the same bytes as with a process for each rank, and their models are bitwise equal.
 
 To the transport a group is a node: its neighbours are processes, and its state is that of all its nodes. If a process
 dies, all its ranks fall silent at once.
@@ -92,7 +92,10 @@ def place_ranks(plan: Plan, processes: int, collective: Collective | None = None
 
 
 class TwinExchange(Exchange):
-    """The exchange of the silent twin's group. A round raises TransportError once a neighbour has left."""
+    """The exchange of the silent twin, the copy of an attacked run whose Byzantine ranks send nothing.
+
+    A round raises TransportError once a neighbour has left.
+    """
 
     has_run_ended = False
     """Whether the attacked run has terminated here.
@@ -271,7 +274,10 @@ class _Border:
         return source, self._group.nodes[source].view.targets[0] if target == ALL else target
 
     def swap(self, board: Board) -> None:
-        """Exchange one message with each neighbouring process."""
+        """Send each neighbouring process its slots from the ``board``, and copy the received slots onto the board.
+
+        The slots of a process whose message is missing are marked as missing.
+        """
         outgoing_slots = self._group.outgoing_slots.values()
         self._readers = self._readers or [
             Reader(board, [self._find_link(*slot) for slot in slots]) for slots in outgoing_slots

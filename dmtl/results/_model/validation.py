@@ -1,4 +1,8 @@
-"""Recording the fit of one process's tasks: the errors on their held-out rows, and their conformity scores."""
+"""Records the fit of one process's tasks: the errors on their held-out rows, and their conformity scores.
+
+A ``FitRecord`` holds the notes of a fit and a ``TaskRecord`` for each task, with the digest of its model and these
+scores.
+"""
 
 from __future__ import annotations
 
@@ -95,7 +99,10 @@ def _predict_folds(algorithm: Gossip, states: dict[str, NodeState]) -> dict[str,
 
 
 def add_scores(record: FitRecord, held_out: dict[str, list[HeldOut]], folds: int, is_count_loss: bool) -> FitRecord:
-    """Return the record with each task's errors over all its folds. ``is_count_loss`` adds the deviance."""
+    """Return the record with each task's errors over all its folds, or with a note if no task has held-out rows.
+
+    ``is_count_loss`` adds the deviance.
+    """
     scored_tasks = {
         name: _score_task(record.tasks[name], task_folds, is_count_loss)
         for name, task_folds in held_out.items()
@@ -124,7 +131,7 @@ def predict_test_rows(node: Node, state: NodeState) -> Mat:
 
 
 def _compute_calibration_scores(plan: Plan, node: Node, state: NodeState) -> tuple[float, ...]:
-    """Return the sorted conformity scores of a rank's test rows. A classifier has none."""
+    """Return the sorted conformity scores of a rank's test rows, or () for a classifier or without test rows."""
     if not plan.config.test or plan.pool.classes:
         return ()
     targets = unscale_test_targets(plan.dataset(node.view.rank))
@@ -132,7 +139,10 @@ def _compute_calibration_scores(plan: Plan, node: Node, state: NodeState) -> tup
 
 
 def _score_task(record: TaskRecord, folds: Sequence[HeldOut], is_count_loss: bool) -> TaskRecord:
-    """Return a task's record with the errors of the model and of both baselines, over the rows of all ``folds``."""
+    """Return a task's record with the errors of the model and of both baselines, over the rows of all ``folds``.
+
+    The record is unchanged if all these rows have the weight 0.
+    """
 
     def join(name: str) -> Any:
         parts = [getattr(fold, name) for fold in folds]

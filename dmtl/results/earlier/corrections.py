@@ -1,6 +1,9 @@
 """Warnings for resuming a run in which an earlier release computed something wrong.
 
-Such a run continues from its models with the corrected method. Every other run reaches the models of its
+The format of a run is the version number of its files, from 1 on, and shows which release began it. Each ``describe_``
+function returns an empty string for a run that its correction does not affect.
+
+An affected run continues from its models with the corrected method. Every other run reaches the models of its
 release. ``tests/tools/stored_runs.py`` checks both cases for all methods.
 """
 
@@ -58,7 +61,9 @@ _LARGE_GRAPH_RANKS = 2048
 
 
 def describe_correction(plan: Plan, node: Node | None = None) -> str:
-    """Return a warning if a resumed run will not reach the models of its release, or else an empty string.
+    """Return a warning for a resumed run of format 1 with a corrected fault, or else an empty string.
+
+    A mixed model of format 4 gets a warning too, and so does 'frank-wolfe' if an earlier release began to tune it.
 
     ``node`` is the node of rank 0. If it is None, it is built here, which a single rank of an MPI job must not do.
     """
@@ -96,7 +101,7 @@ def describe_fit_correction(stored_settings: Mapping[str, Any]) -> str:
 
 
 def describe_personalising_correction(plan: Plan) -> str:
-    """Return a warning if the run was begun by a release that personalised two classes or wide tasks differently."""
+    """Return a warning if an earlier release began a run that personalises a logistic model or a very large one."""
     config = plan.config
     if not config.personalise or get_true_format(config) >= FIRST_FORMAT_WITH_BOUNDED_SLOPES:
         return ""
@@ -109,7 +114,7 @@ def describe_personalising_correction(plan: Plan) -> str:
 
 
 def describe_screen_correction(plan: Plan) -> str:
-    """Return a note if a release whose screens became weaker with missing messages has begun the run."""
+    """Return a note if a run has a non-linear screen, and began in a release where missing messages weakened it."""
     is_screened = not (plan.screen.linear or Needs.UNSCREENED in plan.algorithm.needs)
     if not is_screened or get_true_format(plan.config) >= FIRST_FORMAT_WITH_FILLED_PLACES:
         return ""
@@ -185,13 +190,14 @@ def _has_used_own_step_size(plan: Plan, node: Node) -> bool:
 
 
 def _has_ignored_weights(plan: Plan) -> bool:
+    """Return whether the graph has link weights other than 1, which the method ignored in format 1."""
     name = plan.config.algorithm["name"]
     is_affected_method = name in _IGNORED_LINK_WEIGHTS or (name == "network-lasso" and not plan.screen.linear)
     return is_affected_method and bool((plan.info.couplings != 1).any())
 
 
 def _has_changed_averaging_roots(plan: Plan) -> bool:
-    """Return whether the roots of exact averaging are no longer the Laplacian's eigenvalues, as in format 1."""
+    """Return whether exact averaging now uses other roots than the Laplacian's eigenvalues, which format 1 used."""
     info = plan.info
     if Needs.STATIC not in plan.algorithm.needs or info.ranks < 2:
         return False

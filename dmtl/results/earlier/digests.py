@@ -1,4 +1,7 @@
-"""The digests by which earlier formats recognise their data and their checkpoints, computed from a current plan."""
+"""The digests by which earlier formats recognise their data and their checkpoints, computed from a current plan.
+
+A format is a numbered version of the files of a run. The pool is the table with the rows of all tasks.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +87,10 @@ def _has_same_initial_errors(plan: Plan, folder: Path) -> bool:
 
 
 def _compute_format_1_digests(plan: Plan) -> set[str]:
-    """Return the hashes of the whole pool, with the groups numbered as they are and without gaps."""
+    """Return the digests that format 1 may have stored for the graph, the pool and the source files of a plan.
+
+    One has the groups of rows numbered as they are, and the other has them numbered without gaps.
+    """
     pool = plan.pool
     digests = set()
     links = repr(sorted(map(repr, as_networkx(plan.topology.given).edges(data=True))))

@@ -1,4 +1,7 @@
-"""Converts stored states to the current format. A state maps dotted paths to arrays, as in its npz file."""
+"""Converts stored states to the current format. A state maps dotted paths to arrays, as in its npz file.
+
+A format is a numbered version of the files of a run, and format 1 is the oldest.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,9 @@ def upgrade_state(
     """Return a state of any earlier format in the current format; raise ResultsError for a newer format.
 
     ``make_initial_state`` returns the node's state before round 0, at a given model or, for None, at its own initial
-    model. Arrays that cannot be converted stay as they are, for the caller to refuse.
+    model. Arrays that later formats have added come from the initial state. If a state of format 1 does not fit its
+    method, and ``can_restart_from_models`` holds, it is replaced by an initial state with the stored model and round.
+    Other arrays that cannot be converted stay as they are, for the caller to refuse.
     """
     default_format = 2 if "origin.run" in stored_arrays else 1
     format_number = (

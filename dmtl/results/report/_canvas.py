@@ -52,7 +52,10 @@ def make_empty_figure(width: float, height: float) -> Figure:
 def make_panels(
     titles: Sequence[str], width: float, min_width: float, height: float, shares_scale: bool = False
 ) -> tuple[Figure, list[Axes]]:
-    """Return a figure of that ``width`` with a panel for each title; the other sizes are a panel's, in inches."""
+    """Return a figure of that ``width`` with a panel for each title, and the panels.
+
+    ``min_width`` and ``height`` are those of one panel. All sizes are in inches.
+    """
     rows = ceil(len(titles) / int(width / min_width))
     columns = ceil(len(titles) / rows)
     figure = make_empty_figure(width, height * rows)
@@ -97,7 +100,10 @@ def add_legend(figure: Figure, title: str = "") -> None:
 
 
 def choose_scale(axes: Axes) -> None:
-    """Make the axis logarithmic if all values are positive and span more than a factor of ten."""
+    """Make the y axis logarithmic if all finite values are positive and span more than a factor of ten.
+
+    A panel without finite values gets the text "no values" and no ticks.
+    """
     lines = [line for panel in axes.get_shared_y_axes().get_siblings(axes) for line in panel.get_lines()]
     values = np.concatenate([np.asarray(line.get_ydata(), dtype=float) for line in lines])
     values = values[np.isfinite(values)]

@@ -1,4 +1,7 @@
-"""The figure of a model of ``--features auto``: the importance of the columns, and the curve of each."""
+"""The figure of a model of ``--features auto``: the importance of the columns, and the curve of each.
+
+The curve of a column is the mean change of the model's score as a function of that column's value.
+"""
 
 from __future__ import annotations
 
@@ -59,6 +62,7 @@ def plot_curves(summary: FitSummary) -> Figure:
 
 
 def _draw_importance(axes: Axes, summary: FitSummary, curves: Sequence[Curve]) -> None:
+    """Draw a bar for the standard deviation that each column causes, with and without its interactions."""
     rows = np.arange(len(curves))
     axes.barh(rows, [curve.importance for curve in curves], 0.7, color=_LIGHT_BLUE, label="with interactions")
     axes.barh(rows, [curve.curve_sd for curve in curves], 0.7, color=_BLUE, label="its curve alone")
@@ -73,6 +77,7 @@ def _draw_importance(axes: Axes, summary: FitSummary, curves: Sequence[Curve]) -
 
 
 def _draw_curve(axes: Axes, curve: Curve) -> None:
+    """Draw a column's curve with its 95 % band and the spread between tasks; a discrete column is drawn as points."""
     is_discrete = curve.is_categorical or len(curve.points) <= _FEW_VALUES
     points = curve.commonest(_MAX_LEVELS) if is_discrete else curve.points
     statistics = [(point.estimate, point.low, point.high, point.between_sd) for point in points]

@@ -50,6 +50,7 @@ class Fitted(NamedTuple):
         return [escape_controls(f"{self.name}: {sentence}") for sentence in sentences if sentence]
 
     def _describe_validation(self) -> str:
+        """Return a sentence that compares the cross-validated error with its baselines, or an empty string."""
         if not (self.model.validation and self.model.validation.scores):
             return ""
         score = self.model.validation.scores[0]

@@ -1,4 +1,8 @@
-"""The forest plot of a mixed model: its population effects, and those of each task."""
+"""The forest plot of a mixed model: its population effects, and those of each task.
+
+The level of a task or of the population is its score for a typical row. A task is flagged if it does not fit the
+others.
+"""
 
 from __future__ import annotations
 
@@ -102,6 +106,7 @@ def _stack_intervals(effects: Sequence[Effect | None]) -> np.ndarray:
 
 
 def _draw_population(axes: Axes, summary: FitSummary, indices: Sequence[int]) -> None:
+    """Draw a row for each population effect in ``indices``, with its intervals and the unflagged tasks' estimates."""
     effects = [summary.effects[index] for index in indices]
     intervals = _stack_intervals(effects)
     unflagged_tasks = [task for task in summary.tasks if task.effects and not task.flagged]
@@ -178,6 +183,7 @@ def _choose_panels(summary: FitSummary, tasks: Sequence[TaskSummary]) -> list[tu
 
 
 def _draw_tasks(figure: SubFigure, summary: FitSummary, tasks: Sequence[TaskSummary]) -> None:
+    """Draw the panels of ``_choose_panels`` side by side, each with the tasks' estimates and intervals."""
     from matplotlib.lines import Line2D
     from matplotlib.patches import Patch
 

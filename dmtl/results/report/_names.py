@@ -47,7 +47,7 @@ def name_by_settings(runs: Sequence[Run], names: Sequence[str]) -> list[str]:
 
 
 def _describe_settings(run: Run) -> dict[str, str]:
-    """Return a short text for each setting of a run; the settings that a user most likely varied come first."""
+    """Return a short text for each setting of a run, by key; the settings that users vary most often come first."""
     config = run.config
     attack_specs = [
         group[kind] for group in config.get("byzantine", ()) for kind in ("attack", "poison") if group.get(kind)

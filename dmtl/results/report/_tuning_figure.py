@@ -21,7 +21,7 @@ _MAX_VALUES = 50
 
 
 def draw_searches(searches: Sequence[Search]) -> Figure:
-    """Return a figure with a panel for each tuned setting."""
+    """Return a figure with a panel for each of the first four tuned settings."""
     first_searches = searches[:_MAX_PANELS]
     figure = make_empty_figure(1 + 4 * len(first_searches), 3.9)
     for axes, search in zip(figure.subplots(1, len(first_searches), squeeze=False)[0], first_searches, strict=True):

@@ -1,4 +1,7 @@
-"""The findings of a report in words: which ranks gain by cooperation, and the outcome of an attack."""
+"""The findings of a report in words: which ranks gain by cooperation, and the outcome of an attack.
+
+A local baseline is a run in which each rank learns alone. A rank gains if its error is lower than in that run.
+"""
 
 from __future__ import annotations
 

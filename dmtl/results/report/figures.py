@@ -1,4 +1,8 @@
-"""Figures of errors and of learning curves."""
+"""Figures of errors and of learning curves.
+
+The local baseline is the error of each rank when it learns alone. It comes from another run of the report, or else the
+run has recorded it itself.
+"""
 
 from __future__ import annotations
 
@@ -104,6 +108,7 @@ def _is_baseline(summaries: Sequence[RunReport], report: RunReport) -> bool:
 
 
 def _name_metrics(summaries: Sequence[RunReport]) -> str:
+    """Return the distinct metrics of the runs as one label for an axis."""
     return name_metric_for_axis(", ".join(dict.fromkeys(summary.metric for summary in summaries)))
 
 
@@ -113,6 +118,7 @@ def name_metric_for_axis(metric: str) -> str:
 
 
 def _draw_bars(axes: Axes, summaries: Sequence[RunReport]) -> None:
+    """Draw a group of bars for each task, with a bar for each run and a black line for the baseline."""
     outcomes = [outcome for summary in reversed(summaries) for outcome in summary.outcomes]
     names = {outcome.rank: escape_label(outcome.label.removeprefix("rank "), outcome.rank) for outcome in outcomes}
     x_by_rank = {rank: float(index) for index, rank in enumerate(sorted(names))}
@@ -148,7 +154,7 @@ def _select_drawable_errors(outcomes: Sequence[Outcome]) -> dict[int, float]:
 
 
 def _list_recorded_baseline(summaries: Sequence[RunReport], run: RunReport) -> dict[int, float]:
-    """Return each rank's error of learning alone as the run has recorded it, unless another run is its baseline."""
+    """Return each rank's error of learning alone as the run has recorded it, or {} if another run is its baseline."""
     if any(summary.name == run.baseline for summary in summaries):
         return {}
     gains = {outcome.rank: outcome.gain for outcome in run.outcomes if outcome.gain is not None}
@@ -165,6 +171,7 @@ def _average_recorded_baseline(summaries: Sequence[RunReport], run: RunReport) -
 
 
 def _draw_baseline(axes: Axes, heights: Mapping[int, float], x_by_rank: Mapping[int, float], width: float) -> None:
+    """Draw a short black line for each rank, at the height of its baseline error."""
     left_ends = np.array([x_by_rank[rank] - width / 2 for rank in heights])
     axes.hlines(
         list(heights.values()), left_ends, left_ends + width, color="black", linewidth=2, label=BASELINE_LABEL, zorder=3

@@ -129,7 +129,7 @@ def join_names(names: Sequence[str], max_names: int = 4) -> str:
 
 
 def describe_held_out_rows(summaries: Sequence[RunReport]) -> str:
-    """Return a sentence on the runs that learnt from fewer rows than others, or an empty string if there are none."""
+    """Return a sentence on the share of training rows that each run held out, or an empty string if all are equal."""
     names: dict[float, list[str]] = {}
     for summary in summaries:
         names.setdefault(summary.held_out or 0.0, []).append(summary.name)
@@ -150,7 +150,7 @@ def describe_test_sets(test_sets: Iterable[str]) -> str:
 
 
 def compute_error_quartiles(summary: RunReport) -> list[float | None]:
-    """Return the lowest, lower quartile, median, upper quartile and highest error of the honest ranks."""
+    """Return the lowest, lower quartile, median, upper quartile and highest error of the honest ranks, or Nones."""
     errors = [outcome.error for outcome in summary.outcomes if not outcome.byzantine and outcome.error is not None]
     if not errors:
         return [None] * 5

@@ -59,7 +59,7 @@ class Grid:
 
 
 def build_grid(summaries: Sequence[RunReport]) -> Grid | None:
-    """Return the table of all runs that send messages, or None if no two of them share a screen or an attack."""
+    """Return the table of all runs except those of 'local', or None if no row or column would have two cells."""
     runs = [summary for summary in summaries if abbreviate_spec(summary.algorithm) != "local"]
     methods = _name_methods(runs)
     screens = _name_briefly([run.screen for run in runs])

@@ -64,6 +64,7 @@ def _collect_rows(grid: Grid) -> tuple[list[str], Errors]:
 
 
 def _as_number(error: float | None) -> float:
+    """Return an error as it is drawn: NaN for None, which means no run, and infinity if it is not finite."""
     if error is None:
         return np.nan
     return error if isfinite(error) else np.inf
@@ -78,7 +79,10 @@ def _fill_baseline_errors(grid: Grid) -> Errors | None:
 
 
 def _compute_shades(values: Errors, baseline: Errors | None) -> tuple[Errors, tuple[float, float]]:
-    """Return the value that colours each cell, and the range of the colours."""
+    """Return the value that colours each cell, and the range of the colours.
+
+    That value is the error minus the baseline, or the error itself without a baseline. It is capped in both cases.
+    """
     finite_values = values[np.isfinite(values)]
     if baseline is None:
         if not len(finite_values):
@@ -92,7 +96,10 @@ def _compute_shades(values: Errors, baseline: Errors | None) -> tuple[Errors, tu
 
 
 def _write_numbers(axes: Axes, values: Errors, shade: Errors, dark_ends: bool) -> None:
-    """Write each error into its cell, black or white by the cell's ``shade`` in [0, 1]."""
+    """Write each error into its cell, black or white by the cell's ``shade`` in [0, 1].
+
+    ``dark_ends`` says that the colour map is dark at both ends, and not only at its lower one.
+    """
     for (row, column), value in np.ndenumerate(values):
         if np.isnan(value):
             continue

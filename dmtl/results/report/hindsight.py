@@ -62,7 +62,10 @@ class Hindsight(NamedTuple):
 
 
 def compute_hindsight_losses(run: Run, rows: dict[int, int]) -> Hindsight:
-    """Return the losses of the best fixed models on the first ``rows`` of each rank."""
+    """Return the losses of the best fixed models on the first ``rows[rank]`` rows of each rank.
+
+    If the data cannot be rebuilt or are too large, the result holds only the reason.
+    """
     from dmtl.experiment.user_code import guard_imports
 
     if not run.config:
@@ -165,7 +168,10 @@ def _find_hinge_minimisers(x: Mat, y: Vec) -> list[Vec]:
 
 
 def _make_smooth_hinge(x: Mat, y: Vec, tau: float) -> Function:
-    """Return mean tau log(1 + exp((1 - y x'w) / tau)) + RIDGE / 2 |w|^2: at most tau log 2 above the hinge loss."""
+    """Return the smoothed hinge loss mean(tau log(1 + exp((1 - y x'w) / tau))) + RIDGE / 2 |w|^2.
+
+    Without the ridge term it is at most tau log 2 above the hinge loss.
+    """
     count = len(y)
     ridge = RIDGE * np.eye(x.shape[1])
 

@@ -99,7 +99,10 @@ def _lay_out_hypercube(n: int) -> Points:
 
 
 def _lay_out_octopus(n: int, head_size: int) -> Points:
-    """Return the head as an inner circle and the hands around it, each next to its neighbour in the head."""
+    """Return the points of an octopus graph: its central ranks (the head) on an inner circle, the others around it.
+
+    Each outer rank (a hand) is next to its neighbour in the head.
+    """
     head_points = _lay_out_circle(head_size)
     rings = (n - head_size) // head_size
     angle = np.pi / 2 - 2 * np.pi * np.arange(head_size) / head_size

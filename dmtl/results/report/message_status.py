@@ -68,7 +68,7 @@ def _drop_absent(counts: Mapping[str, int]) -> dict[str, int]:
 
 
 def _compute_share(counts: Mapping[str, int], prefix: str) -> float | None:
-    """Return the share of the received messages whose status begins with ``prefix``."""
+    """Return the share of the received messages whose status begins with ``prefix``, or None without any."""
     received_counts = _drop_absent(counts)
     total = sum(received_counts.values())
     return (
@@ -77,6 +77,7 @@ def _compute_share(counts: Mapping[str, int], prefix: str) -> float | None:
 
 
 def _make_row(run: str, kind: str, counts: Mapping[str, int]) -> StatusShares:
+    """Return the table row of a run from the ``counts`` by status of the messages from one ``kind`` of neighbour."""
     received_counts = _drop_absent(counts)
     kept_share, clipped_share, rejected_share = (
         _compute_share(counts, status) or 0.0 for status in ("kept", "clipped", "rejected")

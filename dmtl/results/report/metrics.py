@@ -1,4 +1,8 @@
-"""Computes the results of runs from the files of their ranks."""
+"""Computes the results of runs from the files of their ranks.
+
+A local baseline is a run in which each rank learns alone. The recorded baseline is the error of learning alone that a
+run has logged itself. A gain is the baseline's error minus the run's.
+"""
 
 from __future__ import annotations
 
@@ -219,7 +223,11 @@ def _has_failed(run: Run) -> bool:
 
 
 def _is_minimising_loss(config: Mapping[str, Any]) -> bool:
-    """Return whether the method of a run lowers the training loss; one that takes a posterior mean does not."""
+    """Return whether the method of a run lowers the training loss.
+
+    One that plans its own rounds does not, as it takes a posterior mean. Nor does a screened variant, or 'laplacian'
+    with strength=auto.
+    """
     spec = config.get("algorithm")
     name = spec.get("name") if isinstance(spec, Mapping) else None
     if name == "laplacian" and config["algorithm"].get("strength") == "auto":
@@ -240,7 +248,8 @@ def _list_first_and_last_losses(run: Run) -> list[tuple[float, float]]:
 def measure_late_loss_change(run: Run) -> float:
     """Return the relative change of the honest ranks' losses in the last third, or 0 if they have converged.
 
-    The result is also 0 for streams, and for tuned runs, whose last third has other settings.
+    The result is also 0 for streams, for methods that do not lower the loss, for rising losses in a run that
+    personalises, and for tuned runs, whose last third has other settings.
     """
     if run.config.get("stream") or run.config.get("tune") or not _is_minimising_loss(run.config):
         return 0.0
@@ -313,7 +322,10 @@ def _get_comparable_setting(run: Run, key: str) -> Any:
 
 
 def _measure_baseline_mismatch(baseline: Run, run: Run) -> tuple[bool, ...]:
-    """Return a sort key that puts the best baseline for a run first: same test rows, same features, then strongest."""
+    """Return a sort key that puts the best baseline for a run first.
+
+    The criteria are, in this order: the same test rows, the same features, fair training, and the same training data.
+    """
     if _find_test_differences(baseline, run):
         return (True,)
     has_other_features, has_other_training = (
@@ -331,6 +343,7 @@ def _name_screens(run: Run) -> str:
 
 
 def _name_attacks(run: Run) -> str:
+    """Return the distinct attacks and data poisons of a run with their settings, separated by spaces."""
     groups = run.config.get("byzantine", [])
     attacks = [format_spec(group.get(kind)) for group in groups for kind in ("attack", "poison")]
     return " ".join(dict.fromkeys(filter(None, attacks)))
@@ -380,6 +393,7 @@ def _get_log_loss(run: Run, rank: RankRun) -> float | None:
 
 
 def _summarise_classes(run: Run, honest_outcomes: Sequence[Outcome]) -> Classes | None:
+    """Return the honest ranks' log loss, AUC and calibration, or None if no rank has a log loss."""
     log_loss = average_known(outcome.log_loss for outcome in honest_outcomes)
     if log_loss is None:
         return None
@@ -404,7 +418,7 @@ def _mask_sources(run: Run, rank: RankRun, byzantine: bool) -> NDArray[np.bool_]
 
 
 def _compute_mean_trust(run: Run, byzantine: bool) -> float | None:
-    """Return the mean trust of honest ranks in Byzantine or in honest neighbours, or None before any message."""
+    """Return the mean of the honest ranks' last trust in Byzantine or in honest in-neighbours, or None."""
     ranks = [rank for rank in run.honest if rank.communicates and rank.round > 0]
     trust = [value for rank in ranks for value in rank.trust[_mask_sources(run, rank, byzantine)] if np.isfinite(value)]
     return average_known(map(float, trust))
@@ -452,7 +466,10 @@ def _get_squared_distances(run: Run, rank: RankRun) -> Column | None:
 
 
 def _average_by_round(run: Run, rounds: Sequence[int], columns: Sequence[Column | None]) -> Column:
-    """Return the mean of the finite entries of all honest ranks in each round, or NaN for a round without any."""
+    """Return the mean of the finite values in each round, or NaN for a round without any.
+
+    ``columns`` has a column or None for each honest rank, with a row for each of that rank's evaluations.
+    """
     row_by_round = {number: row for row, number in enumerate(rounds)}
     total = np.zeros(len(rounds))
     count = np.zeros(len(rounds))

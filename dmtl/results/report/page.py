@@ -80,9 +80,9 @@ def write_page(
 ) -> Path:
     """Write report.html and its figures into ``folder`` and return the path of the page.
 
-    ``table`` is the ``grid`` of the summaries, and ``fitted`` are the runs with a summary of their models.
-    ``extra_pictures`` are further pictures, whose files have been written already.
-    Raises ConfigError if matplotlib or jinja2 is not installed.
+    ``table`` is the result of ``build_grid`` for the summaries, and ``fitted`` are the runs with a summary of their
+    models. ``extra_pictures`` are further pictures, whose files have been written already. Raises ConfigError if
+    matplotlib or jinja2 is not installed.
     """
     if not (find_spec("matplotlib") and find_spec("jinja2")):
         raise ConfigError("report figures need matplotlib and jinja2: pip install 'dmtl[report]'.")
@@ -117,6 +117,7 @@ def _render_page(
     pictures: Sequence[Picture],
     fits: Sequence[Fitted],
 ) -> str:
+    """Return the HTML of the report, from the template ``page.html.j2``."""
     from jinja2 import Environment, PackageLoader, StrictUndefined
 
     from dmtl.results.report.figures import name_metric_for_axis
@@ -160,7 +161,7 @@ def _render_page(
 
 
 def _is_grid_only(summaries: Sequence[RunReport], table: Grid | None) -> bool:
-    """Return whether there are so many runs that the table of screens and attacks represents them."""
+    """Return whether there are so many runs that the page shows the table of screens and attacks in their place."""
     return len(summaries) > MANY_RUNS and table is not None
 
 
@@ -422,6 +423,7 @@ def _make_curves_alt_text(summaries: Sequence[RunReport]) -> str:
 
 
 def _make_trust_caption(summary: RunReport) -> str:
+    """Return a caption with a run's numbers of ranks, the verdict on its attack, and the mean trust in neighbours."""
     intro = f"{summary.name}: {summary.ranks} ranks, {summary.byzantine or 'none'} of them Byzantine"
     if summary.defence and summary.error is not None:
         intro += f"; error {format_number(summary.error)}; attack: {summary.defence.verdict}"
@@ -432,6 +434,7 @@ def _make_trust_caption(summary: RunReport) -> str:
 
 
 def _make_status_caption(summary: RunReport) -> str:
+    """Return a caption with the shares of honest messages that were rejected and of Byzantine ones that were used."""
     counts = summary.message_status
     if counts is None:
         return f"{summary.name}: share of each message that was used, by round."

@@ -1,4 +1,8 @@
-"""Reads a run from the files of its ranks. A missing or incomplete file causes a warning, and not an error."""
+"""Reads a run from the files of its ranks. A missing or incomplete file causes a warning, and not an error.
+
+A rank's log has a 'start' event for each time that the run began or resumed, a 'round' event for each evaluation, and
+an 'end' event. In this module ``rows`` are evaluations, and k is the number of a rank's in-neighbours.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,11 @@ class Start(msgspec.Struct, frozen=True):
     rank: int | None = None
 
     def is_plausible(self, rank: int, size: int, rows: int) -> bool:
-        """Return whether the event is this rank's, has distinct neighbours within the run, and not too many of them."""
+        """Return whether the event is that of ``rank``, and names distinct neighbours among the ``size`` ranks.
+
+        The result is also False if ``rows``, the number of evaluations, times the number of in-neighbours exceeds
+        ``MAX_LINK_VALUES``.
+        """
         neighbours = (self.sources, self.targets)
         has_valid_neighbours = all(
             len(set(ranks)) == len(ranks) and max(ranks, default=0) < size for ranks in neighbours
@@ -143,7 +151,7 @@ class Run:
 
 
 def describe_tuning(run: Run, name: str) -> list[str]:
-    """Return a list with one sentence on the values that ``--tune`` has chosen, or an empty list without tuning."""
+    """Return a list with one sentence on the most common choice of ``--tune``, or an empty list without tuning."""
     choices = Counter(", ".join(search.chosen for search in rank.searches) for rank in run.honest if rank.searches)
     return [
         f"In {name}, --tune chose "
@@ -296,6 +304,7 @@ def read_baseline_metrics(start: Mapping[str, Any]) -> dict[str, float]:
 
 
 def _read_searches(end: Mapping[str, Any]) -> tuple[Search, ...]:
+    """Return the values that ``--tune`` has tried and chosen from an 'end' event, or () if it has no valid ones."""
     try:
         return msgspec.convert(end.get("tuning", ()), tuple[Search, ...])
     except msgspec.ValidationError:
@@ -303,6 +312,7 @@ def _read_searches(end: Mapping[str, Any]) -> tuple[Search, ...]:
 
 
 def _read_class_scores(end: Mapping[str, Any]) -> ClassScores | None:
+    """Return a classifier's test scores from an 'end' event, or None if it has no valid ones."""
     try:
         return msgspec.convert(end["test_classes"], ClassScores) if "test_classes" in end else None
     except msgspec.ValidationError:
@@ -316,12 +326,13 @@ def _list_evaluations(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _read_status(statuses: Any, k: int) -> tuple[str, ...]:
+    """Return the status of each in-neighbour's message in one evaluation, or () unless there are exactly k."""
     is_complete = isinstance(statuses, list) and len(statuses) == k
     return tuple(str(status) for status in statuses) if is_complete else ()
 
 
 def _tabulate_evaluations(rows: list[dict[str, Any]], k: int) -> dict[str, Column]:
-    """Return evaluations as columns."""
+    """Return a column for each key of the evaluations except 'event' and 'status'."""
     keys = dict.fromkeys(key for row in rows for key in row if key not in ("event", "status"))
     return {
         key: _build_link_column(rows, key, k) if key in PER_LINK_COLUMNS else _build_number_column(rows, key)
@@ -330,11 +341,13 @@ def _tabulate_evaluations(rows: list[dict[str, Any]], k: int) -> dict[str, Colum
 
 
 def _build_number_column(rows: list[dict[str, Any]], key: str) -> Column:
+    """Return the value of ``key`` in each evaluation, (e,), with NaN where it is not a number."""
     values = [row.get(key) for row in rows]
     return np.array([value if isinstance(value, int | float) else np.nan for value in values], dtype=np.float64)
 
 
 def _build_link_column(rows: list[dict[str, Any]], key: str, k: int) -> Column:
+    """Return the k values of ``key`` in each evaluation, (e, k), with NaN where they are missing or not k."""
     table = np.full((len(rows), k), np.nan)
     for index, row in enumerate(rows):
         values = row.get(key) or []

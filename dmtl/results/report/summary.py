@@ -221,7 +221,9 @@ class RunReport:
     """The ``error`` before personalising, or None in a run without that step."""
 
     def to_log_loss_report(self) -> RunReport:
-        """Return the results with the log loss as their error, if there is one.
+        """Return the results with the log loss as their error.
+
+        They are unchanged if there is no log loss, or if the gain is known only for the error.
 
         The log loss is the fairer measure of a gain: on few test rows the error rate moves in large steps, and by
         chance.

@@ -1,4 +1,7 @@
-"""The figure of trust over time: a row per link, honest and Byzantine neighbours in separate panels."""
+"""The figure of trust over time: a row per link, honest and Byzantine neighbours in separate panels.
+
+The trust on a link is the share, from 0 to 1, of the sender's message that the receiver's screen has used.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The figure of a run's graph, with the trust of each rank in its neighbours."""
+"""The figure of a run's graph, with the trust of each rank in its in-neighbours.
+
+Trust is the share, from 0 to 1, of a message that the receiver's screen has used. It is NaN if no message was judged.
+"""
 
 from __future__ import annotations
 
@@ -143,6 +146,7 @@ def _draw_arrows(
 
 
 def _draw_node(axes: Axes, run: Run, rank_number: int, position: NDArray[np.float64], size: float) -> None:
+    """Draw one rank: as a red square if it is Byzantine, or else as a dark circle, and in grey if it has no file."""
     rank_run = next((rank for rank in run.ranks if rank.rank == rank_number), None)
     label, marker, colour = ("Byzantine", "s", RED) if rank_number in run.byzantine else ("honest", "o", "#1d3557")
     if not rank_run:
@@ -193,6 +197,7 @@ def _draw_names(axes: Axes, run: Run, positions: Positions, size: float, scale: 
 
 
 def _add_legend(figure: Figure, axes: Axes, run: Run, colours: ScalarMappable) -> None:
+    """Add a legend for the kinds of ranks, and a colour bar or, in a run without messages, a note."""
     handles = dict(zip(*reversed(axes.get_legend_handles_labels()), strict=True))
     figure.legend(handles.values(), handles.keys(), loc="outside lower center", ncols=3, frameon=False, markerscale=0.6)
     if any(rank.communicates for rank in run.ranks):

@@ -1,4 +1,7 @@
-"""The figure of trust as a matrix at several rounds: clusters of tasks appear as blocks."""
+"""The figure of trust as a matrix at several rounds: clusters of tasks appear as blocks.
+
+Trust is the share, from 0 to 1, of a sender's message that the receiver's screen has used.
+"""
 
 from __future__ import annotations
 
@@ -110,6 +113,7 @@ def _count_clusters(run: Run) -> int:
 
 
 def _draw_panel(axes: Axes, matrix: NDArray[np.float64], borders: Sequence[int], rows: int) -> None:
+    """Draw one matrix with lines at the ``borders`` of the groups; ``rows`` is the number of honest ranks."""
     masked_matrix = np.ma.masked_invalid(matrix)
     axes.pcolormesh(masked_matrix, cmap=make_trust_colour_map(UNLINKED_COLOUR), vmin=0, vmax=1)
     axes.set_aspect("equal")
@@ -125,6 +129,7 @@ def _draw_panel(axes: Axes, matrix: NDArray[np.float64], borders: Sequence[int],
 
 
 def _draw_names(axes: Axes, run: Run, order: Sequence[int], receivers: Sequence[int]) -> None:
+    """Label the columns with the ranks in ``order`` and the rows with the ``receivers``, unless they are too many."""
     names = {rank: name_tick(run, rank) for rank in order} if len(order) <= MAX_NAMED_RANKS else {}
     rows = [names[rank] for rank in receivers if names]
     rotation = 90 if any(len(name) > 2 for name in names.values()) else 0

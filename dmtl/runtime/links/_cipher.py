@@ -1,5 +1,8 @@
 """The encryption of one direction of one TCP connection, with AES-256-GCM.
 
+A frame is one unit that a link sends: a byte for its kind, and a payload. A record is a part of a payload that is
+encrypted in one call.
+
 Theory of operation
 -------------------
 GCM is safe only while no nonce is used twice under one key. Here a key belongs to one direction of one connection: it
@@ -64,6 +67,7 @@ class Cipher:
         return self._records.to_bytes(_NONCE_BYTES, "little")
 
     def _renew_key(self) -> None:
+        """Replace the key by an HMAC that is derived from it."""
         # Every MPI rank imports this module, and most never have a TCP edge.
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 

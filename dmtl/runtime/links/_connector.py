@@ -95,7 +95,10 @@ class Connector:
                 Thread(target=self._try_contacts, args=(neighbour, call), daemon=True).start()
 
     def call_lost_neighbours(self, lost_neighbours: Collection[int], round: int) -> None:
-        """Call the lost neighbours of a running rank, and offer an edge to each that is reached, between two rounds."""
+        """Call the lost neighbours of a running rank, and offer an edge to each that is reached, between two rounds.
+
+        Neighbours in an MPI job are not called. If no edge may begin in ``round``, all calls are cancelled instead.
+        """
         if not self._may_begin(round):
             self.cancel_calls()
             return
@@ -167,7 +170,7 @@ class Connector:
         return self._may_begin(max(own_round, other_round))
 
     def _try_contacts(self, neighbour: int, call: Future[Reached | None]) -> None:
-        """Try each contact of a neighbour, and set the result of ``call`` to the connection, or to None on failure."""
+        """Try each known address of a neighbour, and set the result of ``call`` to the connection, or else to None."""
         book = self.arrivals.book
         candidate = None
         try:
@@ -199,5 +202,6 @@ class Connector:
 
 
 def _close_call(call: Future[Reached | None]) -> None:
+    """Close the connection of a finished call, if it has got through."""
     if candidate := call.result():
         candidate.connection.close()

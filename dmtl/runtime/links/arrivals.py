@@ -261,7 +261,7 @@ class Arrivals:
 
 
 class _Records:
-    """Reads records of known lengths from a connection, without blocking."""
+    """Reads the fixed-length messages (records) of the handshake from a connection, without blocking."""
 
     def __init__(self, connection: socket.socket) -> None:
         connection.setblocking(False)
@@ -269,7 +269,7 @@ class _Records:
         self._received = b""
 
     def read(self, length: int) -> bytes:
-        """Return the next record, or empty bytes while it is incomplete. Raise OSError if the connection has ended."""
+        """Return the next ``length`` bytes, or b"" until all are there. Raise OSError if the connection has ended."""
         with suppress(BlockingIOError):
             self._received += _receive_chunk(self.connection, length - len(self._received))
         if len(self._received) < length:
@@ -293,10 +293,12 @@ class _Visitor(_Records):
 
 
 def _draw_nonce() -> bytes:
+    """Return a random number for the handshake, which begins with ``ENCRYPTION_MARK``."""
     return ENCRYPTION_MARK + secrets.token_bytes(_NONCE - len(ENCRYPTION_MARK))
 
 
 def _compute_mac(key: bytes, purpose: str, content: bytes = b"") -> bytes:
+    """Return the HMAC-SHA256 of ``content`` under ``key``, which differs for each ``purpose``."""
     return hmac.digest(key, f"dmtl {purpose}\0".encode() + content, "sha256")
 
 

@@ -131,6 +131,7 @@ class AddressBook:
             self._append_entry(_Entry(self.rank, None))
 
     def _append_entry(self, entry: _Entry) -> None:
+        """Append a line to this host's file of contacts, if the book is stored. Raise OSError unless it is private."""
         if self.folder is None:
             return
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -181,4 +182,5 @@ def _is_local_address(address: str) -> bool:
 
 
 def _is_private(status: os.stat_result) -> bool:
+    """Return whether a file belongs to this user, and gives no permission to anybody else."""
     return status.st_uid == os.geteuid() and not stat.S_IMODE(status.st_mode) & (stat.S_IRWXG | stat.S_IRWXO)

@@ -1,5 +1,8 @@
 """The TCP edges of one rank: sending and receiving the messages of a round, with time-outs.
 
+A rank may wait for a neighbour that itself waits for another, and so on. The ranks further along this chain are said to
+be behind it, and their number is the ``chain_length`` in its heartbeats.
+
 Theory of operation
 -------------------
 A rank in an MPI job has such edges to neighbours that have returned or joined from outside the job, beside its MPI
@@ -119,7 +122,10 @@ class Edges:
             self._send_heartbeats_if_due(0)
 
     def send(self, targets: Iterable[int], round: int, per_edge: bool) -> None:
-        """Send the mailbox's messages to those of ``targets`` that have a link."""
+        """Send the mailbox's messages to those of ``targets`` whose link is in use in ``round``.
+
+        ``per_edge`` says whether the mailbox has a separate message for each target.
+        """
         self._per_edge = per_edge
         for rank in targets:
             if rank in self.links and round >= self.first_rounds[rank]:
@@ -128,7 +134,8 @@ class Edges:
     def receive(self, sources: Iterable[int], round: int, lagging_sources: Container[int] = ()) -> None:
         """Wait for the messages of those of ``sources`` that have a link, and copy them into the mailbox.
 
-        From the ranks in ``lagging_sources``, the message of the previous round is received.
+        From the ranks in ``lagging_sources``, the message of the previous round is received. The call also waits until
+        this rank's own messages have been sent, and gives up a link that fails or times out while it is needed.
         """
         pending_sources = {
             rank
@@ -213,11 +220,13 @@ class Edges:
                 logging.getLogger("dmtl").warning("dmtl: %s", error)
 
     def _send_heartbeats_if_due(self, chain_length: int) -> None:
+        """Send heartbeats at most four times per ``patience``, and never if there is no time-out."""
         if self._patience and (now := read_waiting_clock()) > self._next_heartbeat:
             self._next_heartbeat = now + self._patience / 4
             self.send_heartbeats(chain_length)
 
     def _encode_message(self, rank: int) -> bytes:
+        """Return the bytes of the mailbox's message for a neighbour: its separate one, or else the common one."""
         is_separate = self._per_edge and rank in self._target_index
         message: bytes = (
             self._mailbox.edges[self._target_index[rank]] if is_separate else self._mailbox.sent
@@ -240,6 +249,7 @@ class Edges:
         return describe_silence(now - start_time) if is_late else ""
 
     def _give_up(self, rank: int, round: int, reason: str) -> None:
+        """Close the link to a neighbour, record it as lost in ``round``, and call ``on_loss``."""
         self.links.pop(rank).drop()
         self.lost[rank] = LostEdge(round, reason)
         if self._on_loss:

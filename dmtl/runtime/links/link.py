@@ -70,7 +70,7 @@ class Link:
         self.last_arrival_time = read_waiting_clock()
         """The time at which data last arrived, on the clock of ``read_waiting_clock``."""
         self.chain_length = 0
-        """The number of waiting ranks behind the neighbour, according to its last heartbeat."""
+        """The length of the chain of waiting ranks that holds up the neighbour, according to its last heartbeat."""
 
     def fileno(self) -> int:
         """Return the file descriptor of the socket, for polling."""
@@ -86,7 +86,7 @@ class Link:
         self._send_frame(_MESSAGE, message)
 
     def send_heartbeat(self, chain_length: int) -> None:
-        """Notify the neighbour that this rank is alive and waiting, with ``chain_length`` waiting ranks behind it."""
+        """Notify the neighbour that this rank is alive, and is held up by a chain of ``chain_length`` waiting ranks."""
         self._send_frame(_HEARTBEAT, min(chain_length, 2**15).to_bytes(_CHAIN_BYTES, "little"))
 
     def receive(self) -> bytes | None:
@@ -166,12 +166,14 @@ class Link:
         self.failure = self.failure or "was closed"
 
     def _send_frame(self, kind: int, payload: bytes) -> None:
+        """Encrypt and queue a frame, and send as much as possible without blocking. A failed link sends nothing."""
         if not self.failure:
             self._outgoing.append(kind)
             self._socket.send_cipher.encrypt(kind, payload, self._outgoing)
             self.progress()
 
     def _mark_failed(self, reason: str) -> None:
+        """Close the socket and discard the buffers. ``reason`` becomes the ``failure``, unless there is one already."""
         self.failure = self.failure or reason
         self._outgoing.clear()
         self._incoming.clear()

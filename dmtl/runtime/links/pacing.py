@@ -131,7 +131,10 @@ class PacedExchange(ExchangeWrapper):
         self._round_start_time += seconds
 
     def receive(self) -> Inbox:
-        """Receive the messages. On a synchronous exchange, also sleep for the delay of the slowest message."""
+        """Receive the messages. On a synchronous exchange, also sleep for the delay of the slowest message.
+
+        Once the time limit has passed, this stops the run.
+        """
         inbox = self._exchange.receive()
         if not self.stale:
             delays = (self._conditions.wait(self._round, source, self._view.rank) for source in self._view.sources)
