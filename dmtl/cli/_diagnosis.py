@@ -210,7 +210,7 @@ def check_mpirun(library: str, path: str, version: str, srun: str, is_in_working
 def check_fault_tolerance(library: str, info: str) -> Check:
     """Check whether a run can continue after a rank has died.
 
-    ``library`` is the version text of the MPI library, and ``info`` is the output of ``run_ompi_info``, or empty.
+    ``library`` is the version text of the MPI library, and ``info`` is the output of ``ompi_info``, or empty.
     """
     library_mpi = parse_implementation(library)
     name = "fault tolerance"

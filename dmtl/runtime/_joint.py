@@ -1,4 +1,4 @@
-"""Drives the nodes of a process whose method steps all of them together; see ``core._joint_nodes``."""
+"""Drives the nodes of a process whose method steps all of them together; see ``core._joint``."""
 
 from __future__ import annotations
 

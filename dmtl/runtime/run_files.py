@@ -64,7 +64,7 @@ __all__ = ["RunFiles", "RunningFiles"]
 
 
 class RunFiles(Observer):
-    """Writes the files of a run. All processes call ``check``, ``claim_start`` and ``open`` together, in this order."""
+    """Writes the files of a run. All processes call ``check``, ``claim_folder`` and ``open`` together, in turn."""
 
     def __init__(self, plan: Plan, resume: Path | None = None, is_fit: bool = False, is_forced: bool = False) -> None:
         """Prepare the files of a new run, or of the run in the folder ``resume``.

@@ -133,7 +133,7 @@ class Task(Component, ABC):
         Returns
         -------
         mapping of str to float
-            Metrics by name, such as ``test_error`` or ``compute_held_out_loss``.
+            Metrics by name, such as ``test_error`` or ``held_out_loss``.
         """
         return {}
 
