@@ -41,6 +41,8 @@ _COOPERATION_ODDS = 8.0
 """The prior odds of the models of all rounds together, against learning alone."""
 _SHARING_TASKS = 10
 """The assumed number of tasks that share the centre's zero-mean normal prior. Each rank applies one share."""
+_ROUNDING = 1e-6
+"""The relative distance within which the screen's result counts as the rank's own proposal."""
 _SAMPLED_PARAMETERS = 100
 """The number of parameters that suffice to estimate the weight of a rank's own proposal in the centre."""
 
@@ -63,7 +65,7 @@ class State(NamedTuple):
     log_weight: float
     """The logarithm of the summed weights in ``x``."""
     updates: int
-    """The number of rounds in which the screen has used a neighbour."""
+    """The number of rounds with a valid message, since the screen first used a neighbour."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,9 +107,11 @@ class AdaptiveGossip(Algorithm[State]):
     def _update(self, state: State, centre: Vec, messages: Block, is_valid: Mask, task: Task) -> State:
         """Return the state after conditioning the rank's posterior on the screened ``centre`` (d,).
 
-        The state is unchanged if the screen has used no neighbour, or if the centre has no finite evidence.
+        The state is unchanged without a valid message, until the screen first uses a neighbour, and if the centre has
+        no finite evidence. Later a median may return the rank's own proposal, which then holds earlier messages.
         """
-        if not is_valid.any() or np.array_equal(centre, state.proposal):
+        is_own_proposal = np.linalg.norm(centre - state.proposal) <= _ROUNDING * np.linalg.norm(state.proposal)
+        if not is_valid.any() or (is_own_proposal and not state.updates):
             return state
         proposals = messages[is_valid, 0]
         scales = state.scales

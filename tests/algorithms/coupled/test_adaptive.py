@@ -9,6 +9,7 @@ from scipy.special import logsumexp, softmax
 import dmtl
 from dmtl.algorithms._alone import fit_alone, fit_baseline_models
 from dmtl.algorithms.coupled import _posteriors
+from dmtl.algorithms.coupled._adaptive import AdaptiveGossip
 from dmtl.algorithms.coupled._posteriors import make_posterior
 from dmtl.algorithms.coupled.in_a_loop import Coupling, get_loop_form
 from dmtl.algorithms.coupled.laplacian import Laplacian
@@ -316,3 +317,20 @@ def test_mpi_ranks_have_the_bits_of_the_simulator(data, shared_job, tmp_path):
     shared_job(3, *command, "--out", str(tmp_path / "ranks"))
     commands.dmtl(*command, "--out", str(tmp_path / "simulated"))
     check_equal(tmp_path / "ranks", tmp_path / "simulated", 10)
+
+
+def test_a_median_that_returns_the_own_proposal_stops_only_a_rank_that_has_never_used_a_neighbour():
+    """Silent neighbours make this happen, and rounding then decides whether the two are exactly equal."""
+    (task, *_), truths = draw_regressions()
+    method = AdaptiveGossip()
+    first_state = method.init(np.zeros(task.dim), task, None)
+    messages = np.stack((truths[:3], np.tile(first_state.ballot, (3, 1))), axis=1)
+
+    def update(state, centre):
+        return method._update(state, centre, messages, np.ones(3, bool), task)
+
+    assert update(first_state, first_state.proposal * (1 + 1e-15)) is first_state
+    state = update(first_state, truths[0])
+    exact, rounded = (update(state, state.proposal * factor) for factor in (1, 1 + 1e-15))
+    assert exact.updates == rounded.updates == 2
+    np.testing.assert_allclose(exact.x, rounded.x, rtol=1e-9)
