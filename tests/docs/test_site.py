@@ -91,7 +91,7 @@ def test_words_names_and_code_in_a_docstring_are_told_from_formulas(script):
 def test_the_python_lines_on_the_page_of_each_component_create_that_component(script, kind):
     reference = script("docs/site/reference.py")
     for name in list_component_names(kind):
-        block = reference._in_python(reference.read(kind, name))
+        block = reference._in_python(reference.read_page(kind, name))
         *imports, call = textwrap.dedent(block.partition("\n\n")[2]).strip().splitlines()
         scope = {}
         exec("\n".join(imports), scope)

@@ -74,9 +74,7 @@ def test_tasks_that_are_built_in_batches_have_the_bits_of_single_ones(name, tune
     assert single == [0, *planned.byzantine]  # the one that is compared, and those with rows of their own
     monkeypatch.setattr(Datasets, "block_size", 1)
     alone = job_of(SETTINGS[name])
-    assert batched == [
-        bits(settings.build(alone.prepare_dataset(rank))) for settings in ridges for rank in range(RANKS)
-    ]
+    assert batched == [bits(settings.build(alone.dataset(rank))) for settings in ridges for rank in range(RANKS)]
 
 
 def test_a_batch_of_tasks_with_other_bits_is_not_used(monkeypatch):
@@ -84,9 +82,7 @@ def test_a_batch_of_tasks_with_other_bits_is_not_used(monkeypatch):
     monkeypatch.setattr(
         least_squares, "compute_second_moment", lambda x: exact(x) * (1 + 1e-15 * (type(x) is not np.ndarray))
     )
-    assert bits(Builder(False).task(planned._data, LeastSquares(), 5)) == bits(
-        LeastSquares().build(planned.prepare_dataset(5))
-    )
+    assert bits(Builder(False).task(planned._data, LeastSquares(), 5)) == bits(LeastSquares().build(planned.dataset(5)))
 
 
 def test_the_digest_of_a_rank_is_that_of_its_own_rows():

@@ -21,7 +21,7 @@ woken = Path(sys.argv[-1]).with_name("woken")
 looks = []
 # All that a process sees of a suspension is a jump of its clock. Rank 0 has one while it waits in round 0.
 _clock.monotonic = lambda: time.monotonic() + 3600 * (len(looks) >= 2)
-play, poll = MpiBackend.play, MpiBackend._poll
+play, poll = MpiBackend.run_rounds, MpiBackend._poll
 
 def play_late(backend, states):
     while not (backend.first or woken.exists()):
@@ -34,7 +34,7 @@ def count_look(backend):
         woken.touch()
     poll(backend)
 
-MpiBackend.play, MpiBackend._poll = play_late, count_look
+MpiBackend.run_rounds, MpiBackend._poll = play_late, count_look
 try:
     main()
 finally:

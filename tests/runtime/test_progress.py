@@ -19,7 +19,7 @@ from dmtl.runtime.runner import Runner
 
 BAR = """
 import dmtl, dmtl.runtime.progress
-dmtl.runtime.progress.LONG = 0
+dmtl.runtime.progress.PROGRESS_DELAY = 0
 from dmtl.runtime.runner import Runner
 Runner(dmtl.plan(dmtl.load({"ranks": 3, "rounds": 4}))).run()
 """

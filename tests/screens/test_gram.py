@@ -92,7 +92,7 @@ def test_misleading_first_columns_cost_no_digits():
 
 def test_nested_clusters_take_at_most_one_product_per_row(monkeypatch):
     calls = []
-    counted = lambda rows, which=None, plain=False: calls.append(len(rows)) or compute_gram(rows, which, plain)  # noqa: E731
+    counted = lambda rows, *more, **options: calls.append(len(rows)) or compute_gram(rows, *more, **options)  # noqa: E731
     monkeypatch.setattr(module, "compute_gram", counted)
     rows = np.tril(
         np.tile(10.0 ** (90 - 7 * np.arange(13)), (13, 1)), -1

@@ -12,7 +12,7 @@ def complete_board(board, folder, jobs=0):
     The runs are kept in the ``folder``, so an interrupted call goes on where it stopped.
     """
     stored = board.read_published_errors()
-    runs = list(board.runs([board.complete_spec(name) for name in board.list_rows()], None))
+    runs = list(board.generate_runs([board.complete_spec(name) for name in board.list_rows()], None))
     errors = stored | run_board([(cell, options) for cell, options in runs if cell not in stored], folder, jobs)
     cells = {cell for cell, _ in runs}
     board.write({cell: values for cell, values in errors.items() if cell in cells}, board.file)
