@@ -19,7 +19,16 @@ from dmtl.core.types import Vec, View
 from dmtl.legacy import accept_former_keywords
 from dmtl.network.generators.common import from_edges
 from dmtl.network.spectrum import MAX_DENSE_RANKS, Laplacian
-from dmtl.network.weights import Graph, Links, Mixing, as_text, build_links, get_couplings, to_links
+from dmtl.network.weights import (
+    Graph,
+    Links,
+    Mixing,
+    as_text,
+    build_adjacency_matrix,
+    build_links,
+    get_couplings,
+    to_links,
+)
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -264,6 +273,8 @@ def compute_topology_facts(topology: Topology) -> Facts:
     """Return the degrees, diameter, spectral gap and other numerical properties of a topology."""
     import networkx as nx  # It is imported late, because a run does not need it.
 
+    from dmtl.network.robustness import compute_connectivity
+
     (links, values, self_weights), n = topology.mixing, topology.size
     unweighted_graph = as_networkx(links)
     column_sums = self_weights + np.bincount(links.source, values, n)
@@ -283,7 +294,7 @@ def compute_topology_facts(topology: Topology) -> Facts:
         spectral_gap=None if second_eigenvalue is None else 1.0 - second_eigenvalue,
         rounds_to_1e6=None if second_eigenvalue is None else _count_rounds_to_1e6(second_eigenvalue),
         algebraic_connectivity=Laplacian(n, undirected_pairs, np.ones(len(undirected_pairs))).extreme_values[0],
-        vertex_connectivity=int(nx.node_connectivity(unweighted_graph)) if n <= 200 else None,
+        vertex_connectivity=compute_connectivity(build_adjacency_matrix(links)) if n <= 200 else None,
     )
 
 

@@ -17,7 +17,8 @@ from dmtl.network.robustness import (
     compute_margin,
     compute_robustness,
 )
-from dmtl.network.weights import build_adjacency_matrix
+from dmtl.network.topology import Topology, compute_topology_facts
+from dmtl.network.weights import build_adjacency_matrix, uniform
 
 
 def exact(graph):
@@ -245,3 +246,8 @@ def test_mu_2_and_robustness_are_lower_bounds(links):
     r = compute_robustness(links).least
     assert compute_algebraic_connectivity(links) / 2 <= r + 1e-9
     assert compute_connectivity(links) >= r
+
+
+def test_the_facts_of_a_directed_topology_have_its_true_connectivity():
+    graph = nx.from_numpy_array(ONE_WAY_OUT.T, create_using=nx.DiGraph)
+    assert compute_topology_facts(Topology(graph, uniform(graph))).vertex_connectivity == 1
