@@ -716,9 +716,7 @@ def _name_coefficients(model: Model) -> dict[str, float]:
     names: Sequence[str] = facts.features or [f"x{column}" for column in range(facts.columns)]
     slopes, intercepts = slopes_and_intercepts
     output_count = len(intercepts)
-    class_suffixes = (
-        [f" ({label})" for label in facts.kinds] if output_count > 1 and facts.kinds else [""] * output_count
-    )
+    class_suffixes = [f" ({label})" for label in facts.kinds or range(output_count)] if output_count > 1 else [""]
     coefficients = dict[str, float]()
     for output, label in enumerate(class_suffixes):
         coefficients |= {f"{name}{label}": float(slopes[row, output]) for row, name in enumerate(names)}
