@@ -251,7 +251,7 @@ class _TargetReader:
 
         The list is empty if all values are among the ``disclosed_values``.
         """
-        if not any(report_rare_values.withheld for report_rare_values in answers):
+        if not any(answer.withheld for answer in answers):
             return []
         codes = range(max(self._asked.classes, 2))
 

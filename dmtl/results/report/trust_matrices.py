@@ -38,8 +38,10 @@ def plot_trust_matrices(run: Run, title: str) -> Figure | None:
     from matplotlib.cm import ScalarMappable
     from matplotlib.colors import Normalize
 
+    if run.size > MAX_RANKS:
+        return None
     rounds, trust = select_trust_matrices(run)
-    if not rounds or run.size > MAX_RANKS:
+    if not rounds:
         return None
     order, borders = order_ranks(run)
     receivers = [rank for rank in order if rank not in run.byzantine]
