@@ -14,4 +14,6 @@ def test_the_table_has_all_classes_of_a_softmax_model_even_if_they_have_no_names
     rows = np.random.default_rng(0).random((20, 64))
     slopes = np.array([[coefficients[f"x{column} ({label})"] for label in range(10)] for column in range(64)])
     scores = rows @ slopes + [coefficients[f"intercept ({label})"] for label in range(10)]
-    np.testing.assert_array_equal(scores.argmax(axis=1), trained.predict(rows, task=trained.models.index[0]))
+    np.testing.assert_array_equal(
+        scores.argmax(axis=1).astype(str), trained.predict(rows, task=trained.models.index[0])
+    )
