@@ -220,6 +220,19 @@ def test_the_last_step_keeps_a_near_model_and_limits_a_far_one():
         assert own.geometry.measure(limited - local.model) <= 2 * own.error
 
 
+def test_the_last_step_discards_the_model_of_rounds_in_which_a_neighbour_has_echoed_the_rows():
+    (task, *others), truths = draw_regressions()
+    (local,) = fit_alone([task])
+    first_models = np.array(fit_baseline_models(others[:6]))
+    last_models = np.vstack((local.model, first_models[1:]))
+
+    def measure_influence(last_models):
+        results = [limit_model(task, local, truths[0] + shift, first_models, last_models, 12) for shift in (0, 0.1)]
+        return np.linalg.norm(np.subtract(*results))
+
+    assert measure_influence(last_models) < 1e-12 < 0.01 < measure_influence(first_models)
+
+
 def test_the_automatic_screen_still_finds_clusters():
     data = {"data": "synthetic:rows=30", "ranks": 15}
     rounds_only, personalised = (
