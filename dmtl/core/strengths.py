@@ -80,7 +80,7 @@ def resolve_relative_strengths(component: P, gradients: Mat, models: Callable[[]
     optimal and all other parameters are 0, without the rows of the intercepts. For a norm g with the dual norm g°, that
     point is the solution if and only if g°(gradients) is at most the strength. If all gradients are 0, the strength is
     0, because no task gains from any other model. ``models`` returns the models (d, n) to which ``Scaled.norms``
-    refers.
+    refers. Without it, and in nested components, the strengths that are relative to those norms stay as they are.
     """
     penalised_gradients = component.penalised(gradients) if isinstance(component, Scaled) else gradients
     numbers = {

@@ -64,7 +64,7 @@ def _describe_duration(seconds: float) -> str:
 
 
 def describe_last_steps(progress: LastSteps) -> str:
-    """Return a line such as "personalising, 40 % done, about 9 s left"."""
+    """Return the progress of personalising after the last round: "personalising, 40 % done, about 9 s left"."""
     percent = 100 * progress.done // progress.total
     return f"personalising, {percent} % done, about {_describe_duration(progress.seconds_left)} left"
 

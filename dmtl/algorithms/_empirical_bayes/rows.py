@@ -83,7 +83,7 @@ class Rows(NamedTuple):
         return variances, -(count * np.log(variances) + residual_squares / variances) / 2
 
     def predict(self, slopes: Mat, columns: NDArray[np.intp] | None = None) -> Mat:
-        """Return the scores (n, r) of r vectors of ``slopes`` (p, r), or of slopes (k, r) on k ``columns``."""
+        """Return the weighted and centred scores (n, r) of ``slopes`` (p, r), or of slopes (k, r) on k ``columns``."""
         return self._weight_and_centre(self.x @ slopes if columns is None else self._select_columns(columns) @ slopes)
 
     def _weight_and_centre(self, scores: Mat) -> Mat:

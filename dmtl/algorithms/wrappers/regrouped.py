@@ -202,7 +202,7 @@ class Regrouped(Wrapped[Any]):
         )
 
     def ending(self, state: Any) -> str:
-        """Describe how the attempt whose model is reported has ended."""
+        """Describe how near the attempt whose model is reported is to termination."""
         method, model = self._get_reported_attempt(state)
         return "" if model is None else method.ending(model)
 

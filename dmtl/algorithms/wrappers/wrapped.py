@@ -1,4 +1,7 @@
-"""The base class of methods that wrap another method."""
+"""The base class of methods that wrap another method.
+
+Each member forwards to the wrapped method. ``core/algorithm.py`` and ``core/_method.py`` say in full what it means.
+"""
 
 from __future__ import annotations
 
@@ -58,12 +61,12 @@ class Wrapped(Algorithm[O]):
 
     @property
     def steepest(self) -> float:  # type: ignore[override]
-        """The wrapped method's limit on the common Lipschitz constant, as a multiple of the median constant."""
+        """The wrapped method's cap on the shared Lipschitz constant, in multiples of the median of the ranks."""
         return self.inner.steepest
 
     @property
     def lowers_gain(self) -> bool:  # type: ignore[override]
-        """Whether the wrapped method lowers the gain of a rank with a large Lipschitz constant, not its step size."""
+        """Whether a rank of the wrapped method with a high curvature scales down its gradient, and not its step size."""
         return self.inner.lowers_gain
 
     @property
@@ -83,7 +86,7 @@ class Wrapped(Algorithm[O]):
 
     @property
     def divides_rows(self) -> bool:
-        """Whether the wrapped method's vectors are models for subsets of the rows."""
+        """Whether each model that the wrapped method sends is fitted to a subset of the training rows."""
         return self.inner.divides_rows
 
     @property
@@ -93,6 +96,7 @@ class Wrapped(Algorithm[O]):
 
     @property
     def _payload(self) -> Payload:
+        """Whether the wrapped method's messages hold models, other vectors, or both."""
         return self.inner._payload
 
     def exposure(self) -> str:
@@ -100,7 +104,7 @@ class Wrapped(Algorithm[O]):
         return self.inner.exposure()
 
     def broken_sum(self) -> str:
-        """Describe what breaks the wrapped method's invariant."""
+        """Describe how a sum over all ranks that the wrapped method conserves can break, or return an empty string."""
         return self.inner.broken_sum()
 
     def _get_method(self, state: O) -> Algorithm[Any]:
@@ -120,10 +124,11 @@ class Wrapped(Algorithm[O]):
         return self.inner.message_shape(task)
 
     def _message_folds(self) -> int:
+        """Return the number of cross-validation folds that a message of the wrapped method holds."""
         return self.inner._message_folds()
 
     def message_votes(self, task: Task) -> int:
-        """Return the number of vectors at the end of the wrapped method's message that hold votes."""
+        """Return the number of vectors at the end of the wrapped method's message that are not in a model's units."""
         return self.inner.message_votes(task)
 
     def acceptance(self, state: O, messages: Block) -> Vec:
@@ -135,9 +140,11 @@ class Wrapped(Algorithm[O]):
         return self.inner.send(state.inner, view)
 
     def _encode_models(self, models: Mat, view: View) -> Mat:
+        """Return the vectors that the wrapped method would send for these ``models``, for use by attacks."""
         return self.inner._encode_models(models, view)
 
     def _resume(self, states: Mapping[int, O], gather: GatherHashes) -> None:
+        """Pass the states from a checkpoint to the wrapped method before the run resumes. The call is collective."""
         # A rank that had regrouped has saved a state of ``Regrouped``, which wraps this method only later.
         self.inner._resume({rank: state.inner for rank, state in states.items() if hasattr(state, "inner")}, gather)
 
@@ -162,9 +169,11 @@ class Wrapped(Algorithm[O]):
         return self._get_method(state).predictors(state.inner)
 
     def _inference(self, state: O, task: Task) -> Inference | None:
+        """Return the wrapped method's population coefficients with their uncertainties, or None."""
         return self._get_method(state)._inference(state.inner, task)
 
     def _get_caution(self, state: O) -> Caution:
+        """Return the reason why the wrapped method has limited a rank's move towards the other tasks."""
         return self._get_method(state)._get_caution(state.inner)
 
     def evaluate(self, state: O, task: Task) -> Mapping[str, float]:

@@ -65,7 +65,7 @@ def strip_comment(line: str, is_blank_separated: bool) -> str:
 
 
 def check_spellings(nodes: Collection[str]) -> None:
-    """Raise ValueError if the names of two nodes differ only in case or blanks, and so probably mean one node."""
+    """Raise ValueError if two names of over two characters differ only in case or blanks, and so may be one node."""
     spellings = dict[str, str]()
     for node in nodes:
         if len(node) > 2 and spellings.setdefault(fold_name(node), node) != node:
