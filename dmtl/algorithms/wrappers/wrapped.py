@@ -66,7 +66,7 @@ class Wrapped(Algorithm[O]):
 
     @property
     def lowers_gain(self) -> bool:  # type: ignore[override]
-        """Whether a rank of the wrapped method with a high curvature scales down its gradient, and not its step size."""
+        """Whether a rank of the wrapped method with high curvature scales down its gradient and not its step size."""
         return self.inner.lowers_gain
 
     @property
