@@ -3,7 +3,7 @@
 The step keeps the model of the rounds, and limits its distance from the local one. But the rounds seek one centre for
 each neighbourhood, which lies between the clusters if there are several. So to the extent that the rows prefer a group
 of the neighbours' first models to all of them, the rank takes the result of ``nearest_step``, whose own limit is
-narrower. It does so entirely if a neighbour echoes its rows, because the rounds cannot leave such a neighbour out.
+narrower. It does so entirely if a last model echoes its rows, because the rounds cannot leave its sender out.
 """
 
 from __future__ import annotations

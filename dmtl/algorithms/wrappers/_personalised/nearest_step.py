@@ -109,13 +109,15 @@ class GroupStep:
     def estimate_cluster_share(self, own_rows: OwnRows, first_models: Mat, last_models: Mat, ranks: int) -> float:
         """Return the probability that the task is like a group of its neighbours, and not like all of them.
 
-        It is 1 if a neighbour is an echo, because that one is not like the others, and only this step leaves it out.
+        It is 1 if no neighbour can be judged, because the step by groups then keeps the local model. It is also 1 if a
+        last model is an echo, because only that step leaves its sender out. A first model may fit few rows by chance.
         """
         neighbours, is_echo = self._examine_neighbours(own_rows, first_models, last_models, ranks)
-        if is_echo.any():
+        last_slopes = own_rows.geometry.get_slopes(own_rows.centre_classes(last_models))
+        if is_echo.all() or self.find_echoes(own_rows, last_slopes, last_slopes).any():
             return 1.0
-        slopes = neighbours.first_slopes
-        equal_weights = neighbours.plausibilities / neighbours.plausibilities.sum()
+        slopes = neighbours.first_slopes[~is_echo]
+        equal_weights = neighbours.plausibilities[~is_echo] / neighbours.plausibilities[~is_echo].sum()
         group_weights, selection_cost = _weigh_groups(own_rows, slopes, equal_weights)
         centres = _average_with_clipping(own_rows, np.array([slopes, slopes]), np.array([group_weights, equal_weights]))
         centres *= _FACTORS.mean()
