@@ -152,7 +152,7 @@ def test_the_simulation_of_the_python_page_finds_the_law_of_its_rows():
         y = x @ law + rng.normal(size=40)
         tasks.append(LeastSquares().build(Dataset(x[:20], y[:20], x[:0], y[:0], x[20:], y[20:])))
     scope = {"dmtl": package, "graph": nx.circulant_graph(8, [1, 2]), "tasks": tasks}
-    exec(block("docs/python.md", "dmtl.simulate(graph"), scope)
+    exec(block("docs/python.md", "dmtl.simulate(graph, tasks"), scope)
     np.testing.assert_allclose(scope["result"].models[0][:3], law, atol=0.4)
     exec(block("docs/python.md", 'dmtl.simulate("random-regular:d=6", arrays'), scope)
     np.testing.assert_allclose(scope["predictions"], [2 + 5], atol=0.05)

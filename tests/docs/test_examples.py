@@ -57,10 +57,18 @@ def learning_curves(run: Path) -> list[list[dict[str, float]]]:
 def test_documented_commands_run_and_every_rank_learns(example, fewer, tmp_path):
     if example == "cnn.py":
         pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
-    assert not cli.main([*command(example), *fewer, "--out", str(tmp_path), "--quiet"], standalone_mode=False)
-    curves = learning_curves(tmp_path)
+
+    def run(name, *options):
+        assert not cli.main(
+            [*command(example), *options, "--out", str(tmp_path / name), "--quiet"], standalone_mode=False
+        )
+        return learning_curves(tmp_path / name)
+
+    curves = run("documented", *fewer)
+    # The curves of 'auto' begin at trained models.
+    untrained = run("untrained", "--algorithm", "laplacian", "--rounds", "1") if "auto" in command(example) else curves
     assert len(curves) >= 4
-    for first, *_, last in curves:
+    for (first, *_), (*_, last) in zip(untrained, curves, strict=True):
         assert last["loss"] < 0.7 * first["loss"]
         assert any(key.startswith("test_") for key in last)
 

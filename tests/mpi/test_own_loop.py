@@ -152,7 +152,9 @@ def test_a_mistake_on_one_rank_is_named_and_leaves_none_waiting(mpirun, ulfm, tm
         assert words in done.stderr
         assert "goes on without" not in done.stderr
         assert done.returncode == code if code is not None else done.returncode
-        assert done.stdout.count("ends") == (4 if kind in ("more", "none") else kind == "never")
+        # The job may be aborted before the rank that never averages has written its line.
+        output = done.stdout.replace("rank 2 ends", "") if kind == "never" else done.stdout
+        assert output.count("ends") == (4 if kind in ("more", "none") else 0)
 
 
 def fit_own_half(estimator, tables, y):

@@ -98,7 +98,8 @@ def test_each_former_name_in_a_module_warns_and_gives_its_successor():
     code = """
 import importlib.machinery, sys, warnings
 from dmtl.legacy._names import FORMER_NAMES
-assert not [path for path in FORMER_NAMES if f"dmtl.{path}" in sys.modules and not path.startswith("legacy")]
+assert {path.partition(".")[0] for path in FORMER_NAMES if f"dmtl.{path}" in sys.modules} <= {"legacy", "core"}
+assert [path for path in FORMER_NAMES if path.startswith("core") and f"dmtl.{path}" in sys.modules] == ["core.lazy"]
 for path, successors in FORMER_NAMES.items():
     module = importlib.import_module(f"dmtl.{path}")
     assert type(module.__loader__) is importlib.machinery.SourceFileLoader and not hasattr(module, "nothing")

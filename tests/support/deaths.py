@@ -52,7 +52,10 @@ class Ended(NamedTuple):
         pairs = [(self.nodes[rank].algorithm, self.states[rank].model) for rank in self.alive]
         last = [(method.network, model.running) for method, model in pairs if isinstance(model, State)]
         return min(
-            (compute_remaining_step_share(plan, net.info(one.rank, one.silent), one.began) for net, one in last),
+            (
+                compute_remaining_step_share(plan, net.describe_component(one.rank, one.silent), one.began)
+                for net, one in last
+            ),
             default=1.0,
         )
 
