@@ -87,7 +87,7 @@ def main(folder: Path) -> None:
     from dmtl.runtime.mpi.requests import Connections
 
     stalls.watch_for_stall = watch.exclude_block(stalls.watch_for_stall)
-    for owner, name in ((Connections, "wait"), (Notices, "wait"), (Notices, "meet")):
+    for owner, name in ((Connections, "wait"), (Notices, "wait"), (Notices, "wait_at_barrier")):
         setattr(owner, name, watch.exclude(getattr(owner, name)))
     connected.run_round = watch.record("round", connected.run_round)
     SilentTwin._follow_run = watch.record("twin", SilentTwin._follow_run)
