@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 __all__ = [
     "MAX_FEATURES",
     "MAX_MIXED_PARAMETERS",
+    "RIDGE_CHOICE_GAIN",
     "LocalFit",
     "LocalFits",
     "complete_baselines",
@@ -27,6 +28,9 @@ __all__ = [
     "fit_alone_with_cache",
     "fit_baseline_models",
 ]
+
+RIDGE_CHOICE_GAIN = 0.7
+"""The approximate log evidence that a ridge gains by choosing its strength. ``LocalFit.log_gain`` has subtracted it."""
 
 MAX_MIXED_PARAMETERS = 400
 """Tasks with more free parameters get ``empirical-bayes`` instead of the mixed model."""

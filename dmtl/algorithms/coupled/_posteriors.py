@@ -20,7 +20,7 @@ import numpy as np
 from dmtl._mixed.alone import CANCELLATION_TOLERANCE
 from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.ridge_prior import compute_log_prior
-from dmtl.algorithms._alone import LocalFit
+from dmtl.algorithms._alone import RIDGE_CHOICE_GAIN, LocalFit
 from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
@@ -39,8 +39,6 @@ _HIGHEST_VOTE = np.array([_SLOPE_GRID[-1], _LEVEL_GRID[-1]])
 _VOTE_SPREAD = 3 * 1.5**2
 """A log variance has a Student's t prior around the vote, with three degrees of freedom and the scale 1.5."""
 _SIGNAL_RATIOS = np.geomspace(1e-3, 1e6, 37)
-_CHOICE_GAIN = 0.7
-"""The approximate log evidence that a ridge gains by choosing its strength. ``LocalFit.log_gain`` has subtracted it."""
 _MIN_SPREAD = 0.01
 """The smallest prior variance of a slope, as a share of the mean spread of all slopes among the tasks."""
 _USUAL_SPREAD = 3.0
@@ -143,7 +141,7 @@ class _OfNumbers(OwnPosterior):
         self._residual_shares = self._compute_residual_shares(np.exp(_SLOPE_GRID) / max(self._features, 1))
         self._level_variances = np.exp(_LEVEL_GRID) + 1 / self._count
         self._log_volumes = self._compute_log_determinants(self._residual_shares)
-        self.alone_evidence = self._compute_ridge_evidence() + max(self.local.log_gain + _CHOICE_GAIN, 0.0)
+        self.alone_evidence = self._compute_ridge_evidence() + max(self.local.log_gain + RIDGE_CHOICE_GAIN, 0.0)
 
     def _compute_residual_shares(self, variances: Vec) -> Mat:
         """Return the unfitted share (g, r) of a residual on each axis, for each of the ``variances`` (g,)."""

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl.algorithms._alone import LocalFit
+from dmtl.algorithms._alone import RIDGE_CHOICE_GAIN, LocalFit
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.algorithms.wrappers._personalised.own_rows import examine_own_rows
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior, Quadratic
@@ -33,8 +33,6 @@ __all__ = ["personalise"]
 
 _UNRELATED_PRIOR = 0.3
 """The prior probability that the neighbours' slopes say nothing about this task."""
-_SPARSE_GAIN = 0.7
-"""The approximate log evidence that a ridge gains by choosing its strength. ``LocalFit.log_gain`` has subtracted it."""
 _MAX_RELATIVE_VARIANCE = 2.0
 """The largest variance of a neighbour's scores, as a multiple of the variance of the rank's targets."""
 _FACTORS = np.array([0.7, 1.0, 1.4])
@@ -74,7 +72,7 @@ def personalise(task: Likelihood, local: LocalFit, models: Mat, ranks: int) -> V
     centre = centre - own_rows.estimate_echoes(centre[None], leverage)[0]
     related_posterior = _fit_related(geometry, own_rows.around_local, centre, own_rows.alone.noise_var)
     return own_rows.blend_with_local(
-        related_posterior, _UNRELATED_PRIOR, models, _compute_squared_radius(len(models), leverage), _SPARSE_GAIN
+        related_posterior, _UNRELATED_PRIOR, models, _compute_squared_radius(len(models), leverage), RIDGE_CHOICE_GAIN
     )
 
 
