@@ -74,13 +74,13 @@ class Place(NamedTuple):
     """The time of writing in seconds since 1970, or 0 if it is unknown."""
     stamp: Stamp = Stamp()
 
-    def read(self, most: int = MAX_ARCHIVE_BYTES) -> bytes:
-        """Return the content. Raise OSError if it cannot be read, or is larger than ``most`` bytes."""
-        with open_regular(self.path, most if self.start < 0 else MAX_ARCHIVE_BYTES) as file:
+    def read(self, max_bytes: int = MAX_ARCHIVE_BYTES) -> bytes:
+        """Return the content. Raise OSError if it cannot be read, or is larger than ``max_bytes`` bytes."""
+        with open_regular(self.path, max_bytes if self.start < 0 else MAX_ARCHIVE_BYTES) as file:
             if self.start < 0:
                 return file.read()
-            if self.size > most:
-                raise OSError(f"it has more than {most} bytes")
+            if self.size > max_bytes:
+                raise OSError(f"it has more than {max_bytes} bytes")
             file.seek(self.start)
             return file.read(self.size)
 

@@ -247,7 +247,7 @@ def saved(tmp_path_factory):
     nodes_of_run = nodes_of({**BASE, "byzantine": [{"ranks": [1, 2], "attack": "alie"}]})
     states = interrupted(nodes_of_run, folder)
     nodes = nodes_of_run()
-    for name, member in find_run_members(folder).items():  # files for each rank, as earlier versions wrote them
+    for name, member in find_run_members(folder).items():  # Unpack the files of each rank.
         (folder / name).write_bytes(member.read())
     for path in folder.glob("*.tar"):
         path.unlink()

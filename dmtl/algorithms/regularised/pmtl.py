@@ -32,7 +32,7 @@ class State(NamedTuple):
     ahead: Vec
     """The extrapolated duals (m,), at which the next gradient is taken."""
     lead: float
-    """The extrapolation factor: ahead = alpha + lead (alpha - the previous alpha)."""
+    """The factor by which the last change of ``alpha`` is added to it, to give the extrapolated duals."""
     t: float
     """The momentum parameter of FISTA."""
     pull: Vec

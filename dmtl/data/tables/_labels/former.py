@@ -1,6 +1,6 @@
 """Reading the value labels of Stata and SPSS as runs stored in format 7 did, so that they predict and resume unchanged.
 
-In that earlier version of the results format, labels replaced the numeric codes in the cells.
+In such a run, labels replace the numeric codes in the cells.
 """
 
 from __future__ import annotations
