@@ -41,7 +41,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 11
+FORMAT = 12
 """The format that this version writes."""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """Before this format, a rank of a large mixed model kept its nearest tasks and no common sample."""
@@ -195,6 +195,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         **{f"task {name}": {"limited": False} for name in ("poisson", "negative-binomial")},
     },
     11: {},
+    12: {},
 }
 """The value that each added setting had in all earlier formats.
 
@@ -219,5 +220,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
         "*.alone_dof",
     ),
     11: (),
+    12: (),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""
