@@ -13,10 +13,8 @@ against 'mixed-model', 'forge' is also shown the honest summaries.
 
 from __future__ import annotations
 
-import multiprocessing
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -33,6 +31,7 @@ from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.experiment.stages.method import HELD_OUT
+from dmtl.study._workers import start_workers
 from dmtl.study.board import NONE, Board, Errors, Place
 from dmtl.study.related import SETS, TASKS, load_related_tasks
 
@@ -135,7 +134,7 @@ def measure_errors(entries: Sequence[Place], seeds: Sequence[int], folder: str, 
     """Yield the errors of these entries of the board, one data set at a time. ``folder`` has the files of real sets."""
     names = dict.fromkeys(setting for _, setting, _ in entries)
     entries_by_set = {name: [entry for entry in entries if entry[1] == name] for name in names}
-    with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as pool:
+    with start_workers(jobs) as pool:
         pending_errors = {
             name: pool.map(partial(_compute_errors, name, entries_by_set[name], folder), seeds) for name in names
         }

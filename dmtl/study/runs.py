@@ -19,10 +19,9 @@ import sys
 import tomllib
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, wait
 from concurrent.futures.process import BrokenProcessPool
 from functools import partial
-from multiprocessing import get_context
 from numbers import Real
 from pathlib import Path
 from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
@@ -37,6 +36,7 @@ from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predict
 from dmtl.results.folder import to_json_value, translate_write_errors
 from dmtl.study._comparison import NO_OUTLINE, Outline, outline_run
 from dmtl.study._metrics import hash_graph, measure_minority_share, measure_ranks
+from dmtl.study._workers import start_workers
 
 if TYPE_CHECKING:
     from dmtl.core.node import Node
@@ -439,7 +439,7 @@ def _compute_runs(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run:
     if jobs == 1:
         yield from map(run, pending_runs, pending_runs.values())
         return
-    with ProcessPoolExecutor(jobs, get_context("spawn"), _initialise_worker, (list(sys.path),)) as workers:
+    with start_workers(jobs, _initialise_worker) as workers:
         remaining_runs, active_futures = iter(pending_runs.items()), set()
         try:
             while True:
@@ -470,14 +470,13 @@ def _run_unless_orphaned(run: Run, parent_pid: int, key: str, raw_config: Mappin
     return run(key, raw_config)
 
 
-def _initialise_worker(path: list[str]) -> None:
-    """Give a worker the parent's import path, and make it ignore keyboard interrupts."""
+def _initialise_worker() -> None:
+    """Make a worker ignore keyboard interrupts."""
     import signal
     import warnings
 
     from dmtl.runtime.memory import keep_freed_memory
 
-    sys.path[:] = path
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends the study.
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
     keep_freed_memory()
