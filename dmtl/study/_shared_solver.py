@@ -21,16 +21,13 @@ from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.families import is_screened_variant
 from dmtl.experiment.plan import Plan, plan
-from dmtl.experiment.specs import make_from_spec, parse_spec
+from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
 
 __all__ = ["apply_shared_solver", "choose_solvers", "describe_solvers", "has_own_solver"]
 
 Settings = Mapping[str, Any]
 Solvers = Mapping[str, Mapping[str, str]]
 """The solver settings that all cells of a method share, keyed by the method's name."""
-
-_IRRELEVANT_SETTINGS = ("algorithm", "data", "tasks", "test", "rounds")
-"""Of cells that differ only in these settings, only one is planned, since every job of an array repeats this work."""
 
 
 def has_own_solver(raw_config: Settings) -> bool:
@@ -95,12 +92,9 @@ def _name_method_with_auto_solver(raw_config: Settings) -> str:
 def _find_safest_solver(cells: list[Settings]) -> dict[str, str]:
     """Return the settings of the slowest solver that is planned for any cell. They are empty for the fast solver."""
     solver_settings: dict[str, str] = {}
-    seen_keys = set()
-    for raw_config in reversed(cells):  # Users list the plain case first.
-        cell_key = repr({key: value for key, value in raw_config.items() if key not in _IRRELEVANT_SETTINGS})
-        if cell_key in seen_keys or not (run := _try_plan(raw_config)):
+    for similar_cells in reversed(_group_similar_cells(cells)):  # Users list the plain case first.
+        if not (run := next(filter(None, map(_try_plan, similar_cells)), None)):
             continue
-        seen_keys.add(cell_key)
         decisions = {decision.setting.removeprefix(METHOD_PREFIX): decision.value for decision in run.decisions}
         if decisions.get("solver") == "proximal":
             solver_settings = {"solver": "proximal"}
@@ -109,6 +103,20 @@ def _find_safest_solver(cells: list[Settings]) -> dict[str, str]:
             if "form" in solver_settings or "form" not in run.config.algorithm:
                 break
     return solver_settings
+
+
+def _group_similar_cells(cells: list[Settings]) -> list[list[Settings]]:
+    """Group the cells that differ only in their rounds and in the size of their method's real-valued settings.
+
+    One cell of each group is planned, since every job of an array repeats this work. Each group is sorted, so that it
+    is the same cell in whichever order the user lists them.
+    """
+    groups = defaultdict[str, list[Settings]](list)
+    for raw_config in cells:
+        method = describe_as_spec("algorithm", make_from_spec("algorithm", parse_config(raw_config).algorithm))
+        choices = {name: bool(value) if isinstance(value, float) else value for name, value in method.items()}
+        groups[repr({**raw_config, "algorithm": choices, "rounds": 0})].append(raw_config)
+    return [sorted(group, key=repr) for group in groups.values()]
 
 
 def _try_plan(raw_config: Settings) -> Plan | None:
