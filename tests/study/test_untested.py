@@ -6,6 +6,8 @@ import json
 
 import pytest
 
+from dmtl.study._results import Result
+from dmtl.study._untested import describe_untested_cells
 from dmtl.study.runs import RUNS_FILE, run_on_mpi, run_once
 from tests.support.commands import dmtl
 
@@ -83,3 +85,25 @@ def test_ranks_of_mpi_give_the_same_evidence():
     real = run_on_mpi("", raw | {"transport": "sync"})
     assert (real.isolated, real.graph) == (simulated.isolated, simulated.graph)
     assert real.isolated == 3
+
+
+def make_result(screen, seed, loss, isolated=0):
+    return Result({"screen": screen}, seed, {rank: {"loss": loss} for rank in range(6)}, {}, 0.0, isolated=isolated)
+
+
+@pytest.mark.parametrize(("losses", "is_identical"), [((1.0, 2.0), True), ((1.0, 3.0), False), ((3.0, 2.0), False)])
+def test_cells_are_identical_only_if_all_their_seeds_are(losses, is_identical):
+    results = [make_result("median", seed, loss) for seed, loss in enumerate((1.0, 2.0))]
+    results += [make_result("krum", seed, loss) for seed, loss in enumerate(losses)]
+    notes = [note.text for note in describe_untested_cells(results)]
+    assert notes == ["The values median and krum of screen give identical results."] * is_identical
+
+
+@pytest.mark.parametrize(
+    ("isolated", "ranks", "is_essential"),
+    [(2, "some", False), (3, "at least half of the", True), (5, "at least half of the", True), (6, "the", True)],
+)
+def test_the_note_on_isolated_ranks_says_how_many_they_are(isolated, ranks, is_essential):
+    (note,) = describe_untested_cells([make_result("median", 0, 1.0), make_result("krum", 0, 2.0, isolated)])
+    assert note.text == f"For screen=krum, {ranks} honest ranks used no honest message in any logged round."
+    assert note.is_essential == is_essential
