@@ -116,7 +116,7 @@ def run_board(runs: Iterable[tuple[Place, dict[str, Any]]], folder: Path, jobs: 
     for cell, options in runs:
         settings = make_settings_reader(options)()
         runs_by_key[compute_run_key(settings)] = cell, settings
-    results = read_stored_runs(folder)
+    results = {key: run for key, run in read_stored_runs(folder).items() if not run.has_failed}
     pending_runs = {key: settings for key, (_, settings) in runs_by_key.items() if key not in results}
     print_notice(f"{len(runs_by_key)} runs, {len(runs_by_key) - len(pending_runs)} of them done")
     results |= {

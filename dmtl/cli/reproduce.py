@@ -8,19 +8,19 @@ from __future__ import annotations
 import csv
 import hashlib
 import json
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.cli._console import format_count, print_notice, print_table
 from dmtl.cli.study import count_workers
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.results.folder import get_installed_version, to_json_value, translate_write_errors
 from dmtl.results.report.formatting import format_number, wrap_to_terminal
 from dmtl.study.published import STUDIES, Figure, Published, find_study
-from dmtl.study.runs import Done, compute_and_store_runs, read_stored_runs, show_progress
+from dmtl.study.runs import Done, compute_and_store_runs, is_machine_fault, read_stored_runs, show_progress
 from dmtl.study.statistics import compute_mean_interval
 from dmtl.study.tables import format_aligned_rows, format_markdown_rows
 
@@ -65,7 +65,7 @@ def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, 
             identity = json.dumps([name, settings, seed, quick, digest, get_installed_version("dmtl")])
             key = keys[settings, seed] = hashlib.sha256(identity.encode()).hexdigest()
             runs[key] = {"settings": figure.settings, "seed": seed, "quick": quick}
-    results = read_stored_runs(folder)
+    results = {key: run for key, run in read_stored_runs(folder).items() if not run.has_failed}
     pending_runs = {key: run_settings for key, run_settings in runs.items() if key not in results}
     workers = jobs or count_workers()
     duration_text = "" if quick else f"; all of them take {_describe_duration(study, workers)}"
@@ -78,10 +78,12 @@ def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, 
     numbers = _collect_numbers(figures, keys, results, seed_count)
     _write_results(folder / RESULTS_FILE, figures, numbers)
     print(_format_study(study, figures, numbers, seed_count, quick, as_markdown))
+    if reasons := [results[key].why for key in runs if results[key].has_failed]:
+        raise ConfigError(f"{len(reasons)} of {format_count(len(runs), 'run')} failed: {reasons[0]}")
 
 
 def _compute_run(name: str, data: str, key: str, run_settings: Mapping[str, Any]) -> Done:
-    """Compute one run. If it diverges or is refused, the result holds the reason and no error is raised."""
+    """Compute one run. If it diverges or is refused, the result holds the reason. A missing package raises."""
     try:
         return Done(
             key,
@@ -95,20 +97,28 @@ def _compute_run(name: str, data: str, key: str, run_settings: Mapping[str, Any]
                 )
             ],
         )
-    except (DivergedError, ConfigError) as error:
+    except DivergedError as error:
+        return Done(key, [], tag_sentence(Kind.DIVERGED, f"diverged: {error}"))
+    except ConfigError as error:
+        if is_machine_fault(error):
+            raise
         return Done(key, [], str(error))
 
 
 def _collect_numbers(
     figures: Sequence[Figure], keys: Mapping[Key, str], results: Mapping[str, Done], seeds: int
 ) -> dict[int, list[float]]:
-    """Return the values of all seeds for each figure by its index, without figures for which a run has no value."""
-    numbers = defaultdict[int, list[float]](list)
+    """Return the values of all seeds for each figure by its index.
+
+    A figure has no values if one of its runs has diverged, and is left out if one has failed.
+    """
+    numbers = dict[int, list[float]]()
     for index, figure in enumerate(figures):
         settings = json.dumps(figure.settings, sort_keys=True)
-        seed_rows = [results[keys[settings, seed]].rows for seed in range(seeds)]
-        if all(rows and rows[0][figure.metric] is not None for rows in seed_rows):
-            numbers[index] = [rows[0][figure.metric] for rows in seed_rows]
+        runs = [results[keys[settings, seed]] for seed in range(seeds)]
+        if not any(run.has_failed for run in runs):
+            values = [run.rows[0][figure.metric] for run in runs if run.rows]
+            numbers[index] = values if len(values) == seeds and None not in values else []
     return numbers
 
 
@@ -156,10 +166,10 @@ def _format_study(
 
 
 def _format_cell(figure: Figure, values: Sequence[float] | None) -> str:
-    """Return the mean of ``values`` with its interval, or "diverged" if empty, and the published number in brackets."""
+    """Return the mean of ``values`` with its interval, or why there are none, and the published number in brackets."""
     published_text = f" ({figure.published})" if figure.published else ""
     if not values:
-        return f"diverged{published_text}"
+        return f"{'failed' if values is None else 'diverged'}{published_text}"
     estimate = compute_mean_interval(values)
     spread = "" if len(values) < 2 else f" +- {format_number(estimate.spread)}"
     return f"{format_number(estimate.mean)}{spread}{published_text}"

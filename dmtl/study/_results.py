@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from dmtl._inputs.kinds import BEYOND_GUARANTEE, Kind
 from dmtl.core.errors import ResultsError
+from dmtl.formats._reading import skip_if_absent
 from dmtl.formats.numbers import check_format_number
 from dmtl.formats.table import FORMAT
 from dmtl.results._following import describe_following
@@ -208,13 +210,12 @@ def read_grid(folder: Path) -> Grid:
 def read_format(folder: Path) -> int:
     """Return the version of the file format in which the study in a folder began.
 
-    That is the current version if the folder has no readable grid. Raises ResultsError if it is newer than this
-    release's.
+    That is the current version if the grid is absent or damaged. Raises ResultsError if the system cannot read it, or
+    if its version is newer than this release's.
     """
-    try:
+    content = None
+    with suppress(ValueError), skip_if_absent(folder / GRID_FILE):
         content = json.loads((folder / GRID_FILE).read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return FORMAT
     return check_format_number(content.get("format", 2), folder) if isinstance(content, dict) else FORMAT
 
 

@@ -29,9 +29,11 @@ from tempfile import TemporaryDirectory
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from dmtl._inputs.files import open_regular
 from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
 from dmtl.core.errors import ConfigError, DivergedError, TransportError
 from dmtl.experiment.families import is_screened_variant
+from dmtl.formats._reading import skip_if_absent
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
 from dmtl.results.folder import to_json_value, translate_write_errors
 from dmtl.study._comparison import NO_OUTLINE, Outline, outline_run
@@ -52,6 +54,7 @@ __all__ = [
     "compute_run_key",
     "describe_weakness",
     "estimate_cost",
+    "is_machine_fault",
     "read_stored_runs",
     "run_on_mpi",
     "run_once",
@@ -63,6 +66,8 @@ RUNS_FILE = "runs.jsonl"
 QUEUED_RUNS_PER_WORKER = 3
 """The number of runs that are submitted to each worker at a time."""
 _SECONDARY_ERRORS = ("RevokedError", "TransportError", "AgreedError")
+_MACHINE_FAULT = re.compile(r"(ResultsError|\w*MemoryError|ImportError|ModuleNotFoundError): |\w+: \[Errno ")
+"""The beginning of an error in a rank's log that ``is_machine_fault`` would accept."""
 _Events = defaultdict[str, dict[int, dict[str, Any]]]
 """The last event of each kind, by its kind and its rank."""
 _RESTART_ADVICE = "Start the study again; the runs that are done stay."
@@ -104,6 +109,11 @@ class Done(NamedTuple):
     def kinds(self) -> list[Kind]:
         """The kind of the failure in ``why``, followed by the kind of each warning."""
         return [*map(find_kind, (self.why, *self.warnings))]
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether it was refused, or ended with an error other than divergence."""
+        return not self.rows and Kind.DIVERGED not in self.kinds
 
 
 Run = Callable[[str, Mapping[str, Any]], Done]
@@ -231,15 +241,25 @@ def _add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], message_use: Mes
     )
 
 
+def is_machine_fault(error: BaseException) -> bool:
+    """Return whether an error comes from a file, a lack of memory or a missing package.
+
+    The same settings may run once that is mended, so it must not be stored as their result.
+    """
+    cause = error.__cause__ or (error.__context__ if error.__suppress_context__ else None)
+    return isinstance(error, OSError | MemoryError | ImportError) or (cause is not None and is_machine_fault(cause))
+
+
 def _record_error(run: Done, error: Exception, study_folder: Path | None) -> Done:
     """Return the run with the text of the ``error`` as the reason why it has no results.
 
-    An error other than ConfigError is raised again if it is a fault of the machine, or if there is no study folder.
+    A fault of the machine is raised again. So is any error other than ConfigError if there is no study folder.
     """
+    if is_machine_fault(error):
+        raise error
     if isinstance(error, ConfigError):
         return Done(run.key, [], tag_sentence(find_kind(error.args[0]), str(error)))
-    # A fault of the machine is no result of the run, and must not be stored as one.
-    if study_folder is None or any(isinstance(cause, OSError | MemoryError) for cause in (error, error.__cause__)):
+    if study_folder is None:
         raise error
     return run._replace(why=f"{type(error).__name__}: {error}")
 
@@ -356,7 +376,7 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
 
 
 def _explain_failure(process: subprocess.CompletedProcess[str], events: _Events) -> str:
-    """Return the reason why an MPI job has no results. Raise TransportError if it was killed or could not start."""
+    """Return the reason why an MPI job has no results. Raise TransportError if the machine is at fault."""
     # One failure makes the other ranks fail too. A job that ends before it has a folder can only print its error.
     errors = sorted(
         (event["error"] for event in events["failed"].values()), key=lambda error: error.startswith(_SECONDARY_ERRORS)
@@ -365,6 +385,8 @@ def _explain_failure(process: subprocess.CompletedProcess[str], events: _Events)
     exit_code = process.returncode
     if exit_code == DivergedError.exit_code:
         return tag_sentence(Kind.DIVERGED, f"diverged: {next(iter(errors), '').removeprefix('DivergedError: ')}")
+    if fault := next(filter(_MACHINE_FAULT.match, errors), ""):
+        raise TransportError(f"the MPI job of a run failed with {fault.rstrip('.')}. {_RESTART_ADVICE}")
     is_killed = not 0 <= exit_code <= 128
     if not is_killed and (events["round"] or events["failed"] or (errors and exit_code == ConfigError.exit_code)):
         return str(next(iter(errors), f"the job ended with {exit_code}"))
@@ -398,7 +420,10 @@ def read_stored_runs(folder: Path) -> dict[str, Done]:
     """Return the runs that all jobs of an array have stored in a folder, by their keys. Truncated lines are skipped."""
     runs_by_key = {}
     for file in sorted(folder.glob("runs*.jsonl")):
-        for line in file.read_text(encoding="utf-8").splitlines():
+        lines: list[bytes] = []
+        with skip_if_absent(file), open_regular(file) as stream:
+            lines = stream.readlines()
+        for line in lines:
             try:
                 record = dict(json.loads(line))
                 kinds = record.pop("kinds", ())
