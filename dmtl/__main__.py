@@ -24,8 +24,7 @@ _THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 def main() -> None:
     """Run the command line; if this rank alone fails, print the error and end the whole job."""
     began = time.process_time()
-    for name in _THREADS:  # before numpy is imported; by default each rank would use all cores
-        os.environ.setdefault(name, os.environ.get("DMTL_THREADS", "1"))
+    _apply_variables()
     # OpenBLAS computes unused lanes of some float32 products, which may overflow; nodes check for finite models
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
     if isinstance(sys.stdout, io.TextIOWrapper):
@@ -47,6 +46,21 @@ def main() -> None:
     except BaseException as error:
         code = _fail(error, began)
     sys.exit(code)
+
+
+def _apply_variables() -> None:
+    """Set the number of threads, or exit if a variable that is needed before MPI can start has an invalid value."""
+    from dmtl._inputs.variables import read_start_limit, read_thread_count
+    from dmtl.core.errors import ConfigError
+
+    try:
+        threads = read_thread_count(default=1)
+        read_start_limit(default=0)
+    except ConfigError as error:
+        _say(f"error: {error}")
+        sys.exit(error.exit_code)
+    for name in _THREADS:  # before numpy is imported; by default each rank would use all cores
+        os.environ.setdefault(name, str(threads))
 
 
 def _fail(error: BaseException, began: float | None = None) -> int:

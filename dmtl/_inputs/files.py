@@ -12,6 +12,7 @@ import stat
 from pathlib import Path
 from typing import IO, NamedTuple
 
+from dmtl._inputs.variables import read_limit
 from dmtl.core.errors import ConfigError
 
 __all__ = [
@@ -62,11 +63,7 @@ class Limit(NamedTuple):
     @property
     def maximum(self) -> int:
         """The limit in force, which is the value of the environment variable or else the default."""
-        text = os.environ.get(self.variable, "")
-        try:
-            return int(float(text)) if text else self.default
-        except (ValueError, OverflowError):
-            raise ConfigError(f"{self.variable} is {text!r}. Give a number, such as {self.default}.") from None
+        return read_limit(self.variable, self.default)
 
     def check(self, source: object, count: int) -> None:
         """Raise ConfigError if ``count`` exceeds the limit. ``source`` names the file in the message."""

@@ -21,6 +21,7 @@ from math import inf
 from threading import Event, Thread
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from dmtl._inputs.variables import read_start_limit
 from dmtl.core.errors import TransportError
 from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links.failures import format_ranks
@@ -74,8 +75,11 @@ def watch_for_stall(is_mpi_init: bool = False) -> Iterator[None]:
 
     ``is_mpi_init`` is true if the wait is that in MPI_Init.
     """
+    timeout = max(_limits["patience"] or inf, START_TIMEOUT if is_mpi_init else MIN_PATIENCE)
+    if is_mpi_init:
+        timeout = read_start_limit(default=timeout)
     end_event = Event()
-    watcher = Thread(target=_watch_wait, args=(end_event, is_mpi_init), daemon=True)
+    watcher = Thread(target=_watch_wait, args=(end_event, timeout, is_mpi_init), daemon=True)
     watcher.start()
     try:
         yield
@@ -84,13 +88,10 @@ def watch_for_stall(is_mpi_init: bool = False) -> Iterator[None]:
         watcher.join()
 
 
-def _watch_wait(end_event: Event, is_mpi_init: bool) -> None:
+def _watch_wait(end_event: Event, timeout: float, is_mpi_init: bool) -> None:
     """Log stall warnings until ``end_event`` is set, and end the job after the time-out. This runs in a thread."""
     start_time = read_waiting_clock()
     warning_seconds = _limits["stall_warn"] or inf
-    timeout = max(_limits["patience"] or inf, START_TIMEOUT if is_mpi_init else MIN_PATIENCE)
-    if is_mpi_init:
-        timeout = float(os.environ.get("DMTL_START_LIMIT", timeout))
     if end_event.wait(PAUSE):  # This is the usual case.
         return
     roll_call = None
