@@ -39,7 +39,7 @@ find_python() {
     local candidate
     for candidate in "${PYTHON:-}" python3 python3.14 python3.13 python3.12 python3.11; do
         [ -n "$candidate" ] || continue
-        if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+        if "$candidate" -I -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
             echo "$candidate"
             return
         fi
@@ -59,9 +59,9 @@ set_up() {
     local extras=$1 stamp
     stamp=$venv/.dmtl-$(cksum < "$here/pyproject.toml" | cut -d ' ' -f 1)-$extras
     [ -e "$stamp" ] && return
-    [ -x "$bin/python" ] || { say "creating .venv"; "$(find_python)" -m venv "$venv"; }
+    [ -x "$bin/python" ] || { say "creating .venv"; "$(find_python)" -P -m venv "$venv"; }
     say "installing dmtl[$extras] into .venv"
-    "$bin/python" -m pip install --quiet --disable-pip-version-check --editable "${here}[$extras]"
+    "$bin/python" -P -m pip install --quiet --disable-pip-version-check --editable "${here}[$extras]"
     touch "$stamp"
 }
 
@@ -85,7 +85,7 @@ works() { # COMMAND...
     use_launcher "$@"
     stamp=$venv/.launcher-$(printf '%s' "${launcher[*]}" | cksum | cut -d ' ' -f 1)
     [ -e "$stamp" ] && return
-    timeout 60 "${launcher[@]}" "${oversubscribe[@]}" -n 2 "$bin/python" -c \
+    timeout 60 "${launcher[@]}" "${oversubscribe[@]}" -n 2 "$bin/python" -P -c \
         'from mpi4py import MPI; import sys; sys.exit(MPI.COMM_WORLD.size != 2)' >/dev/null 2>&1 && touch "$stamp"
 }
 

@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
-from importlib.util import module_from_spec, spec_from_file_location
+from importlib.machinery import PathFinder
+from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -83,11 +84,23 @@ def _load_file(path: str, user_path: str) -> ModuleType:
 
 def _load_module(name: str) -> ModuleType:
     """Import a module by name, also from the current folder. Raises ConfigError if that fails."""
-    _add_to_search_path(str(Path.cwd()))
     try:
+        if _needs_working_folder(name.partition(".")[0]):
+            _add_to_search_path(str(Path.cwd()))
         return import_module(name)
     except Exception as error:  # The user's code may raise anything.
         raise ConfigError(f"module {name!r} cannot be imported: {type(error).__name__}: {error}.") from error
+
+
+def _needs_working_folder(package: str) -> bool:
+    """Return whether a top-level module is in the working folder, and is not installed.
+
+    Only then may that folder be searched: its files would stand in for any optional module that a library lacks.
+    """
+    if getattr(sys.modules.get(package), "__file__", None) or not PathFinder.find_spec(package, [str(Path.cwd())]):
+        return False
+    spec = sys.modules[package].__spec__ if package in sys.modules else find_spec(package)
+    return spec.origin is None if spec else package not in sys.modules  # A namespace package has no origin.
 
 
 def _add_to_search_path(folder: str) -> None:

@@ -92,7 +92,8 @@ def load_mpi_in_subprocess(command: Sequence[str] = (), limit: float = PROGRAM_T
     """Load MPI in another process, because it may crash or hang. ``limit`` is the timeout in seconds."""
     try:
         process = run_program(
-            command or (sys.executable, "-c", _LOAD_WITHOUT_INIT_CODE if is_child_of_rank() else _LOAD_CODE), limit
+            command or (sys.executable, "-P", "-c", _LOAD_WITHOUT_INIT_CODE if is_child_of_rank() else _LOAD_CODE),
+            limit,
         )
     except subprocess.TimeoutExpired:
         return Loaded("", 0, f"it took longer than {limit:g} s")

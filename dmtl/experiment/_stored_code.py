@@ -116,14 +116,14 @@ def is_own_code(import_path: str, settings_file: Path, is_from_model: bool = Fal
     try:
         text = read_text(settings_file)
         module = import_path.rpartition(":")[0]
-        run_folder = settings_file.absolute().parent.resolve()
-        working_folder = _find_signed_folder(text, run_folder, Path(module).resolve())
+        run_folders = [settings_file.absolute().parent.resolve(), *_find_run_folders(settings_file)]
+        working_folder = _find_signed_folder(text, *run_folders, Path(module).resolve())
         if working_folder is None:
             return False
         settings = tomllib.loads(text)
         model_import_paths = list_import_paths({key: settings.get(key) for key in ("task", "features")})
-        return (not is_from_model or import_path in model_import_paths) and _is_same_module(
-            module, working_folder, run_folder
+        return (not is_from_model or import_path in model_import_paths) and all(
+            _is_same_module(module, working_folder, run_folder) for run_folder in run_folders
         )
     except (OSError, ValueError, ImportError, RuntimeError):
         return False
@@ -131,8 +131,21 @@ def is_own_code(import_path: str, settings_file: Path, is_from_model: bool = Fal
 
 def is_in_run_folder(file: Path) -> bool:
     """Return whether a settings file lies beside a file that runs write, and so may have come from somebody else."""
-    patterns = _RUN_FILES if file.name == "config.toml" else _RUN_FILES[:2]
-    return any(any(file.parent.glob(pattern)) for pattern in patterns)
+    return bool(_find_run_folders(file))
+
+
+def _find_run_folders(file: Path) -> list[Path]:
+    """Return the run folders that hold a settings file, or any of the symbolic links that lead to it."""
+    paths: list[Path] = []
+    while (file := Path(os.path.realpath(file.parent), file.name)) not in paths:
+        paths.append(file)
+        if os.path.islink(file):
+            file = file.parent / file.readlink()
+    return [
+        path.parent
+        for path in paths
+        if any(any(path.parent.glob(name)) for name in (_RUN_FILES if path.name == "config.toml" else _RUN_FILES[:2]))
+    ]
 
 
 def list_import_paths(settings: Mapping[str, Any]) -> list[str]:

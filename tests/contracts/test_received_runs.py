@@ -207,3 +207,27 @@ def test_a_member_says_how_to_consent_and_then_runs_the_code(receive, name):
         MEMBERS[name](package.load("run"))
     MEMBERS[name](package.load("run", trust_code=True))
     assert has_run()
+
+
+@pytest.mark.parametrize("is_linked_onwards", [False, True])
+def test_a_symbolic_link_to_received_settings_needs_consent_too(receive, is_linked_onwards):
+    next(receive("loss"))
+    if is_linked_onwards:  # The sender has put the file itself where it has no neighbours.
+        Path("run/inner").mkdir()
+        Path("run/config.toml").rename("run/inner/plain.toml")
+        Path("run/config.toml").symlink_to("inner/plain.toml")
+    Path("mine.toml").symlink_to("run/config.toml")
+    for words in ("run --out next", "check", f"fit {TABLE} --out next", "launch -n 4 -- --out next"):
+        assert "--trust-code" in dmtl(*words.split(), "--config", "mine.toml").stderr
+    with pytest.raises(package.ConfigError, match="trust_code=True"):
+        package.fit("rows.csv", target="y", task="site", config="mine.toml", out="next")
+    assert not has_run()
+
+
+def test_naming_an_installed_class_does_not_open_the_working_folder_to_imports(receive):
+    sys.path[:] = [folder for folder in sys.path if not Path(folder, "theirs.py").exists()]
+    Path("dmtl.py").touch()
+    places.load_object("dmtl.tasks.least_squares:LeastSquares", "the loss")
+    assert find_spec("theirs") is None
+    places.load_object("theirs:Loss", "the loss")
+    assert has_run()

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 
+from dmtl._inputs.variables import read_thread_count
 from dmtl.core.errors import TransportError
 from dmtl.runtime._resources import count_cores
 from dmtl.runtime.mpi.world import find_mpirun
@@ -23,24 +24,26 @@ _ALLOW_ROOT_VARIABLES = {
 def build_mpirun_command(ranks: int, arguments: Sequence[str]) -> list[str]:
     """Return the command that starts this Python with ``arguments`` on that many ranks of this machine.
 
+    Python does not add the working folder, which may be a received one, to the ranks' search path.
+
     Raises TransportError if there is no mpirun.
     """
     program = find_mpirun()
     if not program:
         raise TransportError("there is no mpirun. Install one: pip install 'dmtl[mpi]'.")
-    return [program, *_choose_mpirun_flags(program), "-n", str(ranks), sys.executable, *arguments]
+    return [program, *_choose_mpirun_flags(program), "-n", str(ranks), sys.executable, "-P", *arguments]
 
 
 def build_job_environment() -> dict[str, str]:
     """Return the environment for a local MPI job, in which the ranks can import the same modules as this process."""
-    paths = os.pathsep.join(path for path in sys.path if path)
+    paths = os.pathsep.join(map(os.path.abspath, sys.path))
     return {**os.environ, **(_ALLOW_ROOT_VARIABLES if os.getuid() == 0 else {}), "PYTHONPATH": paths}
 
 
 def share_cores(ranks: int) -> dict[str, str]:
     """Return the variable OMP_NUM_THREADS: the user's thread count if one is set, or else the cores per rank."""
-    user_threads = os.environ.get("OMP_NUM_THREADS") or os.environ.get("DMTL_THREADS")
-    return {"OMP_NUM_THREADS": user_threads or str(max(1, count_cores() // ranks))}
+    threads = read_thread_count(default=max(1, count_cores() // ranks))
+    return {"OMP_NUM_THREADS": os.environ.get("OMP_NUM_THREADS") or str(threads)}
 
 
 @cache

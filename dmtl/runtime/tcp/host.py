@@ -119,7 +119,7 @@ def main() -> None:
         port = orders.port + local_rank if orders.port else 0
         assignment = {"rank": rank, "size": orders.size, "place": local_rank, "relay": rank_end.fileno(), "port": port}
         process = subprocess.Popen(
-            [sys.executable, "-m", "dmtl", "run", *orders.arguments],
+            [sys.executable, "-P", "-m", "dmtl", "run", *orders.arguments],  # -P: the folder may be a received one.
             env={**os.environ, RANK_ASSIGNMENT: msgspec.json.encode(assignment).decode()},
             pass_fds=[rank_end.fileno()],
             stdin=subprocess.DEVNULL,
