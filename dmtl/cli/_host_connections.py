@@ -19,15 +19,12 @@ from typing import NamedTuple
 
 import msgspec
 
+from dmtl.cli._host_environment import build_agent_environment, select_forwarded_variables
 from dmtl.core.errors import ConfigError
 from dmtl.runtime.tcp.host import HEARTBEAT_SECONDS, Answers, Orders, Report
 
 __all__ = ["Host", "HostLine", "Inbox", "close_connections"]
 
-_FORWARDED_PREFIXES = ("DMTL_", "OMP_", "OPENBLAS_", "MKL_", "CUDA_")
-"""The prefixes of the environment variables that are forwarded to the ranks on all hosts."""
-_PYTHON_PREFIXES = ("PYTHON", "VIRTUAL_ENV")
-"""The prefixes of further variables, which are forwarded only to hosts that use the launcher's Python."""
 CLOSE_TIMEOUT = 5.0
 """The number of seconds for which the launcher waits for the hosts after closing its connections."""
 
@@ -88,17 +85,20 @@ class HostLine:
         self.last_report_time = 0.0
         """The time of the host's last report, by the clock of the inbox."""
         self.has_reported = False
-        prefixes = _FORWARDED_PREFIXES if host.python else (*_FORWARDED_PREFIXES, *_PYTHON_PREFIXES)
-        environment = {key: value for key, value in os.environ.items() if key.startswith(prefixes)}
+        environment = select_forwarded_variables(has_launcher_python=not host.python)
         python = host.python or sys.executable
-        command = [os.path.expanduser(python), "-m", "dmtl.runtime.tcp.host"]
+        command = [os.path.expanduser(python), "-P", "-m", "dmtl.runtime.tcp.host"]
         if host.name:
             variables = shlex.join(f"{key}={value}" for key, value in environment.items())
             program = f"~/{shlex.quote(python[2:])}" if python.startswith("~/") else shlex.quote(python)
             command = [*shlex.split(agent), host.name, f"env {variables} {program} {shlex.join(command[1:])}"]
         try:
             self.process = subprocess.Popen(
-                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                env=build_agent_environment() if host.name else os.environ | environment,
+                start_new_session=True,
             )
         except OSError as error:
             option = "--agent" if host.name else "--python"
