@@ -15,6 +15,7 @@ __all__ = [
     "ARRAYS",
     "FIRST_FORMAT_WITH_BEST_ALONE",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
+    "FIRST_FORMAT_WITH_COMPLEMENTS",
     "FIRST_FORMAT_WITH_EXACT_LOCAL",
     "FIRST_FORMAT_WITH_FILLED_PLACES",
     "FIRST_FORMAT_WITH_FULL_FORWARDING",
@@ -25,6 +26,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_LEARNT_STRENGTH",
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
     "FIRST_FORMAT_WITH_MATCHED_CELLS",
+    "FIRST_FORMAT_WITH_NUMBERED_LOOPS",
     "FIRST_FORMAT_WITH_ONE_BASELINE",
     "FIRST_FORMAT_WITH_PLANNING",
     "FIRST_FORMAT_WITH_RARE_EVENTS",
@@ -73,6 +75,10 @@ FIRST_FORMAT_WITH_ONE_BASELINE = 11
 """
 FIRST_FORMAT_WITH_EXACT_LOCAL = 11
 """Before this format, 'local' took gradient steps even where a proximal map leads to the minimiser at once."""
+FIRST_FORMAT_WITH_COMPLEMENTS = 12
+"""Before this format, 'random-regular' drew a dense graph directly, however long that took."""
+FIRST_FORMAT_WITH_NUMBERED_LOOPS = 12
+"""Before this format, each subfolder of a resumed training loop counted its starts from 1."""
 FIRST_FORMAT_WITH_PLANNING = 11
 """Before this format, stored settings had no table ``planning``."""
 FIRST_FORMAT_WITH_STATED_TARGETS = 11

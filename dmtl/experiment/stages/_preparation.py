@@ -36,6 +36,7 @@ from dmtl.experiment.stages.network import (
     Sites,
     broadcast_links,
     build_network_on_graph,
+    draw_graph,
     find_fixed_size,
     generate_graph,
 )
@@ -143,7 +144,7 @@ def _read_rows_and_build_network(
     size = len(data.rows)
     generator, graph_config = graphs.choose_generator(size)
     # The graph of given tasks may be disconnected; its components then learn separately.
-    graph = generator.graph(size, config.seed) if tasks else graphs.generate(size)
+    graph = draw_graph(generator, size, config) if tasks else graphs.generate(size)
     sites = Sites(data.pool.labels, data.pool.positions) if data.settings["partition"] == NATURAL else Sites()
     network = build_network_on_graph(
         renumber_nodes(graph, data.nodes) if data.nodes else graph, generator, graph_config, sites

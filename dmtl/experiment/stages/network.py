@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
@@ -27,15 +27,18 @@ from dmtl.experiment.specs import (
     make_optional,
 )
 from dmtl.experiment.user_code import is_import_path
-from dmtl.formats.table import FIRST_FORMAT_WITH_FILLED_PLACES
+from dmtl.formats.table import FIRST_FORMAT_WITH_COMPLEMENTS, FIRST_FORMAT_WITH_FILLED_PLACES
 from dmtl.network._cuts import find_worst_cut
 from dmtl.network.conditions import Conditions, parse_joins, parse_link, parse_slow, parse_split
 from dmtl.network.generators.common import GraphGenerator, RuleGraph, check_connected
-from dmtl.network.generators.drawn import choose_defaults
+from dmtl.network.generators.drawn import RandomRegular, choose_defaults
 from dmtl.network.generators.given import GivenGraph
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology, as_networkx
 from dmtl.network.weights import Graph, Links, as_text, build_links, resolve_weights, to_links
+
+if TYPE_CHECKING:
+    import networkx as nx
 
 __all__ = [
     "Byzantine",
@@ -44,6 +47,7 @@ __all__ = [
     "broadcast_links",
     "build_network",
     "build_network_on_graph",
+    "draw_graph",
     "find_fixed_size",
     "generate_graph",
 ]
@@ -141,11 +145,18 @@ def find_fixed_size(generator: GraphGenerator, seed: int) -> int:
         return 0
 
 
+def draw_graph(generator: GraphGenerator, ranks: int, config: Config) -> nx.Graph:
+    """Return the generator's graph for a run, which may be disconnected. A stored run gets the graph that it had."""
+    if type(generator) is RandomRegular and get_true_format(config) < FIRST_FORMAT_WITH_COMPLEMENTS:
+        return generator._draw(ranks, config.seed, may_complement=False)
+    return generator.graph(ranks, config.seed)
+
+
 def generate_graph(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
     """Generate the graph of a run. Raises ConfigError if it is not connected."""
     if isinstance(generator, RuleGraph):
         return generator.links(ranks)
-    graph = generator.graph(ranks, config.seed)
+    graph = draw_graph(generator, ranks, config)
     if generator.graph_file:
         remedy = "If its links go both ways, give directed=false." if graph.is_directed() else "Add links to the file."
         check_connected(graph, f"'file:{generator.graph_file}'", remedy)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, make_rng
+from dmtl.network.generators._regular import draw_regular_edges
 from dmtl.network.generators.common import GraphGenerator, check_connected, check_rank_count, from_edges
 from dmtl.network.spectrum import MAX_DENSE_RANKS
 
@@ -88,7 +89,7 @@ class RandomRegular(GraphGenerator):
     """A graph in which every rank has d neighbours, asymptotically uniform among all such graphs.
 
     n d is even and d < n. For d >= 3 it is nearly always connected and an expander; a draw that is not connected is
-    refused.
+    refused. A graph that is too dense to be drawn directly is the complement of a sparse one.
     Reference: Steger and Wormald, Combinatorics, Probability and Computing, 1999; Friedman, Memoirs of the AMS, 2008.
     """
 
@@ -105,15 +106,15 @@ class RandomRegular(GraphGenerator):
         _check_seed("random-regular", self.seed)
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph:
-        from networkx import random_regular_graph
+        return self._draw(ranks, seed, may_complement=True)
 
+    def _draw(self, ranks: int | None, seed: int, may_complement: bool) -> nx.Graph:
         n = check_rank_count("random-regular", ranks)
         d = self.d or int(choose_defaults(self, n)["d"])
         _check_enough_ranks("random-regular", "d", d, n)
         if n * d % 2:
             raise ConfigError(f"'random-regular' with d={d} needs an even number of ranks, got {n}. Use {n + 1}.")
-        random_graph = random_regular_graph(d, n, seed=_draw_seed(self.seed, seed))
-        graph = from_edges(n, random_graph.edges)
+        graph = from_edges(n, draw_regular_edges(d, n, _draw_seed(self.seed, seed), may_complement))
         advice = "Use d of at least 3, or give another seed."
         check_connected(graph, f"'random-regular' with d={d} and {n} ranks", advice)
         return graph
