@@ -17,7 +17,7 @@ from dmtl._inputs.files import open_regular
 from dmtl._inputs.text import escape_controls
 from dmtl.cli._columns import Column, build_tables, wrap_name
 from dmtl.experiment.config import OPEN_END
-from dmtl.formats._run_files import MAX_EVENT_BYTES, MAX_EVENT_FILE_BYTES
+from dmtl.formats._run_files import MAX_EVENT_BYTES, MAX_EVENT_FILE_BYTES, compute_start_key
 from dmtl.results.files import count_run_ranks, open_run, parse_event, parse_line_rank, read_config
 from dmtl.results.report.formatting import format_number, make_console, wrap_to_terminal
 from dmtl.results.report.metrics import METRICS
@@ -112,7 +112,9 @@ class _Progress:
             return
         event = record["event"]
         # A rank that has resumed on another host has its earlier events in another file.
-        if path != self.source and (record.get("time") or file_time) < (self.start.get("time") or 0):
+        if self.source not in (None, path) and (
+            event != "start" or compute_start_key(record) < compute_start_key(self.start)
+        ):
             return
         self.changed = record.get("time") or file_time
         if event == "start":

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from mmap import ACCESS_READ, mmap
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
@@ -39,6 +39,8 @@ __all__ = [
     "MAX_EVENT_FILE_BYTES",
     "ChosenFiles",
     "choose_files",
+    "compute_start_key",
+    "find_start_keys",
     "format_loss_marker_name",
 ]
 
@@ -55,6 +57,7 @@ It needs the planner's reader of settings, so it is imported only for a folder w
 _START_EVENT = re.compile(rb'"event": "(?:start|joined)"')
 _RANK_FILE = re.compile(r"rank-(\d{4,9})(\..+)")
 _Count = Annotated[int, msgspec.Meta(ge=0, lt=10**12)]
+StartKey = tuple[int, bool, int, float, int]
 
 
 class _Start(msgspec.Struct):
@@ -75,10 +78,14 @@ class _Start(msgspec.Struct):
     """Whether the rank joined a running job, as shown by a later event 'joined'."""
 
     @property
-    def sort_key(self) -> tuple[int, bool, float, int]:
-        """A key that sorts later starts last. For numbered starts, the order does not depend on the hosts' clocks."""
+    def sort_key(self) -> StartKey:
+        """A key that sorts later starts last: by their number, and the returns of a rank to one start by their round.
+
+        The hosts' clocks only break ties, and order the starts of formats that did not number them.
+        """
         number = Stamp.parse(self.stamp).number or self.start_number
-        return number, self.resumed is not None, self.time, self.resumed or 0
+        first_round = self.resumed or 0
+        return number, self.resumed is not None, first_round if number else 0, self.time, first_round
 
 
 _DECODER = msgspec.json.Decoder(_Start)
@@ -110,6 +117,23 @@ class _Run:
     def can_include(self, file: _EventFile) -> bool:
         """Return whether the run number in a file's name is compatible with this run's number."""
         return not (file.number and self.number) or file.number == self.number
+
+
+def compute_start_key(event: Mapping[str, Any]) -> StartKey:
+    """Return the key by which all readers order the 'start' events of a rank. A damaged event comes first."""
+    try:
+        return msgspec.convert(event, _Start).sort_key
+    except msgspec.ValidationError:
+        return _Start("start").sort_key
+
+
+def find_start_keys(path: Path, file_rank: int, rounds: Mapping[int, int]) -> dict[int, StartKey]:
+    """Return the key of each rank's last start in a file of events that can have led to its round in ``rounds``."""
+    keys = dict.fromkeys(rounds, _Start("start").sort_key)
+    for start in _read_starts(path, file_rank):
+        if start.resumed is None or start.resumed < rounds.get(start.rank, 0):
+            keys[start.rank] = start.sort_key
+    return keys
 
 
 def format_loss_marker_name(run: int) -> str:

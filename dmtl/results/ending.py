@@ -21,7 +21,7 @@ from dmtl.experiment.termination import (
     find_trend,
     measure_change,
 )
-from dmtl.formats._run_files import MAX_EVENT_FILE_BYTES, choose_files
+from dmtl.formats._run_files import MAX_EVENT_FILE_BYTES, choose_files, find_start_keys
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
 from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_network, advise_on_strength
@@ -380,16 +380,19 @@ def _read_honest_evaluations(
 
     If ``final`` is true, this is the rank's last evaluation up to round ``max_round``, and otherwise that of round 0.
     """
-    evaluations: dict[int, dict[str, Any]] = {}
+    candidates: list[tuple[tuple[float, ...], int, dict[str, Any]]] = []
     try:
-        for path, rank in choose_files(folder).events.items():
-            for event_rank, event in _read_evaluations(path, rank, ranks, final, max_round).items():
-                # A rank that has resumed on another host has evaluations in several files.
-                is_latest = (event.get("time") or 0) >= (evaluations.get(event_rank, {}).get("time") or 0)
-                if is_latest and (final or event.get("round") == 0):
-                    evaluations[event_rank] = event
+        files = choose_files(folder).events
+        by_file = {path: _read_evaluations(path, rank, ranks, final, max_round) for path, rank in files.items()}
+        # A rank that has resumed on another host has evaluations in several files. Only then are whole files searched.
+        has_moved = sum(map(len, by_file.values())) > len({rank for events in by_file.values() for rank in events})
+        for path, events in by_file.items():
+            rounds = {rank: event.get("round") or 0 for rank, event in events.items()}
+            keys = find_start_keys(path, files[path], rounds) if has_moved else {}
+            candidates += [(keys.get(rank, ()), rank, events[rank]) for rank in events if final or not rounds[rank]]
     except (OSError, ResultsError):
         return {}
+    evaluations = {rank: event for _, rank, event in sorted(candidates, key=lambda candidate: candidate[0])}
     return {rank: event for rank, event in sorted(evaluations.items()) if rank not in byzantine}
 
 

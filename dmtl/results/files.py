@@ -29,7 +29,7 @@ from numpy.lib import format as npy
 
 from dmtl._inputs.files import open_regular, read_text
 from dmtl.core.errors import ResultsError
-from dmtl.formats._run_files import MAX_EVENT_BYTES, MAX_EVENT_FILE_BYTES, ChosenFiles, choose_files
+from dmtl.formats._run_files import MAX_EVENT_BYTES, MAX_EVENT_FILE_BYTES, ChosenFiles, choose_files, compute_start_key
 from dmtl.formats.events import upgrade_event
 from dmtl.formats.host_files import MAX_ARCHIVE_BYTES, Place
 from dmtl.formats.numbers import refuse_newer_format
@@ -234,11 +234,11 @@ def read_events(log: Log) -> tuple[list[dict[str, Any]], int]:
     events = [event for event in parsed_lines if event is not None]
     # A rank may have resumed on another host, whose file may come first.
     starts = [index for index, event in enumerate(events) if event["event"] == "start"]
-    segments = [events[first:end] for first, end in pairwise([0, *starts, len(events)])]
-    sorted_segments = sorted(segments, key=lambda segment: float(segment[0].get("time") or 0) if segment else 0)
+    segments = [events[first:end] for first, end in pairwise([0, *starts, len(events)]) if first < end]
+    sorted_segments = sorted(segments, key=lambda segment: compute_start_key(segment[0]))
     all_events = list[dict[str, Any]]()
     for segment in sorted_segments:
-        earlier_seconds = _find_seconds_before(segment[0], all_events) if segment else 0.0
+        earlier_seconds = _find_seconds_before(segment[0], all_events)
         all_events += [
             {**event, "seconds": event["seconds"] + earlier_seconds} if event.get("seconds") else event
             for event in segment

@@ -20,6 +20,7 @@ from dmtl.experiment.recovery import choose_failure_handling
 from dmtl.formats._run_files import choose_files, format_loss_marker_name
 from dmtl.formats.host_files import HostFiles, Stamp, find_last_run_number, get_host_prefix
 from dmtl.results._defence_table import Influence
+from dmtl.results._resumed_loops import find_last_loop_start
 from dmtl.results._sites import Site, has_ended, name_sites, name_unwritten_marker
 from dmtl.results.checkpoints import (
     Checkpointer,
@@ -195,7 +196,7 @@ class RunFiles(Observer):
         else:
             check_same_settings(self.resume, self._plan)
             last_start_number = last_start_number or choose_files(self.folder).latest_stamp.number
-        return max(last_start_number, last_run_number)
+        return max(last_start_number, last_run_number, find_last_loop_start(self.folder))
 
     def _choose_resume_round(
         self, rounds: list[list[int]], local_rounds: list[int], min_round: int, backend: Backend, run: Run

@@ -6,17 +6,21 @@ import json
 import re
 import shutil
 import tarfile
+from functools import partial
 from itertools import count
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from dmtl import load
+from dmtl import join, load, spawn
 from dmtl.cli.watch import read_rank_states
 from dmtl.formats import host_files
-from dmtl.formats._run_files import choose_files
+from dmtl.formats._run_files import choose_files, compute_start_key
 from dmtl.formats.host_files import HostFiles, Stamp
+from dmtl.results._resumed_loops import append_continuations
+from dmtl.results.ending import _read_honest_evaluations
+from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.report.reader import read_run
 from dmtl.runtime import run_files
 from tests.support.commands import dmtl
@@ -163,3 +167,44 @@ def test_starts_without_numbers_are_told_apart_by_round_and_time(tmp_path, monke
             files.log_all([(0, {"event": "start", "resumed": 12}), (0, {"event": "joined"})])
         files.close()
     assert choose_files(tmp_path).outdated_ranks == [1]
+
+
+@pytest.mark.parametrize("hosts", [("anna", "bert", "carl"), ("carl", "bert", "anna"), ("bert", "anna", "bert")])
+def test_a_run_that_moves_to_hosts_with_slower_clocks_reads_as_one_that_stayed(hosts, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    first = (*RUN, "--ranks", "3", "--eval-every", "1")
+    assert dmtl(*first, "--rounds", "12", "--out", "stayed").code == 0
+    for index, host in enumerate(hosts):
+        monkeypatch.setattr(host_files, "time", lambda index=index: 1.8e9 - 3600 * index)
+        for module in (host_files, run_files):
+            monkeypatch.setattr(module, "get_host_prefix", lambda host=host: host)
+        later = ("run", "-q", "--resume", "moved", "--rounds", str(4 + 4 * index))
+        assert dmtl(*(later if index else (*first, "--out", "moved"))).code == 0
+    events = read_events(read_rank_logs(Path("moved"))[0])[0]
+    assert [event.get("resumed") for event in events if event["event"] == "start"] == [None, 4, 8]
+    assert report("moved") == report("stayed")
+    assert [state[:6] for state in read_rank_states("moved")] == [state[:6] for state in read_rank_states("stayed")]
+    for last_round in (3, 7, 8, 12):
+        assert _read_honest_evaluations(Path("moved"), 3, (), True, last_round)[0]["round"] == last_round
+    assert {model.stamp.number for model in choose_files(Path("moved")).models.values()} == {3}
+    assert load("moved").predict(ROWS, load("moved").tasks[0]) == load("stayed").predict(ROWS, load("moved").tasks[0])
+
+
+def test_the_returns_of_a_rank_are_ordered_by_round_and_unnumbered_starts_by_time():
+    starts = [{"event": "start", "resumed": 20, "time": 1.0}, {"event": "start", "resumed": 10, "time": 2.0}]
+    assert max(starts, key=compute_start_key)["resumed"] == 10
+    assert max(({**start, "start_number": 1} for start in starts), key=compute_start_key)["resumed"] == 20
+
+
+def test_the_starts_of_a_loop_are_joined_in_their_order_whatever_their_clocks_and_rounds(tmp_path, monkeypatch):
+    def train(subfolder, exchanges):
+        with join(out=str(tmp_path)) as peer:
+            peer.begin_in(str(tmp_path / subfolder))
+            for _ in range(exchanges):
+                peer.average(np.ones(1))
+
+    for index, (subfolder, exchanges) in enumerate([("", 4), ("from-4", 4), ("from-8", 0), ("from-2", 3)]):
+        monkeypatch.setattr(host_files, "time", lambda index=index: 1e9 - 3600 * index)
+        spawn(partial(train, subfolder, exchanges), ranks=2)
+        last_event = read_events(append_continuations(tmp_path, read_rank_logs(tmp_path))[0])[0][-1]
+        assert (last_event["event"], last_event["round"]) == ("end", int(subfolder[5:] or 0) + exchanges)
