@@ -67,30 +67,36 @@ class Page(NamedTuple):
 
 
 def rewrap_docstring(text: str, max_width: int) -> str:
-    """Wrap a docstring to lines of at most ``max_width`` characters, or return it unchanged if that is 0.
+    """Separate the paragraphs of a docstring, and wrap it to ``max_width`` characters a line unless that is 0.
 
-    If a sentence ends a line although the next word would have fitted, it ends a paragraph, and the break is kept.
+    If a sentence ends a line although the next word would have fitted, it ends a paragraph. The break after a colon or
+    a semicolon is kept in the same way, but gets no blank line, and neither do the lines of a formula or a table.
     """
-    if not max_width:
-        return text
-    paragraphs: list[str] = []
+    blocks: list[list[str]] = []
     previous_line = ""
     for line in text.splitlines():
-        is_preformatted = line.startswith(" ") or re.match(r"\S+ {2,}(?=\S)", line)
         had_room = len(previous_line) + 1 + len(line.split(" ")[0]) <= SOURCE_LINE_WIDTH
-        has_paragraph_ended = previous_line.endswith((".", ":", ";", ".)")) and (
+        has_break = previous_line.endswith((".", ":", ";", ".)")) and (
             had_room or re.match(r"[A-Z][^.:]{2,60}: ", line)
         )
-        if previous_line and line and not (is_preformatted or has_paragraph_ended):
-            paragraphs[-1] += f" {line}"
+        if previous_line and line and not (_is_preformatted(line) or has_break):
+            blocks[-1].append(line)
+        elif line and previous_line.endswith((".", ".)")) and not _is_preformatted(line):
+            blocks += [[""], [line]]
         else:
-            paragraphs.append(line)
+            blocks.append([line])
         previous_line = line
+    if not max_width:
+        return "\n".join(line for block in blocks for line in block)
     lines = []
-    for line in paragraphs:
-        indent = " " * (2 + len(line) - len(line.lstrip())) if line[:1] == " " or re.match(r"\S+ {2,}", line) else ""
+    for line in map(" ".join, blocks):
+        indent = " " * (2 + len(line) - len(line.lstrip())) if _is_preformatted(line) else ""
         lines += wrap(line, max_width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False) or [""]
     return "\n".join(lines)
+
+
+def _is_preformatted(line: str) -> bool:
+    return bool(re.match(r" |\S+ {2,}\S", line))
 
 
 _KIND_SYNONYMS = {

@@ -59,7 +59,7 @@ def _describe_defence(defence: Defence) -> Iterator[str]:
         )
         yield f"{training_loss_text}with the attackers silent: {format_number(mean_influence.silent_error)}"
     if attackers := [entry.rank for entry in defence.ranks if entry.byzantine]:
-        yield f"attacked by {name_tasks(attackers, labels)}"
+        yield f"attacked by {_name_attackers(attackers, labels)}"
     yield defence.outcome
     if defence.worst_rank is not None and worst_influence and worst_influence.rise > 0 and defence.verdict != "stopped":
         site = name_tasks([defence.worst_rank], labels)
@@ -70,6 +70,14 @@ def _describe_defence(defence: Defence) -> Iterator[str]:
     if defence.guarantee:
         yield _describe_message_shares(defence)
         yield defence.guarantee
+
+
+def _name_attackers(ranks: list[int], labels: dict[int, str]) -> str:
+    """Return the attackers' names. If some are numbers, which ``--byzantine`` would read as ranks, ranks come first."""
+    task_names = name_tasks(ranks, labels)
+    rank_names = name_tasks(ranks, {})
+    is_ambiguous = task_names != rank_names and any(labels[rank].isdecimal() for rank in ranks)
+    return f"{rank_names} ({task_names})" if is_ambiguous else task_names
 
 
 def _describe_message_shares(defence: Defence) -> str:

@@ -122,7 +122,7 @@ def _describe_harm(harm: Harm, is_rejected: bool) -> str:
     rise = harm.mean.rise
     measure = name_metric(harm.mean.metric) if harm.mean.metric.endswith("loss") else "error"
     if harm.level == "harmful":
-        effect = "did harm, which only the loss shows" if harm.is_hidden else "did harm"
+        effect = "did harm: it raised the loss, but not clearly the error rate" if harm.is_hidden else "did harm"
     elif harm.level == "uncertain":
         effect = "may have done harm, but the test rows are too few to tell"
     elif rise >= _NEGLIGIBLE_CHANGE:

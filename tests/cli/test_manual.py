@@ -68,7 +68,7 @@ def test_every_component_has_a_page_with_a_summary_and_all_settings(kind):
         assert text.startswith(f"{name} ({kind})\n")
         purpose, _, definition = page.doc.partition("\n\n")
         places = [
-            text.index(part)
+            " ".join(text.split()).index(" ".join(part.split()))
             for part in (purpose, format_example(page), definition, get_import_path(kind, name))
             if part
         ]

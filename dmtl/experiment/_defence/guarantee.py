@@ -249,7 +249,7 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
     if bind_method(plan)._amplifies:
         return Guarantee(weakness=f"{plan.config.algorithm['name']!r} can amplify what passes the screen")
     if has_learnt_strength(plan.config):
-        return Guarantee(weakness="a learnt strength follows the screened centre in directions that no rows determine")
+        return Guarantee(weakness="attackers may slowly shift coefficients that a rank's rows cannot check")
     resistance = _gather_resistance(plan)
     for rank in attacker_counts:
         if not any(resistance[rank]):

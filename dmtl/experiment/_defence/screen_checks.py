@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms import wrappers
-from dmtl.core.errors import CompatibilityError
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import (
     Halving,
@@ -24,7 +24,7 @@ from dmtl.experiment._defence.bounds import is_sure_to_personalise
 from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import DEFENDED_RELATIVES
-from dmtl.experiment.specs import describe_screen, make_from_spec
+from dmtl.experiment.specs import describe_screen, make_from_spec, make_screen
 from dmtl.experiment.wrappers import list_private_layers
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
@@ -93,12 +93,23 @@ def describe_shortfalls(
             return
         if attacker_count > capacity:
             is_budget_too_low = budget_name and describe_screen(screen)[-1][budget_name] == capacity
+            min_degree = min(map(len, sources_by_rank.values()))
+            can_raise = is_budget_too_low and _allows_budget(screen, budget_name, attacker_count, min_degree)
             yield (
                 f"{screen_label} withstands {capacity} Byzantine of {len(sources)} neighbours, and rank {rank} has "
-                f"{attacker_count}. {f'Raise {budget_name} or add' if is_budget_too_low else 'Add'} edges; 'dmtl "
+                f"{attacker_count}. {f'Raise {budget_name} or add' if can_raise else 'Add'} edges; 'dmtl "
                 f"check' shows all ranks."
             )
             return
+
+
+def _allows_budget(screen: Screen, budget_name: str, budget: int, degree: int) -> bool:
+    """Return whether a screen would run with this budget on a rank that has ``degree`` neighbours."""
+    *pre_screens, spec = describe_screen(screen)
+    try:
+        return make_screen([*pre_screens, {**spec, budget_name: budget}]).least_neighbours() <= degree
+    except ConfigError:  # Another setting of the screen rules this budget out.
+        return False
 
 
 def _name_screen(screen: Screen) -> tuple[str, str]:
