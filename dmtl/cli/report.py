@@ -20,6 +20,7 @@ from dmtl.cli._columns import Column, build_tables, wrap_name
 from dmtl.cli._console import print_notice
 from dmtl.cli._figures import Request
 from dmtl.legacy.keys import add_former_report_keys
+from dmtl.results._metric import AUC, METRIC_SYNONYMS
 from dmtl.results.report._fitted import read_fit_summaries
 from dmtl.results.report._names import name_by_settings
 from dmtl.results.report.answer import advise_on_baselines, describe_findings
@@ -134,7 +135,11 @@ def _average_metric(run: Run, summary: RunReport, metric: str) -> float | None:
         return summary.disagreement
     if metric == "accuracy" and summary.metric == "test_error":
         return subtract_if_known(1, summary.error)
-    name = "round" if metric == "rounds" else metric
+    name = "round" if metric == "rounds" else METRIC_SYNONYMS.get(metric, metric)
+    if name == AUC:
+        return summary.auc
+    if metric in ("log_loss", "calibration_error"):
+        return getattr(summary.classes, metric, None)
     return None if name in PER_LINK_COLUMNS else average_known(rank.get_last(name) for rank in run.honest)
 
 
@@ -187,6 +192,8 @@ def _print_tables(
         for finding in findings:
             output.print(wrap_to_terminal(f"  - {finding}", "    "))
     defences = {summary.name: summary.defence for summary in summaries if summary.defence}
+    for name, defence in () if main_grid else defences.items():
+        output.print(wrap_to_terminal(f"verdict on {name}: {defence.verdict}.", "  "))
     for name, defence in defences.items() if (everything and not main_grid) or len(defences) == 1 else ():
         title = wrap_name(f"defence of {name}", max_width=output.width)
         output.print(f"\n{title}\n{defence.format_table()}", soft_wrap=True)
@@ -255,12 +262,14 @@ def _colour_gain(gain: float | None, log_loss_gain: float | None = None) -> Text
 def _tabulate_class_scores(summaries: Sequence[RunReport]) -> list[Column]:
     """Return the columns of a table about the quality of the predicted class probabilities."""
     class_reports = [(summary, summary.classes) for summary in summaries if summary.classes]
+    auc_gains = [_colour_gain(summary.auc_gain) for summary, _ in class_reports]
     return [
         _make_name_column([summary for summary, _ in class_reports]),
         _make_number_column("log\nloss", (classes.log_loss for _, classes in class_reports)),
         Column("gain", [_colour_gain(classes.gain) for _, classes in class_reports]),
         Column("better\n/worse", [_format_changes(classes) for _, classes in class_reports]),
         _make_number_column("AUC", (classes.auc for _, classes in class_reports)),
+        *[Column("gain", auc_gains)] * any(summary.is_judged_by_auc for summary, _ in class_reports),
         _make_number_column("calibration\nerror", (classes.calibration_error for _, classes in class_reports)),
     ]
 

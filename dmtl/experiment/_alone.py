@@ -7,7 +7,7 @@ no intercept. Sites that limit what they disclose get it only on their agreed sc
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
 import numpy as np
@@ -18,6 +18,7 @@ from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
 from dmtl.core.random import Purpose, make_rng
+from dmtl.core.types import Task, Vec
 from dmtl.experiment._checked_run import Plan, get_datasets, get_tasks
 from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._planner.draft import Draft
@@ -58,12 +59,15 @@ def plan_local(local: Local, draft: Draft) -> Plan:
     return draft.assemble(local)
 
 
-def score_baseline(plan: Plan, nodes: Sequence[Node]) -> dict[int, Mapping[str, float]]:
+def score_baseline(
+    plan: Plan, nodes: Sequence[Node], measure: Callable[[Task, Vec], Mapping[str, float]] | None = None
+) -> dict[int, Mapping[str, float]]:
     """Return the test metrics of the baseline by rank, for nodes with linear tasks. It makes no collective call.
 
     These are the metrics of ``local:best=true``, whatever the method of the run; see ``Datasets.prepare_baseline``.
     In a large run, only a random sample of the honest ranks is scored, which does not depend on how they are divided
     among processes. The result is empty if the run has no baseline, or if its method shares nothing.
+    ``measure`` returns further test metrics of a task's model.
     """
     config = plan.config
     tasks = {node.view.rank: node.task for node in nodes if isinstance(node.task, LinearTask)}
@@ -90,6 +94,7 @@ def score_baseline(plan: Plan, nodes: Sequence[Node]) -> dict[int, Mapping[str, 
             sampled_tasks = {rank: builder.task(data, plan.task, rank) for rank in builder.ranks}
             cached_fits = {}
         for rank, fit in zip(sampled_tasks, fit_alone_with_cache([*sampled_tasks.values()], cached_fits), strict=True):
-            metrics = sampled_tasks[rank].evaluate(fit.model)
+            metrics = dict(sampled_tasks[rank].evaluate(fit.model))
+            metrics.update(measure(sampled_tasks[rank], fit.model) if measure else {})
             scores[rank] = {name: value for name, value in metrics.items() if name.startswith("test_")}
     return scores

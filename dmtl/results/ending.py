@@ -28,12 +28,14 @@ from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_ne
 from dmtl.results._defence_table import UNSCREENED
 from dmtl.results._following import describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
+from dmtl.results._metric import AUC, choose_default_metric, compute_minority_share, describe_rarity
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
+from dmtl.results._ranking import read_ranking
 from dmtl.results._sites import has_ended, list_site_warnings
 from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
 from dmtl.results.files import parse_event, parse_line_rank, read_first_start, read_settings
 from dmtl.results.report.formatting import format_number, name_metric
-from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_loss_rise, get_test_setting
+from dmtl.results.report.metrics import TEST_SETTINGS, describe_loss_rise, get_test_setting
 from dmtl.results.report.reader import read_baseline_metrics
 
 __all__ = ["Ending", "describe_errors", "describe_folder", "judge_losses", "read_ending"]
@@ -86,10 +88,12 @@ class Ending(NamedTuple):
     """A note that these sentences leave out the ranks of other hosts."""
     log_loss: str = ""
     """The line that compares a classifier's log losses, since error rates hardly differ if a class is rare."""
+    auc: str = ""
+    """The line that compares the AUC, if classes are rare."""
 
     def list_error_lines(self) -> list[str]:
         """Return the lines with the errors of the run and of its baselines."""
-        return [text for text in (self.error, self.unpersonalised, self.alone, self.log_loss, self.absent) if text]
+        return [*filter(None, (self.error, self.unpersonalised, self.alone, self.log_loss, self.auc, self.absent))]
 
     def list_lines(self) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each paired with a flag that is true for a warning."""
@@ -131,7 +135,9 @@ def read_ending(
         {rank: event.get("loss") for rank, event in evaluations.items()}
         for evaluations in (first_evaluations, earlier_evaluations, last_evaluations)
     ]
-    alone_line, is_worse_than_alone = _compare_with_alone(first_evaluations, last_evaluations)
+    auc_line, has_worse_auc = _compare_aucs(first_evaluations, last_evaluations)
+    alone_line, has_worse_error = _compare_with_alone(first_evaluations, last_evaluations, bool(auc_line))
+    is_worse_than_alone = has_worse_auc or has_worse_error
     ending = Ending()
     if should_judge_losses:
         ending = judge_losses(
@@ -167,6 +173,7 @@ def read_ending(
         advice=advice,
         unpersonalised=_describe_unpersonalised(last_evaluations),
         log_loss=_describe_log_loss(config, first_evaluations, last_evaluations),
+        auc=auc_line,
         may_be_isolated=any(map(_has_rejected_all, last_evaluations.values())),
     )
 
@@ -275,10 +282,32 @@ def _align_losses(*evaluations: Losses) -> list[Any]:
     return [losses for losses in losses_by_rank if all(isinstance(loss, float) and isfinite(loss) for loss in losses)]
 
 
-def _compare_with_alone(first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]) -> tuple[str, bool]:
+def _compare_aucs(first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]) -> tuple[str, bool]:
+    """Return a line with the mean AUC if classes are rare, and whether it is worse than that of learning alone."""
+    rankings = {rank: read_ranking(event) for rank, event in last_evaluations.items()}
+    aucs = {rank: ranking.auc for rank, ranking in rankings.items() if ranking.auc is not None}
+    share = compute_minority_share(ranking.counts for ranking in rankings.values())
+    if not (aucs and share and choose_default_metric([AUC], share) == AUC):
+        return "", False
+    text = f"test AUC: {_Errors(AUC, [*aucs.values()])}"
+    baselines = {rank: read_baseline_metrics(first_evaluations.get(rank, {})) for rank in aucs}
+    alone = [metrics[AUC] for metrics in baselines.values() if AUC in metrics]
+    together = [aucs[rank] for rank, metrics in baselines.items() if AUC in metrics]
+    is_worse = len(alone) - sum(together) > _WORSE_THAN_ALONE_RATIO * (len(alone) - sum(alone))
+    if alone:
+        text += f"; {_Errors(AUC, alone)} alone"
+        text += f" on {len(alone)} ranks, where this run has {_Errors(AUC, together)}" * (len(alone) < len(aucs))
+        text += "; this run is worse than that" * is_worse
+    return f"{text}. Compare the AUC, since {describe_rarity(share)}.", is_worse
+
+
+def _compare_with_alone(
+    first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any], has_rare_classes: bool
+) -> tuple[str, bool]:
     """Return a line with the error of learning alone that the ranks have recorded, and whether the run is worse.
 
-    The line is empty if no comparable error was recorded.
+    The line is empty if no comparable error was recorded. With rare classes, a higher error rate counts only if the
+    log loss is higher too.
     """
     baselines = {
         rank: baseline
@@ -297,6 +326,10 @@ def _compare_with_alone(first_evaluations: Mapping[int, Any], last_evaluations: 
         text += f", on {len(baselines)} of these ranks, where this run has {run_errors}"
     if sum(run_errors.values) <= _WORSE_THAN_ALONE_RATIO * sum(baseline_errors.values):
         return text, False
+    if has_rare_classes:
+        run_loss = sum(last_evaluations[rank].get("test_loss") or inf for rank in baselines)
+        if run_loss <= sum(baseline.get("test_loss", 0) for baseline in baselines.values()):
+            return text, False
     return f"{text}; this run is worse than that.", True
 
 
@@ -368,7 +401,7 @@ def _identify_rank_order(config: Mapping[str, Any]) -> object:
 def _collect_errors(evaluations: Mapping[int, Mapping[str, Any]]) -> _Errors:
     """Return each rank's test error in the first of ``METRICS`` that any evaluation has; null becomes NaN."""
     events = evaluations.values()
-    metric = next((name for name in METRICS if any(name in event for event in events)), "")
+    metric = choose_default_metric({name for event in events for name in event})
     values = [event[metric] for event in events if metric in event]
     return _Errors(metric, [float("nan") if value is None else float(value) for value in values])
 
@@ -400,19 +433,22 @@ def _read_evaluations(path: Path, rank: int, ranks: int, final: bool, max_round:
     """Return the first evaluation of each rank in an event file, or the last one up to ``max_round`` if ``final``.
 
     ``rank`` is the rank that wrote the file, or -1 for the file of a host. A first evaluation includes, under the key
-    'alone', the baseline from the rank's 'start' event.
+    'alone', the baseline from the rank's 'start' event. A last one includes the 'test_ranking' of its 'end' event.
     """
     with open_regular(path, MAX_EVENT_FILE_BYTES) as file:
         file.seek(max(0, file.seek(0, 2) - MAX_SEARCHED_BYTES) if final else 0)
         lines = file.read(MAX_SEARCHED_BYTES).split(b"\n")
     evaluations: dict[int, dict[str, Any]] = {}
     baselines = {}
+    rankings: dict[int, Any] = {}
     for line in reversed(lines) if final else lines:
         if len(evaluations) == (ranks if rank < 0 else 1):
             break
         event_rank = parse_line_rank(line) if rank < 0 else rank
         if not final and b'"alone": ' in line and (start := parse_event(line)):
             baselines[event_rank] = start.get("alone")
+        if final and b'"test_ranking": ' in line and (end := parse_event(line)):
+            rankings.setdefault(event_rank, end.get("test_ranking"))
         if (
             event_rank not in evaluations
             and event_rank >= 0
@@ -421,5 +457,8 @@ def _read_evaluations(path: Path, rank: int, ranks: int, final: bool, max_round:
         ):
             round = event.get("round")
             if not (isinstance(round, int) and round > max_round):
-                evaluations[event_rank] = event | {"alone": baselines.get(event_rank, {})}
+                evaluations[event_rank] = event | {
+                    "alone": baselines.get(event_rank, {}),
+                    "test_ranking": rankings.get(event_rank),
+                }
     return evaluations

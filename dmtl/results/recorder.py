@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict
-from functools import lru_cache
+from functools import lru_cache, partial
 from time import perf_counter
 from typing import Any
 
@@ -26,7 +26,9 @@ from dmtl.formats.host_files import HostFiles
 from dmtl.formats.table import FORMAT
 from dmtl.legacy.keys import make_former_round_keys
 from dmtl.results._defence_table import Influence
+from dmtl.results._metric import AUC
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, ClassScores, score_classes
+from dmtl.results._ranking import Ranking, count_test_classes, get_test_labels, measure_margin_auc
 from dmtl.results.claim import check_successor
 from dmtl.results.final import keep_unchanged_members, pack_final_files
 from dmtl.results.folder import describe_environment, translate_write_errors
@@ -36,6 +38,7 @@ __all__ = [
     "Recorder",
     "collect_diagnostics",
     "describe_defence",
+    "measure_ranking",
     "record_evaluations",
     "score_test_rows",
     "start_recorders",
@@ -149,7 +152,8 @@ def _write_start_events(recorders: Sequence[Recorder], resumed_round: int | None
     )
     common_fields = resume_fields | _describe_run(plan) | {"defence": name_defence(plan)}
     notes = describe_defence(plan)
-    baselines = {} if resumed_round else score_baseline(plan, [recorder._node for recorder in recorders])
+    nodes = [recorder._node for recorder in recorders]
+    baselines = {} if resumed_round else score_baseline(plan, nodes, partial(_measure_auc, plan))
 
     def build_start_event(recorder: Recorder) -> tuple[int, dict[str, Any]]:
         rank = recorder._view.rank
@@ -249,6 +253,9 @@ def write_final_results(
         results: dict[str, Any] = _describe_gap_bound(node, state)
         if scores := score_test_rows(recorder._plan, node.task, node.algorithm, state.model):
             results["test_classes"] = msgspec.to_builtins(scores)
+        ranking = measure_ranking(recorder._plan, node.task, node.algorithm, state.model, scores)
+        if ranking.counts:
+            results["test_ranking"] = msgspec.to_builtins(ranking)
         if recorder._plan.config.tune:
             from dmtl.algorithms.wrappers._search_record import list_searches
 
@@ -270,17 +277,37 @@ def score_test_rows(plan: Plan, task: Task, algorithm: Algorithm[Any], state: An
 
     The result is None unless the rank has test rows, and predicts finite probabilities of classes for them.
     """
+    return _score_mixture(plan, task, partial(algorithm.predictors, state))
+
+
+def measure_ranking(
+    plan: Plan, task: Task, algorithm: Algorithm[Any], state: Any, scores: ClassScores | None
+) -> Ranking:
+    """Return a rank's AUC and the counts of its test classes, given the ``scores`` of ``score_test_rows``."""
+    if (plan.config.task or {}).get("name") == "hinge" and isinstance(task, RowTask):
+        return Ranking(measure_margin_auc(task, *algorithm.predictors(state)), count_test_classes(task))
+    return Ranking(scores.auc, count_test_classes(task)) if scores else Ranking()
+
+
+def _measure_auc(plan: Plan, task: Task, model: Vec) -> dict[str, float]:
+    """Return the AUC of a single model under its name, or nothing if it has none."""
+    scores = _score_mixture(plan, task, lambda: ([model], np.ones(1)))
+    return {AUC: scores.auc} if scores and scores.auc is not None else {}
+
+
+def _score_mixture(
+    plan: Plan, task: Task, get_predictors: Callable[[], tuple[Iterable[Vec], Vec]]
+) -> ClassScores | None:
+    """Return the class scores of some models with their shares, which are asked for only if the task has classes."""
     probabilistic = plan.pool.classes and (plan.config.task or {}).get("name") in PROBABILISTIC_LOSSES
     if not (probabilistic and isinstance(task, RowTask) and len(task.parts.test.y)):
         return None
-    models, shares = algorithm.predictors(state)
+    models, shares = get_predictors()
     with np.errstate(all="ignore"):  # A model under attack may overflow.
         probabilities = compute_weighted_sum(shares, [task.predictions(model) for model in models])
     if not np.isfinite(probabilities).all():
         return None
-    test = task.parts.test
-    labels = test.y.argmax(axis=1) if test.y.ndim == 2 else test.y > 0
-    return score_classes(probabilities, labels, test.weights)
+    return score_classes(probabilities, get_test_labels(task), task.parts.test.weights)
 
 
 def _describe_gap_bound(node: Node, state: NodeState) -> dict[str, float]:

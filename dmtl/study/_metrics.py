@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -14,16 +13,15 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Algorithm, Task
 from dmtl.experiment.plan import Plan
 from dmtl.network.weights import get_couplings
-from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, ClassScores, pool_calibration, score_classes
-from dmtl.results.recorder import score_test_rows
-from dmtl.tasks.hinge import HingeTask
-from dmtl.tasks.rows import RowTask, compute_weighted_sum
+from dmtl.results._metric import AUC, compute_minority_share
+from dmtl.results._model.class_scores import ClassScores, pool_calibration
+from dmtl.results._ranking import count_test_classes
+from dmtl.results.recorder import measure_ranking, score_test_rows
 
-__all__ = ["AUC", "METRIC_SYNONYMS", "hash_graph", "measure_minority_share", "measure_ranks"]
+__all__ = ["hash_graph", "measure_minority_share", "measure_ranks"]
 
-AUC = "test_auc"
-METRIC_SYNONYMS = {"auc": AUC, "log_loss": "test_loss", "calibration_error": "test_calibration_error"}
-"""The stored name of each metric that has another name in the report of a run."""
+_Scores = tuple[ClassScores | None, float | None]
+"""The class scores of a model and its AUC. A support vector machine has only the latter."""
 
 
 def measure_ranks(
@@ -54,35 +52,25 @@ def measure_ranks(
     return metrics
 
 
-def _score_model(plan: Plan, task: Task, method: Algorithm[Any], state: Any) -> ClassScores | None:
-    """Return the AUC and the calibration of a model on the test rows, or None if they cannot be computed.
-
-    A support vector machine has margins and no probabilities, so only its AUC is meaningful.
-    """
-    if not (isinstance(task, HingeTask) and len(task.parts.test.y)):
-        return score_test_rows(plan, task, method, state)
-    test = task.parts.test
-    models, shares = method.predictors(state)
-    with np.errstate(all="ignore"):  # A model under attack may overflow.
-        margins = compute_weighted_sum(shares, [test.x @ model for model in models])
-    if not np.isfinite(margins).all():
-        return None
-    quantiles = np.unique(margins, return_inverse=True)[1] / len(margins)
-    return score_classes(np.column_stack([1 - quantiles, quantiles]), test.y > 0, test.weights)
+def _score_model(plan: Plan, task: Task, method: Algorithm[Any], state: Any) -> _Scores:
+    """Return the class scores and the AUC of a model on the test rows."""
+    scores = score_test_rows(plan, task, method, state)
+    return scores, measure_ranking(plan, task, method, state, scores).auc
 
 
 def _add_class_scores(
-    metrics: Mapping[int, dict[str, float]], scores: Mapping[int, ClassScores | None], plan: Plan, prefix: str
+    metrics: Mapping[int, dict[str, float]], scores: Mapping[int, _Scores], plan: Plan, prefix: str
 ) -> None:
     """Add each rank's AUC, and the pooled calibration error of the honest ranks, to ``metrics`` under a ``prefix``."""
     calibrations = [
-        rank_scores.calibration for rank, rank_scores in scores.items() if rank_scores and rank not in plan.byzantine
+        rank_scores.calibration
+        for rank, (rank_scores, _) in scores.items()
+        if rank_scores and rank not in plan.byzantine
     ]
-    has_probabilities = (plan.config.task or {}).get("name") in PROBABILISTIC_LOSSES
-    error = pool_calibration(calibrations).error if calibrations and has_probabilities else None
-    for rank, rank_scores in scores.items():
-        if rank_scores and rank_scores.auc is not None:
-            metrics[rank][prefix + AUC] = rank_scores.auc
+    error = pool_calibration(calibrations).error if calibrations else None
+    for rank, (_, auc) in scores.items():
+        if auc is not None:
+            metrics[rank][prefix + AUC] = auc
         if error is not None and rank not in plan.byzantine:
             metrics[rank][f"{prefix}test_calibration_error"] = error
 
@@ -122,13 +110,9 @@ def _measure_links(plan: Plan, observations: Mapping[int, Mapping[str, Any]]) ->
 
 
 def measure_minority_share(plan: Plan, nodes: Sequence[Node]) -> float | None:
-    """Return the share of all test rows outside the most frequent class, or None if the targets are not classes."""
-    counts = Counter[int]()
-    for node in nodes if plan.pool.classes else ():
-        if isinstance(node.task, RowTask):
-            targets = node.task.parts.test.y
-            counts.update((targets.argmax(axis=1) if targets.ndim == 2 else targets > 0).tolist())
-    return 1 - max(counts.values()) / counts.total() if counts else None
+    """Return the share of honest test rows outside the most frequent class, or None if the targets are not classes."""
+    tasks = [node.task for node in nodes if node.view.rank not in plan.byzantine]
+    return compute_minority_share(map(count_test_classes, tasks)) if plan.pool.classes else None
 
 
 def hash_graph(plan: Plan) -> str:

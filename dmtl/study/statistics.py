@@ -16,9 +16,9 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from dmtl.core.errors import ConfigError
+from dmtl.results._metric import AUC, METRIC_SYNONYMS
 from dmtl.results.report.metrics import METRICS
 from dmtl.study._comparison import Note, Planned, describe_differences
-from dmtl.study._metrics import AUC, METRIC_SYNONYMS
 from dmtl.study._results import COST_METRICS, UNPERSONALISED_PREFIX, Ranks, Result
 from dmtl.study._scored_ranks import count_scored_ranks, describe_scored_ranks, restrict_to_common_ranks
 from dmtl.study._untested import describe_untested_cells

@@ -109,3 +109,17 @@ def test_the_worst_auc_is_the_lowest_and_personalised_cells_show_that_of_the_met
     areas = pd.read_csv("study/results.csv").query("not personalise")["test_auc"]
     assert report("--worst=rank")["cells"][0]["mean"] == pytest.approx(areas.min())
     assert dmtl("report", "study", "--metric=auc", "--html").code == 0
+
+
+@pytest.mark.parametrize(("share", "is_rare"), [(0.1, True), (0.4, False)])
+def test_a_run_and_its_report_compare_the_auc_where_a_study_does(share, is_rare):
+    write_table(share)
+    ending = dmtl("run", *(f"--{key}={value}" for key, value in RUN.items()), "--out=run").stderr
+    together, alone = (
+        np.mean([row["test_auc"] for row in run_once("", RUN | {"algorithm": method}).rows])
+        for method in ("laplacian", "local:best=true")
+    )
+    assert (f"test AUC: {together:.3f}; {alone:.3f} alone" in ending) == is_rare
+    text = " ".join(dmtl("report", "run", "--metric=auc").stdout.split())
+    assert f"run: {together:.4g}" in text
+    assert (f"the mean gain is {together - alone:+.3f}" in text) == is_rare

@@ -110,7 +110,7 @@ class _PlotKind(click.Choice):  # type: ignore[type-arg]  # Choice is generic on
     "--metric",
     default="",
     help="What to compare: loss, accuracy, auc, disagreement, objective, bytes, rounds... Default: the test error, or "
-    "in the table of a study of rare classes the AUC.",
+    "the AUC if classes are rare. Curves have no AUC.",
 )
 @click.option("--format", "form", default="text", help="Of a study: text, markdown, latex, csv or json. Default: text.")
 @click.option(

@@ -6,8 +6,10 @@ A local baseline is a run in which each rank learns alone. A rank gains if its e
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from dmtl.results._defence_table import Defence
+from dmtl.results._metric import describe_rarity
 from dmtl.results.baseline import (
     BEST_ALONE,
     advise_baseline,
@@ -70,7 +72,13 @@ def _list_findings(summary: RunReport) -> list[str]:
     """Return the clauses on the gains of a run, its defence and its backdoor; some may be empty."""
     success = summary.backdoor_success
     backdoor = "" if success is None else f"the success of the backdoor is {success:.1%}"
-    return [_describe_gains(summary), summary.following, *_split_verdict(summary.defence), backdoor]
+    return [
+        *_describe_auc(summary),
+        _describe_gains(summary),
+        summary.following,
+        *_split_verdict(summary.defence),
+        backdoor,
+    ]
 
 
 def _split_verdict(defence: Defence | None) -> list[str]:
@@ -82,6 +90,21 @@ def _split_verdict(defence: Defence | None) -> list[str]:
     evidence, _, remarks = defence.sentence.removeprefix(defence.outcome).partition(f"; {defence.guarantee}")
     evidence = evidence.removeprefix(" (").removesuffix(")")
     return [defence.outcome, *evidence.split("; "), defence.guarantee, remarks.removeprefix("; ")]
+
+
+def _describe_auc(summary: RunReport) -> list[str]:
+    """Return clauses on the AUC and on the ranks that gain in it, if classes are rare."""
+    if not summary.is_judged_by_auc:
+        return []
+    reason = (
+        f"{describe_rarity(summary.minority_share or 0)}, so compare the AUC, which is {format_number(summary.auc)}"
+    )
+    if summary.auc_gain is None:
+        return [reason]
+    outcomes = tuple(replace(outcome, gain=outcome.auc_gain) for outcome in summary.outcomes)
+    improved = sum((outcome.gain or 0) > 0 for outcome in outcomes)
+    counts = _describe_gain_counts(replace(summary, outcomes=outcomes, improved=improved))
+    return [reason, f"in AUC, {counts}; the mean gain is {format_number(summary.auc_gain, sign=True)}"]
 
 
 def _describe_gains(summary: RunReport) -> str:

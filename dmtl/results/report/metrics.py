@@ -24,6 +24,7 @@ from dmtl.experiment.termination import advise_on_rounds, describe_change, find_
 from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._following import describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
+from dmtl.results._metric import AUC, METRICS, choose_default_metric, compute_minority_share
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results._sampled_rows import SAMPLED_ROWS
 from dmtl.results._sites import list_site_warnings
@@ -51,9 +52,6 @@ __all__ = [
     "measure_late_loss_change",
     "summarise_run",
 ]
-
-METRICS = ("test_deviance", "test_error", "test_rmse", "test_loss")
-"""The error of a run is measured by the first of these metrics that its ranks report."""
 
 _MAX_LOSS_RATIO = 2.0
 """A run gets a warning if its mean loss grows by more than this factor. A smaller rise may be mini-batch noise."""
@@ -191,13 +189,16 @@ def summarise_run(run: Run, baseline: Run | None = None) -> RunReport:
         defence=read_defence(run.folder),
         following=describe_following(rank.get_last for rank in run.honest)[0],
         unpersonalised_error=average_known(rank.get_last(unpersonalised_metric) for rank in run.honest),
+        auc=average_known(outcome.auc for outcome in honest_outcomes),
+        auc_gain=average_known(outcome.auc_gain for outcome in honest_outcomes),
+        minority_share=compute_minority_share(rank.ranking.counts for rank in run.honest),
         backdoor_success=average_known(rank.get_last("backdoor_success") for rank in run.honest),
     )
 
 
 def choose_metric(run: Run) -> str:
     """Return the first of ``METRICS`` that an honest rank reports, or an empty string if there is none."""
-    return next((name for name in METRICS if any(name in rank.table for rank in run.honest)), "")
+    return choose_default_metric({name for rank in run.honest for name in rank.table})
 
 
 def describe_loss_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, float]]) -> str:
@@ -359,11 +360,13 @@ def _compute_outcomes(run: Run, baseline: Run | None) -> tuple[Outcome, ...]:
     metric_name = choose_metric(run)
     baseline_errors = {rank.rank: rank.alone.get(metric_name) for rank in run.honest}
     baseline_log_losses = {rank.rank: rank.alone.get("test_loss") for rank in run.honest}
+    baseline_aucs = {rank.rank: rank.alone.get(AUC) for rank in run.honest}
     if baseline:
         matches = _match_ranks(baseline, run)
         baseline_ranks = {matches[rank.rank]: rank for rank in baseline.honest if rank.rank in matches}
         baseline_errors = {number: rank.get_last(metric_name) for number, rank in baseline_ranks.items()}
         baseline_log_losses = {number: _get_log_loss(baseline, rank) for number, rank in baseline_ranks.items()}
+        baseline_aucs = {number: rank.ranking.auc for number, rank in baseline_ranks.items()}
 
     def make_outcome(rank: RankRun) -> Outcome:
         is_byzantine = rank.rank in run.byzantine
@@ -380,7 +383,8 @@ def _compute_outcomes(run: Run, baseline: Run | None) -> tuple[Outcome, ...]:
             gain=None if is_byzantine else subtract_if_known(baseline_errors.get(rank.rank), error),
             log_loss=log_loss,
             log_loss_gain=None if is_byzantine else subtract_if_known(baseline_log_losses.get(rank.rank), log_loss),
-            auc=rank.class_scores.auc if rank.class_scores else None,
+            auc=rank.ranking.auc,
+            auc_gain=None if is_byzantine else subtract_if_known(rank.ranking.auc, baseline_aucs.get(rank.rank)),
         )
 
     return tuple(make_outcome(rank) for rank in run.ranks)

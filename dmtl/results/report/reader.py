@@ -24,6 +24,7 @@ from dmtl.core.types import Vec
 from dmtl.formats._run_files import COPY_ADVICE
 from dmtl.formats.host_files import Place
 from dmtl.results._model.class_scores import ClassScores
+from dmtl.results._ranking import Ranking, read_ranking
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
 from dmtl.results.files import Log, count_run_ranks, open_run, read_arrays, read_events, read_logs, read_settings
@@ -103,6 +104,9 @@ class RankRun:
         """Return the last value in the column ``key``, or None if it was never reported."""
         column = self.table.get(key)
         return float(column[-1]) if column is not None and len(column) else None
+
+    ranking: Ranking = field(default_factory=Ranking)
+    """The AUC of a classifier that has ended, and the counts of its test classes."""
 
     @property
     def trust(self) -> Column:
@@ -284,6 +288,7 @@ def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, war
         failed=next((str(event.get("error")) for event in latest_events if event["event"] == "failed"), ""),
         seconds=float(seconds),
         model=_read_model(read_arrays(state_location, ("model.x",), MAX_STATE_BYTES)),
+        ranking=read_ranking(end_event),
         class_scores=_read_class_scores(end_event),
         searches=_read_searches(end_event),
         alone=read_baseline_metrics(events[starts[0]]),

@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from dmtl.results._defence_table import Defence
+from dmtl.results._metric import AUC, choose_default_metric
 from dmtl.results.folder import to_json_value
 
 __all__ = [
@@ -53,6 +54,8 @@ class Outcome:
     """The baseline's log loss minus ``log_loss``."""
     auc: float | None = None
     """The area under the ROC curve on the rank's test rows, or None if they have only one class."""
+    auc_gain: float | None = None
+    """``auc`` minus the baseline's AUC."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,6 +222,17 @@ class RunReport:
     """This is "own" if each rank is scored on its own test rows, or "common" if all are scored on the same rows."""
     unpersonalised_error: float | None = None
     """The ``error`` before personalising, or None in a run without that step."""
+    auc: float | None = None
+    """The mean AUC over the ranks that have one, also for support vector machines."""
+    auc_gain: float | None = None
+    """The mean of the run's AUC minus the baseline's."""
+    minority_share: float | None = None
+    """The share of the test rows outside the most frequent class, or None if the run has not counted classes."""
+
+    @property
+    def is_judged_by_auc(self) -> bool:
+        """Whether classes are so rare that the AUC, and not ``error``, says which model is better."""
+        return self.auc is not None and choose_default_metric((self.metric, AUC), self.minority_share) == AUC
 
     def to_log_loss_report(self) -> RunReport:
         """Return the results with the log loss as their error.
