@@ -15,6 +15,7 @@ from dmtl._mixed.alone import Alone, find_own_scales
 from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.own_model import fit_alone_by_laplace
 from dmtl._mixed.pooled import fit_ridge
+from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier
 from dmtl._mixed.sparse import compute_log_prior, count_selection_steps, select_forward
 from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
@@ -27,6 +28,17 @@ MIN_SCALE_RATIO = 3.0
 
 
 def average_own_models(rows: Observations, common_ridge: Alone, design: Design) -> Alone:
+    """Return the average of all models that a task fits alone. The scaled classifier has no part in its prior.
+
+    A logistic model gets that classifier only in ``OwnTask.alone``, after its own confidence has been moderated.
+    """
+    average = _average_by_evidence(rows, common_ridge, design)
+    if rows.family == "bernoulli":
+        return average
+    return average._replace(model=mix_in_scaled_classifier(average.model, rows, design))
+
+
+def _average_by_evidence(rows: Observations, common_ridge: Alone, design: Design) -> Alone:
     """Average the ``common_ridge`` with the task's own-scale ridge and sparse model, weighted by their evidence.
 
     The ``common_ridge`` is returned unchanged if fewer than two columns vary, if neither other model is worth fitting,

@@ -23,6 +23,7 @@ from dmtl._mixed.likelihoods import expand_loss, make_class_contrasts
 from dmtl._mixed.own_model import OwnModel, moderate_confidence
 from dmtl._mixed.posterior import find_posteriors
 from dmtl._mixed.propagation import propagate_expectations
+from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier
 from dmtl._mixed.summary import Design, PseudoRows, factorise_all, summarise_least_squares
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
@@ -56,7 +57,8 @@ class OwnTask:
             return self.ridge.model
         _, root = self.ridge.compute_prior(self.design)
         precision = np.eye(len(root)) + root.T @ expand_loss(self.rows, self.ridge.model).curvature @ root
-        return moderate_confidence(self.rows, self.ridge.model, root @ np.linalg.solve(precision, root.T))
+        model = moderate_confidence(self.rows, self.ridge.model, root @ np.linalg.solve(precision, root.T))
+        return mix_in_scaled_classifier(model, self.rows, self.design)
 
     @cached_property
     def first_summary(self) -> Summary:

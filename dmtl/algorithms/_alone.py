@@ -99,6 +99,7 @@ def fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
 
 def _fit_wide_task(task: Likelihood, design: Design) -> LocalFit:
     """Return the local fit of a task that has too many parameters for the mixed model."""
+    from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier
     from dmtl.algorithms._empirical_bayes.judging import Judge  # This loads much of scipy.
 
     if min(task.training_rows, design.features - design.has_intercept) > MAX_FEATURES:
@@ -106,7 +107,11 @@ def _fit_wide_task(task: Likelihood, design: Design) -> LocalFit:
             f"'local' has best=true, and a task has over {MAX_FEATURES:,} rows and features. Use --tune l2 instead."
         )
     judge = Judge(task, task.alone()[0] if design.family == "poisson" else np.zeros(task.dim))
-    return LocalFit(*judge.fit_without_records()) if judge.rows.is_informative else LocalFit(task.alone()[0])
+    if not judge.rows.is_informative:
+        return LocalFit(task.alone()[0])
+    model, log_gain = judge.fit_without_records()
+    rows = cast(Observations, task._get_observations(keeps_sparse=True))
+    return LocalFit(mix_in_scaled_classifier(model, rows, design), log_gain)
 
 
 def complete_baselines(tasks: Sequence[OwnTask]) -> list[Vec]:

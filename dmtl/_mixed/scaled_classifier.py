@@ -1,0 +1,164 @@
+"""A candidate of learning alone: a classifier whose features are scaled by how well each one separates the classes.
+
+Theory of operation
+-------------------
+A ridge expects slopes of one size. But a feature that leaves only the share s of its variance within the classes has a
+slope of about sqrt(1 - s) / s in discriminant analysis. The candidate takes that as the slope's prior standard
+deviation.
+
+These scales come from the labels, so the evidence would count the labels twice. Cross-validation weighs the candidate
+instead, with new scales in each fold. Its rival there is a plain ridge, which stands for the task's other models.
+
+The rows of a group, such as the windows of one recording, differ less than new rows of their class do. They would
+mislead both the scales and the folds, so a task with such groups gets no candidate.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+
+from dmtl._mixed.alone import CANCELLATION_TOLERANCE, find_own_scales
+from dmtl._mixed.evidence import normalise_log_weights
+from dmtl._mixed.likelihoods import make_class_contrasts
+from dmtl._mixed.summary import Design
+from dmtl.core._observations import Observations
+from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.likelihood import LEVEL_VAR
+
+__all__ = ["mix_in_scaled_classifier"]
+
+_SEPARATING_SHARE = 0.65
+"""A feature separates the classes if it leaves less than this share of its variance within them."""
+_MIN_WITHIN_SHARE = 0.01
+_MIN_BETWEEN_SHARE = 0.1
+"""These are added to a feature's shares of variance, so that few rows make no feature perfect or useless."""
+_SCORE_VARIANCES = np.array([20.0, 100.0, 500.0])
+"""The prior variances of a row's scores that are tried."""
+_FOLDS = 5
+_ENOUGH_VALIDATED_ROWS = 200
+_TEMPERING = 0.5
+"""The power of the held-out likelihood that weighs a model. It is below 1, since a few outliers decide a log loss."""
+_STEPS = 60
+_MAX_ROWS_PER_PARAMETER = 20
+"""With more rows the prior hardly matters."""
+_MAX_ENTRIES = 2**21
+"""The size of the largest table that gets the candidate, which needs dense copies of it."""
+
+
+def mix_in_scaled_classifier(model: Vec, rows: Observations, design: Design) -> Vec:
+    """Return the average of the candidate and the task's other ``model``, which has a score per class or per contrast.
+
+    The ``rows`` may be sparse. The model is unchanged unless the task has classes, an intercept, independent rows, and
+    features that separate the classes beyond chance.
+    """
+    if rows.family not in ("bernoulli", "categorical") or not design.has_intercept or rows.repeats > 1:
+        return model
+    if len(rows.y) > min(_MAX_ROWS_PER_PARAMETER * design.parameters, _MAX_ENTRIES / design.features):
+        return model
+    x: Any = rows.x[:, :-1]
+    labels = rows.weights[:, None] * (rows.y[:, None] == np.arange(design.scores + 1))
+    if not _has_separating_features(x, labels):
+        return model
+    x = x if isinstance(x, np.ndarray) else x.toarray()
+    (shares,), _ = normalise_log_weights(-_TEMPERING * _cross_validate(x, labels).reshape(1, -1))
+    candidate_shares, rival_shares = shares.reshape(2, -1)
+    scales, _ = _propose_scales(x, labels)
+    candidate = np.tensordot(candidate_shares, _fit_modes(x, labels, scales), 1)
+    if rows.family == "bernoulli":
+        candidate = np.diff(candidate)
+    elif candidate.size > model.size:
+        candidate = candidate @ make_class_contrasts(design.scores + 1)
+    average: Vec = rival_shares.sum() * model + candidate.ravel()
+    return average
+
+
+def _measure_features(x: Any, labels: Mat) -> tuple[Vec, Vec]:
+    """Return the inverse scale (p,) of each feature, or 0 if it is constant, and its share of variance within classes.
+
+    Here and below, ``labels`` (m, classes) are one-hot rows times the weights of the rows.
+    """
+    shares = labels[:, labels.any(axis=0)] / labels.sum()
+    row_count, class_count = shares.shape
+    class_sums = x.T @ shares
+    squares = (x * x).T @ shares.sum(axis=1)
+    variances = squares - class_sums.sum(axis=1) ** 2
+    variances *= variances > CANCELLATION_TOLERANCE * squares
+    within_variances = np.maximum(squares - class_sums**2 @ (1 / shares.sum(axis=0)), 0.0)
+    within_variances *= (row_count - 1) / max(row_count - class_count, 1)
+    (scales,) = find_own_scales(variances[None])
+    floors = _MIN_WITHIN_SHARE * scales**2
+    return (variances > 0) / scales, np.minimum((within_variances + floors) / (variances + floors), 1.0)
+
+
+def _has_separating_features(x: Any, labels: Mat) -> bool:
+    """Return whether two features each separate the classes, allowing for the luck of the best among all features.
+
+    A single one is often a rare value that coincides with a rare class. If it is real, the sparse model finds it.
+    """
+    dof = len(labels) - labels.any(axis=0).sum()
+    if dof < _FOLDS or x.shape[1] < 2:
+        return False
+    _, within_shares = _measure_features(x, labels)
+    # A log variance has the standard error sqrt(2 / dof), and the least of p is about sqrt(2 log p) of these too low.
+    return bool(np.sort(within_shares)[1] * np.exp(2 * np.sqrt(np.log(x.shape[1]) / dof)) < _SEPARATING_SHARE)
+
+
+def _propose_scales(x: Mat, labels: Mat) -> tuple[Vec, Vec]:
+    """Return the relative prior standard deviations (p,) of the slopes, for the candidate and for a plain ridge."""
+    inverse_scales, within_shares = _measure_features(x, labels)
+    return inverse_scales * np.sqrt(1 + _MIN_BETWEEN_SHARE - within_shares) / within_shares, inverse_scales
+
+
+def _cross_validate(x: Mat, labels: Mat) -> Mat:
+    """Return the held-out log losses (2, g) of the candidate and of a plain ridge, for each of ``_SCORE_VARIANCES``."""
+    folds = labels.argmax(axis=1).argsort(kind="stable").argsort() % _FOLDS
+    losses = np.zeros((2, len(_SCORE_VARIANCES)))
+    for fold in range(_FOLDS):
+        is_held_out = folds == fold
+        training = x[~is_held_out], labels[~is_held_out]
+        models = np.array([_fit_modes(*training, scales) for scales in _propose_scales(*training)])
+        scores = x[is_held_out] @ models[..., :-1, :] + models[..., -1:, :]
+        surprises = np.logaddexp.reduce(scores, axis=-1, keepdims=True) - scores
+        losses += (surprises * labels[is_held_out]).sum(axis=(-2, -1))
+        if (folds <= fold).sum() >= _ENOUGH_VALIDATED_ROWS:
+            break
+    return losses
+
+
+def _find_principal_axes(x: Mat) -> Mat:
+    """Return the right singular vectors (r, p) that span the rows ``x``, from the smaller of their Gram matrices."""
+    is_wide = len(x) < x.shape[1]
+    squares, vectors = np.linalg.eigh(x @ x.T if is_wide else x.T @ x)
+    is_spanned = squares > CANCELLATION_TOLERANCE * squares.sum()
+    axes: Mat = vectors.T[is_spanned]
+    return axes @ x / np.sqrt(squares[is_spanned, None]) if is_wide else axes
+
+
+def _fit_modes(x: Mat, labels: Mat, scales: Vec) -> Block:
+    """Approximate the posterior modes (g, p + 1, classes) of a softmax model, for each of ``_SCORE_VARIANCES``.
+
+    The steps are accelerated, and use Böhning's bound on the Hessian, which is diagonal on the rows' principal axes.
+    """
+    weights = labels.sum(axis=1)
+    centre = weights @ x / weights.sum()
+    scaled_x = (x - centre) * scales
+    axes = _find_principal_axes(scaled_x * np.sqrt(weights)[:, None])
+    coordinates = np.vstack((axes @ scaled_x.T, np.ones(len(x))))
+    squares = coordinates**2 @ weights
+    precisions = np.full((len(_SCORE_VARIANCES), 1, len(squares)), 1 / LEVEL_VAR)
+    precisions[..., :-1] = (squares[:-1].sum() / weights.sum() or 1.0) / _SCORE_VARIANCES[:, None, None]
+    step_sizes = 1 / (precisions + squares / 2)
+    modes = np.zeros((len(_SCORE_VARIANCES), labels.shape[1], len(squares)))
+    points = modes
+    for step in range(_STEPS):
+        scores = points @ coordinates
+        odds = np.exp(scores - scores.max(axis=1, keepdims=True))
+        residuals = odds * (weights / odds.sum(axis=1, keepdims=True)) - labels.T
+        previous_modes = modes
+        modes = points - step_sizes * (residuals @ coordinates.T + precisions * points)
+        points = modes + step / (step + 3) * (modes - previous_modes)
+    slopes = modes[..., :-1] @ axes * scales
+    models: Block = np.concatenate((slopes, modes[..., -1:] - slopes @ centre[:, None]), axis=-1).mT
+    return models
