@@ -15,12 +15,15 @@ from dmtl._inputs.text import join_first_items
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import ConfigError
 from dmtl.results.folder import translate_write_errors
-from dmtl.results.report._canvas import check_suffix, locate_caption, write_figure
+from dmtl.results.report._canvas import PAPER_STYLE, check_suffix, locate_caption, render_figure, write_figure
 from dmtl.results.report.hindsight import MAX_BYTES
 from dmtl.results.report.limits import limit_resources
 from dmtl.results.report.page import Picture
+from dmtl.study._figures import choose_width, compose_caption, make_figure
 from dmtl.study._plots.drawing import Plot, draw_plot
 from dmtl.study._plots.sources import Source
+from dmtl.study._results import Result
+from dmtl.study.statistics import Table
 
 _TITLES = {
     "convergence": "Convergence",
@@ -29,6 +32,8 @@ _TITLES = {
     "features": "Selected features",
     "trust": "Trust on each link",
 }
+_MAX_PAGE_PANELS = 9
+"""The most panels of a figure that a study's page draws without a request. Drawing is most of the page's time."""
 _PAGE_SECONDS = 20
 """The maximum time that an HTML page spends on repeating runs for a figure that the user has not requested."""
 
@@ -89,7 +94,7 @@ class Request(NamedTuple):
             raise ConfigError(" Also, ".join(dict.fromkeys(refusals)))
 
     def write_page_figures(self, sources: Sequence[Source], folder: Path, with_trust: bool = True) -> list[Picture]:
-        """Write every kind of figure for an HTML page, and return the pictures.
+        """Write every kind of figure for the HTML page of runs, and return the pictures.
 
         A figure that cannot be drawn has no content, and its caption gives the reason.
         """
@@ -111,6 +116,33 @@ class Request(NamedTuple):
             pictures.append(Picture("paper", f"{kind}.png", content, title, plot.caption if content else "", caption))
         return pictures
 
+    def draw_study_pictures(
+        self, table: Table | None, results: Sequence[Result], sources: Sequence[Source]
+    ) -> list[Picture]:
+        """Return the pictures of a study's page: its table, and the requested plots or else the stored curves.
+
+        No file is written, and no run is repeated without a request.
+        """
+        pictures = []
+        for kind in ("table",) * bool(table) + tuple(self.plots or ["convergence"]):
+            try:
+                content, caption = (
+                    _draw_table(table, results) if table and kind == "table" else self._draw_for_page(kind, sources)
+                )
+            except ConfigError as error:
+                content = b""
+                caption = f"Not drawn: {error}"
+            pictures.append(Picture("paper", "", content, _TITLES.get(kind, "Final results"), caption, caption))
+        return pictures
+
+    def _draw_for_page(self, kind: str, sources: Sequence[Source]) -> tuple[bytes, str]:
+        """Return a plot as PNG with its caption. Raise ConfigError if it is costly and was not requested."""
+        lacks_curves = any(source.losses and not source.course for source in sources)
+        if not self.plots and (lacks_curves or len({source.panel for source in sources}) > _MAX_PAGE_PANELS):
+            raise ConfigError(f"it would take long. Ask for it with --plot {kind}.")
+        plot = draw_plot(kind, sources, [".png"], self.metric, self.along or "rounds", self.width)
+        return plot.files[".png"], plot.caption
+
     def _write_plot(
         self, kind: str, sources: Sequence[Source], paths: Sequence[Path], is_limited: bool = False
     ) -> Plot:
@@ -130,3 +162,14 @@ class Request(NamedTuple):
             plot = draw_plot(kind, sources, suffixes, self.metric, self.along or "rounds", self.width)
         write_figure({path: plot.files[path.suffix] for path in (*paths, csv_path)}, plot.caption)
         return plot
+
+
+def _draw_table(table: Table, results: Sequence[Result]) -> tuple[bytes, str]:
+    """Return the figure of a study's table as PNG with its caption. Raise ConfigError if it has too many panels."""
+    if len({*map(table.layout.get_group, table.rows)}) > _MAX_PAGE_PANELS:
+        raise ConfigError("it would take long. Ask for it with --figure FILE.")
+    figure = make_figure(table, choose_width(table), results)
+    from matplotlib import rc_context
+
+    with rc_context(PAPER_STYLE):
+        return render_figure(figure, ".png"), compose_caption(table)

@@ -318,7 +318,7 @@ def _build_study_script(
         raise ConfigError(
             f"the study has {format_count(runs, 'run')}, too few for {parts} parts. Lower --array or --ranks."
         )
-    arguments = [*arguments] if flags["out"] else [*arguments, "--out", folder]
+    arguments = [*arguments]
     if not jobs:
         arguments += ["--jobs", str(job.threads)]
     if has_import_path(repr(study)) and not flags["trust_code"]:
@@ -329,7 +329,9 @@ def _build_study_script(
     ]
     command = f"{job.start(alone=job.ranks == 1)} study {shlex.join(arguments)}"
     part = f' --part "${scheduler.index}/{job.jobs}"' if job.array else ""
-    table_comment = f"# The part that ends last writes the table. See it with: dmtl report {shlex.quote(folder)}"
+    # Without --out the jobs choose the folder, since other studies may begin while they wait.
+    location = f"See it with: dmtl report {shlex.quote(folder)}" if flags["out"] else "It also names the folder."
+    table_comment = f"# The part that ends last writes the table. {location}"
     return "\n".join(
         [*_build_header(scheduler, job, comments, resumes=False, study=True), command + part, table_comment, ""]
     )

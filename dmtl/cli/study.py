@@ -21,6 +21,7 @@ from dmtl.runtime._resources import count_cores, count_threads, limit_processes,
 from dmtl.runtime.mpi.watchdog import is_first_on_machine
 from dmtl.runtime.mpi.world import detect_launcher
 from dmtl.study._figures import write_table_figure
+from dmtl.study._folder import PAGE_FILE, choose_folder, prepare_folder
 from dmtl.study._outputs import (
     RESULTS_FILE,
     describe_failures,
@@ -40,6 +41,7 @@ from dmtl.study._planning import (
 from dmtl.study._plots.sources import arrange_study
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study._scored_ranks import restrict_to_common_ranks
+from dmtl.study._setup import describe_setup
 from dmtl.study.grid import Study, name_setting, parse_over, read_study
 from dmtl.study.page import write_page
 from dmtl.study.runs import (
@@ -64,7 +66,7 @@ def is_study(folder: str) -> bool:
 
 
 def parse_study(file: str, over: Sequence[str], seeds: int | None, **flags: Any) -> tuple[Study, str]:
-    """Return the study that the options of ``dmtl study`` describe, and its folder."""
+    """Return the study that the options of ``dmtl study`` describe, and the first choice of its folder."""
     out = flags.pop("out", None) or f"runs/{file.rpartition('/')[2].removesuffix('.toml') or 'study'}"
     has_consent = flags.pop("trust_code", False)
     stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
@@ -76,7 +78,7 @@ def parse_study(file: str, over: Sequence[str], seeds: int | None, **flags: Any)
 def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **options: Any) -> int:
     """Compute the study that the ``options`` describe, as ``compute_study`` does, and return the exit code."""
     try:
-        compute_study(*parse_study(**options), jobs, dry_run, quiet, part, mpi)
+        compute_study(*parse_study(**options), jobs, dry_run, quiet, part, mpi, may_move=not options.get("out"))
     except DmtlError as error:
         if detect_launcher().size == 1:
             raise
@@ -88,16 +90,24 @@ def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **o
 
 
 def compute_study(
-    study: Study, folder: str, jobs: int, is_dry_run: bool, quiet: bool, part: str = "", mpi: bool = False
+    study: Study,
+    folder: str,
+    jobs: int,
+    is_dry_run: bool,
+    quiet: bool,
+    part: str = "",
+    mpi: bool = False,
+    may_move: bool = False,
 ) -> None:
     """Compute the runs that the folder does not have yet, and write and print the table of all runs.
 
     ``part`` is K/N for the K-th of N jobs that share the runs. Processes that a launcher has started together share the
     runs of their job. Each process writes a file of its own, and the one that ends last finds all runs done and writes
     the table. With ``mpi`` each run is a job of MPI ranks. With ``is_dry_run`` the runs are only counted, and their
-    time and memory are estimated.
+    time and memory are estimated. With ``may_move`` the study takes another folder if ``folder`` has another study.
     """
-    path = Path(folder)
+    path = choose_folder(Path(folder), study, _read_options, mpi) if may_move else Path(folder)
+    was_free = not is_study(str(path))
     format_version = read_format(path)
     launch = detect_launcher()
     part_index, part_count = _parse_part(part)
@@ -137,7 +147,11 @@ def compute_study(
                 f"they take about {_format_duration(seconds)} and {memory} of memory, {workers} side by side", is_silent
             )
         return
-    grid.write(path, format_version)
+    if may_move and was_free and is_study(str(path)):  # Another study may have begun while this one was planned.
+        path = choose_folder(Path(folder), study, _read_options, mpi)
+        results = read_finished_runs(path, runs)
+    for sentence in prepare_folder(path, grid, format_version, bool(pending_runs)):
+        _print_unless_quiet(sentence, is_silent)
     file_name = f"runs-{part_index + 1}.jsonl" if part_count > 1 else RUNS_FILE
     results |= backfill_weaknesses(path, grid, results, assigned_keys, file_name)
     new_results = compute_and_store_runs(pending_runs, path, workers, file_name, partial(run, study=path))
@@ -157,7 +171,7 @@ def compute_study(
         return
     _print_run_notes(grid, results, warnings)
     print_notice(f"results are in {path / RESULTS_FILE}; see: dmtl report {path}")
-    if table and grid.references:
+    if table:
         print_notice(f"the table is in {path / 'table.csv'} and table.tex")
         if table.layout.columns == "byzantine" and (path / "figure.pdf").exists():
             print_notice(f"its figure is in {path / 'figure.png'} and figure.pdf")
@@ -243,17 +257,17 @@ def report_study(
         if has_plot:
             request.write(sources, Path(out or path))
         if html:
-            page = Path(out or path) / "study.html"
+            page = Path(out or path) / PAGE_FILE
             initial_table = None
             with suppress(ConfigError):  # Without a common metric the page lets its reader choose.
                 initial_table = make_table(grid, results, layout, format_version)
             scored_results = (
                 restrict_to_common_ranks(results) if format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS else results
             )
-            notes = [*grid.notes, *(note.text for note in describe_comparison(results, scored_results))]
-            write_page(
-                scored_results, grid.over, page, request.write_page_figures(sources, page.parent), initial_table, notes
-            )
+            comparison = [*describe_setup(results, grid.over), *describe_comparison(results, scored_results)]
+            notes = [*grid.notes, *(note.text for note in comparison)]
+            pictures = request.draw_study_pictures(initial_table, results, sources)
+            write_page(scored_results, grid.over, page, pictures, initial_table, notes)
             print(f"page: {page}")
         if has_plot or not figure:
             return

@@ -34,7 +34,7 @@ from dmtl.experiment.specs import convert_setting
 if TYPE_CHECKING:
     from dmtl.algorithms.wrappers.voted import Voted
 
-__all__ = ["AUTO", "DEFAULT_HELD_OUT", "Candidates", "add_warm_sweep", "parse_candidates"]
+__all__ = ["AUTO", "DEFAULT_HELD_OUT", "Candidates", "add_warm_sweep", "has_tunable_setting", "parse_candidates"]
 
 AUTO = "auto"
 DEFAULT_HELD_OUT = 0.25
@@ -116,6 +116,13 @@ def parse_candidates(
         names = [part.strip() for part in text.split(",")]
     parsed_paths = [_parse_path(name, method, task, has_open_ends, is_fine) for name in names]
     return Candidates(tuple(path for path, _ in parsed_paths), tuple(changes for _, changes in parsed_paths))
+
+
+def has_tunable_setting(key: str, method: Method, task: TaskSettings) -> bool:
+    """Return whether the method or the task has what ``--tune KEY`` would tune."""
+    if key in (AUTO, _STRENGTH) and _get_strengths(method):
+        return True
+    return _has_ridge(task) if key == AUTO else _has_field(method, key) or _has_field(task, key)
 
 
 def add_warm_sweep(method: Voted, text: str, task: Task) -> Voted:

@@ -13,6 +13,7 @@ from typing import Any
 
 __all__ = [
     "ARRAYS",
+    "FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES",
     "FIRST_FORMAT_WITH_BEST_ALONE",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
     "FIRST_FORMAT_WITH_COMPLEMENTS",
@@ -101,6 +102,8 @@ FIRST_FORMAT_WITH_RARE_EVENTS = 9
 """Before this format, tasks without an event could decide the vote of ``--tune``, and a task's only event was never
 held out.
 """
+FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES = 12
+"""Before this format, only studies of attacks and screens computed the baseline of learning alone."""
 FIRST_FORMAT_WITH_MATCHED_CELLS = 9
 """Before this format, the cells of a study each took their own solver and scored their own honest ranks."""
 FIRST_FORMAT_WITH_HELD_OUT_SCORES = 9

@@ -22,9 +22,11 @@ from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine_settings, norm
 from dmtl.results.report.reader import format_spec
 from dmtl.runtime.observers import issue_warnings
 from dmtl.study._figures import choose_width, make_figure
+from dmtl.study._folder import prepare_folder
 from dmtl.study._outputs import describe_failures, make_table, write_outputs
 from dmtl.study._planning import backfill_weaknesses, plan_study, read_finished_runs
 from dmtl.study._results import Grid, read_format
+from dmtl.study._stated import format_setup
 from dmtl.study.grid import Study, name_setting, read_study
 from dmtl.study.runs import RUNS_FILE, Done, compute_and_store_runs, run_once, show_progress
 from dmtl.study.statistics import Layout, Table
@@ -97,7 +99,8 @@ class StudyResult:
         """
         table = self._tabulate(metric, **layout)
         frame = import_optional_module("summary", "pandas", "pandas").DataFrame(list_cells(table))
-        frame.insert(frame.columns.get_loc("mean"), "metric", table.layout.metric)
+        if not table.parts:
+            frame.insert(frame.columns.get_loc("mean"), "metric", table.layout.metric)
         frame.attrs["notes"] = list_legend(table)
         return frame
 
@@ -249,7 +252,7 @@ def run_study(
         log_inferences(dict.fromkeys(study_plan.inferences))
         grid = study_plan.grid
         finished_runs = read_finished_runs(folder, grid.settings)
-        grid.write(folder, format_version)
+        log_inferences(prepare_folder(folder, grid, format_version, len(finished_runs) < len(grid.settings)))
         finished_runs |= backfill_weaknesses(folder, grid, finished_runs, grid.settings, RUNS_FILE)
         missing_runs = {key: raw_config for key, raw_config in grid.settings.items() if key not in finished_runs}
         new_runs = compute_and_store_runs(missing_runs, folder, jobs, RUNS_FILE, partial(run_once, study=folder))
@@ -259,18 +262,10 @@ def run_study(
     log_inferences(grid.describe_following(finished_runs))
     issue_warnings(warnings)
     result = StudyResult(warnings)
-    vars(result).update(
-        _grid=grid._replace(settings=_reduce_settings_to_test_set(grid)), _done=finished_runs, _format=format_version
-    )
+    # As text, the settings hold neither data nor the user's objects.
+    setups = {key: format_setup(raw_config) for key, raw_config in grid.settings.items()}
+    vars(result).update(_grid=grid._replace(settings=setups), _done=finished_runs, _format=format_version)
     return result
-
-
-def _reduce_settings_to_test_set(grid: Grid) -> dict[str, dict[str, Any]]:
-    """Return the settings of each run, reduced to ``test_set``.
-
-    A table reads no other setting, and without the others a `StudyResult` holds neither data nor the user's objects.
-    """
-    return {key: {"test_set": raw_config.get("test_set", "own")} for key, raw_config in grid.settings.items()}
 
 
 def _build_study(over: Any, seeds: int, options: Mapping[str, Any]) -> Study:

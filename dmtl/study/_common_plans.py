@@ -13,9 +13,12 @@ from dmtl.results.baseline import BEST_ALONE, choose_baseline
 __all__ = ["has_common_reference", "make_data_key"]
 
 
+_IRRELEVANT_SETTINGS = ("algorithm", "screen", "byzantine", "topology", "link", "compressor", "rounds", "tune")
+
+
 def make_data_key(raw_config: Mapping[str, Any]) -> str:
-    """Return a text that is the same for runs which differ only in their method, their screen and their attack."""
-    return repr({name: value for name, value in raw_config.items() if name not in ("algorithm", "screen", "byzantine")})
+    """Return a text that is the same for runs which differ only in their method, their network and their attack."""
+    return repr({name: value for name, value in raw_config.items() if name not in _IRRELEVANT_SETTINGS})
 
 
 def has_common_reference(planned_config: Config) -> bool:

@@ -17,7 +17,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from itertools import combinations
+from itertools import combinations, compress
+from operator import not_
 from typing import Any, NamedTuple
 
 import msgspec
@@ -85,6 +86,8 @@ class Planned(NamedTuple):
     seed: int
     asked: Outline
     taken: Outline
+    left_to_auto: tuple[str, ...] = ()
+    """Those of the settings "algorithm" and "screen" that were stated as auto."""
 
 
 def outline_config(config: Config, **measurements: Any) -> dict[str, dict[str, str]]:
@@ -169,7 +172,7 @@ def list_replacements(outline: Outline) -> list[str]:
 
 def describe_differences(runs: Sequence[Planned]) -> list[Note]:
     """Return notes on overruled settings, on unrequested differences between the runs, and on unequal training."""
-    notes = [*_describe_replacements(runs)]
+    notes = [*_describe_choices(runs), *_describe_replacements(runs)]
     names = dict.fromkeys(
         (owner, key) for run in runs for owner, owner_settings in run.taken.items() for key in owner_settings
     )
@@ -179,14 +182,30 @@ def describe_differences(runs: Sequence[Planned]) -> list[Note]:
         seed_value_pairs = [(run.seed, value) for run, value in values if path not in run.taken.get(_REPLACED, ())]
         if owner in (_TRAINING, _REPLACED) or not _has_difference_within_group(seed_value_pairs):
             continue
-        unstated_values = [(run.labels, value) for run, value in values if run.asked.get(owner, {}).get(key) != value]
+        explained = [path in run.left_to_auto or run.asked.get(owner, {}).get(key) == value for run, value in values]
+        unstated_values = [(run.labels, value) for run, value in compress(values, map(not_, explained))]
         if unstated_values:
             setting = f"{key} of {owner.partition(' ')[2]}" if owner else key
-            stated_labels = [run.labels for run, value in values if run.asked.get(owner, {}).get(key) == value]
+            stated_labels = [run.labels for run, _ in compress(values, explained)]
             notes.append(
                 Note(f"Cells differ in {setting}: {_describe_values(unstated_values, stated_labels)}.", False, setting)
             )
     return [*notes, *_describe_training([run for run in runs if _TRAINING in run.taken])]
+
+
+def _describe_choices(runs: Sequence[Planned]) -> Iterator[Note]:
+    """Yield a note on the methods, and one on the screens, that auto has chosen."""
+    for key, subject in (("algorithm", "The method auto"), ("screen", "The screen auto")):
+        values = [
+            (
+                run.labels,
+                "no separate screen" if run.taken[_RUN_OWNER][key] == "average" else run.taken[_RUN_OWNER][key],
+            )
+            for run in runs
+            if key in run.left_to_auto
+        ]
+        if choices := {value for _, value in values}:
+            yield Note(f"{subject} chose {_describe_values(values, ()) if len(choices) > 1 else min(choices)}.")
 
 
 def _describe_replacements(runs: Sequence[Planned]) -> Iterator[Note]:

@@ -6,6 +6,7 @@ a cell with a run beyond the guarantee of its screen or method.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -47,10 +48,12 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["choose_width", "has_common_unit", "make_figure", "write_table_figure"]
+__all__ = ["choose_width", "compose_caption", "has_common_unit", "make_figure", "write_table_figure"]
 
 _MARKERS = "osD^vPX"
 """Seven markers and eight colours give 56 distinct lines, and consecutive lines also differ in greyscale."""
+_AMOUNT = re.compile(r"[\d.]+ ?%?|none")
+"""A value of ``byzantine`` that says how many ranks attack, and not which."""
 _PERSONALISED_SUFFIX = " (personalised)"
 _UNIT_SETTINGS = ("data", "target", "targets", "task", "loss")
 """The settings that can change the unit of a metric."""
@@ -69,7 +72,7 @@ def write_table_figure(table: Table, path: Path, columns: int, results: Sequence
     from matplotlib import rc_context
 
     with rc_context(PAPER_STYLE):
-        write_figure({path: render_figure(figure, path.suffix)}, _compose_caption(table))
+        write_figure({path: render_figure(figure, path.suffix)}, compose_caption(table))
 
 
 def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> Figure:
@@ -84,7 +87,7 @@ def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> F
     with rc_context(PAPER_STYLE):
         if can_rank_over_data_sets(table):
             return _draw_mean_places(table, WIDTHS[columns])
-        if table.layout.columns == "byzantine":
+        if table.layout.columns == "byzantine" and (not table.parts or table.layout.get_group(table.layout.rows)):
             return _draw_curves(table, WIDTHS[columns], results)
         return _draw_points(table, WIDTHS[columns])
 
@@ -104,7 +107,7 @@ def has_common_unit(metric: str, varied_settings: Iterable[str]) -> bool:
     return is_rate or not any(name.partition(".")[0] in _UNIT_SETTINGS for name in varied_settings)
 
 
-def _compose_caption(table: Table) -> str:
+def compose_caption(table: Table) -> str:
     """Return the caption, which says what is drawn, gives the table's notes, and names the cells with a caveat."""
     layout = table.layout
     settings = ", ".join(filter(None, (*layout.rows, layout.columns)))
@@ -156,31 +159,41 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
         for panel in panels
     ]
     figure, grid = make_panels(titles, width, 1.6, 2.3, shares_scale=has_common_unit(layout.metric, names))
-    means = np.abs([cell.mean for cell in table.cells.values()])
-    ceiling = _find_ceiling(table)
-    for axes, panel in zip(grid, panels, strict=True):
-        settings = dict(zip(names, panel, strict=True))
-        shares = _find_byzantine_shares(results, settings)
+    parts = [table.parts.get(dict(zip(names, panel, strict=True)).get("data", ""), table) for panel in panels]
+    for axes, panel, part in zip(grid, panels, parts, strict=True):
+        positions = _find_byzantine_shares(results, dict(zip(names, panel, strict=True)))
+        is_named = len({*positions.values()}) < len(positions) or not all(map(_AMOUNT.fullmatch, table.columns))
+        if is_named:
+            positions = {column: float(index) for index, column in enumerate(table.columns)}
+            style: dict[str, Any] = {"rotation": 30, "ha": "right"} if len(panels) > 2 or len(positions) > 4 else {}
+            axes.set_xticks([*positions.values()], [*map(escape_label, positions)], **style)
+            axes.set_xlim(-0.5, len(positions) - 0.5)
         for row in (row for row in table.rows if layout.get_group(row) == panel):
-            cells = {column: table.cells[row, column] for column in shares if (row, column) in table.cells}
-            points = [(shares[column], cell.mean, cell.spread, cell.beyond) for column, cell in cells.items()]
-            _draw_line(axes, np.array(sorted(points)).reshape(-1, 4), ceiling, labels[row], lines)
-        axes.set_xlabel("Byzantine ranks, %")
+            cells = {column: table.cells[row, column] for column in positions if (row, column) in table.cells}
+            points = [(positions[column], cell.mean, cell.spread, cell.beyond) for column, cell in cells.items()]
+            _draw_line(axes, np.array(sorted(points)).reshape(-1, 4), _find_ceiling(part), labels[row], lines, is_named)
+        axes.set_xlabel("Byzantine ranks" if is_named else "Byzantine ranks, %")
         axes.spines[["top", "right"]].set_visible(False)
         axes.grid(alpha=0.3, linewidth=0.5)
-    visible_means = means[means < ceiling]
-    for axes in figure.axes:
-        if layout.against:
-            axes.axhline(0, color="black", linewidth=0.8)
-        elif len(visible_means) and 0 < 5 * visible_means.min() < visible_means.max():
-            set_log_scale(axes, visible_means.max() / visible_means.min())
-            axes.set_ylim(visible_means.min() / 1.3, visible_means.max() * 1.5)  # An interval may reach zero.
-        elif len(visible_means) and not any(cell.mean < 0 for cell in table.cells.values()):
-            axes.set_ylim(bottom=max(0, axes.get_ylim()[0]))
-        if (position := axes.get_subplotspec()) and position.is_first_col():
-            axes.set_ylabel(_make_metric_label(table))
+    for axes, part in zip(grid, parts, strict=True):
+        _scale_curves(axes, part)
+        if table.parts or ((position := axes.get_subplotspec()) and position.is_first_col()):
+            axes.set_ylabel(_make_metric_label(part))
     add_legend(figure)
     return figure
+
+
+def _scale_curves(axes: Axes, table: Table) -> None:
+    """Set the vertical scale of a panel for the cells of a table."""
+    means = np.abs([cell.mean for cell in table.cells.values()])
+    visible_means = means[means < _find_ceiling(table)]
+    if table.layout.against:
+        axes.axhline(0, color="black", linewidth=0.8)
+    elif len(visible_means) and 0 < 5 * visible_means.min() < visible_means.max():
+        set_log_scale(axes, visible_means.max() / visible_means.min())
+        axes.set_ylim(visible_means.min() / 1.3, visible_means.max() * 1.5)  # An interval may reach zero.
+    elif len(visible_means) and not any(cell.mean < 0 for cell in table.cells.values()):
+        axes.set_ylim(bottom=max(0, axes.get_ylim()[0]))
 
 
 def _find_personalised_rows(table: Table) -> set[Row]:
@@ -222,27 +235,43 @@ def _name_line(names: Row, row: Row) -> str:
     return " + ".join(value for value in method if value not in ("", "average")) or "no screen"
 
 
-def _draw_line(axes: Axes, points: NDArray[np.float64], ceiling: float, label: str, labels: Sequence[str]) -> None:
+def _draw_line(
+    axes: Axes, points: NDArray[np.float64], ceiling: float, label: str, labels: Sequence[str], is_named: bool
+) -> None:
     """Draw the line ``label``, in the style of its index in ``labels``.
 
-    Points above the ``ceiling`` become marks at the top edge.
+    Points above the ``ceiling`` become marks at the top edge. With ``is_named`` the points stand above names, which
+    have no order, and are not joined.
 
     Each row of ``points`` has the Byzantine share, the mean, half its interval, and a flag for the ring that marks a
     cell beyond the guarantee.
     """
     shares, means, spreads, rings = points.T
     if label == ALONE:
+        if is_named:  # Each name gets a level line of its own.
+            shares = np.add.outer(shares, [-0.4, 0.4, np.nan]).ravel()
+            means, spreads = np.repeat([means, spreads], 3, axis=1)
         axes.plot(shares, means, **ALONE_LINE)
         axes.fill_between(shares, means - spreads, means + spreads, color="black", alpha=0.08, linewidth=0)
         return
     index = labels.index(label)
     colour = COLOURS[index % len(COLOURS)]
     # The lines are moved apart a little, so that no interval hides another.
-    shares = shares + 0.05 * max(shares, default=0) * (index - (len(labels) - 1) / 2) / len(labels)
+    shares = shares + (0.6 if is_named else 0.05 * max(shares, default=0)) * (index - (len(labels) - 1) / 2) / len(
+        labels
+    )
     is_off_scale = np.isinf(means) | (np.abs(means) > ceiling)
     means = np.where(is_off_scale, np.nan, means)
     marker = _MARKERS[index % len(_MARKERS)]
-    axes.plot(shares, means, color=colour, marker=marker, linewidth=1.3, markersize=3.5, label=escape_label(label))
+    axes.plot(
+        shares,
+        means,
+        color=colour,
+        marker=marker,
+        linewidth=0 if is_named else 1.3,
+        markersize=3.5,
+        label=escape_label(label),
+    )
     axes.vlines(shares, means - spreads, means + spreads, color=colour, linewidth=0.8)
     draw_rings(axes, shares[rings > 0], means[rings > 0], colour)
     if is_off_scale.any():
@@ -259,9 +288,23 @@ def _draw_line(axes: Axes, points: NDArray[np.float64], ceiling: float, label: s
 
 
 def _draw_points(table: Table, width: float) -> Figure:
-    """Draw a point with its interval for each cell, and a colour for each column."""
-    figure = make_empty_figure(width, 0.55 + len(table.rows) * max(0.18, 0.1 * len(table.columns)))
-    axes = figure.add_subplot()
+    """Draw a point with its interval for each cell. Data sets that differ in their metric get a panel each."""
+    parts = table.parts or {"": table}
+    heights = [
+        0.55 + 0.2 * bool(title) + len(part.rows) * max(0.18, 0.1 * len(part.columns)) for title, part in parts.items()
+    ]
+    figure = make_empty_figure(width, sum(heights))
+    for index, (title, part) in enumerate(parts.items(), 1):
+        axes = figure.add_subplot(len(parts), 1, index)
+        axes.set_title(escape_label(title), fontsize=8)
+        _draw_point_panel(axes, part, width)
+    if not (table.parts and table.layout.columns == "data"):
+        add_legend(figure, table.layout.columns)
+    return figure
+
+
+def _draw_point_panel(axes: Axes, table: Table, width: float) -> None:
+    """Draw the cells of a table with one metric, with a colour for each column."""
     step = 0.8 / len(table.columns)
     ceiling = _find_ceiling(table)
     for index, column in enumerate(table.columns):
@@ -298,8 +341,6 @@ def _draw_points(table: Table, width: float) -> Figure:
     axes.set_yticks(range(len(labels)), [*map(escape_label, labels)])
     axes.set(xlabel=_make_metric_label(table), ylim=(len(table.rows) - 0.4, -0.6))
     axes.grid(axis="x", alpha=0.3)
-    add_legend(figure, table.layout.columns)
-    return figure
 
 
 def _make_metric_label(table: Table) -> str:
@@ -328,7 +369,8 @@ def _draw_mean_places(table: Table, width: float) -> Figure:
         axes.annotate(f" {escape_label(name)} {mean:.2f}", (mean, index + 1), va="center", fontsize=7)
     for bar_index, (first, last) in enumerate(groups):
         axes.plot([means[first], means[last]], [-0.5 - 0.5 * bar_index] * 2, color="black", linewidth=2.5)
-    axes.set(xlabel=f"mean place by {escape_label(table.layout.metric)}", yticks=[], xlim=(0.8, len(names) + 1.5))
+    metric = "each data set's own metric" if table.parts else escape_label(table.layout.metric)
+    axes.set(xlabel=f"mean place by {metric}", yticks=[], xlim=(0.8, len(names) + 1.5))
     axes.set_ylim(len(names) + 0.7, -0.7 - 0.5 * len(groups))
     axes.spines[["left", "right", "top"]].set_visible(False)
     return figure

@@ -24,7 +24,14 @@ from dmtl.study._former_stars import restore_former_stars
 from dmtl.study._planning import THREATS, split_method_and_screen
 from dmtl.study._results import UNPERSONALISED_PREFIX, Grid, Ranks, Result, read_format
 from dmtl.study.runs import Done
-from dmtl.study.statistics import METHOD_SETTINGS, Layout, Table, summarise_results
+from dmtl.study.statistics import (
+    METHOD_SETTINGS,
+    Layout,
+    Table,
+    check_layout,
+    choose_metrics_by_data,
+    summarise_results,
+)
 from dmtl.study.tables import format_table, list_legend
 
 __all__ = [
@@ -50,7 +57,7 @@ def write_outputs(
 ) -> tuple[Table | None, list[str]]:
     """Write the files of a finished study, and return its table and the warnings for the user.
 
-    With ``has_paper``, a study of defences also gets its table as CSV and LaTeX, and a figure if it varies the number
+    With ``has_paper``, the study also gets its table as CSV and LaTeX, and a figure if it varies the number
     of Byzantine ranks. There is no table if the runs have no common metric. Raises DmtlError if no run has results.
     """
     _write_results(folder / RESULTS_FILE, grid, finished_runs)
@@ -68,7 +75,7 @@ def write_outputs(
     _write_text(folder / NOTES_FILE, "".join(f"{escape_controls(note)}\n" for note in notes))
     table = table._replace(notes_file=str(folder / NOTES_FILE))
     warnings = list_warnings(grid, finished_runs.values(), format_version)
-    if has_paper and grid.references:
+    if has_paper:
         _write_text(folder / "table.csv", format_table(table, "csv"))
         _write_text(folder / "table.tex", format_table(table, "latex"))
     if has_paper and grid.references and table.layout.columns == "byzantine":
@@ -93,11 +100,15 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
         results = [
             result._replace(ranks=_add_accuracy(result.ranks), alone=_add_accuracy(result.alone)) for result in results
         ]
-    table = summarise_results(
-        results, grid.over, _complete_layout(grid, layout), format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS
-    )
+    check_layout(layout, grid.over, with_reference=bool(grid.references))
+    layout = _complete_layout(grid, layout, bool(choose_metrics_by_data(results, layout)))
+    table = summarise_results(results, grid.over, layout, format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS)
     table = table._replace(notes=[*(Note(text, is_essential=False) for text in grid.notes), *table.notes])
-    return restore_former_stars(table, results) if format_version < FIRST_FORMAT_WITH_T_TESTS else table
+    return (
+        restore_former_stars(table, results)
+        if format_version < FIRST_FORMAT_WITH_T_TESTS and not table.parts
+        else table
+    )
 
 
 def describe_failures(reasons: Iterable[str], failure: str = "failed") -> list[str]:
@@ -159,12 +170,13 @@ def _add_accuracy(ranks: Ranks) -> Ranks:
     return {rank: {**metrics, **compute_accuracies(metrics)} for rank, metrics in ranks.items()}
 
 
-def _complete_layout(grid: Grid, layout: Layout) -> Layout:
+def _complete_layout(grid: Grid, layout: Layout, has_several_metrics: bool) -> Layout:
     """Return the layout with defaults for the rows and the columns that the user has not chosen.
 
     The defaults are the first settings that vary. A study over Byzantine ranks has a column for each number of them,
     shows the worst attack, and has all other settings as rows, so that it averages over none. Another study of defences
-    has a column for each attack, and a row for each graph and screen.
+    has a column for each attack, and a row for each graph and screen. Methods on several data sets get a column for
+    each set.
     """
     used_settings = (*layout.rows, layout.columns, layout.worst)
     unused_settings = [name for name in grid.over if name not in used_settings]
@@ -175,14 +187,20 @@ def _complete_layout(grid: Grid, layout: Layout) -> Layout:
         if rows := (*groups, *(name for name in METHOD_SETTINGS if name in unused_settings)):
             return layout._replace(rows=rows, columns="byzantine", worst=worst_setting)
     threat = next((name for name in THREATS if name in varied_settings), "")
-    if "byzantine" not in grid.over and not layout.rows and (grid.references or (threat and len(varied_settings) > 2)):
+    compares_data = "data" in varied_settings and bool(has_several_metrics or grid.references)
+    compares_defences = grid.references and not grid.over.keys().isdisjoint((*THREATS, "screen"))
+    is_grouped = compares_data or compares_defences or (threat and len(varied_settings) > 2)
+    if "byzantine" not in grid.over and not layout.rows and is_grouped:
         groups = [name for name in varied_settings if name not in METHOD_SETTINGS]
-        columns = layout.columns or threat or next(reversed(groups), "")
+        columns = (
+            layout.columns or threat or "data" * (compares_data and not compares_defences) or next(reversed(groups), "")
+        )
         if rows := (
             *(name for name in groups if name != columns),
             *(name for name in METHOD_SETTINGS if name in unused_settings),
         ):
             return layout._replace(rows=rows, columns=columns)
+    varied_settings.sort(key=lambda name: not (has_several_metrics and name == "data"))
     rows = layout.rows or tuple((varied_settings or unused_settings or [*grid.over])[:1])
     columns = layout.columns or next((name for name in varied_settings if name not in rows), "")
     return layout._replace(rows=rows, columns=columns)

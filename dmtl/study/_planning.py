@@ -7,6 +7,7 @@ bound the attack. The command line and ``dmtl.run_study`` differ only in how the
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
@@ -19,7 +20,7 @@ from dmtl.experiment._shorthands import SHORTHANDS
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import list_component_names, look_up_alias
-from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS
+from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES, FIRST_FORMAT_WITH_MATCHED_CELLS
 from dmtl.study._common_plans import has_common_reference, make_data_key
 from dmtl.study._comparison import Outline, drop_common_settings, outline_config
 from dmtl.study._references import (
@@ -32,14 +33,18 @@ from dmtl.study._references import (
 from dmtl.study._results import Grid
 from dmtl.study._shared_scale import TRUTHFUL_SCALES_NOTE, is_truthful_scale_needed
 from dmtl.study._shared_solver import apply_shared_solver, choose_solvers, describe_solvers, has_own_solver
+from dmtl.study._stated import format_setting, format_setup
+from dmtl.study._tuning import restrict_tuning
 from dmtl.study.grid import Study, generate_combinations
 from dmtl.study.runs import Done, compute_and_store_runs, compute_run_key, describe_weakness, read_stored_runs
 
 __all__ = [
     "THREATS",
+    "Reader",
     "StudyPlan",
     "backfill_weaknesses",
     "generate_run_settings",
+    "hash_cells",
     "is_weakness_unknown",
     "plan_study",
     "read_finished_runs",
@@ -90,7 +95,7 @@ def plan_study(
 ) -> StudyPlan:
     """Return the runs of a study that began in the version ``format_version`` of the file format.
 
-    A study that compares attacks or defences gains baseline runs. With ``is_dry``, every seed is planned.
+    A study of attacks, defences or linear tasks gains baseline runs. With ``is_dry``, every seed is planned.
     With ``is_part``, the job computes only a part of the study, and plans only the combinations that are needed to
     define the baselines. Stored runs count as finished only if they were computed with the same ``key_suffix``.
     """
@@ -109,9 +114,15 @@ def plan_study(
     suffix = "-mpi" * mpi + key_suffix
     planned_config = None
     first_seed_config: Mapping[str, Any] = {}
-    linear_plans: dict[str, Config] = {}
+    common_plans: dict[str, Config] = {}
+    linear_references = {}
     has_reference = _is_reference_needed(study)
     cells = list(generate_run_settings(study, format_version, read_options, mpi, inferences))
+    methods = [parse_config(raw_config).algorithm for labels, raw_config in cells if not labels["seed"]]
+    method_label = format_setting(methods[0]) if methods.count(methods[0]) == len(methods) else methods[0]["name"]
+    has_linear_reference = format_version >= FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES and not any(
+        method["name"] == "local" for method in methods
+    )
     matched_configs = [
         raw_config
         for labels, raw_config in cells
@@ -132,36 +143,51 @@ def plan_study(
         key = compute_run_key(raw_config) + suffix
         first_seed_config = first_seed_config if labels["seed"] else raw_config
         data_key = make_data_key(first_seed_config)
-        if is_part and (data_key in linear_plans or not has_reference):
+        if is_part and (data_key in common_plans or not (has_reference or has_linear_reference)):
             unplanned_runs[key] = first_seed_config
-            planned_config = linear_plans.get(data_key)
+            planned_config = common_plans.get(data_key)
         elif is_dry or not labels["seed"] or not planned_config:
             planned_config, reason = try_plan(raw_config, inferences)
             if is_dry and reason:
                 refusals.append(reason)
                 continue
             max_ranks = max(max_ranks, planned_config.ranks if planned_config else 1)
-            if planned_config and has_common_reference(planned_config):
-                linear_plans[data_key] = planned_config
+            if planned_config and (has_common_reference(planned_config) or not has_reference):
+                common_plans[data_key] = planned_config
         name = f"{key}#{len(labels_by_run)}" if key in runs else key
         labels_by_run[name] = labels
         requested_outlines[name] = outline
         runs[key] = raw_config
         if "byzantine" in grid_values or (has_reference and "screen" not in grid_values):
             # The row of the method needs a label, even if the study has only one method.
-            labels.setdefault(
-                "algorithm", grid_values.setdefault("algorithm", [parse_config(raw_config).algorithm["name"]])[0]
-            )
+            labels.setdefault("algorithm", grid_values.setdefault("algorithm", [method_label])[0])
         if has_reference and planned_config:
             reference_config = make_baseline_config(raw_config, planned_config)
             references[key] = compute_run_key(reference_config) + suffix
             runs[references[key]] = reference_config
-    grid = Grid(grid_values, labels_by_run, references, runs, drop_common_settings(requested_outlines), notes)
+        elif (
+            has_linear_reference and planned_config and planned_config.baseline and has_common_reference(planned_config)
+        ):
+            reference_config = make_baseline_config(raw_config, planned_config)
+            references[key] = compute_run_key(reference_config) + suffix
+            linear_references[references[key]] = reference_config
+    runs |= linear_references  # Parts take runs in turns, and none should get only these cheap ones.
+    asked = drop_common_settings(requested_outlines)
+    grid = Grid(grid_values, labels_by_run, references, runs, asked, notes, hash_cells(study, read_options, mpi))
     return StudyPlan(grid, inferences, refusals, unplanned_runs, max_ranks)
 
 
+def hash_cells(study: Study, read_options: Reader, mpi: bool) -> list[str]:
+    """Return sorted digests of the cells' stated settings, which depend neither on files nor on the other cells."""
+    setups = (
+        format_setup(_read_cell(study, labels, read_options) | {"format": None, "planning": None, "mpi": mpi})
+        for labels in generate_combinations(study._replace(seeds=1))
+    )
+    return sorted({hashlib.sha256(repr(sorted(setup.items())).encode()).hexdigest()[:16] for setup in setups})
+
+
 def _is_reference_needed(study: Study) -> bool:
-    """Return whether a study must gain a baseline in which the ranks learn alone.
+    """Return whether a study must gain a baseline in which the ranks learn alone, whatever its models.
 
     It must if it varies the Byzantine ranks, or if it varies the attack, the poison or the screen and does not already
     compare the method 'local'.
@@ -189,7 +215,7 @@ def generate_run_settings(
     if rank_order.get("rank_order") == "tasks":
         inferences.append("numbers of ranks count the tasks of the data, so that they mean the same on every graph.")
     networks = Networks()
-    for labels, cell_config in cells:
+    for (labels, _), cell_config in zip(cells, restrict_tuning([config for _, config in cells]), strict=True):
         raw_config: dict[str, Any] = cell_config | (
             rank_order if cell_config.get("rank_order", "auto") == "auto" else {}
         )

@@ -28,7 +28,7 @@ from dmtl.results.baseline import BEST_ALONE, choose_baseline
 __all__ = ["Networks", "choose_common_rank_order", "fill_screen_budgets", "has_unset_budget", "make_baseline_config"]
 
 _COOPERATION_SETTINGS = (
-    *("byzantine", "screen", "compressor", "tune", "held_out", "private", "stop", "personalise"),
+    *("byzantine", "screen", "compressor", "tune", "tune_folds", "held_out", "private", "stop", "personalise"),
     *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds", "truthful_scales"),
 )
 """The settings that say how ranks cooperate. The baseline of learning alone does not inherit them."""

@@ -19,6 +19,7 @@ from dmtl.formats.table import FORMAT
 from dmtl.results._following import describe_following
 from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.study._comparison import NO_OUTLINE, Outline
+from dmtl.study._stated import format_setup
 from dmtl.study.runs import Done
 
 __all__ = ["COST_METRICS", "GRID_FILE", "UNPERSONALISED_PREFIX", "Grid", "Ranks", "Result", "read_format", "read_grid"]
@@ -73,6 +74,8 @@ class Result(NamedTuple):
     isolated: int = 0
     minority_share: float | None = None
     """The fields ``graph``, ``isolated`` and ``minority_share`` are described in ``Done``."""
+    setup: Mapping[str, str] = {}
+    """All its stated settings as text."""
 
     @property
     def is_personalised(self) -> bool:
@@ -99,6 +102,8 @@ class Grid(NamedTuple):
     """The settings that the user has stated for each of the ``runs``, reduced to those that vary."""
     notes: Sequence[str] = ()
     """Sentences on the settings that the study itself has chosen for its runs."""
+    cells: Sequence[str] = ()
+    """A digest of the stated settings of each combination. Releases up to 0.11.0 did not store them."""
 
     def relabel(self, labels: Mapping[str, str]) -> Grid:
         """Return the grid with each value of a varied setting replaced by its entry in ``labels``."""
@@ -164,6 +169,7 @@ class Grid(NamedTuple):
                     graph=run.graph,
                     isolated=run.isolated,
                     minority_share=run.minority_share,
+                    setup=format_setup(self.settings.get(run.key, {})),
                 )
             )
         return results

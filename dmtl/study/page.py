@@ -11,7 +11,7 @@ import numpy as np
 from dmtl.results.folder import to_json_value, translate_write_errors
 from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.page import Picture
-from dmtl.study._results import Result
+from dmtl.study._results import COST_METRICS, Result
 from dmtl.study.statistics import CONFIDENCE_LEVEL, Layout, Table, collect_metric_names, combine_ranks, get_metric_sign
 from dmtl.study.tables import format_html
 
@@ -40,6 +40,8 @@ def write_page(
         collect_metric_names(results),
         key=lambda name: (METRICS.index(name) if name in METRICS else 9, name != "loss", name),
     )
+    names.sort(key=lambda name: not (table and name == table.get_metric(*next(iter(table.cells)))))
+    baseline_names = [name for name in names if name not in COST_METRICS]
     entries = [
         {
             "seed": result.seed,
@@ -48,8 +50,10 @@ def write_page(
             "unconverged": result.unconverged,
             "diverged": not (result.ranks or result.failed),
             "failed": result.failed,
-            "metrics": {name: _combine_rank_values(result, Layout((), metric=name)) for name in names},
-            "worst": {name: _combine_rank_values(result, Layout((), metric=name, worst_rank=True)) for name in names},
+            **_summarise_ranks(result, names),
+            "alone": _summarise_ranks(result._replace(ranks=result.alone), baseline_names)
+            if result.ranks and result.alone
+            else None,
         }
         for result in results
     ]
@@ -74,6 +78,14 @@ def write_page(
     with translate_write_errors(path.parent):
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
+
+
+def _summarise_ranks(result: Result, names: Sequence[str]) -> dict[str, dict[str, float | None]]:
+    """Return the mean ("metrics") and the "worst" value of each metric over the honest ranks of a run."""
+    return {
+        key: {name: _combine_rank_values(result, Layout((), metric=name, worst_rank=key == "worst")) for name in names}
+        for key in ("metrics", "worst")
+    }
 
 
 def _combine_rank_values(result: Result, layout: Layout) -> float | None:

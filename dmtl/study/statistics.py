@@ -16,11 +16,12 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from dmtl.core.errors import ConfigError
-from dmtl.results._metric import AUC, METRIC_SYNONYMS
-from dmtl.results.report.metrics import METRICS
+from dmtl.results._metric import AUC, METRIC_SYNONYMS, are_classes_rare, choose_default_metric, describe_rarity
 from dmtl.study._comparison import Note, Planned, describe_differences
 from dmtl.study._results import COST_METRICS, UNPERSONALISED_PREFIX, Ranks, Result
 from dmtl.study._scored_ranks import count_scored_ranks, describe_scored_ranks, restrict_to_common_ranks
+from dmtl.study._setup import describe_setup
+from dmtl.study._tuning import describe_unequal_tuning
 from dmtl.study._untested import describe_untested_cells
 
 __all__ = [
@@ -33,12 +34,14 @@ __all__ = [
     "Row",
     "Table",
     "check_layout",
+    "choose_metrics_by_data",
     "collect_metric_names",
     "combine_ranks",
     "compute_mean_interval",
     "compute_mean_places",
     "describe_comparison",
     "get_metric_sign",
+    "is_alone",
     "is_significant_after_holm",
     "summarise_results",
 ]
@@ -48,9 +51,7 @@ CONFIDENCE_LEVEL = 0.95
 METHOD_SETTINGS = ("algorithm", "screen")
 """The settings that make a method. Rows that differ only in these compete with each other."""
 ALONE = "alone"
-"""The label of the baseline of learning alone. It is listed among the algorithms, or else among the screens."""
-_RARE_CLASS_SHARE = 0.2
-"""Classes are rare if less than this share of the test rows lie outside the most frequent class."""
+"""The label of the baseline of learning alone."""
 
 Row = tuple[str, ...]
 """The values of the settings that make the rows."""
@@ -143,6 +144,12 @@ class Table(NamedTuple):
     """The count of the ranks that all cells score, such as "8 of 10". It is empty if all honest ranks count."""
     notes_file: str = ""
     """The file with the notes that are not essential, or an empty string if there is none."""
+    parts: Mapping[str, Table] = MappingProxyType({})
+    """The table of each data set, if these differ in their metric. ``layout.metric`` then lists all metrics."""
+
+    def get_metric(self, row: Row, column: str) -> str:
+        """Return the metric of a cell."""
+        return next((part for part in self.parts.values() if (row, column) in part.cells), self).layout.metric
 
     @property
     def averaged(self) -> dict[str, Sequence[str]]:
@@ -170,10 +177,66 @@ def summarise_results(
         if layout.includes(candidate) or tuple(candidate.settings.values()) in partners
     ]
     scored_results = restrict_to_common_ranks(compared_results) if same_ranks else compared_results
-    metric, notes = _choose_metric(compared_results, layout.metric)
-    table = _build_table(scored_results, over, layout._replace(metric=metric))
-    layout = table.layout
-    notes += describe_comparison(compared_results, scored_results)
+    metrics = choose_metrics_by_data(compared_results, layout)
+    if metrics and "data" in (*layout.rows, layout.columns):
+        parts = {
+            data: _tabulate_metric(
+                [result for result in scored_results if result.settings["data"] == data],
+                over,
+                layout._replace(where={**layout.where, "data": [data]}),
+            )
+            for data in metrics
+        }
+        table = _join_parts(parts, _build_table(scored_results, over, layout._replace(metric="loss")))
+    else:
+        table = _tabulate_metric(scored_results, over, layout)
+    notes = [
+        *describe_setup(compared_results, over),
+        *table.notes,
+        *describe_comparison(compared_results, scored_results),
+    ]
+    return table._replace(notes=notes, scored=count_scored_ranks(compared_results, scored_results))
+
+
+def choose_metrics_by_data(results: Sequence[Result], layout: Layout) -> dict[str, str]:
+    """Return the default metric of each data set with results, or nothing if one metric serves the whole table."""
+    groups = defaultdict[str, list[Result]](list)
+    for result in results:
+        if result.ranks and layout.includes(result):
+            groups[result.settings.get("data", "")].append(result)
+    metrics = {data: _choose_metric(group, layout.metric)[0] for data, group in groups.items()}
+    return metrics if len({*metrics.values()}) > 1 and "data" not in layout.against else {}
+
+
+def _join_parts(parts: Mapping[str, Table], whole: Table) -> Table:
+    """Return one table with the cells of all data sets.
+
+    ``whole`` is their table in any common metric. It supplies the cells of data sets without any result.
+    """
+    cells = {
+        position: cell for position, cell in whole.cells.items() if cell.failed == cell.runs > 0 or np.isinf(cell.mean)
+    }
+    cells |= {position: cell for part in parts.values() for position, cell in part.cells.items()}
+    used_rows = {row for row, _ in cells}
+    rows = dict.fromkeys(row for table in (whole, *parts.values()) for row in table.rows if row in used_rows)
+    return whole._replace(
+        layout=whole.layout._replace(
+            metric=", ".join(f"{part.layout.metric} ({data})" for data, part in parts.items())
+        ),
+        rows=tuple(rows),
+        cells=cells,
+        notes=[note._replace(text=f"{data}: {note.text}") for data, part in parts.items() for note in part.notes],
+        parts=parts,
+    )
+
+
+def _tabulate_metric(scored_results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
+    """Return the table of a single metric, with learning alone, the unpersonalised means and notes on the metric."""
+    metric, notes = _choose_metric(scored_results, layout.metric)
+    if not layout.metric:
+        _check_metric([*filter(layout.includes, scored_results)], metric, must_be_common=True)
+    layout = layout._replace(metric=metric)
+    table = _add_baseline_rows(_build_table(scored_results, over, layout), scored_results, over)
     personalised_positions = {
         layout.locate(candidate.settings)
         for candidate in scored_results
@@ -190,35 +253,85 @@ def summarise_results(
         table = table._replace(cells={**table.cells, **marked_cells})
     elif personalised_positions and layout.metric not in (*COST_METRICS, "consensus_error"):
         notes.append(Note(f"Where runs personalise their models, {layout.metric} is that before personalising."))
-    return table._replace(notes=notes, scored=count_scored_ranks(compared_results, scored_results))
+    return table._replace(notes=notes)
+
+
+def _add_baseline_rows(table: Table, results: Sequence[Result], over: Mapping[str, Sequence[str]]) -> Table:
+    """Return the table with learning alone below it, unless its rows are methods, among which that is listed.
+
+    There is one such row if all rows have the same baseline, and otherwise one for each.
+    """
+    layout = table.layout
+    baselines = [
+        Result(result.settings, result.seed, result.alone, {}, 0.0)
+        for result in results
+        if result.ranks and layout.includes(result) and _extract_metric(result.alone, layout.metric)
+    ]
+    if not (baselines and _shows_baseline(layout)) or set(METHOD_SETTINGS) & set(layout.rows):
+        return table
+    baseline_table = _build_table(baselines, over, layout)
+    means = {column: cell.mean for (_, column), cell in baseline_table.cells.items()}
+    is_common = "data" not in layout.rows and all(
+        np.isclose(cell.mean, means[column], rtol=1e-6, atol=0) for (_, column), cell in baseline_table.cells.items()
+    )
+    labels = {
+        row: (ALONE, *[""] * (len(row) - 1)) if is_common else (f"{ALONE} ({row[0]})", *row[1:])
+        for row in baseline_table.rows
+    }
+    cells = {(labels[row], column): cell._replace(best=False) for (row, column), cell in baseline_table.cells.items()}
+    return table._replace(rows=(*table.rows, *dict.fromkeys(labels.values())), cells={**table.cells, **cells})
+
+
+def _shows_baseline(layout: Layout) -> bool:
+    return not layout.against and layout.metric not in COST_METRICS
+
+
+def is_alone(row: Row) -> bool:
+    """Return whether a row shows learning alone."""
+    return any(label.partition(" (")[0] == ALONE for label in row)
 
 
 def _choose_metric(results: Sequence[Result], requested_metric: str) -> tuple[str, list[Note]]:
     """Return the stored name of the metric to show, and a note if classes are rare.
 
-    Without a request the name is empty, which leaves the choice to ``_build_table``. But if classes are rare and all
-    runs have an AUC, the AUC is chosen.
+    The AUC is the default only if all runs have one.
     """
     successful_runs = [result for result in results if result.ranks]
+    names = collect_metric_names(successful_runs)
     if requested_metric:
-        return requested_metric if requested_metric in collect_metric_names(successful_runs) else METRIC_SYNONYMS.get(
+        return requested_metric if requested_metric in names else METRIC_SYNONYMS.get(
             requested_metric, requested_metric
         ), []
+    if not all(AUC in collect_metric_names([result]) for result in successful_runs):
+        names.discard(AUC)
     shares = [result.minority_share for result in successful_runs if result.minority_share is not None]
-    if not shares or np.mean(shares) >= _RARE_CLASS_SHARE:
-        return "", []
-    rarity_text = f"Only {100 * np.mean(shares):.2g} % of the test rows lie outside the most frequent class"
-    if all(AUC in collect_metric_names([result]) for result in successful_runs):
+    share = float(np.mean(shares)) if shares else None
+    metric = choose_default_metric(names, share) or "loss"
+    if share is None or not are_classes_rare(share):
+        return metric, []
+    rarity_text = describe_rarity(share).capitalize()
+    if metric == AUC:
         return AUC, [Note(f"{rarity_text}, so the table shows the AUC, of which more is better, and not test_error.")]
-    return "", [Note(f"{rarity_text}, so error rates say little, but not all runs have an AUC.")]
+    return metric, [Note(f"{rarity_text}, so error rates say little, but not all runs have an AUC.")]
 
 
 def describe_comparison(results: Sequence[Result], scored_results: Sequence[Result]) -> list[Note]:
     """Return notes on settings that the runs did not test, on the scored ranks, and on differences between plans."""
-    plans = [Planned(result.settings, result.seed, result.asked, result.taken) for result in results if result.taken]
+    plans = [
+        Planned(
+            run.settings,
+            run.seed,
+            run.asked,
+            run.taken,
+            tuple(key for key in METHOD_SETTINGS if run.setup.get(key, "").partition(":")[0] == "auto"),
+        )
+        for run in results
+        if run.taken
+    ]
     return [
         *describe_untested_cells(results),
         *describe_scored_ranks(results, scored_results),
+        *describe_unequal_tuning(results),
         *describe_differences(plans),
     ]
 
@@ -242,23 +355,10 @@ def _undo_personalising(result: Result) -> Result:
 def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
     """Return the table of the results for a layout, still without notes and without the unpersonalised means.
 
-    If the layout has no metric, the first of ``METRICS`` that occurs is taken, or else the loss. Raises ConfigError if
-    runs lack the metric, or if the table would be empty.
+    Raises ConfigError if no run has the metric, or if the table would be empty.
     """
     included_results = [result for result in results if layout.includes(result)]
-    names = sorted(collect_metric_names(included_results))
-    is_metric_given = bool(layout.metric)
-    layout = layout._replace(metric=layout.metric or next((name for name in METRICS if name in names), "loss"))
-    runs_without_metric = [
-        result for result in included_results if result.ranks and layout.metric not in collect_metric_names([result])
-    ]
-    # A requested metric, such as a backdoor's success, may exist in only some runs. But a default metric must not leave
-    # out runs with another kind of target.
-    if runs_without_metric and not (is_metric_given and layout.metric in names):
-        label = ", ".join(f"{name}={value}" for name, value in runs_without_metric[0].settings.items())
-        is_unstored = layout.metric == AUC and not runs_without_metric[0].graph
-        remedy = " An earlier release stored no AUC, so repeat the study with another --out." * is_unstored
-        raise ConfigError(f"runs with {label} have no {layout.metric!r}. The study has: {', '.join(names)}.{remedy}")
+    _check_metric(included_results, layout.metric, must_be_common=False)
     other_settings = [name for name in over if name not in (*layout.rows, layout.columns)]
     candidates = defaultdict[tuple[Row, str], dict[str, _Sample]](lambda: defaultdict(dict))
     unfailed_results = [result for result in included_results if not result.failed]
@@ -267,7 +367,6 @@ def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], l
             unfailed_results,
             [result for result in results if not result.failed],
             layout,
-            _choose_baseline_setting(over),
         )
     )
     for settings, seed, value in run_values:
@@ -305,9 +404,22 @@ def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], l
     )
 
 
-def _choose_baseline_setting(grid_values: Mapping[str, Sequence[str]]) -> str:
-    """Return the setting among whose values learning alone is listed."""
-    return "algorithm" if "algorithm" in grid_values else "screen"
+def _check_metric(results: Sequence[Result], metric: str, must_be_common: bool) -> None:
+    """Raise ConfigError if all runs with results lack a metric or, with ``must_be_common``, if one does.
+
+    A requested metric, such as a backdoor's success, may exist in only some runs. But a default metric must not leave
+    out runs with another kind of target.
+    """
+    names = sorted(collect_metric_names(results))
+    run = next((result for result in results if result.ranks and metric not in collect_metric_names([result])), None)
+    if run and (must_be_common or metric not in names):
+        label = ", ".join(f"{name}={value}" for name, value in run.settings.items())
+        is_unstored = metric == AUC and not run.graph
+        remedy = " An earlier release stored no AUC, so repeat the study with another --out." * is_unstored
+        remedy += " With --columns data, each data set has its own metric." * (
+            must_be_common and "data" in run.settings
+        )
+        raise ConfigError(f"runs with {label} have no {metric!r}. The study has: {', '.join(names)}.{remedy}")
 
 
 def _make_pairing_key(settings: Mapping[str, str], seed: int, layout: Layout) -> tuple[Any, ...]:
@@ -389,8 +501,8 @@ def compute_mean_places(table: Table) -> Places:
         raise ConfigError(
             f"{', '.join(missing_cell[0])!r} has no results on {missing_cell[1]!r}, so places cannot be compared."
         )
-    sign = get_metric_sign(table.layout.metric)
-    means = np.array([[sign * table.cells[row, column].mean for column in table.columns] for row in table.rows])
+    signs = [get_metric_sign(table.get_metric(table.rows[0], column)) for column in table.columns]
+    means = np.array([[table.cells[row, column].mean for column in table.columns] for row in table.rows]) * signs
     mean_places = rankdata(means, axis=0).mean(axis=1)
     row_count, data_set_count = means.shape
     critical_difference = float(
@@ -424,17 +536,20 @@ def check_layout(layout: Layout, grid_values: Mapping[str, Sequence[str]], with_
     ``with_reference`` says that the study has baselines of learning alone, so that the value "alone" is allowed too.
     """
     layout_settings = [name for name in (*layout.rows, layout.columns, layout.worst) if name]
-    for name in (*layout_settings, *layout.where, *layout.against):
+    against = {
+        name: value
+        for name, value in layout.against.items()
+        if not (with_reference and name in METHOD_SETTINGS and value == ALONE)
+    }
+    for name in (*layout_settings, *layout.where, *against):
         if name not in grid_values:
             raise ConfigError(f"the study does not vary {name!r}. It varies: {', '.join(grid_values)}.")
         if layout_settings.count(name) > 1:
             raise ConfigError(f"{name!r} is named twice. Give it to only one of --rows, --columns and --worst.")
     filter_pairs = [(name, value) for name, values in layout.where.items() for value in values]
-    for name, value in (*filter_pairs, *layout.against.items()):
+    for name, value in (*filter_pairs, *against.items()):
         allowed_values = (
-            [*grid_values[name], ALONE]
-            if with_reference and name == _choose_baseline_setting(grid_values)
-            else grid_values[name]
+            [*grid_values[name], ALONE] if with_reference and name in METHOD_SETTINGS else grid_values[name]
         )
         if value not in allowed_values:
             raise ConfigError(
@@ -443,7 +558,7 @@ def check_layout(layout: Layout, grid_values: Mapping[str, Sequence[str]], with_
 
 
 def _compute_run_values(
-    included_results: Sequence[Result], results: Sequence[Result], layout: Layout, baseline_setting: str
+    included_results: Sequence[Result], results: Sequence[Result], layout: Layout
 ) -> Iterator[_Figure]:
     """Yield the settings, seed and value of each included run that has the metric.
 
@@ -455,14 +570,15 @@ def _compute_run_values(
     """
     partners = {(result.seed, *result.settings.values()): result.ranks for result in results}
     worst_value = get_metric_sign(layout.metric) * np.inf
-    if baseline_setting in layout.rows and not layout.against and layout.metric not in COST_METRICS:
+    baseline_setting = next((name for name in METHOD_SETTINGS if name in layout.rows), "")
+    if baseline_setting and _shows_baseline(layout):
         yield from _compute_baseline_values(included_results, layout, baseline_setting)
     for result in included_results:
         settings = result.settings
         values = _extract_metric(result.ranks, layout.metric)
         if layout.against:
             partner = partners.get((result.seed, *{**settings, **layout.against}.values()))
-            if layout.against.get(baseline_setting) == ALONE:
+            if ALONE in map(layout.against.get, METHOD_SETTINGS):
                 partner = result.alone or None
             if partner is None:
                 continue

@@ -40,7 +40,7 @@ from dmtl.results.report.formatting import (
     wrap_to_terminal,
 )
 from dmtl.study._comparison import Note
-from dmtl.study.statistics import ALONE, Cell, Table, compute_mean_places
+from dmtl.study.statistics import ALONE, Cell, Table, compute_mean_places, is_alone
 
 __all__ = [
     "BEYOND_GUARANTEE_TEXT",
@@ -102,7 +102,7 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
     interval = f" +- 95 % interval over {table.seeds} seeds" if table.seeds > 1 else ""
     columns = f" by {layout.columns}" if layout.columns else ""
     entries = [("", f"{layout.metric}{columns}: {summary}{interval}.")]
-    if any(ALONE in row for row in table.rows):
+    if any(map(is_alone, table.rows)):
         entries.append((ALONE, "the same ranks, each without the others."))
     if any(isinf(cell.mean) for cell in cells):
         entries.append(("diverged", "in at least one of the runs."))
@@ -140,14 +140,14 @@ def _name_marked_cells(table: Table, field: str) -> str:
     cells = {
         (row, column): cell
         for (row, column), cell in table.cells.items()
-        if ALONE not in row and (cell.seeds or not cell.failed)
+        if not is_alone(row) and (cell.seeds or not cell.failed)
     }
     unmarked_positions = [position for position, cell in cells.items() if not getattr(cell, field)]
     rows = [row for row in table.rows if any(position[0] == row for position in unmarked_positions)]
     columns = [column for column in table.columns if any(position[1] == column for position in unmarked_positions)]
     if len(cells) < 2 or 4 * len(unmarked_positions) > len(cells) or min(len(rows), len(columns)) > 1:
         return ""
-    exceptions = [ALONE] * any(ALONE in row for row in table.rows)
+    exceptions = [ALONE] * any(map(is_alone, table.rows))
     if unmarked_positions:
         row_names = join_names([" ".join(filter(None, row)) for row in rows], len(rows))
         column_names = join_names([_name_column(table, column) for column in columns], len(columns))
@@ -162,7 +162,9 @@ def _name_marked_cells(table: Table, field: str) -> str:
 def _name_column(table: Table, column: str) -> str:
     """Return the heading of a column. A numeric value is prefixed with the name of its setting."""
     if not column:
-        return table.layout.metric
+        return "mean" if table.parts else table.layout.metric
+    if table.layout.columns == "data" and column in table.parts:
+        return f"{column} ({table.parts[column].layout.metric})"
     return f"{table.layout.columns}={column}" if column[0].isdigit() else column
 
 
@@ -403,7 +405,7 @@ def _format_latex(table: Table) -> str:
             + rf"\multicolumn{{{len(table.columns)}}}{{c}}{{{texts.escape_latex(layout.columns)}}} \\"
         )
         lines.append(rf"\cmidrule(l){{{label_count + 1}-{column_count}}}")
-    head = [*layout.rows, *(column or name_metric(layout.metric) for column in table.columns)]
+    head = [*layout.rows, *(_name_latex_column(table, column) for column in table.columns)]
     lines += [" & ".join(map(texts.escape_latex, head)) + r" \\", r"\midrule"]
     for index, (row, cells) in enumerate(zip(table.rows, _format_cells(table), strict=True)):
         group = layout.get_group(row)
@@ -429,6 +431,12 @@ def _format_latex(table: Table) -> str:
             lines.append(rf"\multicolumn{{{column_count}}}{{l}}{{\footnotesize {footnote}}} \\")
             prefix = ""
     return "\n".join([*lines, r"\end{tabular}", ""])
+
+
+def _name_latex_column(table: Table, column: str) -> str:
+    if table.layout.columns == "data" and column in table.parts:
+        return f"{column} ({name_metric(table.parts[column].layout.metric)})"
+    return column or name_metric(_name_column(table, column))
 
 
 def _format_latex_cell(cell: _CellText) -> str:
@@ -459,6 +467,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
         if cell := table.cells.get((row, column)):
             record: dict[str, str | float] = dict(zip(layout.rows, row, strict=True))
             record |= {layout.columns: column} if layout.columns else {}
+            record |= {"metric": table.get_metric(row, column)} if table.parts else {}
             record |= {"mean": cell.mean, "spread": cell.spread, "best": int(cell.best)}
             record |= {f"worst_{layout.worst}": cell.worst} if layout.worst else {}
             record |= {"beyond_guarantee": int(cell.beyond)} if has_marks else {}

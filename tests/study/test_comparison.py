@@ -165,7 +165,7 @@ def test_a_replaced_setting_is_named_once_although_the_cells_agree(command, caps
 
 def test_personalised_cells_show_the_error_of_the_method(command):
     command(f"{STUDY} --rounds 20 --algorithm diffusion --screen median --over personalise=false,true")
-    plain, personalised = csv.DictReader(StringIO(command("report study --format csv")))
+    plain, personalised, _ = csv.DictReader(StringIO(command("report study --format csv")))
     assert (plain["personalised"], personalised["personalised"]) == ("0", "1")
     assert personalised["method_mean"] == plain["mean"] != personalised["mean"]
     for form in ("text", "markdown", "latex"):
@@ -184,7 +184,7 @@ def test_personalised_cells_show_the_error_of_the_method(command):
 )
 def test_cells_say_that_they_have_not_converged(command, options, marks):
     command(f"{STUDY} {options}")
-    assert [cell["unconverged"] for cell in json.loads(command("report study --json"))["cells"]] == marks
+    assert [cell["unconverged"] for cell in json.loads(command("report study --json"))["cells"]] == [*marks, 0]
     assert command("report study").count("(u)") == 2  # the cell and its explanation
     assert command("report study --format latex").count(r"\ddag{}") == 2
 

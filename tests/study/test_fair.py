@@ -263,5 +263,5 @@ def test_an_option_varies_under_its_documented_name(over, capsys):
     assert [len(values) for values in parse_over(over.split()[:1]).values()] == [2]
     study(f"--data synthetic:rows=20 --ranks 4 --rounds 60 --set test=0.4 --over {over}")
     command(f"report study --rows {over.partition('=')[0]} --json")
-    first, second = json.loads(capsys.readouterr().out)["cells"]
+    first, second, *_ = json.loads(capsys.readouterr().out)["cells"]
     assert first["mean"] != second["mean"]

@@ -104,7 +104,7 @@ def test_a_method_without_messages_has_no_trust():
 def test_the_worst_auc_is_the_lowest_and_personalised_cells_show_that_of_the_method():
     write_table(0.1)
     run_study("--screen=median", "--over=personalise=false,true", "--seeds=1")
-    plain, personalised = report("--metric=auc")["cells"]
+    plain, personalised, _ = report("--metric=auc")["cells"]
     assert personalised["method_mean"] == plain["mean"] != personalised["mean"]
     areas = pd.read_csv("study/results.csv").query("not personalise")["test_auc"]
     assert report("--worst=rank")["cells"][0]["mean"] == pytest.approx(areas.min())

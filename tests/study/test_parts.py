@@ -30,7 +30,7 @@ def test_a_part_plans_its_own_runs_and_has_the_grid_of_the_whole_study(tmp_path,
     monkeypatch.setattr(_planning, "plan", lambda config: planned.append(config) or plan(config))
     start(*options, str(tmp_path / "part"), "--part", "9/30")
     assert len(runs.read_stored_runs(tmp_path / "part")) == 1
-    assert len(planned) == 1 + bool(attacks)  # One more plan tells how ranks learn alone.
+    assert len(planned) == 2  # One more plan tells how ranks learn alone.
     assert (tmp_path / "part" / "study.json").read_text() == (tmp_path / "whole" / "study.json").read_text()
 
 
@@ -47,7 +47,7 @@ def test_a_job_that_fails_for_the_machine_is_not_stored(tmp_path, monkeypatch, c
 def test_a_failed_launch_that_an_earlier_release_stored_is_computed(tmp_path):
     options = ("--over", "algorithm=pdmm", "--seeds", "1", "--out", str(tmp_path))
     start(*options)
-    (key,) = runs.read_stored_runs(tmp_path)
+    key, _ = runs.read_stored_runs(tmp_path)
     (tmp_path / runs.RUNS_FILE).write_text(json.dumps({"key": key, "rows": [], "why": "-" * 74}) + "\n")
     start(*options)
     assert len(runs.read_stored_runs(tmp_path)[key].rows) == 4

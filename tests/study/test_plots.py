@@ -108,7 +108,7 @@ def test_topologies_get_panels_and_bytes_are_a_metric():
     assert [*ends["bytes"]] == [10 * neighbours * 4 * 8 for neighbours in (2, 2, 3, 3)]
     assert "ring 640 640 complete 960 960" in call("report study --metric bytes")
     call("report study --html --where topology=ring --where algorithm=diffusion")
-    assert Path("study/study.html").read_text().count("data:image/png") == len([*Path("study").glob("*.pdf")]) == 5
+    assert Path("study/study.html").read_text().count("data:image/png") == 2
 
 
 def test_a_line_ends_where_its_run_diverges():

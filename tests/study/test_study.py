@@ -279,7 +279,7 @@ def test_a_method_may_name_its_screen_and_a_table_says_which_method_no_attack_ha
     given += ["--attack", "sign-flip", "--seeds", "1", "--jobs", "1", "--out", str(tmp_path)]
     command("study", *given, "--algorithm", "laplacian", "--over", "screen=median")
     command("study", *given, "--over", "algorithm=laplacian/median,auto")
-    assert "2 runs, 1 of them done" in capsys.readouterr().err
+    assert "3 runs, 2 of them done" in capsys.readouterr().err
     command("report", str(tmp_path), "--format", "latex")
     assert "For algorithm=auto, the attack had no way to act" in capsys.readouterr().out
 

@@ -24,8 +24,8 @@ __all__ = ["leaderboard", "reproduce", "study"]
 def study(**options: Any) -> int:
     """Compare all combinations of some settings.
 
-    Any setting can be compared, such as the method, the screen or the graph. Each combination runs with several
-    seeds, and the study ends with its table.
+    Any setting but the seed can be compared, such as the method, the screen or the graph. Each combination runs
+    with several seeds, and the study ends with its table.
 
     A study over --byzantine also writes the figure of a paper: the error by the share of Byzantine ranks, with
     a line for each method and screen, a panel for each topology, and learning alone as a reference.
@@ -35,7 +35,8 @@ def study(**options: Any) -> int:
           --over byzantine=0,10%,20% --over algorithm=laplacian,auto \\
           --over topology=ring,complete
 
-    A study that was stopped goes on where it was, and one with a further value computes only what is new.
+    A study that was stopped goes on where it was, and one with a further value computes only what is new. Without
+    --out the first study goes to runs/study, and any other study to a new folder beside it.
 
     A job that cannot start, or a worker that is killed, ends the study with exit code 4 and is not stored as a result.
     """

@@ -20,6 +20,7 @@ from dmtl._inputs.text import escape_csv_cell, join_first_items
 from dmtl.core.arrays import Vec
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import import_optional_module
+from dmtl.results._metric import METRIC_SYNONYMS, choose_default_metric
 from dmtl.results._sampled_rows import SAMPLED_ROWS, describe_samples
 from dmtl.results.folder import to_json_value
 from dmtl.results.report._canvas import (
@@ -81,7 +82,7 @@ def draw_plot(
     import_optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
 
-    metric = "gap" if kind == "gap" else metric
+    metric = "gap" if kind == "gap" else METRIC_SYNONYMS.get(metric, metric)
     lines = defaultdict[tuple[str, str], list[Source]](list)
     for source in sorted(sources, key=lambda source: source.seed):
         lines[source.panel, source.line].append(source)
@@ -230,7 +231,7 @@ def _draw_convergence(
 
 def _choose_metric(runs: Sequence[Mapping[str, Any]]) -> str:
     """Return the first test metric that all runs have, or else the training loss."""
-    return next((name for name in METRICS if all(name in curves for curves in runs)), "loss")
+    return choose_default_metric(set(runs[0]).intersection(*runs)) or "loss"
 
 
 def _find_varied_settings(runs: Sequence[Mapping[str, Any]]) -> set[str]:

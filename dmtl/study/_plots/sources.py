@@ -33,6 +33,7 @@ from dmtl.runtime.runner import Runner
 from dmtl.study._plots.course import CURVES_FOLDER, Course, CourseLog, DisagreementLog, load_course, read_course
 from dmtl.study._plots.objective import CONVEX_METHODS, Objective
 from dmtl.study._results import Grid, Result
+from dmtl.study._setup import describe_setup
 from dmtl.study.statistics import METHOD_SETTINGS, Layout, describe_comparison
 from dmtl.study.tables import condense_notes
 
@@ -211,7 +212,9 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
 
     included_results = [result for result in results if layout.includes(result)]
     # A stored curve is the mean over all honest ranks of its run.
-    notes = condense_notes(describe_comparison(included_results, included_results))
+    notes = condense_notes(
+        [*describe_setup(included_results, grid.over), *describe_comparison(included_results, included_results)]
+    )
     sources = []
     for result in results:
         if layout.includes(result):

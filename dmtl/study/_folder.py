@@ -1,0 +1,105 @@
+"""One study in each folder: the choice of the folder, and the removal of outputs that no longer show its study.
+
+A study extends another if it has all of its combinations and seeds. Combinations are recognised by their stated
+settings, since a further value or a changed file can change the keys of all runs.
+"""
+
+from __future__ import annotations
+
+import glob
+import hashlib
+from collections.abc import Collection
+from functools import cache
+from pathlib import Path
+
+from dmtl.core.errors import ResultsError
+from dmtl.results.folder import translate_write_errors
+from dmtl.results.report._canvas import locate_caption
+from dmtl.study._outputs import NOTES_FILE, RESULTS_FILE
+from dmtl.study._planning import Reader, hash_cells, plan_study
+from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
+from dmtl.study.grid import Study
+
+__all__ = ["PAGE_FILE", "choose_folder", "prepare_folder"]
+
+PAGE_FILE = "study.html"
+_FIGURES = ("figure", "convergence", "gap", "relations", "features", "trust")
+
+
+def choose_folder(first_choice: Path, study: Study, read_options: Reader, mpi: bool) -> Path:
+    """Return the folder of a study that this one extends, or else ``first_choice`` if it is free, or a new one.
+
+    The new name follows from the settings, so that the parts of a study agree on it without communication.
+    """
+    folders = [first_choice, *sorted(first_choice.parent.glob(f"{glob.escape(first_choice.name)}-{'[0-9a-f]' * 8}"))]
+    grids = {folder: grid for folder in folders if (grid := _read_grid_if_possible(folder))}
+    if not grids:
+        return first_choice
+    cells = hash_cells(study, read_options, mpi)
+
+    @cache
+    def list_keys(format_version: int) -> Collection[str]:
+        return plan_study(study, format_version, read_options, is_part=True, mpi=mpi).grid.settings.keys()
+
+    for folder in sorted(grids, key=lambda folder: -len(grids[folder].runs)):
+        grid = grids[folder]
+        if _has_all_cells(grid, cells, study.seeds) or _has_all_runs(grid, list_keys(read_format(folder))):
+            return folder
+    folder = first_choice
+    while folder in grids:
+        digest = hashlib.sha256(repr((folder.name, cells, study.seeds)).encode()).hexdigest()
+        folder = first_choice.with_name(f"{first_choice.name}-{digest[:8]}")
+    return folder
+
+
+def prepare_folder(folder: Path, grid: Grid, format_version: int, has_pending_runs: bool) -> list[str]:
+    """Store the grid, and delete the outputs that it outdates. Return a sentence if it replaces another study.
+
+    The runs stay, and so do figures to which the user has given a name.
+    """
+    former = _read_grid_if_possible(folder)
+    if former and (has_pending_runs or (former.runs, former.references) != (grid.runs, grid.references)):
+        paths = [folder / name for name in (RESULTS_FILE, NOTES_FILE, PAGE_FILE, "table.csv", "table.tex")]
+        with translate_write_errors(folder):
+            for path in (*paths, *(path for name in _FIGURES for path in _list_figure_files(folder / name))):
+                path.unlink(missing_ok=True)
+    grid.write(folder, format_version)
+    seeds = len({labels["seed"] for labels in grid.runs.values()})
+    if not former or _has_all_cells(former, grid.cells, seeds) or _has_all_runs(former, grid.settings):
+        return []
+    return [
+        f"{folder} held another study, whose table and figures are replaced. Its runs stay, so starting it again "
+        "there restores its table."
+    ]
+
+
+def _list_figure_files(stem: Path) -> list[Path]:
+    """Return the files of a figure. Without dmtl's caption, files of that name are the user's, and are not listed."""
+    try:
+        caption = locate_caption(stem)
+    except ResultsError:
+        if stem.with_suffix(".txt").exists():
+            raise
+        return []  # Another part of the study has just deleted the figure.
+    suffixes = (".png", ".pdf") if stem.name == "figure" else (".png", ".pdf", ".csv")
+    return [*map(stem.with_suffix, suffixes), caption] if caption.is_file() else []
+
+
+def _read_grid_if_possible(folder: Path) -> Grid | None:
+    """Return the grid in a folder, or None if it is absent or damaged. Starting a study again repairs its grid."""
+    if not (folder / GRID_FILE).is_file():
+        return None
+    read_format(folder)  # A grid that is newer, or that the system cannot read, is an error.
+    try:
+        return read_grid(folder)
+    except ResultsError:
+        return None
+
+
+def _has_all_cells(former: Grid, cells: Collection[str], seeds: int) -> bool:
+    has_all_seeds = all(labels["seed"] < seeds for labels in former.runs.values())
+    return bool(former.cells) and has_all_seeds and set(former.cells) <= set(cells)
+
+
+def _has_all_runs(former: Grid, keys: Collection[str]) -> bool:
+    return all(name.partition("#")[0] in keys for name in former.runs)

@@ -1,0 +1,76 @@
+"""The sentences below a table or figure that say what was run: data, split, graph, method, screen and attack.
+
+The setup of a run is its stated settings as they are written on the command line. Defaults come from its plan.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+
+from dmtl.experiment.families import format_screen_name
+from dmtl.results.report.formatting import shorten_name
+from dmtl.study._comparison import Note
+from dmtl.study._results import Result
+
+__all__ = ["describe_setup"]
+
+_PHRASES = {
+    "Data": {"data": "{}", "tasks": "tasks {}", "partition": "partition {}", "test": "test share {}"},
+    "Graph": {"topology": "{}", "ranks": "{} ranks"},
+    "Method": {"algorithm": "{}"},
+    "Screen": {"screen": "{}"},
+    "Attack": {"attack": "{}", "poison": "poison {}", "byzantine": "byzantine={}"},
+}
+_UNLISTED_SETTINGS = ("seed", "format", "force", "planning", "rank_order", "test_set", "truthful_scales")
+"""The settings that a study makes itself, or that have a note of their own."""
+_MAX_LENGTH = 120
+"""The length to which a value is cut. A graph that was given as an object lists all its edges."""
+
+
+def describe_setup(results: Sequence[Result], over: Mapping[str, Sequence[str]]) -> list[Note]:
+    """Return a note on the settings of the runs that their labels do not show, if the study has stored them."""
+    results = [result for result in results if result.taken] or results
+    setups = [_complete_setup(result) for result in results if result.setup]
+    if not setups:
+        return []
+
+    def join_values(key: str) -> str:
+        if len(over.get(key, ())) > 1:
+            return "varied" * (key in ("data", "topology"))
+        values = dict.fromkeys(setup[key] for setup in setups if key in setup)
+        return " or ".join(shorten_name(value, _MAX_LENGTH) for value in values)
+
+    parts = {
+        title: [phrase.format(text) for key, phrase in phrases.items() if (text := join_values(key))]
+        for title, phrases in _PHRASES.items()
+    }
+    if not any("byzantine" in setup for setup in setups):
+        parts["Attack"] = ["none"]
+    named_keys = {*_UNLISTED_SETTINGS, *over, *(key for phrases in _PHRASES.values() for key in phrases)}
+    other_keys = dict.fromkeys(key for setup in setups for key in setup if key not in named_keys)
+    parts["Options"] = [
+        f"{'loss' if key == 'task' else key}={join_values(key)}"
+        + " in some cells" * any(key not in setup for setup in setups)
+        for key in other_keys
+    ]
+    return [Note(" ".join(f"{title}: {', '.join(texts)}." for title, texts in parts.items() if texts))]
+
+
+def _complete_setup(result: Result) -> dict[str, str]:
+    """Return a run's setup with the planned values of the main settings that the user has left open."""
+    planned = dict(result.taken.get("", {}))
+    planned |= next((settings for owner, settings in result.taken.items() if owner.startswith("byzantine ")), {})
+    setup = {
+        key: planned[key]
+        for phrases in _PHRASES.values()
+        for key in phrases
+        if planned.get(key, "none") not in ("none", "natural")
+    } | dict(result.setup)
+    if planned and setup.get("screen") in ("average", "none"):
+        is_robust = result.taken.get(f"algorithm {planned['algorithm']}", {}).get("robust") != "false"
+        screen = format_screen_name({"name": planned["algorithm"], "robust": is_robust}, "average")
+        setup["screen"] = "built-in" if result.is_variant else screen.replace("average", "none")
+    if "data" in setup:  # The path of a data frame ends in a digest of its cells.
+        setup["data"] = re.sub(r" [0-9a-f]{64}\b", "", setup["data"])
+    return setup

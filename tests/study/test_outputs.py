@@ -1,0 +1,151 @@
+"""The files of a study belong to it alone, and say what was run."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from dmtl import run_study
+from dmtl.core.errors import ConfigError
+from tests.support.commands import dmtl
+
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+SMALL = {"ranks": 4, "rounds": 3, "seeds": 1}
+
+
+@pytest.fixture(autouse=True)
+def _work_in_an_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def run(command):
+    done = dmtl(*command.split())
+    assert done.code == 0, done.stderr
+    return done
+
+
+def study(options):
+    return run(f"study --ranks 4 --topology complete --rounds 3 --seeds 1 --jobs 1 {options}")
+
+
+def read_files(folder):
+    return {path.name: path.read_bytes() for path in Path(folder).iterdir() if path.is_file()}
+
+
+def test_an_extended_study_stays_in_its_folder_and_another_gets_a_new_one():
+    study("--algorithm laplacian --over screen=none")
+    study("--algorithm laplacian --over screen=none,median --seeds 2")  # This changes the solver of the first run.
+    assert [path.name for path in Path("runs").iterdir()] == ["study"]
+    first = read_files("runs/study")
+    for options, folders in (("--seeds 2 --test 0.5", 2), ("--seeds 3 --test 0.5", 2), ("--seeds 1", 3)):
+        study(f"--algorithm laplacian --over screen=none,median {options}")
+        assert len([*Path("runs").glob("*/results.csv")]) == folders
+    assert read_files("runs/study") == first
+
+
+def test_a_study_without_digests_of_its_cells_is_recognised_by_its_runs():
+    study("--over test=0.3")
+    path = Path("runs/study/study.json")
+    path.write_text(json.dumps({key: value for key, value in json.loads(path.read_text()).items() if key != "cells"}))
+    assert "4 runs, 2 of them done" in study("--over test=0.3,0.5").stderr
+
+
+def test_a_page_replaces_no_figure_and_no_output_outlives_its_study():
+    study("--over byzantine=0,1 --out s")
+    run("report s --plot convergence --where byzantine=0")
+    Path("s/trust.png").write_text("the user's own")
+    before = read_files("s")
+    run("report s --html")
+    after = read_files("s")
+    assert after.pop("study.html").count(b"<img") == 2
+    assert after == before
+    study("--over byzantine=0,1 --out s")
+    assert read_files("s").keys() == {*before, "study.html"}
+    assert "held another study" in study("--over test=0.3,0.5 --out s").stderr
+    assert read_files("s").keys() == {name for name in before if not name.startswith(("figure", "convergence"))}
+
+
+def test_tables_and_captions_say_what_was_run():
+    study("--algorithm laplacian:strength=auto --screen median --attack ipm:eps=2 --over byzantine=0,1 --out s")
+    run("report s --plot convergence")
+    setup = (
+        "Data: synthetic, test share 0.3. Graph: complete, 4 ranks. Method: laplacian:strength=auto. Screen: median. "
+        "Attack: ipm:eps=2. Options: rounds=3."
+    )
+    for name in ("table.tex", "table.csv", "figure.txt", "convergence.txt"):
+        assert setup in Path("s", name).read_text(), name
+    assert {*pd.read_csv("s/table.csv")["algorithm"]} == {"laplacian:strength=auto", "alone"}
+
+
+@pytest.mark.skipif(not shutil.which("pdflatex"), reason="needs LaTeX")
+def test_the_latex_table_compiles_and_fits_a_page():
+    table = run_study({"byzantine": [0, "25%"]}, algorithm="diffusion:step_size=0.01", **SMALL).table(format="latex")
+    Path("main.tex").write_text(
+        rf"\documentclass{{article}}\usepackage{{booktabs}}\begin{{document}}{table}\end{{document}}"
+    )
+    done = subprocess.run(["pdflatex", "-halt-on-error", "main"], capture_output=True, check=True, timeout=120)
+    assert b"Overfull" not in done.stdout
+
+
+def test_learning_alone_is_in_the_table_whatever_its_rows():
+    result = run_study({"topology": ["ring", "complete"], "test": [0.3, 0.6]}, **SMALL)
+    alone = run_study({"test": [0.3, 0.6]}, algorithm="local:best=true", **SMALL).summary()["mean"].tolist()
+    assert result.summary().query("topology == 'alone'")["mean"].tolist() == pytest.approx(alone)
+    ring = {"rows": "test", "where": {"topology": "ring"}}
+    means = result.summary(**ring).set_index("test")["mean"]
+    assert means[["alone (0.3)", "alone (0.6)"]].tolist() == pytest.approx(alone)
+    gains = result.summary(**ring, against={"algorithm": "alone"})["mean"]
+    assert gains.tolist() == pytest.approx((means[["0.3", "0.6"]] - alone).tolist())
+    attacked = run_study({"screen": ["none", "median"], "byzantine": [0, 1]}, **SMALL)
+    screens = attacked.summary(rows="screen", where={"byzantine": 0}).set_index("screen")["mean"]
+    assert screens["alone"] == pytest.approx(alone[0])
+
+
+def test_placements_are_drawn_by_name():
+    placements = ["1", "1@hubs", "1@cut"]
+    result = run_study({"byzantine": placements}, **SMALL)
+    (axes,) = result.plot().axes
+    assert [label.get_text() for label in axes.get_xticklabels()] == placements
+    np.testing.assert_allclose(axes.lines[0].get_xydata().T, [axes.get_xticks(), result.summary()["mean"][:3]])
+
+
+def test_each_data_set_has_its_own_metric():
+    rng = np.random.default_rng(0)
+    rows = pd.DataFrame(rng.normal(size=(400, 3)), columns=[*"uvw"]).assign(site=np.repeat([*"ABCD"], 100))
+    risk = rows["u"] + rng.normal(size=400)
+    data = {"numbers": rows.assign(y=risk), "events": rows.assign(y=np.where(risk > 1.6, "yes", "no"))}
+    result = run_study({"data": data, "algorithm": ["diffusion", "laplacian"]}, target="y", task="site", **SMALL)
+    cells = result.summary().set_index(["data", "algorithm"])
+    for name, metric in (("numbers", "test_rmse"), ("events", "test_auc")):
+        expected = result.runs[result.runs["data"] == name].groupby("algorithm")[metric].mean()
+        assert {*cells.loc[name, "metric"]} == {metric}
+        assert cells.loc[name, "mean"].drop("alone").to_dict() == pytest.approx(expected.to_dict())
+    places = (cells.loc["numbers", "mean"].rank() + cells.loc["events", "mean"].rank(ascending=False)) / 2
+    assert all(f"{name} {place:.2f}" in " ".join(result.notes) for name, place in places.items())
+    assert ["AUC" in axes.get_xlabel() for axes in result.plot(rows="data").axes] == [False, True]
+
+
+def test_a_study_says_that_a_default_strength_meets_auto():
+    notes = " ".join(
+        run_study({"algorithm": ["auto", "laplacian", "laplacian:strength=3", "diffusion"]}, **SMALL).notes
+    )
+    assert "For laplacian, the strength is an untuned default" in notes
+    assert "The method auto chose" in notes
+    assert "differ in algorithm" not in notes
+    assert "--tune" not in run_study({"algorithm": ["laplacian", "diffusion"]}, **SMALL).table()
+
+
+def test_tuning_passes_over_methods_that_have_nothing_to_tune():
+    over = {"algorithm": ["auto", "diffusion", "laplacian"]}
+    options = SMALL | {"rounds": 60}
+    plain, tuned = (run_study(over, tune=tune, **options) for tune in (None, "strength=20:50"))
+    assert (plain.summary()["mean"] == tuned.summary()["mean"]).tolist() == [True, True, False, True]
+    assert "For auto and diffusion, --tune found nothing to tune." in tuned.notes
+    with pytest.raises(ConfigError, match="strenght"):
+        run_study(over, tune="strenght", **options)
