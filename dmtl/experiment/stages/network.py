@@ -31,7 +31,7 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_COMPLEMENTS, FIRST_FORMAT_WITH_
 from dmtl.network._cuts import find_worst_cut
 from dmtl.network.conditions import Conditions, parse_joins, parse_link, parse_slow, parse_split
 from dmtl.network.generators.common import GraphGenerator, RuleGraph, check_connected
-from dmtl.network.generators.drawn import RandomRegular, choose_defaults
+from dmtl.network.generators.drawn import RandomRegular, choose_defaults, draw_regular_graph
 from dmtl.network.generators.given import GivenGraph
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology, as_networkx
@@ -148,7 +148,7 @@ def find_fixed_size(generator: GraphGenerator, seed: int) -> int:
 def draw_graph(generator: GraphGenerator, ranks: int, config: Config) -> nx.Graph:
     """Return the generator's graph for a run, which may be disconnected. A stored run gets the graph that it had."""
     if type(generator) is RandomRegular and get_true_format(config) < FIRST_FORMAT_WITH_COMPLEMENTS:
-        return generator._draw(ranks, config.seed, may_complement=False)
+        return draw_regular_graph(generator, ranks, config.seed, may_complement=False)
     return generator.graph(ranks, config.seed)
 
 
