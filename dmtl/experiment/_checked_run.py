@@ -62,6 +62,7 @@ __all__ = [
     "get_decision_log",
     "get_tasks",
     "hash_data",
+    "hash_data_without_code",
 ]
 
 
@@ -541,12 +542,20 @@ def apply_decisions(plan: Plan, log: DecisionLog, **changes: Any) -> Plan:
 @cache_on_instance
 def hash_data(plan: Plan) -> str:
     """Compute ``Plan.data_identity``. It is collective if the processes have read different rows."""
+    return hash_inputs(plan.config, round_decimals(plan.topology.text), _hash_rows(plan))
+
+
+def hash_data_without_code(plan: Plan) -> str:
+    """Hash the inputs of ``hash_data`` except the user's code. After that function it is no longer collective."""
+    return hash_inputs(plan.config, round_decimals(plan.topology.text), _hash_rows(plan), with_code=False)
+
+
+@cache_on_instance
+def _hash_rows(plan: Plan) -> str:
     # `apart` must not decide this: the hash may not depend on how the ranks are divided among processes.
     if isinstance(plan.task, GivenTasks) or (source := make_from_spec("data", plan.config.data)).own or source.splits:
-        rows_hash = "".join(plan._data.gather_row_hashes())
-    else:
-        rows_hash = plan._data.hash_roughly()
-    return hash_inputs(plan.config, round_decimals(plan.topology.text), rows_hash)
+        return "".join(plan._data.gather_row_hashes())
+    return plan._data.hash_roughly()
 
 
 def get_datasets(plan: Plan, final: bool = False) -> Datasets:

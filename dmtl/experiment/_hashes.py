@@ -18,12 +18,12 @@ from dmtl.experiment.user_code import list_source_files
 __all__ = ["hash_inputs", "hash_job", "hash_run", "hash_stored_run"]
 
 
-def hash_inputs(config: Config, graph: str, rows: str) -> str:
+def hash_inputs(config: Config, graph: str, rows: str, with_code: bool = True) -> str:
     """Hash the graph and the rows, both given as text, with the graph's schedule file and the user's source files."""
     digest = hashlib.sha256((graph + rows).encode())
     if schedule := (config.time_varying or {}).get("path"):
         digest.update(Path(schedule).read_bytes())
-    for path in list_source_files(msgspec.to_builtins(config)):
+    for path in list_source_files(msgspec.to_builtins(config)) if with_code else ():
         digest.update(Path(path).read_bytes())
     return digest.hexdigest()
 

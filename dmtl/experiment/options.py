@@ -212,7 +212,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option(
             "--force/--no-force",
             default=None,
-            help="Run a screen beyond its guarantees, with a warning. With --resume, go on without lost states.",
+            help="Run a screen beyond its guarantees, with a warning. With --resume, accept lost states or new code.",
         ),
         click.option("--baseline/--no-baseline", default=None, help="Compare with learning alone. Default: yes."),
         click.option(

@@ -70,6 +70,9 @@ class _Start(msgspec.Struct):
     """The hash of settings and inputs."""
     identity: str = ""
     """The hash of the inputs."""
+    data_hash: str = ""
+    code_hashes: dict[str, str] = {}
+    """For a run that names Python files, the hash of each. ``data_hash`` then covers the other inputs."""
     time: float = 0.0
     resumed: _Count | None = None
     start_number: _Count = 0
@@ -188,6 +191,11 @@ class ChosenFiles:
     def latest_stamp(self) -> Stamp:
         """The stamp of the latest start, which has only a number in earlier formats."""
         return Stamp.parse(self._latest_start.stamp)._replace(number=self._latest_start.sort_key[0])
+
+    @property
+    def latest_hashes(self) -> tuple[str, Mapping[str, str]]:
+        """The latest start's hash of data and graph, and those of the user's Python files, if it has stored them."""
+        return self._latest_start.data_hash, self._latest_start.code_hashes
 
     @cached_property
     def outdated_ranks(self) -> list[int]:

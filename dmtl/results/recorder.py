@@ -26,6 +26,7 @@ from dmtl.formats.host_files import HostFiles
 from dmtl.formats.table import FORMAT
 from dmtl.legacy.keys import make_former_round_keys
 from dmtl.results._defence_table import Influence
+from dmtl.results._edited_code import describe_code
 from dmtl.results._metric import AUC
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, ClassScores, score_classes
 from dmtl.results._ranking import Ranking, count_test_classes, get_test_labels, measure_margin_auc
@@ -188,6 +189,7 @@ def _describe_run(plan: Plan) -> dict[str, Any]:
     fields: dict[str, Any] = {} if method is plan.method else {"algorithm": describe_as_spec("algorithm", method)}
     if BEYOND_GUARANTEE.intersection(map(find_kind, plan.warnings)):
         fields["beyond_guarantee"] = True
+    fields |= describe_code(plan)
     return {**fields, "identity": plan.data_identity, "run": plan.run_identity, **describe_environment()}
 
 

@@ -20,12 +20,12 @@ from dmtl.experiment.recovery import choose_failure_handling
 from dmtl.formats._run_files import choose_files, format_loss_marker_name
 from dmtl.formats.host_files import HostFiles, Stamp, find_last_run_number, get_host_prefix
 from dmtl.results._defence_table import Influence
+from dmtl.results._edited_code import check_inputs_and_code
 from dmtl.results._resumed_loops import find_last_loop_start
 from dmtl.results._sites import Site, has_ended, name_sites, name_unwritten_marker
 from dmtl.results.checkpoints import (
     Checkpointer,
     Saved,
-    check_same_inputs,
     check_same_settings,
     choose_resume_round,
     find_ranks_out_of_step,
@@ -123,16 +123,17 @@ class RunFiles(Observer):
         )
         self._check_hosts(rounds, min_round, backend)  # Hosts in another order may also have other data.
 
-        def check_files() -> None:
+        def check_files() -> list[str]:
             own_events_path = self.folder / f"{get_host_prefix()}.{self._first_start}.jsonl"
             if len(run_ids) > 1 or own_events_path in files.other_events:
                 raise ResultsError(
                     f"--resume {self.folder}: the hosts have files of different runs in this folder. Move those of the "
                     f"other run away; 'dmtl report' shows what each folder holds."
                 )
-            check_same_inputs(self.folder, self._plan)
+            return check_inputs_and_code(files, self._plan, self._is_forced)
 
-        backend.together(check_files)
+        for warning in backend.together(check_files):
+            run.notify(warning, warning=True)
         for warning in files.describe_other_runs():
             run.notify(warning, warning=True)
         return self._choose_resume_round(rounds, local_rounds[0], min_round, backend, run)

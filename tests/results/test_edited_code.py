@@ -1,0 +1,49 @@
+"""Resuming tells an edit of the user's code from a change of the data."""
+
+from pathlib import Path
+
+import pytest
+
+from dmtl import load
+from tests.support.commands import dmtl
+
+CODE = "from dmtl.tasks import LeastSquares\nclass Loss(LeastSquares): pass\n"
+ROWS = "task,x,y\n" + "".join(f"t{row % 2},{row / 7},{row % 5 / 3}\n" for row in range(24))
+RUN = ("run", "--data", "file:rows.csv,target=y,task=task", "--loss", "own.py:Loss", "--algorithm", "laplacian")
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("own.py").write_text(CODE)
+    Path("rows.csv").write_text(ROWS)
+
+
+def resume(rounds, *flags):
+    done = dmtl("run", "--resume", "run", "--rounds", str(rounds), *flags)
+    return done.code, " ".join(done.stderr.split())
+
+
+@pytest.mark.parametrize("has_hashes", [True, False])
+def test_an_edit_is_named_and_needs_force_once(has_hashes, monkeypatch):
+    assert dmtl(*RUN, "--rounds", "9", "--out", "whole").code == 0
+    with monkeypatch.context() as patch:
+        if not has_hashes:
+            patch.setattr("dmtl.results.recorder.describe_code", lambda plan: {})
+        assert dmtl(*RUN, "--rounds", "3", "--out", "run").code == 0
+    Path("own.py").write_text(CODE + "# A comment.\n")
+    change = f"the code in own.py{'' if has_hashes else ', the data or the graph'} has changed"
+    for arguments, expected in (((6,), (5, True)), ((6, "--force"), (0, True)), ((9,), (0, False))):
+        code, text = resume(*arguments)
+        assert (code, change in text) == expected, text
+    assert load("run").predict([[1.0]], "t0") == load("whole").predict([[1.0]], "t0")
+    Path("own.py").write_text(CODE)
+    assert resume(12)[0] == 5
+
+
+def test_force_does_not_accept_other_data():
+    assert dmtl(*RUN, "--rounds", "3", "--out", "run").code == 0
+    Path("own.py").write_text(CODE + "# A comment.\n")
+    Path("rows.csv").write_text(ROWS + "t0,0.5,0.5\n")
+    code, text = resume(6, "--force")
+    assert (code, "data or graph are not those of that run" in text) == (5, True)
