@@ -385,8 +385,12 @@ class Algorithm(Method, Generic[S]):
     def _prepare(self, tasks: Sequence[Task]) -> None:
         """Do the work of ``init`` for all these tasks at once. They have the same class and the same width."""
 
-    def _resume(self, states: Mapping[int, S], gather: GatherHashes) -> None:
-        """Register the saved states of this process's ranks. All processes call this before they resume a run."""
+    def _resume(self, states: Mapping[int, S], gather: GatherHashes) -> list[int]:
+        """Register the saved states of this process's ranks. All processes call this before they resume a run.
+
+        The result lists the ranks whose saved records the others would no longer accept.
+        """
+        return []
 
     def _inference(self, state: S, task: Task) -> Inference | None:
         """Return population effects and uncertainties, or None if the method estimates none."""

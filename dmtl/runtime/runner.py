@@ -37,7 +37,7 @@ from dmtl.runtime._node_batches import get_round, start_nodes
 from dmtl.runtime._screen_watch import ScreenWatch
 from dmtl.runtime._silent_twin import SilentTwin
 from dmtl.runtime._site_log import write_site_log
-from dmtl.runtime._site_secret import choose_noise_key
+from dmtl.runtime._site_secret import CHANGED_SECRET_WARNING, choose_noise_key
 from dmtl.runtime.abilities import NO_FOLDER, ONE_PROCESS, VIRTUAL_CLOCK, UnsupportedFeatures, check_features
 from dmtl.runtime.backend import Backend, States, is_minimising_loss
 from dmtl.runtime.deaths import Deaths
@@ -203,7 +203,9 @@ class Runner:
         self._nodes_by_rank = {node.view.rank: node for node in self.nodes}
         if files and files.resume:
             saved_models = {state.view.rank: state.model for state in resumed_states}
-            self.nodes[0].algorithm._resume(saved_models, self.backend.gather_hashes)
+            rejected_ranks = self.nodes[0].algorithm._resume(saved_models, self.backend.gather_hashes)
+            if any(rank not in self.plan.byzantine for rank in rejected_ranks):
+                self.notify(CHANGED_SECRET_WARNING, warning=True, urgent=True)
         if files:
             self._open_files(files)
         for observer in self._observers:

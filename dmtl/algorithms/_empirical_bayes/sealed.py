@@ -223,12 +223,20 @@ class Sealed(Algorithm[State]):
         """Return a sealed or signed record with these ``slopes`` and ``z_scores``, for a rank of this process."""
         return encode_record(self.seals.issue(self.authors[rank], encode_payload(task, slopes, z_scores), edition))
 
-    def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
+    def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> list[int]:
         """Take each rank's first record from its saved state, and restore the hashes that seal these records."""
         for rank in self.first_records.keys() & states.keys():
             if len(states[rank].store.sent):
                 self.first_records[rank] = states[rank].store.records[0]
         self.seals.restore({rank: decode_letter(record) for rank, record in self.first_records.items()}, gather)
+        return [
+            rank
+            for rank, state in states.items()
+            if any(
+                letter and letter.origin == rank and not self.seals.is_authentic(letter)
+                for letter in map(decode_letter, state.store.records)
+            )
+        ]
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like some others."""

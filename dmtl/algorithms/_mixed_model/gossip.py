@@ -218,7 +218,8 @@ class Gossip(Algorithm[State]):
             return state._replace(passes=passes + 1, inference=cast(Inference, None), complete=None)
         return state if state.passes < passes else None
 
-    def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
+    def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> list[int]:
         """Announce the hashes of the ranks' saved first records, so that these still count as authentic."""
         first_letters = {rank: state.store.find_first_letter(rank) for rank, state in states.items()}
         self.session.codec.seals.restore(first_letters, gather)
+        return [rank for rank, state in states.items() if not state.store.has_authentic_records(rank)]

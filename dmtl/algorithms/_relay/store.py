@@ -75,6 +75,10 @@ class Store(Generic[R]):
         first_records = (record for record in self.records if (record.origin, record.pass_number) == (origin, 0))
         return next((self.codec.open(record.words) for record in first_records), None)
 
+    def has_authentic_records(self, origin: int) -> bool:
+        """Return whether all stored records of ``origin`` pass the present seals, which a checkpoint's need not."""
+        return all(self.codec.read(record.words) is not None for record in self.records if record.origin == origin)
+
     def __array__(self, dtype: Any = None, copy: Any = None) -> Mat:
         """Return the encoded records (count, words), which a checkpoint saves."""
         words = np.array([record.words for record in self.records], self.codec.dtype)

@@ -143,10 +143,12 @@ class Wrapped(Algorithm[O]):
         """Return the vectors that the wrapped method would send for these ``models``, for use by attacks."""
         return self.inner._encode_models(models, view)
 
-    def _resume(self, states: Mapping[int, O], gather: GatherHashes) -> None:
+    def _resume(self, states: Mapping[int, O], gather: GatherHashes) -> list[int]:
         """Pass the states from a checkpoint to the wrapped method before the run resumes. The call is collective."""
         # A rank that had regrouped has saved a state of ``Regrouped``, which wraps this method only later.
-        self.inner._resume({rank: state.inner for rank, state in states.items() if hasattr(state, "inner")}, gather)
+        return self.inner._resume(
+            {rank: state.inner for rank, state in states.items() if hasattr(state, "inner")}, gather
+        )
 
     def done(self, state: O) -> bool:
         """Return whether the wrapped method has terminated."""

@@ -243,7 +243,7 @@ class Screened(Unplanned, Algorithm[State]):
         """Return the trust in each neighbour, and the probability that the task is related to the others."""
         return {"trust": state.trust, "cooperation": state.cooperation}
 
-    def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
+    def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> list[int]:
         """Announce the hashes of the first records in the saved ``states``, so that a resumed run accepts them."""
         first_letters = {rank: state.store.find_first_letter(rank) for rank, state in states.items()}
         for rank in states.keys() & self.session.authors.keys():
@@ -252,6 +252,7 @@ class Screened(Unplanned, Algorithm[State]):
                     write_payload(first_records[states[rank].ranks == rank]), 0
                 )
         self.session.codec.seals.restore(first_letters, gather)
+        return [rank for rank, state in states.items() if not state.store.has_authentic_records(rank)]
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
