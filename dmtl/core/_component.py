@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
+from dataclasses import MISSING, fields
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -48,9 +49,14 @@ class Component:
     """Settings for examples and tests, if some have no default or the defaults have no effect in a short run."""
     stackable: ClassVar[bool] = False
     """Whether the component is pure and may be batched over nodes. A class outside dmtl must declare this itself."""
+    _inserted_settings: ClassVar[Mapping[str, int]] = MappingProxyType({})
+    """The settings that a release added before existing ones, each with the number of settings in that release."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
+        # A dataclass with slots ignores an inherited __setstate__. Base classes declare their slots, and get none.
+        if cls.__module__.startswith("dmtl.") and vars(cls).keys().isdisjoint(("__slots__", "__setstate__")):
+            cls.__setstate__ = _restore_settings  # type: ignore[attr-defined]
         # Only the annotations of this class are new. Its bases were checked when they were defined.
         for name in inspect.get_annotations(cls):
             for base in cls.__mro__[1:]:
@@ -60,3 +66,21 @@ class Component:
                         f"{cls.__name__} has a setting {name!r}, and {base.__name__} has a method of that name. "
                         f"Rename the setting."
                     )
+
+
+def _restore_settings(component: Any, state: Any) -> None:
+    """Fill a component that is unpickled or copied. Settings that were added since it was pickled take their defaults.
+
+    The ``state`` of a frozen dataclass with slots is a list of values without names. That of any other class is a
+    dictionary, or a pair of dictionaries for its attributes and its slots.
+    """
+    if isinstance(state, list):
+        settings = fields(component)
+        names = (field.name for field in settings if len(state) >= component._inserted_settings.get(field.name, 0))
+        defaults = {field.name: field.default for field in settings if field.default is not MISSING}
+        state = None, defaults | dict(zip(names, state, strict=False))
+    attributes, slots = state if isinstance(state, tuple) else (state, {})
+    if attributes:
+        vars(component).update(attributes)
+    for name, value in slots.items():
+        object.__setattr__(component, name, value)

@@ -22,7 +22,8 @@ Each change to a released interface needs the following step.
 * If a member of a class gets another name, add a line to ``RENAMED`` of ``dmtl/legacy/members.py``.
 * If a setting or a keyword of a class gets another name, put ``@accept_former_keywords(old="new")`` above the class.
 * If a key of JSON output gets another name, add a line to ``dmtl/legacy/keys.py``.
-* If a component gains a setting, put it last, with a default.
+* If a component gains a setting, put it last, with a default. If subclasses have settings after it, name it in their
+  ``_inserted_settings``.
 * If a change leads to other models, add a setting that can select the former behaviour, and let ``dmtl/formats/``
   select it for earlier formats.
 """

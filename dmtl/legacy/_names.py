@@ -14,6 +14,15 @@ from dmtl.legacy import warn_deprecated
 
 __all__ = ["FORMER_NAMES", "FormerNamesLoader", "add_former_names"]
 
+_LOCAL_STEPS = {
+    "adam": "run_adam",
+    "common_step": "choose_common_step_size",
+    "descent": "run_sgd",
+    "near": "make_proximal_gradient",
+    "shorter": "shorten_step_size",
+    "steady_adam": "run_steady_adam",
+    "steps_of": "count_local_steps",
+}
 FORMER_NAMES = {
     "_inputs.cells": {"kind_of": "classify_cell", "plain": "to_float_text"},
     "_inputs.files": {"decoded": "decode_text", "encoding_of": "detect_encoding"},
@@ -82,17 +91,10 @@ FORMER_NAMES = {
         "unpack": "unpack_symmetric",
     },
     "algorithms.lifts.vector": {"perspective": "prox_perspective"},
+    "algorithms.local_steps": _LOCAL_STEPS,
     "algorithms.local_steps.dpfl": {"chosen": "choose_partners"},
     "algorithms.local_steps.outer": {"merged_late": "apply_delayed_outer_step", "towards": "move_towards"},
-    "algorithms.local_steps.steps": {
-        "adam": "run_adam",
-        "common_step": "choose_common_step_size",
-        "descent": "run_sgd",
-        "near": "make_proximal_gradient",
-        "shorter": "shorten_step_size",
-        "steady_adam": "run_steady_adam",
-        "steps_of": "count_local_steps",
-    },
+    "algorithms.local_steps.steps": _LOCAL_STEPS,
     "algorithms.mixtures._bipartition": {"cosines": "compute_cosines"},
     "algorithms.mixtures.mixture": {
         "responsibilities": "compute_responsibilities",

@@ -39,6 +39,7 @@ RENAMED: Mapping[str, Mapping[str, str]] = {
     "core.types:Outbox": {"own": "common"},
     "data.collective:Collective": {"told": "broadcast"},
     "experiment.plan:Plan": {"lies": "byzantine"},
+    "network.conditions:Conditions": {"age": "find_age", "connected": "is_connected", "reach": "max_lookback"},
     "network.guarantees:HonestGraph": {"known": "placed", "liars": "byzantine", "steady": "static"},
     "runtime.observers:Outcome": {"unsettled": "unconverged"},
 }

@@ -6,7 +6,9 @@ A surface maps each thing that a program may refer to onto its parameters, or on
 ``module PATH``, ``name PATH.NAME[.MEMBER]``, ``command NAME`` with its flags, ``choice COMMAND FLAG VALUE``,
 ``piece KIND NAME`` and ``config``. A parameter is ``name`` or ``name=default``; those after ``*`` are keywords, and
 those after ``~`` former keywords that an adapter takes. All modules without an underscore are public as paths, and
-those of ``DOCUMENTED`` with their names and signatures.
+those of ``DOCUMENTED`` with their names and signatures. ``result PATH.NAME[.MEMBER] MEMBER`` is a member of an object
+that one of these returns or holds, if its class has no public name. ``used PATH.NAME`` is a name that the manual or an
+example takes from any other module. ``pickle KIND NAME`` has the settings of a component in the order of its pickle.
 """
 
 from __future__ import annotations
@@ -17,10 +19,13 @@ import json
 import re
 import sys
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any
 
 import dmtl
@@ -53,6 +58,7 @@ def surface(inherited: bool) -> Surface:
     paths = (".".join(("dmtl", *path.relative_to(root).with_suffix("").parts)) for path in root.rglob("*.py"))
     modules = (path.removesuffix(".__init__") for path in paths)
     found: Surface = {f"module {path}": None for path in modules if "._" not in path and ".legacy" not in path}
+    found |= look_up_used(list_used_names(root.parent))
     return dict(sorted({**found, **dict(_names(inherited)), **dict(_commands()), **dict(_components())}.items()))
 
 
@@ -64,7 +70,7 @@ def breaks(was: Surface, now: Surface) -> set[str]:
             found |= {f"{key}: {name} is required" for name in now.get(key) or () if name not in (parameters or ())}
         elif key not in now:
             found.add(f"{key} is gone")
-        elif parameters is not None:
+        elif parameters is not None and not key.startswith("pickle "):  # A test of its own unpickles these.
             found |= {f"{key}: {change}" for change in _changes(parameters, now[key] or [])}
     return found
 
@@ -124,18 +130,78 @@ def _names(inherited: bool) -> Iterator[tuple[str, list[str] | None]]:
     for key, thing in things.items():
         if not inspect.isclass(thing):
             yield key, _parameters(thing) if inspect.isfunction(thing) else None
+            yield from _results(key, thing, set() if inherited else public)
             continue
         protocol = getattr(thing, "_is_protocol", False)
         yield key, None if protocol or hasattr(thing, "__members__") else _parameters(thing)
         if inspect.isabstract(thing):  # a subclass has to define these, as a call has to give required parameters
             yield f"{key} as a base", ["*", *sorted(thing.__abstractmethods__)]
-        for base in reversed(thing.__mro__):
-            if base.__module__.startswith("dmtl") and (inherited or base is thing or base not in public):
-                for name in {*vars(base), *inspect.get_annotations(base)}:
-                    if name == "__call__" or not name.startswith("_"):
-                        member = inspect.getattr_static(thing, name, None)
-                        method = inspect.isfunction(member) and not protocol
-                        yield f"{key}.{name}", _parameters(member) if method else None
+        for base, name, parameters in _members(thing):
+            if inherited or base is thing or base not in public:
+                yield f"{key}.{name}", parameters
+                if key.count(".") == 1:
+                    yield from _results(f"{key}.{name}", (base, name), set() if inherited else public)
+
+
+def _members(cls: type) -> Iterator[tuple[type, str, list[str] | None]]:
+    """Yield the class that defines each public member of a class, the member's name and its parameters."""
+    for base in reversed(cls.__mro__):
+        for name in {*vars(base), *inspect.get_annotations(base)} if base.__module__.startswith("dmtl") else ():
+            if name == "__call__" or not name.startswith("_"):
+                member = inspect.getattr_static(cls, name, None)
+                if successor := re.fullmatch(r"Deprecated: use \w+\.(\w+)\.", member.__doc__ or ""):
+                    member = inspect.getattr_static(cls, successor[1], None)
+                is_method = inspect.isfunction(member) and not getattr(cls, "_is_protocol", False)
+                yield base, name, _parameters(member) if is_method else None
+
+
+def _results(key: str, source: Any, skipped: set[type]) -> Iterator[tuple[str, list[str] | None]]:
+    """Yield the members of the classes in the annotation of a function's result, or of a pair of class and member."""
+    annotation = None
+    if isinstance(source, tuple):
+        source, name = source
+        if (annotation := inspect.get_annotations(source).get(name)) is None:
+            member = vars(source)[name]
+            source = getattr(member, "fget", None) or getattr(member, "func", member)
+    if inspect.isfunction(source):
+        source = inspect.unwrap(source)
+        annotation = source.__annotations__.get("return")
+    for word in re.findall(r"\b[A-Z]\w+", str(annotation or "")):
+        module = sys.modules[source.__module__]
+        if not hasattr(module, word) and (path := _list_imports(module).get(word)):  # Only type checkers import it.
+            module = import_module(path)
+        if inspect.isclass(cls := getattr(module, word, None)) and cls not in skipped:
+            yield from ((f"result {key.split()[1]} {name}", parameters) for _, name, parameters in _members(cls))
+
+
+@cache
+def _list_imports(module: Any) -> dict[str, str]:
+    return {name: path for path, name in _parse_imports(inspect.getsource(module))}
+
+
+def _parse_imports(text: str) -> Iterator[tuple[str, str]]:
+    """Yield the module and the name of everything that some code or text imports from dmtl."""
+    for path, names in re.findall(r"from (dmtl[\w.]*) import (\([^)]*\)|[\w, ]+)", text):
+        yield from ((path, name) for name in re.findall(r"(\w+)(?: as \w+)?", names))
+
+
+def list_used_names(project: Path) -> set[str]:
+    """Return the dotted names that the README, the manual and the examples of a project import or mention."""
+    names = set()
+    for pattern in ("README.md", "docs/**/*.md", "examples/**/*.py", "examples/**/*.ipynb", "examples/**/*.md"):
+        for text in (path.read_text() for path in project.glob(pattern)):
+            names |= {*map(".".join, _parse_imports(text)), *re.findall(r"\bdmtl(?:\.\w+){2,}", text)}
+    return {name for name in names if name.rpartition(".")[0] not in DOCUMENTED}
+
+
+def look_up_used(names: Iterable[str]) -> Surface:
+    """Return the surface of those among the dotted names that exist."""
+    found: Surface = {}
+    for name in sorted(names):
+        with suppress(AttributeError, ImportError):
+            thing = resolve_name(name)
+            found[f"used {name}"] = _parameters(thing) if inspect.isfunction(thing) else None
+    return found
 
 
 def _commands() -> Iterator[tuple[str, list[str] | None]]:
@@ -159,6 +225,8 @@ def _components() -> Iterator[tuple[str, list[str] | None]]:
         for name in registry.names(kind):
             component = registry.find(kind, name)
             yield f"piece {kind} {name}", _parameters(component) if dataclasses.is_dataclass(component) else None
+            if dataclasses.is_dataclass(component) and (fields := dataclasses.fields(component)):
+                yield f"pickle {kind} {name}", [field.name for field in fields]
     config = dmtl.Config()
     yield "config", ["*", *(f"{key}={_text(getattr(config, key))}" for key in config.__struct_fields__)]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import pickle
 import subprocess
 import sys
@@ -11,9 +12,10 @@ from pathlib import Path
 import pytest
 
 import dmtl
+from dmtl.experiment.registry import find_component
 from dmtl.legacy import FormerInterfaceWarning, paths
 from dmtl.legacy._names import FORMER_NAMES
-from tests.releases.surface import breaks, exists, releases, surface
+from tests.releases.surface import breaks, exists, look_up_used, releases, surface
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.legacy.FormerInterfaceWarning")
 LINES = (Path(__file__).parent / "superseded.txt").read_text().splitlines()
@@ -22,6 +24,7 @@ LINES = (Path(__file__).parent / "superseded.txt").read_text().splitlines()
 def test_every_break_of_a_release_is_a_choice_of_the_second_one_or_is_listed():
     known, now = list(releases().values()), surface(inherited=True)
     now |= {key: None for was in known for key in was if key.startswith("module ") and exists(key.split()[1])}
+    now |= look_up_used({key.split()[1] for was in known for key in was if key.startswith("used ")})
     found = set()
     for place, was in enumerate(known):
         # Only the first two releases contradict each other; a later one cannot excuse its own breaks.
@@ -147,3 +150,27 @@ def test_methods_keep_the_members_that_only_tests_read_with_their_released_value
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
     assert done.stdout == "{'strength': 0.0} True False True\n"
     assert "Method.unpenalised is deprecated" in done.stderr
+
+
+def test_a_package_that_was_a_module_and_the_conditions_of_a_plan_keep_their_former_names():
+    code = (
+        "from dmtl.algorithms.local_steps import adam, common_step, descent, near, shorter, steady_adam, steps_of\n"
+        "import dmtl\n"
+        "links = dmtl.plan(dmtl.Config(ranks=4, link='age=2')).conditions\n"
+        "assert (links.age, links.connected, links.reach) == (links.find_age, links.is_connected, links.max_lookback)"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
+    assert len({line for line in done.stderr.splitlines() if "is deprecated" in line}) == 10
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11, 4), reason="dataclasses replaces __setstate__")
+def test_the_pickle_of_a_release_gives_each_setting_its_value_or_its_default():
+    layouts = {(key, *names) for was in releases().values() for key, names in was.items() if key.startswith("pickle ")}
+    # The second release has put another setting in the place of merge_from, so their pickles cannot be told apart.
+    layouts.remove(("pickle algorithm fedspd", "components", "step_size", "epochs", "merge_from", "spread"))
+    for key, *former_names in layouts:
+        component = object.__new__(find_component(*key.removeprefix("pickle ").rsplit(" ", 1)))
+        names = [getattr(component, "_former_keywords", {}).get(name, name) for name in former_names]
+        component.__setstate__(names)  # Each setting has its own name as its value.
+        for field in dataclasses.fields(component):
+            assert getattr(component, field.name) == (field.name if field.name in names else field.default), key

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
@@ -130,3 +131,4 @@ class Auto(EmpiricalBayes):
 
     sealed: ClassVar[bool] = False  # type: ignore[misc]  # The planner chooses this, not the user.
     hedged: ClassVar[bool] = True  # type: ignore[misc]
+    _inserted_settings: ClassVar[Mapping[str, int]] = {"trust_majority": 9}
