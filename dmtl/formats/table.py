@@ -20,6 +20,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_EXACT_LOCAL",
     "FIRST_FORMAT_WITH_FILLED_PLACES",
     "FIRST_FORMAT_WITH_FULL_FORWARDING",
+    "FIRST_FORMAT_WITH_HEEDED_SETTINGS",
     "FIRST_FORMAT_WITH_HELD_OUT_SCORES",
     "FIRST_FORMAT_WITH_HONEST_RANK",
     "FIRST_FORMAT_WITH_KEPT_CLASSES",
@@ -114,6 +115,8 @@ FIRST_FORMAT_WITH_FULL_FORWARDING = 10
 """
 FIRST_FORMAT_WITH_LEARNT_STRENGTH = 11
 """Before this format, ``--screen auto`` left the strength of 'laplacian' at 1."""
+FIRST_FORMAT_WITH_HEEDED_SETTINGS = 12
+"""A stated ``l2`` keeps the strength fixed under ``--screen auto``, and ``--stop`` refuses an unknown metric."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

@@ -68,6 +68,10 @@ INITIAL_LOSS_SHARE = 0.01
 """This share of the initial loss is added to a loss, because beside a loss near 0 no change would be small enough."""
 _TINY = 1e-300
 """The least divisor, for losses that are exactly 0."""
+_RISING_METRICS = ("r2", "accuracy", "auc")
+"""The last words in the names of metrics for which higher is better."""
+_UNMEASURED = -np.inf
+"""The result of a check in which no rank had the metric."""
 
 
 class Goal(NamedTuple):
@@ -136,7 +140,8 @@ class Until(Wrapped[State]):
     rank. For least squares that compares the root mean square of the change of the predictions with that of the
     residuals; for classes it is the divergence of the predicted probabilities. The goal ``stalled`` means that the mean
     loss on held-out rows, or on training rows where nothing is held out, is not lower than it was ``limit`` rounds
-    before. A metric as the goal means that its mean over all ranks that have it is at most the limit.
+    before. A metric as the goal means that its mean over all ranks that have it is at most the limit, or at
+    least the limit if higher is better. A metric that no rank has is never reached.
 
     With ``bounded`` votes a mean loss is not compared with the last one. Each rank compares its own, and the mean is
     that of these changes, each of at most a quarter. So a rank with huge losses has no more say than any other.
@@ -219,6 +224,8 @@ class Until(Wrapped[State]):
         figure = self.goal.figure
         limit = self._limit
         answer = state.answer
+        if answer == _UNMEASURED:
+            return f"{'no rank has' if self.shape[0] else 'a rank lacks'} the metric {figure}"
         if not isfinite(answer):
             return "too few to tell whether models have converged"
         if self._uses_predictions:
@@ -311,6 +318,11 @@ class Until(Wrapped[State]):
         """
         return self.goal.limit**2 if self.goal.predictions and self.noisy else self.goal.limit
 
+    @property
+    def _sign(self) -> int:
+        """The factor, 1 or -1, that turns the goal's metric into one for which lower is better."""
+        return -1 if self.goal.figure.rpartition("_")[2] in _RISING_METRICS else 1
+
     def _count_steps(self, state: State) -> int:
         """Return the steps of the method so far; unless it counts them itself, each round is one."""
         steps = self.inner.steps_taken(state.inner)
@@ -330,8 +342,6 @@ class Until(Wrapped[State]):
             previous_loss = state.last
             state = state._replace(last=value)
             value = compute_vote(value, previous_loss)
-        if not (has_value or self.shape[0]):
-            value = np.inf  # A rank that decides alone cannot reach a goal on rows that it lacks.
         question = Question.begin(value, has_value, state.x.dtype)
         return self._end_check_if_ready(state._replace(asked=question, pause=1), task)
 
@@ -375,12 +385,14 @@ class Until(Wrapped[State]):
             return _Verdict(change <= NOISE_FACTOR * self._limit, change, answer)
         if figure == SETTLED:
             return _Verdict(answer <= self._limit, answer, number(task.loss(state.x)))
-        return _Verdict(answer <= self._limit, answer, state.last)
+        if number(state.asked.known.x[0]) == 0:  # An average of zeros is exactly 0 on all ranks.
+            return _Verdict(False, _UNMEASURED, state.last)
+        return _Verdict(answer <= self._sign * self._limit, self._sign * answer, state.last)
 
     def _measure_progress(self, state: State, task: Task, view: View) -> tuple[float, bool]:
         """Return the number that this rank contributes to a check, and whether it has such a number.
 
-        For ``stalled`` it is the held-out loss, or else the training loss. For a metric it is the metric's value. For
+        For ``stalled`` it is the held-out loss, or else the training loss. For a metric it is the signed value. For
         ``settled`` it is the loss if models are noisy, and otherwise the relative change since the last check, which
         for predictions is at least the solver's residual.
         """
@@ -391,7 +403,7 @@ class Until(Wrapped[State]):
             return loss if has_rows else float(task.loss(x)), True
         if figure != SETTLED:
             metrics = self.inner.evaluate(state.inner, task)
-            return metrics.get(figure, 0.0), figure in metrics
+            return self._sign * metrics.get(figure, 0.0), figure in metrics
         if self.noisy:
             return float(task.loss(x)) + INITIAL_LOSS_SHARE * state.start, True
         if not self.goal.predictions:
@@ -464,8 +476,11 @@ def compute_held_out_loss(task: Task, x: Vec) -> tuple[float, bool]:
 def _check_metric(name: str, metrics: Mapping[str, float], rank: int) -> None:
     """Raise ConfigError if the metric ``name`` is unknown.
 
-    A rank that lacks the rows for the metric, such as test rows, raises nothing, and abstains from the checks.
+    A rank that lacks the rows for the metric, such as test rows, raises nothing, and abstains from the checks. So does
+    one whose targets are constant, and therefore have no R2.
     """
-    prefix = name.rpartition("_")[0]
+    prefix, _, last_word = name.rpartition("_")
+    if last_word == "r2" and f"{prefix}_rmse" in metrics:
+        return
     if name not in metrics and any(key.startswith(prefix) for key in metrics):
         raise ConfigError(f"--stop {name}: rank {rank} has no such metric. Known: {', '.join(metrics)}.")

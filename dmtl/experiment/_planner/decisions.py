@@ -44,7 +44,7 @@ class DecisionLog(NamedTuple):
         """Return the value that the user has stated for a setting, or None if it is unset."""
         value = None
         if setting.startswith(METHOD_PREFIX):
-            value = self._find_stated_for_method(setting.removeprefix(METHOD_PREFIX))
+            value = self.find_stated_for_component("algorithm", setting.removeprefix(METHOD_PREFIX))
         elif setting in Config.__struct_fields__ and is_stated(self.request, setting):
             value = getattr(self.request, setting)
         return None if value == _UNSET_VALUES.get(setting, "auto") else value
@@ -90,17 +90,17 @@ class DecisionLog(NamedTuple):
         """
         return self._replace(config=msgspec.structs.replace(self.config, **values))
 
-    def _find_stated_for_method(self, name: str) -> Any:
-        """Return the value that the user has stated for the method's setting ``name``, or None."""
-        spec = self.request.algorithm
+    def find_stated_for_component(self, kind: str, name: str) -> Any:
+        """Return the value that the user has stated for the setting ``name`` of the method or the task, or None."""
+        spec = getattr(self.request, kind) or {}
         if name not in spec and "" not in spec:
             return None
-        method = make_from_spec("algorithm", spec)
-        value = getattr(method, name, None)
+        component = make_from_spec(kind, spec)
+        value = getattr(component, name, None)
         if name in spec and not isinstance(spec, Given):
             return value
         # An object or a positional value does not show which settings the user has named, so defaults count as unset.
-        field = getattr(method, "__dataclass_fields__", {}).get(name)
+        field = getattr(component, "__dataclass_fields__", {}).get(name)
         return None if field is None or value == field.default else value
 
 

@@ -2,25 +2,30 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from dmtl.algorithms.coupled.laplacian import Laplacian, has_auto_strength
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Method
+from dmtl.core.types import Method, Task
 from dmtl.experiment._defence.auto_screen import is_screen_auto
 from dmtl.experiment._planner.decisions import DecisionLog
-from dmtl.experiment._planner.personalising import MAX_FEATURES
+from dmtl.experiment._planner.personalising import MAX_FEATURES, PERSONALISABLE_LOSSES
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.solvers import has_batches
 from dmtl.experiment.specs import describe_as_spec
 from dmtl.experiment.termination import MIN_FIXED_ROUNDS, describe_unreliability
-from dmtl.formats.table import FIRST_FORMAT_WITH_LEARNT_STRENGTH
+from dmtl.formats.table import FIRST_FORMAT_WITH_HEEDED_SETTINGS, FIRST_FORMAT_WITH_LEARNT_STRENGTH
+from dmtl.tasks.linear import LinearTask
 
-__all__ = ["ADAPTIVE_LOSSES", "decide_strength"]
+__all__ = ["ADAPTIVE_LOSSES", "decide_strength", "warn_of_ignored_ridge"]
 
 ADAPTIVE_LOSSES = ("least-squares", "logistic", "softmax")
 """The losses with which the strength can be learnt. On count data, learning has not beaten a fixed strength."""
 _STRENGTH_SETTING = METHOD_PREFIX + "strength"
+_DEFAULT_RIDGE = 1e-3
+"""The l2 of the linear losses. Built tasks and stored settings have it whether or not the user has stated it."""
 
 
 def decide_strength(log: DecisionLog, method: Method, facts: RunFacts) -> tuple[DecisionLog, Method]:
@@ -52,11 +57,30 @@ def decide_strength(log: DecisionLog, method: Method, facts: RunFacts) -> tuple[
     return log, method
 
 
+def warn_of_ignored_ridge(method: Method, config: Config, tasks: Sequence[Task]) -> list[str]:
+    """Return a warning if a setting makes the method learn its ridge, and the loss or a given task states another."""
+    if has_auto_strength(method):
+        learner = "laplacian:strength=auto"
+        alternative = "laplacian:strength=1"
+    elif config.algorithm["name"] == "local" and getattr(method, "best", False):
+        learner = "local:best=true"
+        alternative = "local"
+    else:
+        return []
+    ridges = [config.task.get("l2")] if config.task and config.task["name"] in PERSONALISABLE_LOSSES else []
+    # A task with a solution has chosen its ridge itself, by l2=auto.
+    ridges += [task.settings.l2 for task in tasks if isinstance(task, LinearTask) and task.solution is None]
+    ridge = next((ridge for ridge in ridges if ridge not in (None, "auto", _DEFAULT_RIDGE)), None)
+    if ridge is None:
+        return []
+    return [f"{learner!r} learns its own ridge, so l2={ridge} has no effect on its models. {alternative!r} uses it."]
+
+
 def _is_left_to_auto(log: DecisionLog, method: Laplacian, facts: RunFacts) -> bool:
     """Return whether ``--screen auto`` may choose ``strength=auto``.
 
-    The run must personalise, leave 'laplacian' at its defaults, and be able to learn the strength. It must have neither
-    ``--tune`` nor mini-batches, and some rank must have more than two neighbours.
+    The run must personalise, leave 'laplacian' at its defaults, and be able to learn the strength. It must have no
+    ``--tune``, stated ridge or mini-batches, and some rank must have more than two neighbours.
     """
     config = log.config
     if not (
@@ -64,6 +88,9 @@ def _is_left_to_auto(log: DecisionLog, method: Laplacian, facts: RunFacts) -> bo
     ):
         return False
     if method != Laplacian() or log.find_stated_value(_STRENGTH_SETTING) is not None or config.tune:
+        return False
+    has_stated_ridge = log.find_stated_for_component("task", "l2") not in (None, "auto")
+    if has_stated_ridge and get_true_format(config) >= FIRST_FORMAT_WITH_HEEDED_SETTINGS:
         return False
     topology = facts.network.topology
     if all(len(topology.sources(rank)) <= 2 for rank in range(topology.size)):

@@ -9,17 +9,23 @@ from __future__ import annotations
 from typing import Any
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
+from dmtl.algorithms.wrappers.until import SETTLED, STALLED
+from dmtl.core.errors import ConfigError
 from dmtl.core.types import Algorithm, Method, Screen
 from dmtl.experiment._defence.auto_screen import is_screen_used
 from dmtl.experiment._defence.powerless import warn_of_powerless_attacks
 from dmtl.experiment._own_components import warn_of_ignored_batches
 from dmtl.experiment._planner.decisions import DecisionLog, has_auto_screen
 from dmtl.experiment._planner.situation import RunFacts
+from dmtl.experiment._planner.strength import warn_of_ignored_ridge
 from dmtl.experiment.checks import check_run
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, get_true_format
+from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.specs import make_from_spec
+from dmtl.experiment.termination import GAP, parse_stop
 from dmtl.experiment.tuning import DEFAULT_HELD_OUT as TUNED_ON
 from dmtl.experiment.wrappers import apply_wrappers
+from dmtl.formats.table import FIRST_FORMAT_WITH_HEEDED_SETTINGS
 
 __all__ = ["HELD_OUT", "bind_and_wrap", "check_method", "decide_held_out", "describe_unfinished"]
 
@@ -77,9 +83,33 @@ def check_method(log: DecisionLog, method: Method, bound_method: Method, screen:
     )
     warnings += warn_of_powerless_attacks(method, byzantine)
     warnings += warn_of_ignored_batches(method, config, facts.tasks)
+    warnings += warn_of_ignored_ridge(method, config, facts.tasks)
+    warnings += _check_stop_metric(config, facts)
     if unfinished_warning := describe_unfinished(method, config):
         warnings.append(unfinished_warning)
     return warnings
+
+
+def _check_stop_metric(config: Config, facts: RunFacts) -> list[str]:
+    """Raise ConfigError if ``--stop`` names a metric that no built-in loss has. A stored run gets a warning instead.
+
+    The user's own tasks and methods may have any metric on any rank, which only the run can find out.
+    """
+    is_built_in = (config.task or {}).get("name") in BUILTIN["task"] and config.algorithm["name"] in BUILTIN[
+        "algorithm"
+    ]
+    if facts.tasks or not (config.stop and is_built_in):
+        return []
+    name = parse_stop(config.stop).figure
+    if name in (SETTLED, STALLED, GAP, "train_loss", "backdoor_success") or name.startswith(("held_out_", "test_")):
+        return []
+    objection = (
+        f"--stop {config.stop}: no rank has the metric {name}. Name train_loss, or a metric of the held-out or test "
+        f"rows, such as held_out_error or test_rmse."
+    )
+    if get_true_format(config) < FIRST_FORMAT_WITH_HEEDED_SETTINGS:
+        return [objection]
+    raise ConfigError(objection)
 
 
 def describe_unfinished(method: Method, config: Config, planned_rounds: int = 0) -> str:

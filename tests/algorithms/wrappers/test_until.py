@@ -100,6 +100,7 @@ def test_settings_are_those_with_the_best_votes_and_the_last_run_learns_all_rows
     [
         ({"stop": "held_out_rmse=0.1"}, "--held-out"),
         ({"stop": "test_rmze=0.1"}, "test_rmse"),
+        ({"stop": "val_loss=0.2"}, "no rank has the metric val_loss"),
         ({"stop": "settled=0.1%", "link": "drop=0.1"}, "drop"),
         ({"tune": "strength"}, "strength"),
         ({"tune": "l2=x"}, "l2"),
@@ -110,3 +111,36 @@ def test_settings_are_those_with_the_best_votes_and_the_last_run_learns_all_rows
 def test_wrong_goals_and_settings_are_refused(settings, named):
     with pytest.raises((ConfigError, CompatibilityError), match=named):
         run(**settings)
+
+
+@pytest.mark.parametrize("algorithm", ["diffusion:0.005", "local:step_size=0.005"])
+def test_a_metric_for_which_higher_is_better_must_rise_to_its_goal(algorithm):
+    nodes, states = run(data="synthetic:rows=60,features=4,clusters=1", algorithm=algorithm, stop="test_r2=0.6")
+    mean = np.mean([node.task.evaluate(state.x)["test_r2"] for node, state in zip(nodes, states, strict=True)])
+    assert all(state.model.over and state.model.round > MIN_STEPS_BEFORE_CHECK for state in states)
+    assert np.mean([state.model.answer for state in states]) == pytest.approx(mean)
+    assert mean >= 0.6
+
+
+@pytest.mark.parametrize("algorithm", ["diffusion", "local:exact=false"])
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"stop": "test_rmse=9", "test": 0},
+        {"stop": "test_r2=0.1", "data": "synthetic:rows=5,features=2", "test": 0.2},  # One test row has no variance.
+        {"stop": "val_loss=9", "format": 11},
+    ],
+    ids=str,
+)
+def test_a_metric_that_no_rank_has_is_never_reached(algorithm, settings):
+    nodes, states = run(algorithm=algorithm, rounds=50, **settings)
+    assert not any(state.model.over for state in states)
+    assert f"the metric {settings['stop'].partition('=')[0]}" in nodes[0].algorithm.ending(states[0].model)
+
+
+def test_a_metric_of_the_users_own_counts_if_one_rank_has_it(monkeypatch):
+    tasks = quadratics(4)
+    with pytest.warns(Warning, match="no rank has the metric val_loss"):
+        simulate("ring", tasks, "diffusion", stop="val_loss=0.2", rounds=60)
+    monkeypatch.setattr(type(tasks[0]), "evaluate", lambda task, w: {"val_loss": 0.1} if task is tasks[2] else {})
+    assert simulate("ring", tasks, "diffusion", stop="val_loss=0.2", rounds=60).states[0].view.round < 40

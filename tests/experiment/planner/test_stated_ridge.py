@@ -1,0 +1,59 @@
+"""The ridge that a user states changes the models, or a warning says that it does not."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.plan import plan
+from dmtl.runtime.simulated import run_nodes
+from dmtl.tasks import LeastSquares
+
+RUN = {"data": "synthetic:rows=20,features=3", "ranks": 5, "topology": "complete", "algorithm": "laplacian"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_used"),
+    [
+        ({"screen": "auto", "rounds": 5}, True),
+        ({"screen": "auto", "rounds": 5, "format": 11}, False),
+        ({"algorithm": "laplacian:strength=auto", "rounds": 5}, False),
+        ({"algorithm": "local"}, True),
+        ({"algorithm": "local:best=true"}, False),
+        ({"algorithm": "auto"}, False),
+    ],
+    ids=str,
+)
+def test_a_ridge_acts_or_is_named(settings, is_used):
+    plans = [plan(parse_config(RUN | settings | {"task": f"least-squares:l2={l2}"})) for l2 in (0.01, 50)]
+    weak, strong = ([state.x for state in run_nodes([*map(run.node, range(5))], run.config.rounds)] for run in plans)
+    assert np.allclose(weak, strong) != is_used
+    assert any("l2=50" in warning for warning in plans[1].warnings) != is_used
+
+
+@pytest.mark.parametrize(
+    ("task", "strength"),
+    [
+        ("least-squares", "auto"),
+        ("least-squares:l2=auto", "auto"),
+        (LeastSquares(), "auto"),
+        ("least-squares:l2=0.001", 1),
+        ("least-squares:5", 1),
+        (LeastSquares(l2=0.0), 1),
+    ],
+    ids=str,
+)
+def test_only_a_stated_number_keeps_the_strength_fixed(task, strength):
+    planned = plan(dmtl.Config(**RUN, screen="auto", task=task))
+    for run in (planned, plan(planned.config)):
+        assert run.config.algorithm["strength"] == strength
+        assert not any("l2" in warning for warning in run.warnings)
+
+
+@pytest.mark.parametrize(("l2", "is_named"), [(50, True), (0.001, False), ("auto", False)])
+def test_the_ridge_of_tasks_that_the_user_has_built_is_named(l2, is_named, recwarn):
+    built = plan(parse_config(RUN | {"task": f"least-squares:l2={l2}"}))
+    dmtl.simulate("complete", [built.node(rank).task for rank in range(5)], "laplacian:strength=auto", rounds=2)
+    assert any("l2=" in str(warning.message) for warning in recwarn) == is_named
