@@ -17,6 +17,7 @@ from dmtl._inputs.files import open_regular
 from dmtl._inputs.text import escape_controls
 from dmtl.cli._columns import Column, build_tables, wrap_name
 from dmtl.experiment.config import OPEN_END
+from dmtl.formats._reading import UnreadableError
 from dmtl.formats._run_files import MAX_EVENT_BYTES, MAX_EVENT_FILE_BYTES, compute_start_key
 from dmtl.results.files import count_run_ranks, open_run, parse_event, parse_line_rank, read_config
 from dmtl.results.report.formatting import format_number, make_console, wrap_to_terminal
@@ -223,11 +224,21 @@ def watch_run(folder: str, once: bool) -> None:
         _follow_run(watcher, lambda states: live.update(_render_table(watcher, states, output.width), refresh=True))
 
 
+def _poll_with_retries(watcher: Watcher, retries: int = 5) -> list[RankState]:
+    """Return the states of all ranks, and try again after a failed read, which network file systems have at times."""
+    for _ in range(retries):
+        try:
+            return watcher.poll_states()
+        except UnreadableError:
+            time.sleep(POLL_SECONDS)
+    return watcher.poll_states()
+
+
 def _follow_run(watcher: Watcher, show: Callable[[list[RankState]], None]) -> None:
     """Poll the states and pass them to ``show`` until all ranks have ended or failed, or until Ctrl-C."""
     try:
         while True:
-            states = watcher.poll_states()
+            states = _poll_with_retries(watcher)
             show(states)
             if states and all(state.state in _FINAL_STATES for state in states):
                 return

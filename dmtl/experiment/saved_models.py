@@ -37,6 +37,7 @@ from dmtl.data.tables.schema import Schema
 from dmtl.experiment._stored_code import admit_stored_code, is_own_code, list_import_paths
 from dmtl.experiment._stored_inference import OwnPosterior, Population, read_population, read_posterior
 from dmtl.experiment.specs import make_from_spec
+from dmtl.formats._reading import skip_if_absent
 from dmtl.formats._run_files import ChosenFiles, choose_files
 from dmtl.formats.host_files import Place
 from dmtl.formats.numbers import NewerFormatError, check_format_number
@@ -228,11 +229,9 @@ def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None
 
 def read_model(location: Place) -> Model:
     """Read one model file; raise ResultsError if it is damaged or holds no model."""
-    try:
-        content = location.read()
-    except OSError as error:
-        raise ResultsError(f"{location} holds no model of dmtl, or a damaged one: {error}.") from error
-    return unpack_model(content, location)
+    with skip_if_absent(location.path):
+        return unpack_model(location.read(), location)
+    raise ResultsError(f"{location} holds no model of dmtl: it is missing, too large or no regular file.")
 
 
 def fill_model_defaults(model: Model, format_version: int) -> Model:

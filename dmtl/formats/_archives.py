@@ -9,12 +9,13 @@ import re
 import tarfile
 from collections.abc import Mapping
 from functools import lru_cache
-from mmap import ACCESS_READ, mmap
+from mmap import mmap
 from pathlib import Path
 from typing import NamedTuple
 
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
+from dmtl.formats._reading import map_file, skip_if_absent
 
 __all__ = ["MAX_ARCHIVE_BYTES", "TAR_BLOCK_BYTES", "Place", "Stamp", "list_folder", "list_members", "parse_file_name"]
 
@@ -107,12 +108,11 @@ def parse_file_name(name: str) -> FileName | None:
 
 
 def list_members(path: Path) -> Mapping[str, Place]:
-    """Return the location of each complete member of an archive, by name."""
-    try:
+    """Return the location of each complete member of an archive, by name. Raises UnreadableError."""
+    with skip_if_absent(path):
         status = path.stat()
-    except OSError:
-        return {}
-    return _scan_archive(path, status.st_size, status.st_mtime_ns)
+        return _scan_archive(path, status.st_size, status.st_mtime_ns)
+    return {}
 
 
 @lru_cache(maxsize=16)
@@ -124,25 +124,22 @@ def _scan_archive(path: Path, size: int, mtime_ns: int) -> Mapping[str, Place]:
     members: dict[str, Place] = {}
     if size < TAR_BLOCK_BYTES:
         return members
-    try:
-        with open_regular(path, MAX_ARCHIVE_BYTES) as file, mmap(file.fileno(), 0, access=ACCESS_READ) as content:
-            offset = 0 if _parse_header(content, 0) else _find_next_header(content, 0)
-            while offset >= 0:
-                header = _parse_header(content, offset)
-                assert header is not None
-                start = offset + TAR_BLOCK_BYTES
-                end = start + header.size + -header.size % TAR_BLOCK_BYTES
-                offset = end if _parse_header(content, end) else _find_next_header(content, start)
-                # A member that was cut off reaches into the next one, or beyond the end.
-                if header.isreg() and end <= (offset if offset >= 0 else len(content)):
-                    stamp = Stamp.parse(header.uname)
-                    members[header.name] = Place(path, start, header.size, int(header.mtime), stamp)
-    except (OSError, ValueError):
-        pass
+    with open_regular(path, MAX_ARCHIVE_BYTES) as file, map_file(file) as content:
+        offset = 0 if _parse_header(content, 0) else _find_next_header(content, 0)
+        while offset >= 0:
+            header = _parse_header(content, offset)
+            assert header is not None
+            start = offset + TAR_BLOCK_BYTES
+            end = start + header.size + -header.size % TAR_BLOCK_BYTES
+            offset = end if _parse_header(content, end) else _find_next_header(content, start)
+            # A member that was cut off reaches into the next one, or beyond the end.
+            if header.isreg() and end <= (offset if offset >= 0 else len(content)):
+                stamp = Stamp.parse(header.uname)
+                members[header.name] = Place(path, start, header.size, int(header.mtime), stamp)
     return members
 
 
-def _find_next_header(content: mmap, start: int) -> int:
+def _find_next_header(content: mmap | bytes, start: int) -> int:
     """Return the offset of the first valid header at or after ``start``, or -1 if there is none."""
     offset = start
     while (offset := content.find(_MAGIC, offset + _MAGIC_AT) - _MAGIC_AT) >= start:
@@ -152,7 +149,7 @@ def _find_next_header(content: mmap, start: int) -> int:
     return -1
 
 
-def _parse_header(content: mmap, offset: int) -> tarfile.TarInfo | None:
+def _parse_header(content: mmap | bytes, offset: int) -> tarfile.TarInfo | None:
     """Return the tar header at an offset, or None if there is no valid one."""
     if (
         not 0 <= offset <= len(content) - TAR_BLOCK_BYTES

@@ -10,12 +10,14 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from mmap import ACCESS_COPY, ACCESS_READ, mmap
 from pathlib import Path
+from typing import IO
 
 from dmtl.core.errors import ResultsError
 
-__all__ = ["UnreadableError", "skip_if_absent"]
+__all__ = ["UnreadableError", "map_file", "skip_if_absent", "skip_if_incomplete"]
 
 _NO_FILE_ERRORS = (None, errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENXIO, errno.ENAMETOOLONG)
 """The error numbers which say that no regular file has this path. The refusals of ``open_regular`` have no number."""
@@ -27,14 +29,35 @@ class UnreadableError(ResultsError):
 
 @contextmanager
 def skip_if_absent(path: Path) -> Iterator[None]:
-    """Leave the block if ``path`` is missing or ``open_regular`` refuses it. Other OSErrors become UnreadableError."""
+    """Leave the block if ``path`` is missing or ``open_regular`` refuses it. Other failures become UnreadableError."""
     try:
         yield
     except ResultsError:
         raise
+    except MemoryError as error:
+        raise UnreadableError(f"cannot read {path}: there is too little memory. Give the process more.") from error
     except OSError as error:
         is_deleted_by_another_host = error.errno == errno.ESTALE and not os.path.lexists(path)
         if not (error.errno in _NO_FILE_ERRORS or is_deleted_by_another_host):
             raise UnreadableError(
                 f"cannot read {path}: {error.strerror}. Make it readable, or move it elsewhere to do without it."
             ) from error
+
+
+@contextmanager
+def skip_if_incomplete() -> Iterator[None]:
+    """Leave the block if a run's folder is missing, unfinished or damaged, but not if the system fails to read it."""
+    try:
+        yield
+    except UnreadableError:
+        raise
+    except ResultsError:
+        return
+
+
+def map_file(file: IO[bytes]) -> AbstractContextManager[mmap | bytes]:
+    """Return the content of a file as a memory map, or as bytes if it is empty or its file system has no such maps."""
+    for access in (ACCESS_READ, ACCESS_COPY):  # Some FUSE mounts have only private maps.
+        with suppress(OSError, ValueError):
+            return mmap(file.fileno(), 0, access=access)
+    return nullcontext(file.read())

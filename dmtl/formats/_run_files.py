@@ -22,7 +22,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
-from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
@@ -32,6 +31,7 @@ from dmtl._inputs.files import open_regular, read_text
 from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.core.errors import DmtlError
 from dmtl.formats._archives import Place, Stamp, list_folder, list_members, parse_file_name
+from dmtl.formats._reading import map_file, skip_if_absent
 
 __all__ = [
     "COPY_ADVICE",
@@ -366,11 +366,7 @@ def _find_event_files(paths: Iterable[Path]) -> Iterator[_EventFile]:
 def _read_starts(path: Path, rank: int) -> Iterator[_Start]:
     """Yield the start events in a file, skipping damaged ones. ``rank`` is -1 for the file of a whole host."""
     last_starts = dict[int, _Start]()
-    with (
-        suppress(OSError, ValueError),
-        open_regular(path, MAX_EVENT_FILE_BYTES) as file,
-        mmap(file.fileno(), 0, access=ACCESS_READ) as content,
-    ):
+    with skip_if_absent(path), open_regular(path, MAX_EVENT_FILE_BYTES) as file, map_file(file) as content:
         end = 0
         while match := _START_EVENT.search(content, end):
             line_start = content.rfind(b"\n", 0, match.start()) + 1
@@ -444,14 +440,14 @@ def _has_matching_settings(folder: Path, start: _Start) -> bool:
     import tomllib
     from pkgutil import resolve_name
 
+    settings = _read_settings(folder)
     with suppress(DmtlError, ValueError, RecursionError):
-        return bool(start.run == resolve_name(_HASH_STORED_RUN)(tomllib.loads(_read_settings(folder)), start.identity))
+        return bool(start.run == resolve_name(_HASH_STORED_RUN)(tomllib.loads(settings), start.identity))
     return False
 
 
 def _read_settings(folder: Path) -> str:
-    """Return the text of the folder's ``config.toml``, or an empty string if it cannot be read."""
-    try:
+    """Return the text of the folder's ``config.toml``, or an empty string if it is absent or no text."""
+    with suppress(ValueError), skip_if_absent(folder / "config.toml"):
         return read_text(folder / "config.toml", 2**20)
-    except (OSError, ValueError):
-        return ""
+    return ""

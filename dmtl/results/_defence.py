@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
 from itertools import repeat
@@ -22,12 +21,12 @@ import msgspec
 
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl._inputs.text import escape_controls
-from dmtl.core.errors import ResultsError
 from dmtl.core.message_status import DESCRIPTIONS
 from dmtl.experiment._defence.safeguard import name_defence
 from dmtl.experiment.families import format_screen_name
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
+from dmtl.formats._reading import skip_if_incomplete
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
 from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, Defence, Influence, RankWeight, name_tasks
 from dmtl.results._model.fit_record import read_fit_record
@@ -146,7 +145,7 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
     if summary is None and method == _SUMMARY_METHOD:
         from dmtl.results._model.summarise import summarise_models  # Other methods do not need this import.
 
-        with suppress(ResultsError):  # The run is unfinished, which the reader of the run reports.
+        with skip_if_incomplete():  # The run is unfinished, which the reader of the run reports.
             models = read_models(folder)
             summary = summarise_models(models, read_fit_record(folder, models))
     return _assess_defence(config["byzantine"], method, screen, logs, summary, dead_ranks)

@@ -16,6 +16,7 @@ import msgspec
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.core.errors import ResultsError
+from dmtl.formats._reading import UnreadableError
 from dmtl.formats._run_files import choose_files
 from dmtl.results.files import Log, read_events, read_logs, read_rank_logs
 
@@ -104,6 +105,8 @@ def list_site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
         if not (unwritten_ranks or files.has_lost_rank):
             return []
         logs = read_logs(files)
+    except UnreadableError:
+        raise
     except (OSError, ResultsError):
         return []
     sites = {rank: Site(rank) for rank in unwritten_ranks}

@@ -21,6 +21,7 @@ from dmtl.experiment.termination import (
     find_trend,
     measure_change,
 )
+from dmtl.formats._reading import UnreadableError, skip_if_incomplete
 from dmtl.formats._run_files import MAX_EVENT_FILE_BYTES, choose_files, find_start_keys
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
@@ -266,14 +267,11 @@ def judge_losses(
 
 def _find_unfinished_ranks(folder: Path, ranks: int) -> set[int]:
     """Return the ranks without a final state, if the run has lost a rank. Their last evaluations are not results."""
-    try:
+    with skip_if_incomplete():
         files = choose_files(folder)
-        if not files.has_lost_rank:
-            return set()
-        result_files = files.results
-    except (OSError, ResultsError):
-        return set()
-    return {rank for rank in range(ranks) if f"rank-{rank:04d}.npz" not in result_files}
+        if files.has_lost_rank:
+            return {rank for rank in range(ranks) if f"rank-{rank:04d}.npz" not in files.results}
+    return set()
 
 
 def _align_losses(*evaluations: Losses) -> list[Any]:
@@ -378,7 +376,7 @@ def _find_baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
     for path in sorted(folder.parent.glob("*/config.toml"))[:MAX_FOLDERS]:
         try:
             settings = read_settings(path.parent)
-        except NewerFormatError:  # A folder beside this one is no reason to fail.
+        except (NewerFormatError, UnreadableError):  # A folder beside this one is no reason to fail.
             continue
         has_same_test_rows = all(
             get_test_setting(settings, key) == get_test_setting(config, key) for key in TEST_SETTINGS

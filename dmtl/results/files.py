@@ -29,6 +29,7 @@ from numpy.lib import format as npy
 
 from dmtl._inputs.files import open_regular, read_text
 from dmtl.core.errors import ResultsError
+from dmtl.formats._reading import skip_if_absent
 from dmtl.formats._run_files import MAX_EVENT_BYTES, MAX_EVENT_FILE_BYTES, ChosenFiles, choose_files, compute_start_key
 from dmtl.formats.events import upgrade_event
 from dmtl.formats.host_files import MAX_ARCHIVE_BYTES, Place
@@ -128,12 +129,11 @@ class Settings(msgspec.Struct):
 def read_config(folder: Path) -> dict[str, Any]:
     """Return the contents of config.toml, or an empty dictionary if it is missing, incomplete or invalid.
 
-    Raises NewerFormatError for a run of a later release.
+    Raises NewerFormatError for a run of a later release, and UnreadableError.
     """
-    try:
+    config: dict[str, Any] = {}
+    with suppress(ValueError, RecursionError), skip_if_absent(folder / "config.toml"):
         config = tomllib.loads(read_text(folder / "config.toml", MAX_CONFIG_BYTES))
-    except (OSError, ValueError, RecursionError):
-        return {}
     refuse_newer_format(config.get("format"), folder)
     try:
         msgspec.convert(config, Settings)
@@ -259,13 +259,10 @@ def _find_seconds_before(start: Mapping[str, Any], events: Sequence[Mapping[str,
 
 def _read_lines(path: Path) -> Iterator[bytes]:
     """Yield the non-empty lines of a file. A line that is too long is yielded in parts, which are not valid events."""
-    try:
-        with open_regular(path, MAX_EVENT_FILE_BYTES) as file:
-            while line := file.readline(MAX_EVENT_BYTES):
-                if line != b"\n":
-                    yield line
-    except OSError:
-        return
+    with skip_if_absent(path), open_regular(path, MAX_EVENT_FILE_BYTES) as file:
+        while line := file.readline(MAX_EVENT_BYTES):
+            if line != b"\n":
+                yield line
 
 
 def parse_event(line: bytes) -> dict[str, Any] | None:
@@ -301,12 +298,17 @@ def read_arrays(
 
     The result is empty if the file is missing, incomplete or damaged. A file of more than ``max_bytes`` bytes counts as
     damaged. So does a file with compressed arrays, because dmtl writes none, and they may take a thousand times the
-    memory.
+    memory. Raises UnreadableError if the system fails to read the file, or lacks the memory for it.
     """
+    if location is not None:
+        with skip_if_absent(location.path):
+            return _parse_arrays(location.read(max_bytes), names)
+    return {}
+
+
+def _parse_arrays(content: bytes, names: Collection[str] | None) -> dict[str, Any]:
+    """Return the arrays in the content of an npz file, as ``read_arrays`` describes."""
     try:
-        if location is None:
-            return {}
-        content = location.read(max_bytes)
         with zipfile.ZipFile(BytesIO(content)) as archive:
             members = archive.infolist()
             # A damaged directory may list too few members, and checksums cover only those that are listed.
@@ -324,6 +326,8 @@ def read_arrays(
                 for key in members_by_key
                 if names is None or key in names
             }
+    except MemoryError:
+        raise
     except Exception:  # A damaged archive raises many kinds of errors.
         return {}
 

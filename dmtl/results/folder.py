@@ -35,6 +35,7 @@ from dmtl.core.errors import ResultsError
 from dmtl.experiment._stored_code import sign_config
 from dmtl.experiment.config import Config, get_true_format, hash_config, parse_config, to_toml
 from dmtl.experiment.plan import Plan
+from dmtl.formats._reading import skip_if_absent
 from dmtl.formats.durable import make_folder, sync_descriptor, sync_path
 from dmtl.formats.host_files import remove_old_runs
 from dmtl.formats.settings import update_resumed_settings
@@ -116,11 +117,9 @@ def prepare_run_folder(plan: Plan, run_number: int, answers: bytes = b"") -> Pat
 
 def read_answers(folder: Path) -> bytes:
     """Return the stored results of the collective calls before round 0, or empty bytes if no rank can rejoin."""
-    try:
-        with open_regular(folder / ANSWERS_FILE, 2**30) as file:
-            return file.read()
-    except OSError:
-        return b""
+    with skip_if_absent(folder / ANSWERS_FILE), open_regular(folder / ANSWERS_FILE, 2**30) as file:
+        return file.read()
+    return b""
 
 
 def _format_common_files(plan: Plan, earlier_settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

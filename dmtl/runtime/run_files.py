@@ -105,11 +105,16 @@ class RunFiles(Observer):
         self._start_number = 1 + last
         if self.resume is None:
             return True
-        self._saved_states = Saved(self.resume)
-        local_rounds = [
-            sorted(set.intersection(*(set(self._saved_states.list_rounds(rank)) for rank in ranks)), reverse=True)
-            for ranks in backend.checkpoint_ranks
-        ]
+        resumed_folder = self.resume
+
+        def read_saved_rounds() -> list[list[int]]:
+            saved_states = self._saved_states = Saved(resumed_folder)
+            return [
+                sorted(set.intersection(*(set(saved_states.list_rounds(rank)) for rank in ranks)), reverse=True)
+                for ranks in backend.checkpoint_ranks
+            ]
+
+        local_rounds = backend.together(read_saved_rounds)  # One host alone may fail to read its files.
         files = choose_files(self.folder)
         run_id = int(f"1{files.run_id}", 16) if files.number else 0  # The leading 1 keeps an empty ID distinct.
         reports = backend.gather([int(files.has_lost_rank), files.number, run_id, *local_rounds[0]])

@@ -66,7 +66,7 @@ RUNS_FILE = "runs.jsonl"
 QUEUED_RUNS_PER_WORKER = 3
 """The number of runs that are submitted to each worker at a time."""
 _SECONDARY_ERRORS = ("RevokedError", "TransportError", "AgreedError")
-_MACHINE_FAULT = re.compile(r"(ResultsError|\w*MemoryError|ImportError|ModuleNotFoundError): |\w+: \[Errno ")
+_MACHINE_FAULT = re.compile(r"(Results|Unreadable|\w*Memory|Import|ModuleNotFound)Error: |\w+: \[Errno ")
 """The beginning of an error in a rank's log that ``is_machine_fault`` would accept."""
 _Events = defaultdict[str, dict[int, dict[str, Any]]]
 """The last event of each kind, by its kind and its rank."""

@@ -17,6 +17,7 @@ import numpy as np
 from dmtl._inputs.advice import StoredText
 from dmtl._inputs.files import read_regular
 from dmtl.experiment.saved_models import Model
+from dmtl.formats._reading import skip_if_absent
 from dmtl.formats._run_files import ChosenFiles, choose_files
 from dmtl.formats.numbers import check_format_number
 from dmtl.formats.table import FIRST_FORMAT_WITH_LIMITED_WEIGHTS, FORMAT
@@ -104,9 +105,12 @@ def read_fit_record(
     tasks = dict[str, TaskRecord]()
     files = files or choose_files(folder)
     for path in files.fit_records:
+        content = b""
+        with skip_if_absent(path):
+            content = read_regular(path, _MAX_FILE_BYTES)
         try:
-            record = msgspec.json.decode(read_regular(path, _MAX_FILE_BYTES), type=FitRecord)
-        except (OSError, ValueError, msgspec.DecodeError):
+            record = msgspec.json.decode(content, type=FitRecord)
+        except (ValueError, msgspec.DecodeError):
             notes.append(f"{path} is damaged, so its cross-validated errors and calibration rows are left out.")
             continue
         check_format_number(record.format, path)

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from dmtl._inputs.text import escape_controls, join_first_items
-from dmtl.core.errors import ResultsError
+from dmtl.formats._reading import skip_if_incomplete
 from dmtl.results._model.summary import FitSummary, describe_cut_off, describe_overdispersion
 
 __all__ = ["describe_flagged", "read_model_summary"]
@@ -25,10 +25,9 @@ def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("m
         return None
     from dmtl.results._model.trained import Trained
 
-    try:
+    with skip_if_incomplete():  # That a run is unfinished is reported where its logs are read.
         return Trained(folder).summary()
-    except ResultsError:  # The run is unfinished, which is reported where its logs are read.
-        return None
+    return None
 
 
 def describe_flagged(summary: FitSummary | None) -> list[str]:

@@ -14,12 +14,13 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from dmtl._inputs.advice import use_entry_point
-from dmtl.core.errors import ConfigError, DmtlError
+from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.optional import import_optional_module
 from dmtl.experiment._stored_code import use_consent_prompt
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.saved_models import Facts, Model, fill_model_defaults, mark_own_code, read_models
+from dmtl.formats._reading import skip_if_incomplete
 from dmtl.formats._run_files import choose_files
 from dmtl.formats.numbers import check_format_number
 from dmtl.formats.table import FORMAT
@@ -181,7 +182,7 @@ class Trained:
         models = {name: mark_own_code(model) for name, model in self._tasks.items()}
         state = {"format": FORMAT, "_folder": self._folder, "_tasks": models, "_history": self._history}
         state["_file_notes"] = self._file_notes
-        with suppress(DmtlError):  # The models pickle even if the other files are damaged.
+        with suppress(ConfigError), skip_if_incomplete():  # The models pickle even if the other files are damaged.
             state["defence"] = msgspec.json.encode(self.defence)
         return _unpickled, (FORMAT, type(self)), state | {"_record": msgspec.json.encode(self._record)}
 

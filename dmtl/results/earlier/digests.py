@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from math import isclose
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ from dmtl.experiment.config import parse_config, select_result_settings
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.rough import round_decimals
 from dmtl.experiment.user_code import list_source_files
+from dmtl.formats._reading import skip_if_absent
 from dmtl.network.topology import as_networkx
 from dmtl.results.files import read_events, read_rank_logs
 
@@ -60,10 +62,9 @@ def _has_same_graph(plan: Plan, folder: Path) -> bool:
     def format_edges(graph: Mapping[str, Any]) -> list[str]:
         return sorted(round_decimals(json.dumps(edge, sort_keys=True, default=str)) for edge in graph["edges"])
 
-    try:
+    with suppress(ValueError, KeyError, TypeError, RecursionError), skip_if_absent(folder / "graph.json"):
         return format_edges(json.loads(read_text(folder / "graph.json"))) == format_edges(plan.topology.node_links)
-    except (OSError, ValueError, KeyError, TypeError, RecursionError):
-        return False
+    return False
 
 
 def _has_same_initial_errors(plan: Plan, folder: Path) -> bool:
