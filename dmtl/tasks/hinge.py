@@ -70,9 +70,8 @@ class HingeTask(SingleScore):
         y = float(self.parts.train.y[row])
         return y * min(max(y * alpha + (1 - y * z) / max(q, _TINY), 0.0), 1.0)
 
-    def dual_steps(self, alpha: Vec, z: Vec, q: float) -> Vec:
-        """Return the new duals (m,) after a ``dual_step`` on every row."""
-        y = self.parts.train.y
+    def _step_duals(self, part: Part, alpha: Vec, z: Vec, q: float | Vec) -> Vec:
+        y = part.y
         new_alpha: Vec = y * np.clip(y * alpha + (1 - y * z) / q, 0.0, 1.0)
         return new_alpha
 

@@ -13,11 +13,13 @@ from typing import Any, ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.ragged import Layout
 from dmtl.core._batched.values import number
 from dmtl.core._newton import solve_by_conjugate_gradients
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Expansion, Likelihood
 from dmtl.core.task import Curved, Proximable, Smooth, Weighted
+from dmtl.core.task._extensions import SmoothRows
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.sparse import is_sparse
@@ -183,12 +185,16 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         weight = 1.0 if train.weights is None else float(train.weights[row])
         return alpha + (weight * (float(train.y[row]) - z) - alpha) / (1 + weight * q)
 
-    def dual_steps(self, alpha: Vec, z: Vec, q: float) -> Vec:
-        """Return the new duals (m,) after a ``dual_step`` on every row."""
-        train = self.parts.train
-        curvature = q if train.weights is None else q * train.weights
-        new_alpha: Vec = alpha + (apply_weights(train, train.y - z) - alpha) / (1 + curvature)
+    def _step_duals(self, part: Part, alpha: Vec, z: Vec, q: float | Vec) -> Vec:
+        curvature = q if part.weights is None else q * part.weights
+        new_alpha: Vec = alpha + (apply_weights(part, part.y - z) - alpha) / (1 + curvature)
         return new_alpha
+
+    def _get_smooth_rows(self) -> SmoothRows | None:
+        if type(self).dual_step is not LeastSquaresTask.dual_step:
+            return None
+        train = self.parts.train
+        return SmoothRows(lambda y, z: (z - y, 1.0), train.y, train.weights, is_quadratic=True)
 
     def surprise(self, w: Vec) -> tuple[float, float]:
         """Return the mean loss on the training rows, and their mean squared error or, for classes, their error rate."""
@@ -222,6 +228,12 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
     def _compute_mean_loss(self, part: Part, w: Vec) -> float:
         residual = part.x.dot(w) - part.y
         return number(residual.dot(apply_weights(part, residual))) / (2 * len(residual))
+
+    def _sum_losses_by_task(self, part: Part, models: Mat, layout: Layout) -> Vec:
+        residual = part.x.dot(models) - part.y
+        residuals = layout.split(residual)
+        weighted_residuals = residuals if part.weights is None else layout.split(apply_weights(part, residual))
+        return np.array(list(map(np.ndarray.dot, residuals, weighted_residuals))) / 2
 
     def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         """Return the error rate and the loss for classes, or else the RMSE and, if the targets vary, R^2."""

@@ -8,11 +8,13 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
 from typing import Any, ClassVar, Self, cast
 
 import numpy as np
 
-from dmtl.core._batched.values import number
+from dmtl.core._batched.ragged import Layout
+from dmtl.core._batched.values import Batched, number
 from dmtl.core._observations import Family, Observations
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.solved import Solved
@@ -96,8 +98,8 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         return gradient
 
     @classmethod
-    def _prepare_gradients(cls, tasks: Sequence[Self]) -> Callable[[Mat], Mat] | None:
-        """Return a function that maps one model per task (n, d) to the full-batch gradients (n, d), or else None.
+    def _join_uneven(cls, tasks: Sequence[Self]) -> Any:
+        """Return an object whose ``grad`` computes the full gradients of tasks with unequal numbers of rows, or None.
 
         The result is None if the class overrides ``grad``, or if any rows are not in double precision. The gradients
         are bitwise equal to those of ``grad``. Only the products with the rows are computed task by task, because
@@ -116,13 +118,12 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
             for task, part, w in zip(tasks, parts, aligned_models, strict=True)
         ]
 
-        def compute_gradients(models: Mat) -> Mat:
-            aligned_models[:] = models
+        def compute_gradients(models: Batched, rng: None = None) -> Batched:
+            aligned_models[:] = models.rows
             products = np.array([multiply(differentiate(part, w)) for multiply, differentiate, part, w in calls])
-            gradients: Mat = products.reshape(models.shape) / row_counts + ridges * models
-            return gradients
+            return Batched(products.reshape(models.rows.shape) / row_counts + ridges * models.rows)
 
-        return compute_gradients
+        return SimpleNamespace(grad=compute_gradients)
 
     def _compute_gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         gradient: Vec = (part.x.T @ self._differentiate_loss(part, w)).ravel() / len(part.y) + self._l2 * w
@@ -206,6 +207,30 @@ class SingleScore(LinearTask, Dual):
                 "Give l2 a number, or choose one with --tune."
             )
         return self.settings.l2
+
+    @classmethod
+    def _join_uneven(cls, tasks: Sequence[Self]) -> Any:
+        """Return ``UnevenTasks`` for built-in tasks with dense rows of doubles, and otherwise only the gradients."""
+        from dmtl.tasks._uneven import UnevenTasks  # A rank with one task never needs it.
+
+        forms = {(task.ridges is None, task.parts.train.weights is None) for task in tasks}
+        is_dense = all(type(task.rows) is np.ndarray and task.rows.dtype == np.float64 for task in tasks)
+        if is_dense and len(forms) == 1 and cls.__module__.startswith("dmtl.tasks."):
+            return UnevenTasks(tasks)
+        return super(SingleScore, cls)._join_uneven(tasks)
+
+    def _sum_losses_by_task(self, part: Part, models: Mat, layout: Layout) -> Vec:
+        """Return the summed losses (n,) of the tasks whose rows ``part`` joins, added as by ``_compute_mean_loss``."""
+        losses = self._compute_row_losses(part, models)
+        return np.array([np.add.reduce(losses[span]) for span in layout.spans])
+
+    def dual_steps(self, alpha: Vec, z: Vec, q: float) -> Vec:
+        """Return the new duals (m,) after a ``dual_step`` on every row."""
+        return self._step_duals(self.parts.train, alpha, z, q)
+
+    def _step_duals(self, part: Part, alpha: Vec, z: Vec, q: float | Vec) -> Vec:
+        """Return the new duals (m,) of some rows, which may each have their own ``q``."""
+        raise NotImplementedError
 
     def _predict(self, part: Part, w: Vec) -> Mat:
         """Return the predicted classes as one-hot rows (m, 2), because the scores are not calibrated probabilities."""

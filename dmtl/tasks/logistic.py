@@ -13,9 +13,11 @@ from typing import ClassVar
 
 import numpy as np
 
+from dmtl.core._batched.values import is_true_on_any_node
 from dmtl.core._newton import find_proximal_point, solve_by_conjugate_gradients
 from dmtl.core._observations import Observations
 from dmtl.core.task import Curved, Proximable, Weighted
+from dmtl.core.task._extensions import SmoothRows
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.sparse import compute_weighted_gram, is_sparse
@@ -37,6 +39,7 @@ __all__ = ["Logistic", "LogisticTask"]
 _MAX_NEWTON_STEPS = 100
 _NEWTON_TOLERANCE = 1e-15
 """Newton's method stops when the relative size of its step falls to this value."""
+_MAX_EXPONENT = 700.0
 _TINY = 1e-300
 """This replaces 0 in a logarithm that is multiplied by 0."""
 
@@ -155,15 +158,16 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         weight = 1.0 if train.weights is None else float(train.weights[row])
         return y * weight * _solve_dual_step(q * y * alpha - y * z, q * weight)
 
-    def dual_steps(self, alpha: Vec, z: Vec, q: float) -> Vec:
-        """Return the new duals (m,) after a ``dual_step`` on every row."""
+    def _step_duals(self, part: Part, alpha: Vec, z: Vec, q: float | Vec) -> Vec:
+        offsets = (part.y * (q * alpha - z)).astype(np.float64)
+        p = _solve_dual_steps(offsets, q if part.weights is None else q * part.weights)
+        return apply_weights(part, part.y * p.astype(part.y.dtype))
+
+    def _get_smooth_rows(self) -> SmoothRows | None:
+        if type(self).dual_step is not LogisticTask.dual_step:
+            return None
         train = self.parts.train
-        y = train.y
-        offsets = y * (q * alpha - z)
-        curvatures = [q] * len(y) if train.weights is None else (q * train.weights).tolist()
-        return apply_weights(
-            train, y * np.fromiter(map(_solve_dual_step, offsets.tolist(), curvatures), y.dtype, len(y))
-        )
+        return SmoothRows(_differentiate_twice, train.y, train.weights, is_quadratic=False)
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the probabilities of ``models`` (m, d), averaged with the weights ``shares`` (m,)."""
@@ -218,6 +222,32 @@ def _solve_dual_step(offset: float, q: float) -> float:
             return _sigmoid(next_s)
         s = next_s
     return _sigmoid(s)
+
+
+def _solve_dual_steps(offsets: Vec, q: float | Vec) -> Vec:
+    """Return ``_solve_dual_step`` for each of the ``offsets`` (m,). No bit of a result depends on the other entries.
+
+    If s solves the equation, -s solves that of the offset q - offset. Of the two, the negative root is found. The left
+    side is convex there, so Newton's steps descend to it from any larger negative number.
+    """
+    is_mirrored = offsets > q / 2
+    offsets = np.where(is_mirrored, q - offsets, offsets)
+    s = np.minimum(offsets, 0.0)
+    for _ in range(_MAX_NEWTON_STEPS):
+        odds = np.exp(s)
+        p = odds / (1 + odds)
+        step = (s + q * p - offsets) / (1 + q * p * (1 - p))
+        is_moving = step > _NEWTON_TOLERANCE * (1 - s)
+        if not is_true_on_any_node(is_moving.any()):
+            break
+        s = np.where(is_moving, s - step, s)
+    return np.where(is_mirrored, 1 - p, p)
+
+
+def _differentiate_twice(y: Vec, z: Vec) -> tuple[Vec, Vec]:
+    """Return the first and the second derivatives (m,) of the rows' losses by their scores ``z``."""
+    p = 1 / (1 + np.exp(np.minimum(y * z, _MAX_EXPONENT)))
+    return -y * p, p * (1 - p)
 
 
 def _sigmoid(s: float) -> float:

@@ -241,8 +241,11 @@ class RowTask(Windowed):
     def _compute_model_losses(self, part: Part, models: Mat) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on some rows, with infinity in place of NaN."""
         array_prototype: Any = models if type(cast(Any, models)) is Batched else None
+        # A copy of a model is aligned as in a batch, on which the last bits of a product may depend.
         with np.errstate(all="ignore"):  # A malicious model may overflow.
-            losses = np.array([self._compute_row_losses(part, w) for w in models], np.float64, like=array_prototype)
+            losses = np.array(
+                [self._compute_row_losses(part, w.copy()) for w in models], np.float64, like=array_prototype
+            )
         losses = losses.reshape(len(models), len(part.y))
         losses[np.isnan(losses)] = np.inf
         return losses

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import cast
 
 import numpy as np
 
@@ -28,8 +28,11 @@ def project_onto_balls(rows: Mat, radius: Vec) -> Mat:
     if node_count := count_nodes((rows, radius)):  # The edges of all nodes form one batch.
         layout = find_layout(rows, node_count)
         if layout.total:
-            vectors: Any = Batched(layout.flatten(rows))
-            projected_vectors: Any = project_onto_ball(vectors, number(Batched(layout.flatten(radius))))
-            return cast(Mat, layout.unflatten(projected_vectors.rows))
-    projected_rows = [project_onto_ball(row, number(r)) for row, r in zip(rows, radius, strict=True)]
+            vectors = np.ascontiguousarray(layout.flatten(rows))
+            norms = np.sqrt((Batched(vectors) @ Batched(vectors)).rows).astype(np.float64, copy=False)
+            radii = layout.flatten(radius)
+            factors = np.divide(radii, norms, out=np.ones_like(norms), where=~(norms <= radii))
+            return cast(Mat, layout.unflatten(vectors * factors.astype(vectors.dtype, copy=False)[:, None]))
+    # A copy of a row is aligned as in a batch, on which the last bits of its norm may depend.
+    projected_rows = [project_onto_ball(row.copy(), number(r)) for row, r in zip(rows, radius, strict=True)]
     return np.array(projected_rows, rows.dtype, like=rows).reshape(rows.shape)

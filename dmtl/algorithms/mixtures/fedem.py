@@ -159,7 +159,7 @@ class FedEM(Algorithm[State]):
             thetas = state.psi.copy()
             thetas[draw_component(self.components, view)] = mix()
         else:
-            thetas = np.array([mix(row) for row in range(self.components)])
+            thetas = np.array([mix(row) for row in range(self.components)], like=state.psi)
         return self._adapt(thetas, state.pi, task, view, 1)
 
     def predictors(self, state: State) -> tuple[Mat, Vec]:

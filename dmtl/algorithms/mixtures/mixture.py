@@ -95,7 +95,7 @@ def train_components(
         for row in indices:
             shares = weights[row].astype(models.dtype)
             trained_models[row] = run_sgd(
-                partial(_compute_weighted_gradient, task, shares), models[row], rng, mu, steps
+                partial(_compute_weighted_gradient, task, shares), models[row].copy(), rng, mu, steps
             )
     return trained_models
 

@@ -5,8 +5,11 @@ This also holds for steps on a single row.
 
 from __future__ import annotations
 
+import math
+
 import numpy as np
 
+from dmtl.core._batched.values import each, is_true_on_any_node, number
 from dmtl.core.schedules import Schedule, evaluate_schedule, is_limit
 from dmtl.core.types import Task, Vec, View
 
@@ -28,16 +31,24 @@ def find_step_factor(
     """
     if not is_limit(schedule):
         return 1.0
-    eta, slope, factor = evaluate_schedule(schedule, view.round + round_offset), float(g @ direction), 1.0
+    eta = evaluate_schedule(schedule, view.round + round_offset)
+    factor = 1.0
     for _ in range(_MAX_TRIES):
-        old_loss, new_loss = task.losses(np.stack((x, x - eta * factor * direction)), view.batch(round_offset)).tolist()
+        models = np.stack((x, x - eta * factor * direction))
+        old_loss, new_loss = map(number, task.losses(models, view.batch(round_offset)))
+        rise = new_loss - old_loss
         # Within rounding the step is as good as any.
-        if new_loss - old_loss <= 8 * float(np.finfo(x.dtype).eps) * abs(old_loss):
+        is_safe = rise <= 8 * float(np.finfo(x.dtype).eps) * abs(old_loss)
+        if not is_true_on_any_node(np.logical_not(is_safe)):
             break
-        expected_decrease = eta * factor * slope
-        factor *= (
-            max(expected_decrease / (2 * (new_loss - old_loss + expected_decrease)), _MIN_FACTOR)
-            if np.isfinite(new_loss)
-            else _MIN_FACTOR
-        )
+        factor *= each(_shorten_step, is_safe, new_loss, rise, eta * factor * number(g @ direction))
     return factor
+
+
+def _shorten_step(is_safe: bool, new_loss: float, rise: float, expected_decrease: float) -> float:
+    """Return the factor that takes a step to the minimiser of the parabola, or 1 if the step is safe."""
+    if is_safe:
+        return 1.0
+    if not math.isfinite(new_loss):
+        return _MIN_FACTOR
+    return max(expected_decrease / (2 * (rise + expected_decrease)), _MIN_FACTOR)

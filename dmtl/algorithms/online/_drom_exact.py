@@ -17,6 +17,7 @@ from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.online._drom_sums import WithSums
 from dmtl.algorithms.online._dual_averaging import draw_common_vector
 from dmtl.algorithms.online._relation import Relation
+from dmtl.core._batched.values import each, number
 from dmtl.core.types import Inbox, Needs, Task, Vec, View
 
 __all__ = ["Exact", "State"]
@@ -79,17 +80,17 @@ class Exact(WithSums):
         """Start averaging this rank's current terms, if no sum is in progress and a ``period`` ends."""
         if not state.idle or (view.round + 1) % self.period:
             return state
-        v = state.v or float(state.a @ draw_common_vector(state.a, view))
+        v = state.v or number(state.a @ draw_common_vector(state.a, view))
         local_terms = self.compute_terms(state, v)
         return state._replace(v=v, local=local_terms, mean=Averaging(local_terms), idle=False)
 
     def _take_power_step(self, state: State, total: Vec) -> State:
         """Return the state after a step of the power iteration, given the complete sums ``total`` over all ranks."""
         # The average has rounding errors, so the sum of squares may be below the local one.
-        squared_length = max(float(total[-1]), state.v * state.v)
+        squared_length = each(max, number(total[-1]), state.v * state.v)
         if squared_length <= 0:  # There are no gradients yet, or the direction has vanished.
             return state._replace(idle=True, v=0.0)
-        length = sqrt(squared_length)
+        length = each(sqrt, squared_length)
         relation, power_count = self.advance_relation(state, total, state.local, state.v, length)
-        v = float(state.a @ total[: len(state.a)]) / length
+        v = number(state.a @ total[: len(state.a)]) / length
         return state._replace(idle=True, v=v, powers=power_count, relation=relation)

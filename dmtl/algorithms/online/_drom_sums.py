@@ -17,6 +17,7 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.online._dual_averaging import DualAveraging
 from dmtl.algorithms.online._relation import Relation
 from dmtl.algorithms.wrappers.streamed import Serving
+from dmtl.core._batched.values import number
 from dmtl.core._needs import Payload
 from dmtl.core.types import Inbox, Mix, Task, Vec, View
 
@@ -64,10 +65,7 @@ class WithSums(Serving[Any]):
     def compute_terms(self, state: Any, v: float) -> Vec:
         """Return this rank's terms of the sums: v a_i, its energy if the test against noise needs it, and v^2."""
         numbers = [state.energy, v * v] if self.learner.significance else [v * v]
-        terms: Vec = v * state.a
-        for value in numbers:
-            terms = np.append(terms, state.a.dtype.type(value))
-        return terms
+        return np.append(v * state.a, np.array(numbers, state.a.dtype, like=state.a))
 
     def step(self, state: Any, inbox: Inbox, mix: Mix, task: Task, view: View) -> Any:
         """Continue the sum, learn from this round's rows, and contribute to the next sum."""
@@ -95,7 +93,7 @@ class WithSums(Serving[Any]):
         if state.powers + 1 < self.power:
             return relation, state.powers + 1
         d = len(state.a)
-        if not self.learner.is_above_noise(total[:d] / length, float(total[d]), self.info.ranks):
+        if not self.learner.is_above_noise(total[:d] / length, number(total[d]), self.info.ranks):
             return relation, 0
         other_ranks_sum = (total[:d] - local_terms[:d]) / length
         g = self.learner.compute_relation_step(relation.steps)

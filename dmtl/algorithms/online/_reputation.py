@@ -74,8 +74,8 @@ class Reputation(NamedTuple):
         Only the averages at the indices ``entries`` (m,) change.
         """
         message_counts, neighbours = self.scored.copy(), entries[1:] - 1
-        message_counts[entries] += 1
-        age = message_counts[entries] - np.where(message_counts[entries] > memory.restart, memory.restart, 0)
+        message_counts[entries] = counts = self.scored[entries] + 1
+        age = counts - memory.restart * (counts > memory.restart)
         share = np.maximum(memory.gamma, 1 / age)
         loss_share = memory.gamma if memory.started else share
         return Reputation(
@@ -111,7 +111,7 @@ def compute_inverse_weights(values: Vec, is_included: Mask) -> Vec:
     Values of 0 share all the weight.
     """
     floored_values = np.maximum(values, _TINY)
-    ratios = np.where(is_included, floored_values[is_included].min() / floored_values, 0.0)
+    ratios = np.where(is_included, np.where(is_included, floored_values, np.inf).min() / floored_values, 0.0)
     weights: Vec = ratios / ratios.sum()
     return weights
 
@@ -121,6 +121,6 @@ def drop_worst_neighbours(weights: Vec, losses: Vec, f: int) -> Mask:
 
     True means kept, and index 0, the rank's own model, is always kept.
     """
-    is_included = np.ones(len(weights), np.bool_)
+    is_included = np.ones(len(weights), np.bool_, like=weights)
     is_included[1 + np.argsort(-(weights[1:] ** 2 * losses[1:]), kind="stable")[:f]] = False
     return is_included

@@ -10,6 +10,7 @@ import numpy as np
 
 from dmtl.algorithms.common.ball import project_onto_ball
 from dmtl.algorithms.online._cautious import find_step_factor
+from dmtl.core._batched.values import number
 from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
@@ -96,15 +97,14 @@ class DMTC(Algorithm[State]):
         """Average the local step and the steps along the neighbours' gradients, then limit the norm to ``radius``."""
         g = task.grad(state.x, view.batch())
         is_valid = inbox.valid
-        step_factor = find_step_factor(self.step_size, state.x, g, g, task, view)
-        if step_factor < 1:  # Neighbours too get the step that was safe here.
-            g = g * g.dtype.type(step_factor)
+        # Neighbours too get the step that was safe here.
+        g = g * find_step_factor(self.step_size, state.x, g, g, task, view)
         steps = np.where(is_valid[:, None, None], inbox.messages, 0) * evaluate_schedule(
             self.step_size, max(view.round - 1, 0)
         )
         coupling = self.coupling
         if coupling is None:
-            coupling = 1 / max(10.0, float(view.couplings.sum()))
+            coupling = 1 / number(np.maximum(10.0, view.couplings.sum()))
         weights = np.concatenate((np.ones(1, g.dtype), coupling * view.couplings))
         mix.use(state.x - steps, is_valid, weights / weights.sum())
         x = mix(0, state.x - evaluate_schedule(self.step_size, view.round) * g)

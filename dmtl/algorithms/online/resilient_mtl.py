@@ -25,7 +25,6 @@ from dmtl.algorithms.online._reputation import (
 from dmtl.core._claim import NO_INFLUENCE, Claim
 from dmtl.core._decision import METHOD_PREFIX, Decision, MethodFacts, Notice
 from dmtl.core.errors import ConfigError
-from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -250,7 +249,7 @@ class ResilientMTL(Algorithm[State]):
             return state._replace(w=local_model, weights=local_weights)
         is_valid = inbox.valid
         entries = np.flatnonzero(np.concatenate(([True], is_valid)))
-        models = np.concatenate((local_model[None], inbox.messages[is_valid, 0]))
+        models = np.concatenate((local_model[None], inbox.messages[:, 0][entries[1:] - 1]))
         losses = self._compute_losses(models, task, view)
         if not np.isfinite(losses[0]):  # The neighbours' losses have nothing to be compared with.
             return state._replace(w=local_model, weights=local_weights)
@@ -258,12 +257,9 @@ class ResilientMTL(Algorithm[State]):
             entries, models, losses, compute_squared_norms(models - state.w), self._memory
         )
         a = self._compute_weights(entries, models, losses, state.known, reputation)
-        w = (
-            compute_weighted_sum(a[a > 0].astype(local_model.dtype), models[a > 0])[0]
-            if (a[1:] > 0).any()
-            else local_model
-        )
-        weights = np.zeros_like(local_weights)
+        # This sum runs in the order of the models, so those with the weight 0 change none of its bits.
+        w = (a.astype(local_model.dtype)[:, None] * models).sum(axis=0)
+        weights = np.zeros(len(local_weights), like=a)
         weights[entries] = a
         return state._replace(w=w, weights=weights, known=reputation)
 

@@ -18,7 +18,7 @@ from dmtl.algorithms.penalties.duals import compute_spectral_norm
 from dmtl.algorithms.penalties.norms import compute_shrinkage_factors, divide_by_strength
 from dmtl.algorithms.penalties.penalty import Gauge, Summed
 from dmtl.algorithms.penalties.symmetric import count_triangle_entries, from_triangle, to_triangle
-from dmtl.core._batched.values import number
+from dmtl.core._batched.values import each, number
 from dmtl.core.errors import ConfigError
 from dmtl.core.strengths import Scaled, Strength, check_strength, get_numeric_strength
 from dmtl.core.types import Mat, Vec
@@ -195,7 +195,7 @@ class Clustered(Spectral):
 
     def members(self, sigma: Vec, more: float = 0.0) -> Vec:
         """Return m (r,), the eigenvalues of M that minimise sum_i sigma_i^2 / (eta + more + m_i)."""
-        return _solve_water_filling(sigma, self.eta + more, float(self.k))
+        return each(_solve_water_filling, sigma, self.eta + more, float(self.k))
 
     def factors(self, sigma: Vec, step: float) -> Vec:
         """Return the shrinkage factors (eta + m) / (eta + m + h), with h = 2 c step and m = ``members(sigma, h)``."""

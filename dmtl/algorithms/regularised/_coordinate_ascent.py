@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from math import ceil
+from typing import cast
 
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.algorithms.regularised._triangular_sweeps import Ascent, sweep_in_blocks, sweep_rows
+from dmtl.core._batched.ragged import find_layout
+from dmtl.core._batched.values import Batched, count_nodes, from_batch
 from dmtl.core.task import Dual, Smooth
-from dmtl.core.types import Mat, Vec
+from dmtl.core.types import Vec
 
 __all__ = ["ascend_active_duals", "ascend_dual", "draw_row_order"]
 
@@ -22,7 +26,7 @@ def ascend_dual(task: Dual, alpha: Vec, c: Vec, mu: float | Vec, rows: NDArray[n
     """Take steps on the dual of min over w of f(w) + 1/2 sum_j mu_j (w_j - c_j)^2, one for each of ``rows`` in turn.
 
     ``mu`` is a scalar or has one entry per parameter (d,). The result is the duals alpha (m,) and the model w(alpha)
-    (d,).
+    (d,). ``rows`` consists of consecutive permutations, as from ``draw_row_order``.
 
     f(w) = 1/m sum_i phi_i(x_i'w) + ridge/2 |w|^2, so with nu = mu + ridge > 0 the dual is, up to a constant,
     D(alpha) = -1/m sum_i phi_i*(-alpha_i) - 1/2 sum_j nu_j w_j^2, w = w(alpha) = (mu c + 1/m sum_i alpha_i x_i) / nu.
@@ -32,10 +36,13 @@ def ascend_dual(task: Dual, alpha: Vec, c: Vec, mu: float | Vec, rows: NDArray[n
     Shalev-Shwartz and Zhang, "Stochastic dual coordinate ascent methods for regularized loss minimization", JMLR 14,
     2013.
     """
-    moves, w = _prepare_sweeps(task, alpha, c, mu)
-    alpha = alpha.copy()
-    _sweep_rows(task, alpha, w, moves, rows)
-    return alpha, w
+    nodes = count_nodes((task, c))
+    ascents = _begin_ascents(task, alpha, c, mu)
+    sweep_in_blocks(ascents, from_batch(rows, nodes or 1))
+    if not nodes:
+        return ascents[0].alpha, ascents[0].w
+    duals = find_layout(alpha, nodes).unflatten(np.concatenate([ascent.alpha for ascent in ascents]))
+    return duals, cast(Vec, Batched(np.array([ascent.w for ascent in ascents])))
 
 
 def ascend_active_duals(
@@ -50,44 +57,29 @@ def ascend_active_duals(
     """
     if isinstance(task, Smooth):
         return ascend_dual(task, alpha, c, mu, draw_row_order(rng, len(alpha), steps))
-    moves, w = _prepare_sweeps(task, alpha, c, mu)
-    alpha = alpha.copy()
+    (ascent,) = _begin_ascents(task, alpha, c, mu)
+    _, alpha, w, _ = ascent
     for _ in range(ceil(_MAX_ACTIVE_SWEEPS * steps / len(alpha))):
         is_active = np.abs(task.dual_steps(alpha, task.rows @ w, 1.0) - alpha) > _STEP_TOLERANCE
         rows = rng.permutation(np.flatnonzero(is_active))[:steps]
         if not len(rows):
             break
-        _sweep_rows(task, alpha, w, moves, rows)
+        sweep_rows(ascent, rows)
         steps -= len(rows)
     return alpha, w
 
 
-def _prepare_sweeps(task: Dual, alpha: Vec, c: Vec, mu: float | Vec) -> tuple[Mat, Vec]:
-    """Return the change of the model per unit of each dual variable (m, d), and the model w(alpha) (d,)."""
+def _begin_ascents(task: Dual, alpha: Vec, c: Vec, mu: float | Vec) -> list[Ascent]:
+    """Return the start of the ascent on each node of a batch, or on the single node, with arrays of its own."""
     nu = mu + task.ridge
-    moves = task.rows / (len(alpha) * nu)
-    return moves, mu / nu * c + alpha @ moves
-
-
-def _sweep_rows(task: Dual, alpha: Vec, w: Vec, moves: Mat, rows: NDArray[np.intp]) -> None:
-    """Take one coordinate step for each index in ``rows``, changing ``alpha`` and ``w`` in place.
-
-    ``moves`` (m, d) holds the change of the model per unit of each dual variable.
-    """
-    x = task.rows
-    take_step = task.dual_step
-    for row in rows.tolist():
-        features = x[row]
-        move = moves[row]
-        old_dual = alpha.item(row)
-        # ``dot`` is bitwise equal to ``@``, and is called in less than half the time.
-        new_dual = take_step(row, old_dual, float(features.dot(w)), float(features.dot(move)))
-        if new_dual != old_dual:
-            alpha[row] = new_dual
-            w += (new_dual - old_dual) * move
+    w = (mu * c + task._average_rows(alpha)) / nu
+    starts = from_batch((task, alpha, w, 1 / (alpha.shape[0] * nu)), count_nodes((task, c)) or 1)
+    return [Ascent(task, alpha.copy(), w.copy(), scale) for task, alpha, w, scale in starts]
 
 
 def draw_row_order(rng: np.random.Generator, row_count: int, steps: int) -> NDArray[np.intp]:
     """Return one row index per step, from consecutive random permutations of which the last is truncated."""
+    if steps == row_count:
+        return rng.permutation(row_count)
     sweeps = -(-steps // row_count)
     return np.concatenate([rng.permutation(row_count) for _ in range(sweeps)] or [np.empty(0, np.intp)])[:steps]

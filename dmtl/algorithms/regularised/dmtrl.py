@@ -160,14 +160,12 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         )
         if state.extrapolated is not None:
             return self._solve_locally(state._replace(sent=x, received=neighbour_models, silence=silence), task, view)
-        pull = state.alpha @ dual.rows / len(dual.rows) - self.precision.compute_gradient(
-            task, x, neighbour_models, view
-        )
+        pull = dual._average_rows(state.alpha) - self.precision.compute_gradient(task, x, neighbour_models, view)
         coupling_curvature = np.full_like(x, _COUPLING_FACTOR * self.precision.sum_absolute_row(view))
         coupling_curvature[task.dim - task.intercepts :] = 0
         inverse_step = coupling_curvature + self.sigma * state.curvature
         new_x = x + (pull - dual.ridge * x) / (inverse_step + dual.ridge)
-        alpha = dual.dual_steps(state.alpha, dual.rows @ (2 * new_x - x), 1 / self.sigma)
+        alpha = dual.dual_steps(state.alpha, dual._score_rows(2 * new_x - x), 1 / self.sigma)
         return State(new_x, alpha, x, neighbour_models, state.curvature, silence)
 
     def _solve_locally(self, state: State, task: Task, view: View) -> State:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import ClassVar, Literal, NamedTuple, cast
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common.ball import project_onto_balls
@@ -21,6 +22,8 @@ from dmtl.algorithms.penalties.spectral import Relationship
 from dmtl.algorithms.regularised._coordinate_ascent import ascend_dual, draw_row_order
 from dmtl.algorithms.regularised._dual_alternating import DualAlternating
 from dmtl.algorithms.regularised._precision import Coupled, check_precision, update_received_models
+from dmtl.core._batched.ragged import collect_ragged
+from dmtl.core._batched.values import choose_array, is_true_on_any_node, number
 from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
@@ -192,23 +195,22 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
             neighbour_models = self._clip_neighbour_models(
                 x, neighbour_models, compute_radii(self.cap, trust, view), task, view
             )
-        rng = view.rng(Purpose.BATCH)
-        steps = self._draw_step_count(rng, len(dual.rows))
-        if not steps:
+        rows = collect_ragged(self._draw_rows, view.rng(Purpose.BATCH), state.alpha.shape[0])
+        is_working = rows.shape[0] > 0
+        if not is_true_on_any_node(is_working):
             return State(x, state.alpha, x, neighbour_models, silence)
         mu = self._compute_proximal_weights(dual, x, view)
         c = x - self.precision.compute_gradient(task, x, neighbour_models, view) / np.where(mu > 0, mu, 1)
-        alpha, w = ascend_dual(dual, state.alpha, c, mu, draw_row_order(rng, len(dual.rows), steps))
-        return State(w if _is_no_worse(task, w, x, c, mu) else x, alpha, x, neighbour_models, silence)
+        alpha, w = ascend_dual(dual, state.alpha, c, mu, rows)
+        is_accepted = is_working & _is_no_worse(task, w, x, c, mu)
+        return State(choose_array(is_accepted, w, x), alpha, x, neighbour_models, silence)
 
     def _clip_neighbour_models(self, x: Vec, neighbour_models: Mat, radius: Vec, task: Task, view: View) -> Mat:
         """Return the neighbours' models (k, d), moved towards ``x`` until each force is at most its ``radius`` (k,)."""
         differences = neighbour_models - x
         differences[:, task.dim - task.intercepts :] = 0  # Intercepts are not coupled.
         stiffness = self.strength * view.couplings
-        return x + project_onto_balls(
-            differences, np.divide(radius, stiffness, out=np.zeros_like(radius), where=stiffness > 0)
-        )
+        return x + project_onto_balls(differences, radius / np.where(stiffness > 0, stiffness, np.inf))
 
     def _compute_proximal_weights(self, dual: Dual, x: Vec, view: View) -> Vec:
         """Return the weight mu_t of the proximal term for each parameter (d,)."""
@@ -217,9 +219,13 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
         mu[dual.dim - dual.intercepts :] = _INTERCEPT_CURVATURE
         return mu
 
+    def _draw_rows(self, rng: np.random.Generator, row_count: int) -> NDArray[np.intp]:
+        """Return the row of each coordinate step in this round."""
+        return draw_row_order(rng, row_count, self._draw_step_count(rng, row_count))
+
     def _draw_step_count(self, rng: np.random.Generator, row_count: int) -> int:
         """Return the number of coordinate steps in this round, which is 0 for a rank that drops out."""
-        drop_draw, passes_draw = rng.random(2)
+        drop_draw, passes_draw = rng.random(2).tolist()
         min_passes = self.passes if self.least is None else self.least
         return (
             0
@@ -233,6 +239,6 @@ def _is_no_worse(task: Task, new_model: Vec, old_model: Vec, c: Vec, mu: Vec) ->
 
     The objective is the task's loss plus a quadratic pull towards ``c`` with the weights ``mu``.
     """
-    old_value = task.loss(old_model) + float((old_model - c) @ (mu * (old_model - c))) / 2
-    new_value = task.loss(new_model) + float((new_model - c) @ (mu * (new_model - c))) / 2
+    old_value = task.loss(old_model) + number((old_model - c) @ (mu * (old_model - c))) / 2
+    new_value = task.loss(new_model) + number((new_model - c) @ (mu * (new_model - c))) / 2
     return new_value <= old_value + 4 * float(np.finfo(old_model.dtype).eps) * abs(old_value)

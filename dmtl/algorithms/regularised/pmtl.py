@@ -12,6 +12,7 @@ from dmtl.algorithms.consensus.roots import compute_averaging_roots
 from dmtl.algorithms.penalties.momentum import update_momentum
 from dmtl.algorithms.regularised._precision import Precision, check_precision
 from dmtl.algorithms.regularised.dmtrl import DMTRL
+from dmtl.core._batched.values import number
 from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Dual
@@ -152,8 +153,13 @@ class Solving(Algorithm[State]):
         The same round advances the average of the restart criterion.
         """
         eigenvalue = self.values[state.done]
-        a = view.couplings[inbox.valid]
-        difference = a.sum() * state.solution - a @ inbox.messages[inbox.valid, 0]
+        a = view.couplings
+        messages = inbox.messages[:, 0]
+        is_valid = inbox.valid
+        if not is_valid.all():
+            a = a[is_valid]
+            messages = messages[is_valid]
+        difference = a.sum() * state.solution - a @ messages.copy()
         min_curvature = self.precision.bound_curvature(dual).astype(state.x.dtype)
         solution = state.solution.copy()
         feature_slice = slice(dual.dim - dual.intercepts)
@@ -168,9 +174,9 @@ class Solving(Algorithm[State]):
         """Take a step of FISTA on the duals, given the solved model, and start the next linear system."""
         w = state.solution[:-1]
         x = (w + state.lead * state.x) / (1 + state.lead)
-        alpha = dual.dual_steps(state.ahead, dual.rows @ w, state.curve)
-        extrapolation, t = update_momentum(state.t, bool(state.solution[-1] > 0))
-        restart = state.curve / len(alpha) * float((state.ahead - alpha) @ (alpha - state.alpha))
+        alpha = dual.dual_steps(state.ahead, dual._score_rows(w), state.curve)
+        extrapolation, t = update_momentum(state.t, state.solution[-1] > 0)
+        restart = state.curve / alpha.shape[0] * number((state.ahead - alpha) @ (alpha - state.alpha))
         next_point = alpha + extrapolation * (alpha - state.alpha)
         return self._begin_linear_system(
             state._replace(x=x, alpha=alpha, ahead=next_point, lead=extrapolation, t=t), restart, dual
@@ -178,6 +184,8 @@ class Solving(Algorithm[State]):
 
     def _begin_linear_system(self, state: State, restart: float, dual: Dual) -> State:
         """Start the linear system for the model of the extrapolated duals, with the step that needs no message."""
-        pull = state.ahead @ dual.rows / len(dual.rows)
-        solution = np.append(pull / self.precision.bound_curvature(dual).astype(pull.dtype), pull.dtype.type(restart))
+        pull = dual._average_rows(state.ahead)
+        solution = np.append(
+            pull / self.precision.bound_curvature(dual).astype(pull.dtype), np.full(1, restart, pull.dtype, like=pull)
+        )
         return state._replace(pull=pull, solution=solution, done=0)

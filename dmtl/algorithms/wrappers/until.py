@@ -288,7 +288,9 @@ class Until(Wrapped[State]):
         state = state._replace(x=inner.x, inner=inner, round=state.round + 1, pause=0)
         steps = self._count_steps(state)
         if steps >= state.question:
-            return each(self._begin_check, state, task, self._make_inner_view(state, view))
+            # A check leaves the method's state alone, whose arrays may differ in length between the nodes of a batch.
+            arguments = (state, task, self._make_inner_view(state, view))
+            return each(lambda *own: self._begin_check(*own)._replace(inner=None), *arguments)._replace(inner=inner)
         # The first check has no earlier one, so it compares with the model at two thirds of its steps.
         is_early = self._uses_predictions and state.answer == np.inf and GROWTH * steps <= state.question
         return state._replace(before=inner.x) if is_early else state

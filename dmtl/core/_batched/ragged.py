@@ -25,12 +25,26 @@ from dmtl.core._batched.values import (
     PerNode,
     SplitError,
     count_nodes,
+    each,
+    from_batch,
     group_indices,
     join_batches,
     select_nodes,
 )
 
-__all__ = ["Layout", "Ragged", "RaggedTuple", "apply_by_length", "find_layout", "make_layout", "make_rank_array"]
+__all__ = [
+    "Layout",
+    "Ragged",
+    "RaggedTuple",
+    "apply_by_length",
+    "collect_ragged",
+    "find_layout",
+    "make_layout",
+    "make_rank_array",
+]
+
+_NODES_PER_LENGTH = 4
+"""With fewer nodes of each length, a product for each node is faster than a batched one for each length."""
 
 
 class Layout:
@@ -67,6 +81,15 @@ class Layout:
         """For each length k, the nodes (n,) with k entries and the positions (n, k) of these entries."""
         groups = group_indices(self.lengths)
         return [(nodes, self.starts[nodes, None] + np.arange(self.lengths[nodes[0]])) for nodes in groups]
+
+    @cached_property
+    def spans(self) -> list[slice]:
+        """The positions of each node's entries."""
+        return list(map(slice, self.starts.tolist(), (self.starts + self.lengths).tolist()))
+
+    def split(self, entries: NDArray[Any]) -> list[NDArray[Any]]:
+        """Return a copy of each node's entries, which is aligned in memory as on a single node."""
+        return [entries[span].copy() for span in self.spans]
 
     def find_entries(self, nodes: Indices) -> Indices:
         """Return the positions of all entries of some nodes."""
@@ -200,6 +223,8 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
         if method != "__call__" or settings or ufunc.nout > 1 or ufunc is np.power:
             self._raise_split_error()
         if ufunc is np.matmul and operands[0].ndim == 1:
+            if _NODES_PER_LENGTH * len(self.layout.groups) > self._count_nodes():
+                return each(operator.matmul, *operands)
             return apply_by_length(operator.matmul, *operands)
         return self._raise_split_error() if ufunc.signature else self._apply_elementwise(ufunc, operands)
 
@@ -271,6 +296,15 @@ def make_rank_array(ranks: tuple[int, ...], rank: int) -> NDArray[np.int64]:
     layout = find_layout(ranks, count_nodes(rank))
     array: NDArray[np.int64] = layout.unflatten(layout.flatten(ranks).astype(np.int64, copy=False))
     return array
+
+
+def collect_ragged(function: Callable[..., NDArray[Any]], *arguments: Any) -> Any:
+    """Return ``each(function, *arguments)`` for a function whose arrays differ in length between nodes."""
+    nodes = count_nodes(arguments)
+    if not nodes:
+        return function(*arguments)
+    arrays = [function(*node_arguments) for node_arguments in from_batch(arguments, nodes)]
+    return make_layout(list(map(len, arrays))).unflatten(np.concatenate(arrays))
 
 
 def apply_by_length(function: Callable[..., Any], *arrays: Any) -> Any:

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.core._batched.groups import join_pieces, make_pieces, split_after_error
+from dmtl.core._batched.ragged import Ragged
 from dmtl.core._batched.streams import Streams
 from dmtl.core._batched.values import (
     Alike,
@@ -64,28 +65,28 @@ class BatchedTask(Alike):
         self._subsets: dict[bytes, BatchedTask] = {}
 
     def _bind(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        return partial(self._compute_gradients if function.__name__ == "grad" else self._call_in_groups, function)
+        return partial(self._call, function)
 
     @cached_property
-    def _uneven_gradients(self) -> Callable[[Any], Any] | None:
-        """The function that computes all gradients of tasks with unequal numbers of rows.
+    def _uneven(self) -> Any:
+        """An object with batched forms of some methods, for tasks with unequal numbers of rows.
 
-        It is None if the tasks' class offers no such function, or if groups of equally large tasks are faster.
+        It is None if the tasks' class offers no such object, or if groups of equally large tasks are faster.
         """
-        prepare = getattr(self._members[0], "_prepare_gradients", None)
-        distinct_sizes = len({task.training_rows for task in self._members})
-        if prepare is None or distinct_sizes == 1 or _LARGE_GROUP * distinct_sizes <= len(self._members):
+        join = getattr(self._members[0], "_join_uneven", None)
+        distinct_sizes = len({(task.training_rows, task.held_out_rows) for task in self._members})
+        if join is None or distinct_sizes == 1 or _LARGE_GROUP * distinct_sizes <= len(self._members):
             return None
-        return prepare(self._members)  # type: ignore[no-any-return]
+        return join(self._members)
 
-    def _compute_gradients(self, function: Callable[..., Any], w: Any, rng: Any = None) -> Any:
-        """Return the gradients of all tasks at ``w``, by ``_uneven_gradients`` if it applies, or else in groups.
-
-        It applies only to full gradients in double precision.
-        """
-        if rng is None and type(w) is Batched and w.dtype == np.float64 and self._uneven_gradients:
-            return Batched(self._uneven_gradients(w.rows))
-        return self._call_in_groups(function, w, rng)
+    def _call(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        """Call a method of all tasks by ``_uneven``, which needs all rows and double precision, or else in groups."""
+        is_double = args and type(args[0]) in (Batched, Ragged) and args[0].dtype == np.float64
+        if is_double and not kwargs and type(args[-1]) not in (Streams, np.random.Generator):
+            batched_form = getattr(self._uneven, function.__name__, None)
+            if batched_form:
+                return batched_form(*args)
+        return self._call_in_groups(function, *args, **kwargs)
 
     def _select_nodes(self, indices: Indices) -> BatchedTask:
         key = indices.tobytes()

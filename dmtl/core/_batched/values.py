@@ -362,6 +362,8 @@ class Batched:
         index = index if type(index) is tuple else (index,)
         if all(map(_is_basic_index, index)):
             return Batched(self.rows[(slice(None), *index)])
+        if _is_common_selection(index):
+            return Batched(self.rows.take(index[0], 1))
         if self._is_full_mask(index):
             return self.copy()
         if (selection := self._take_rows(index)) is not None:
@@ -379,6 +381,8 @@ class Batched:
         if all(map(_is_basic_index, index)):
             target = Batched(self.rows[(slice(None), *index)])
             target.rows[...] = align_operands(target, value)[1]
+        elif _is_common_selection(index):
+            self.rows[:, index[0]] = align_operands(self, value)[1]
         elif (
             type(value) in _PYTHON_NUMBERS and len(index) == 1 and type(index[0]) is Batched and index[0].dtype == bool
         ):
@@ -597,6 +601,11 @@ def _call_by_node(function: Callable[..., Any], arguments: Any, settings: Any) -
 def _is_basic_index(part: Any) -> bool:
     """Return whether part of an index is basic indexing in numpy's sense, which selects a view."""
     return type(part) in (slice, int) or part is None or part is ... or issubclass(type(part), np.integer)
+
+
+def _is_common_selection(index: tuple[Any, ...]) -> bool:
+    """Return whether an index is one vector of integers that all nodes share."""
+    return len(index) == 1 and type(index[0]) is np.ndarray and index[0].ndim == 1 and index[0].dtype.kind == "i"
 
 
 def _extend_index(index: tuple[Any, ...], nodes: int) -> tuple[Any, ...] | None:

@@ -120,7 +120,9 @@ class Task(Component, ABC):
             The loss of each model.
         """
         # Each model gets a copy of the generator, because drawing a batch changes it.
-        return np.array([self.loss(model, deepcopy(rng)) for model in models], np.float64)
+        # Some kernels of BLAS add in another order unless a model is aligned like a new array, as it is in a batch.
+        losses = [self.loss(model.copy(), deepcopy(rng)) for model in models]
+        return np.array(losses, np.float64, like=models if isinstance(models, np.ndarray) else None)
 
     def evaluate(self, w: Vec) -> Mapping[str, float]:
         """Evaluate a model on data that `loss` never saw.

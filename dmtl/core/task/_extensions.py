@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 import numpy as np
 
@@ -92,6 +93,16 @@ class Curved(Task):
         return projected
 
 
+class SmoothRows(NamedTuple):
+    """The losses ``phi_i(z) = weights_i loss(y_i, z)`` of the rows of a ``Dual`` task, if they have two derivatives."""
+
+    differentiate: Callable[[Vec, Vec], tuple[Vec, Vec | float]]
+    """The function of targets and scores that returns the first and the second derivatives of ``loss``."""
+    y: Vec
+    weights: Vec | None
+    is_quadratic: bool
+
+
 class Dual(Task):
     """A task with a dual problem, because its loss is a mean of convex functions of linear predictions, plus a ridge.
 
@@ -165,6 +176,18 @@ class Dual(Task):
         ndarray of shape (m,)
             The new dual variables.
         """
+
+    def _get_smooth_rows(self) -> SmoothRows | None:
+        """Return the derivatives by which many calls of `dual_step` can be solved at once, or None."""
+        return None
+
+    def _score_rows(self, w: Vec) -> Vec:
+        """Return the linear predictions ``X w`` (m,)."""
+        return self.rows @ w
+
+    def _average_rows(self, alpha: Vec) -> Vec:
+        """Return ``X'alpha / m`` (d,)."""
+        return alpha @ self.rows / len(self.rows)
 
 
 class Weighted(Task):
