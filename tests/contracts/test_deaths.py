@@ -67,7 +67,9 @@ def check(planned, method: str, rows: str, fate: str, **settings) -> None:
     run_plan, run_undisturbed = planned(method, rows, graph, **settings)
     ended, recovery = with_deaths(run_plan, deaths), run_plan.algorithm.recovery
     assert method not in METHODS or find_recovery(method) in (recovery, None)  # what ``dmtl show`` says
-    references = [planned("local", rows, "ring", rounds=200)[1]()]
+    # Without any neighbour, 'resilient-mtl' learns alone from the rows that it has not held out for its scores.
+    split = {"held_out": run_plan.config.held_out} if (method, fate) == ("resilient-mtl", "the hub is dead") else {}
+    references = [planned("local", rows, "ring", rounds=200, **split)[1]()]
     if ended.halted:  # the run says so, and the ranks have the models that they had reached
         change = max(death.back if death.rank in ended.alive else death.round for death in deaths)
         assert recovery is Recovery.STOPS or 2 * change >= run_plan.config.rounds
