@@ -14,9 +14,15 @@ import numpy as np
 
 from dmtl._mixed.counts import compute_half_deviances, differentiate_counts
 from dmtl.core._observations import Observations
-from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.arrays import Block, Mat, Vec, split_rows
 
-__all__ = ["Quadratic", "compute_negative_log_likelihood", "expand_loss", "make_class_contrasts"]
+__all__ = [
+    "Quadratic",
+    "compute_negative_log_likelihood",
+    "compute_score_covariances",
+    "expand_loss",
+    "make_class_contrasts",
+]
 
 LARGEST_LOG_RATE = 50.0
 """The cap on a log rate, because a step of Newton's method may overshoot and must not overflow."""
@@ -88,11 +94,27 @@ def sum_row_quadratics(rows: Observations, curvatures: Block, linear_terms: Mat)
 
     These quadratics have the ``curvatures`` (m, c, c) and the ``linear_terms`` (m, c).
     """
-    x = rows.x
-    weighted_x = x.T * rows.weights
-    products = curvatures[:, :, None, :] * x[:, None, :, None]
-    curvature = (weighted_x @ products.reshape(len(x), -1)).reshape(x.shape[1] * linear_terms.shape[1], -1)
-    return Quadratic(curvature, (weighted_x @ linear_terms).ravel())
+    size = rows.x.shape[1] * linear_terms.shape[1]
+    curvature = np.zeros((size, size))
+    linear = np.zeros(size)
+    for block in split_rows(rows.x):
+        x = rows.x[block]
+        weighted_x = x.T * rows.weights[block]
+        products = curvatures[block, :, None, :] * x[:, None, :, None]
+        curvature += (weighted_x @ products.reshape(len(x), -1)).reshape(size, size)
+        linear += (weighted_x @ linear_terms[block]).ravel()
+    return Quadratic(curvature, linear)
+
+
+def compute_score_covariances(x: Mat, covariance: Mat) -> Block:
+    """Return the covariances (m, c, c) of the scores of the rows ``x``, given the ``covariance`` (d, d) of a model."""
+    features = x.shape[1]
+    scores = len(covariance) // features
+    covariances = np.empty((len(x), scores, scores))
+    for block in split_rows(x):
+        half_products = (x[block] @ covariance.reshape(features, -1)).reshape(-1, scores, features, scores)
+        covariances[block] = np.einsum("mcqe,mq->mce", half_products, x[block])
+    return covariances
 
 
 def _compute_scores(rows: Observations, model: Vec) -> Mat:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import cast
 
 import numpy as np
@@ -127,9 +127,9 @@ def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: 
         centre = np.average(x, axis=0, weights=rows.weights) * design.has_intercept
         is_varying = (x != x[0] * design.has_intercept).any(axis=0)
         alone = Alone(model @ make_class_map(design), np.full(design.parameters, variance), centre, is_varying)
-        own_tasks.append(
-            OwnTask(design, rows, alone if design.is_classical else average_own_models(rows, alone, design))
-        )
+        if not design.is_classical:  # Of all choices in a design, only the dispersion changes this average.
+            alone = task._fit_once(("own models", design.dispersion), partial(average_own_models, rows, alone, design))
+        own_tasks.append(OwnTask(design, rows, alone))
     return own_tasks
 
 

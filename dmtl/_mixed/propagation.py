@@ -19,11 +19,12 @@ from dmtl._mixed._span import RowSpan
 from dmtl._mixed.likelihoods import (
     MIN_CURVATURE,
     Quadratic,
+    compute_score_covariances,
     differentiate_losses,
     make_class_contrasts,
     sum_row_quadratics,
 )
-from dmtl.core._observations import Observations
+from dmtl.core._observations import Family, Observations
 from dmtl.core.arrays import Block, Mat, Vec
 
 __all__ = ["propagate_expectations"]
@@ -38,6 +39,8 @@ MAX_NARROWING = 0.9
 QUADRATURE_NODES = 24
 RANDOM_NODES = 128
 """The number of points at which the likelihood of a row with more than two classes is evaluated."""
+_BLOCK_SCORES = 2**16
+"""The number of scores at such points that are held at a time."""
 
 
 class _Terms(NamedTuple):
@@ -56,8 +59,12 @@ def propagate_expectations(rows: Observations, mean: Vec, covariance: Mat, mode:
     terms = _Terms(curvatures, _apply_matrices(curvatures, scores) - slopes)
     span = RowSpan(rows, len(mean))
     prior = span.project(mean), span.project_covariance(covariance)
+    size = max(_BLOCK_SCORES // _list_nodes(scores.shape[1])[0].size, 1)
+    blocks = [slice(start, start + size) for start in range(0, len(scores), size)]
     for _ in range(SWEEPS):
-        matched_terms = _match_moments(rows, *_find_cavities(span.rows, terms, *prior))
+        means, variances = _find_cavities(span.rows, terms, *prior)
+        parts = [_match_moments(rows.family, rows.y[block], means[block], variances[block]) for block in blocks]
+        matched_terms = map(np.concatenate, zip(*parts, strict=True))
         terms = _Terms(
             *(
                 old_term + DAMPING * (new_term - old_term)
@@ -69,15 +76,12 @@ def propagate_expectations(rows: Observations, mean: Vec, covariance: Mat, mode:
 
 def _find_cavities(rows: Observations, terms: _Terms, mean: Vec, covariance: Mat) -> tuple[Mat, Block]:
     """Return the posterior means (m, c) and covariances (m, c, c) of each row's scores without that row."""
-    row_count, feature_count = rows.x.shape
+    feature_count = rows.x.shape[1]
     score_count = terms.linear.shape[1]
     quadratic = sum_row_quadratics(rows, *terms)
     posterior_covariance = np.linalg.solve(np.eye(len(mean)) + covariance @ quadratic.curvature, covariance)
     model = mean + posterior_covariance @ (quadratic.linear - quadratic.curvature @ mean)
-    half_products = (rows.x @ posterior_covariance.reshape(feature_count, -1)).reshape(
-        row_count, score_count, feature_count, score_count
-    )
-    variances = np.einsum("mcqe,mq->mce", half_products, rows.x)
+    variances = compute_score_covariances(rows.x, posterior_covariance)
     # A row of weight 3 is three rows, of which one is taken out.
     removed_variances = np.minimum(rows.weights, 1.0)[:, None, None] * variances
     widening = np.linalg.inv(np.eye(score_count) - removed_variances @ terms.curvatures)
@@ -86,12 +90,12 @@ def _find_cavities(rows: Observations, terms: _Terms, mean: Vec, covariance: Mat
     ), widening @ variances
 
 
-def _match_moments(rows: Observations, means: Mat, variances: Block) -> _Terms:
+def _match_moments(family: Family, y: Vec, means: Mat, variances: Block) -> _Terms:
     """Return the quadratic terms that change each cavity's mean and covariance as the row's likelihood does."""
     score_count = means.shape[1]
     nodes, node_weights = _list_nodes(score_count)
-    contrasts = make_class_contrasts(score_count + 1) if rows.family == "categorical" else np.array([[0.0], [1.0]])
-    labels = rows.y.astype(np.int64)
+    contrasts = make_class_contrasts(score_count + 1) if family == "categorical" else np.array([[0.0], [1.0]])
+    labels = y.astype(np.int64)
     # Only the symmetric root is continuous where variances are equal; any other lets rounding turn the nodes.
     spreads, axes = np.linalg.eigh(variances)
     symmetric_roots = axes * np.sqrt(np.maximum(spreads, 0.0))[:, None, :] @ axes.mT

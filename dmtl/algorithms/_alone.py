@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
@@ -84,7 +85,7 @@ def fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
     score_count = tasks[0].dim // feature_count - (rows.family == "categorical")
     design = Design(rows.family, feature_count, score_count, bool(tasks[0].intercepts))
     if design.parameters > MAX_MIXED_PARAMETERS:
-        return [_fit_wide_task(task, design) for task in linear_tasks]
+        return [task._fit_once("wide", partial(_fit_wide_task, task, design)) for task in linear_tasks]
     if design.has_noise:
         summaries = [summarise_least_squares(cast(Observations, task._get_observations())) for task in linear_tasks]
         ridges = fit_ridges(summaries, design.has_intercept, averages=True)

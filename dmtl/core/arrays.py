@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-__all__ = ["Block", "Mask", "Mat", "Vec", "find_unique"]
+__all__ = ["Block", "Mask", "Mat", "Vec", "find_unique", "split_rows"]
 
 Vec = NDArray[np.floating[Any]]
 """One flat parameter vector, of shape (d,)."""
@@ -18,6 +18,22 @@ Block = NDArray[np.floating[Any]]
 Mask = NDArray[np.bool_]
 
 Numbers = TypeVar("Numbers", bound=np.generic)
+
+_MAX_UNSPLIT_ENTRIES = 2**18
+"""Every table that a batch of nodes can hold is smaller, so a batch and a single node add in the same order."""
+_BLOCK_ENTRIES = 2**14
+
+
+def split_rows(x: Mat) -> list[slice]:
+    """Return blocks of the rows of a dense table, whose temporary arrays stay in the processor's cache.
+
+    A small or wide table is a single block.
+    """
+    rows, columns = x.shape
+    if rows * columns <= _MAX_UNSPLIT_ENTRIES:
+        return [slice(None)]
+    size = max(_BLOCK_ENTRIES // columns, 4 * columns)
+    return [slice(start, start + size) for start in range(0, rows, size)]
 
 
 def find_unique(values: NDArray[Numbers]) -> NDArray[Numbers]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from typing import NamedTuple, Self
+from collections.abc import Callable, Hashable
+from typing import NamedTuple, Self, TypeVar
 
 import numpy as np
 
@@ -16,6 +17,8 @@ __all__ = ["LEVEL_VAR", "Expansion", "Likelihood"]
 
 LEVEL_VAR = 10.0
 """The prior variance of the score of an average row. Class shares down to 0.2 % are within two standard deviations."""
+
+_Fit = TypeVar("_Fit")
 
 
 class Expansion(NamedTuple):
@@ -50,6 +53,13 @@ class Likelihood(Task):
     @abstractmethod
     def alone(self) -> tuple[Vec, float]:
         """Return the local model of ``l2=auto``, and its prior variance of a weight relative to the noise variance."""
+
+    def _fit_once(self, key: Hashable, fit: Callable[[], _Fit]) -> _Fit:
+        """Return the result of ``fit``, which an immutable task may keep under this ``key`` for later calls.
+
+        The result must not refer to the task, and callers must not change it.
+        """
+        return fit()
 
     def _compute_misfits(self, models: Mat) -> Vec:
         """Return the ``misfit`` (k,) of each of the ``models`` (k, d)."""

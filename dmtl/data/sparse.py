@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core.arrays import split_rows
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 
@@ -98,6 +99,8 @@ def append_ones_column(x: Any, dtype: np.dtype[Any]) -> Mat:
 
 def compute_weighted_gram(x: Any, weights: Vec) -> Mat:
     """Return X'diag(weights)X as a dense array (p, p), in double precision whatever the precision of ``x``."""
+    if not is_sparse(x) and len(blocks := split_rows(x)) > 1:
+        return np.asarray(sum(compute_weighted_gram(x[rows], weights[rows]) for rows in blocks))
     x_double = x.astype(np.float64, copy=False)
     product: Any = (x_double.T * weights) @ x_double
     matrix: Mat = product.toarray() if is_sparse(product) else product

@@ -23,15 +23,17 @@ MacKay, "Bayesian interpolation" and "The evidence framework applied to classifi
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, replace
 from math import isfinite, log, pi
-from typing import Any, ClassVar, NamedTuple, Self
+from typing import Any, ClassVar, NamedTuple, Self, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 import numpy as np
 
 from dmtl._mixed.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios, compute_log_prior
 from dmtl.core._newton import find_proximal_point
+from dmtl.core.arrays import split_rows
 from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import LEVEL_VAR, Expansion, Likelihood
 from dmtl.core.task import Smooth
@@ -55,6 +57,10 @@ _MIN_CURVATURE = 1e-3
 """The curvature that an expansion adds to each row's loss, as a row that is certain at one model is not at others."""
 _FIT_TOLERANCE = 0.01
 """The error in the log posterior that an inexact fit of the model may cause."""
+
+_Fit = TypeVar("_Fit")
+_FITS: WeakKeyDictionary[Likelihood, dict[Hashable, Any]] = WeakKeyDictionary()
+"""The local fits of each living task. They are no field, so that neither a changed copy nor a pickle inherits them."""
 
 
 def check_ridge(task: str, l2: float | str, batch: int) -> None:
@@ -102,8 +108,8 @@ class _Features(NamedTuple):
         x, roots = self.x, np.sqrt(weights)
         centre = self.bias * (x.T @ weights) / weights.sum()
         if not is_sparse(x):
-            z = (x - centre) * roots[:, None]
-            return z.T @ z if x.shape[1] <= x.shape[0] else z @ z.T
+            blocks = ((x[rows] - centre) * roots[rows, None] for rows in split_rows(x))
+            return sum(z.T @ z if x.shape[1] <= x.shape[0] else z @ z.T for z in blocks)
         if x.shape[1] <= x.shape[0]:
             return compute_weighted_gram(x, weights) - weights.sum() * np.outer(centre, centre)
         centre_products = x @ centre
@@ -177,7 +183,7 @@ def fit_ridge_by_evidence(train: Part, bias: bool) -> tuple[float, Vec]:
     return ridge / rows, np.append(w, target_mean - features.mean @ w) if bias else w
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, slots=True, eq=False, weakref_slot=True)
 class ClassTask(LinearTask, Smooth, Likelihood):
     """A linear task whose loss is the negative log-likelihood of each row's class or count."""
 
@@ -216,8 +222,24 @@ class ClassTask(LinearTask, Smooth, Likelihood):
 
     def alone(self) -> tuple[Vec, float]:
         """Return the local model that ``l2=auto`` gives, and the prior variance of its weights."""
-        task = self.by_evidence() if self.solution is None else self
-        return np.asarray(task.solution, np.float64), 1 / (task.settings.l2 * self.training_rows)
+
+        def fit_ridge() -> tuple[Vec | None, float]:
+            task = self if self._has_chosen_ridge else self.by_evidence()
+            return task.solution, task.settings.l2
+
+        model, l2 = self._fit_once("ridge", fit_ridge)
+        return np.array(model, np.float64), 1 / (l2 * self.training_rows)
+
+    @property
+    def _has_chosen_ridge(self) -> bool:
+        """Whether the task's ridge and solution are already those of ``l2=auto``."""
+        return self.solution is not None
+
+    def _fit_once(self, key: Hashable, fit: Callable[[], _Fit]) -> _Fit:
+        fits = _FITS.setdefault(self, {})
+        if key not in fits:
+            fits[key] = fit()
+        return cast(_Fit, fits[key])
 
     def by_evidence(self) -> Self:
         """Return a copy of this task that has the ridge of ``l2=auto``, and the minimiser for that ridge."""

@@ -175,10 +175,9 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         gradient = train.x.T @ apply_weights(train, expected_counts - train.y)
         return gradient, curvatures, np.ones((1, 1))
 
-    def alone(self) -> tuple[Vec, float]:
-        """Return the local model that ``l2=auto`` gives, and the prior variance of its weights."""
-        task = self.by_evidence() if self.ridges is None or self.solution is None else self
-        return np.asarray(task.solution, np.float64), 1 / (task.settings.l2 * self.training_rows)
+    @property
+    def _has_chosen_ridge(self) -> bool:
+        return self.ridges is not None and self.solution is not None
 
     def by_evidence(self) -> Self:
         """Return a copy of this task that has the ridge of ``l2=auto``, and the minimiser for that ridge."""

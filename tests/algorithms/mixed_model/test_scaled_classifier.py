@@ -1,5 +1,7 @@
 """The candidate of learning alone whose features are scaled by how well they separate the classes."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 from scipy.sparse import csr_array
@@ -40,7 +42,7 @@ def test_the_baseline_gains_where_some_features_separate_the_classes(features, c
         tasks.append((Softmax() if classes > 2 else Logistic()).build(data))
 
     def measure_loss():
-        pairs = zip(tasks, fit_baseline_models(tasks), strict=True)
+        pairs = zip(tasks, fit_baseline_models([*map(replace, tasks)]), strict=True)
         return np.mean([task.evaluate(model)["test_loss"] for task, model in pairs])
 
     loss = measure_loss()
