@@ -10,7 +10,7 @@ from itertools import product
 
 import numpy as np
 from scipy.optimize import minimize
-from scipy.special import expit, logsumexp, softmax
+from scipy.special import expit
 
 from dmtl.data import Dataset
 
@@ -33,7 +33,11 @@ class Server:
         """Return the sum over all rows, and its gradient. Rows that only fill up a task add a constant."""
         z = self.x @ models
         if self.classes > 2:
-            total, fitted = logsumexp(z, axis=2).sum(), softmax(z, axis=2)
+            by_class = np.moveaxis(z, 2, 0).copy()  # Sums along the first axis are several times faster.
+            largest = by_class.max(axis=0)
+            odds = np.exp(by_class - largest)
+            sums = odds.sum(axis=0)
+            total, fitted = (largest + np.log(sums)).sum(), np.moveaxis(odds / sums, 0, 2)
         elif self.classes:
             total, fitted = np.logaddexp(0, z).sum(), expit(z)
         else:

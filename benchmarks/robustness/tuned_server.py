@@ -2,6 +2,7 @@
 
 They share nothing with dmtl's methods. Task t has the model m + v_t, with a ridge on the common part m and another on
 its own part v_t (Evgeniou and Pontil, KDD 2004). Models have the shape (tasks, features + 1, scores), intercepts last.
+Classifiers may weigh their features, by how well each one separates the classes within the tasks.
 """
 
 from __future__ import annotations
@@ -23,6 +24,9 @@ START = {"common": 1.0, "slopes": 0.1, "intercept": 10.0}
 """The prior variances, or inverse ridges, of the common slopes and of a task's own slopes and intercept."""
 FACTOR = 4.0
 MAX_MOVES = 10
+MIN_VARIANCE = 0.01
+MIN_BETWEEN_SHARE = 0.1
+"""These keep a standardised feature from seeming perfect or useless."""
 
 Fit = Callable[[Server], np.ndarray]
 
@@ -45,9 +49,31 @@ def solve_least_squares(server: Server, common: np.ndarray, own: np.ndarray) -> 
     return mean, covariances @ (moments - grams @ mean), covariances
 
 
-def fit_mean_regularised(server: Server, common: float, slopes: float = 0.0, intercept: float = 0.0) -> np.ndarray:
+def weigh_features(server: Server) -> np.ndarray:
+    """Return the size (features + 1, 1) that a discriminant analysis expects of each slope, and 1 for the intercept.
+
+    It follows from the share of the feature's variance that lies within the classes, in the median task.
+    """
+    shares = []
+    for x, y in zip(server.x, server.y, strict=True):
+        is_row = x[:, -1] > 0
+        rows = x[is_row, :-1]
+        labels, classes = np.unique(y[is_row] @ np.arange(1, y.shape[1] + 1), return_inverse=True)
+        if 1 < len(labels) < len(rows):
+            means = np.array([rows[classes == index].mean(axis=0) for index in range(len(labels))])
+            within = (rows - means[classes]).var(axis=0, ddof=len(labels))
+            shares.append((within + MIN_VARIANCE) / (rows.var(axis=0, ddof=1) + MIN_VARIANCE))
+    share = np.minimum(np.median(shares, axis=0), 1) if shares else np.ones(server.shape[1] - 1)
+    variances = (1 - share + MIN_BETWEEN_SHARE) / share**2
+    return np.sqrt(np.append(variances / variances.mean(), 1))[:, None]
+
+
+def fit_mean_regularised(
+    server: Server, common: float, slopes: float = 0.0, intercept: float = 0.0, is_weighted: bool = False
+) -> np.ndarray:
     """Return the models for these prior variances. By default all tasks have one model."""
-    deviations = server.deviations(common, 100.0), server.deviations(slopes, intercept)
+    weights = weigh_features(server) if is_weighted else 1.0
+    deviations = weights * server.deviations(common, 100.0), weights * server.deviations(slopes, intercept)
     if server.classes:
         return server.fit(*deviations, np.zeros((server.shape[0] + 1, *server.shape[1:])))[0]
     mean, own_parts, _ = solve_least_squares(server, *deviations)
@@ -74,21 +100,28 @@ def select_fold(tasks: Sequence[Dataset], fold: int, is_held_out: bool) -> Serve
     return Server([replace(data, x=data.x[mask], y=data.y[mask]) for data, mask in zip(tasks, masks, strict=True)])
 
 
-def cross_validate(tasks: Sequence[Dataset], fit: Fit) -> float:
-    """Return the loss of all training rows, each under the models that were fitted without its fold."""
-    models = (fit(select_fold(tasks, fold, is_held_out=False)) for fold in range(FOLDS))
-    return sum(select_fold(tasks, fold, is_held_out=True).loss(model)[0] for fold, model in enumerate(models))
+def make_validator(tasks: Sequence[Dataset]) -> Callable[[Fit], float]:
+    """Return a function that gives the loss of all training rows, each under the models fitted without its fold."""
+    folds = [[select_fold(tasks, fold, is_held_out) for is_held_out in (False, True)] for fold in range(FOLDS)]
+    return lambda fit: sum(held_out.loss(fit(training))[0] for training, held_out in folds)
 
 
 def choose_variances(tasks: Sequence[Dataset], start: dict[str, float]) -> dict[str, float]:
-    """Return the variances at which a coordinate search no longer lowers the cross-validated loss."""
+    """Return the variances at which a coordinate search no longer lowers the cross-validated loss.
+
+    For classifiers, the search also decides whether the features are weighted.
+    """
+    cross_validate = make_validator(tasks)
 
     @cache
     def compute_loss(**variances: float) -> float:
-        return cross_validate(tasks, partial(fit_mean_regularised, **variances))
+        return cross_validate(partial(fit_mean_regularised, **variances))
 
     choice = start
     for _ in range(MAX_MOVES):  # Once the search has ended, the cache answers.
+        if tasks[0].classes:
+            candidates = [choice | {"is_weighted": is_weighted} for is_weighted in (False, True)]
+            choice = min(candidates, key=lambda variances: compute_loss(**variances))
         for name in start:
             candidates = [choice | {name: choice[name] * factor} for factor in (1, 1 / FACTOR, FACTOR)]
             choice = min(candidates, key=lambda variances: compute_loss(**variances))
@@ -105,7 +138,7 @@ def fit_all_tasks(tasks: Sequence[Dataset]) -> np.ndarray:
     variances = choose_variances(tasks, START)
     fit: Fit = partial(fit_mean_regularised, **variances)
     if not tasks[0].classes:
-        fit = min(fit, partial(fit_random_slopes, common=variances["common"]), key=partial(cross_validate, tasks))
+        fit = min(fit, partial(fit_random_slopes, common=variances["common"]), key=make_validator(tasks))
     return fit(Server(tasks))
 
 
