@@ -1,7 +1,7 @@
 """Test errors on five benchmarks of multi-task learning, with all their tasks, without and with a Byzantine fifth.
 
     dmtl fetch school computer-survey landmine parkinsons wisdm
-    python benchmarks/robustness/five_sets.py [--sets school wisdm] [--seeds 101 102]
+    python benchmarks/robustness/five_sets.py [--sets school wisdm] [--seeds 701 702]
 
 The script prints a row for each run. benchmarks/defence.md describes the runs and has their summaries. Finished runs
 are kept in .cache/ until the table is printed, so the same command goes on after an interruption.
@@ -14,6 +14,7 @@ import json
 import sys
 import warnings
 from collections.abc import Sequence
+from functools import lru_cache
 from itertools import product
 from pathlib import Path
 from time import process_time
@@ -25,24 +26,36 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks.harness import ROOT, parser, say, table
+from benchmarks.robustness.outside_models import CLASSIFIERS, REGRESSORS, fit_each_task
 from benchmarks.robustness.tuned_server import CENTRAL_FITS, measure_test_errors, read_tasks
 from benchmarks.runner.results import digest_sources, replace_file
 from dmtl.data import Dataset
 
 TEST_SHARES = {"school": 0.8, "computer-survey": 0.6, "landmine": 0.9, "parkinsons": 0.9, "wisdm": 0.8}
-SEEDS = (101, 102, 103, 104, 105)
+CLASS_SETS = ("landmine", "wisdm")
+SEEDS = (701, 702, 703, 704, 705)
 TOPOLOGY = "random-regular:d=6"
 ALONE = "local:best=true"
 ATTACKS = {
-    ALONE: (),
     **dict.fromkeys(CENTRAL_FITS, ()),
     "auto": ("label-flip", "forge"),
     "empirical-bayes": ("alie", "fang-trim"),
     "laplacian:strength=auto/median": ("ipm", "fang-trim"),
 }
 """Each method, with its screen after a slash, and the attacks that reach its models."""
-RUNS = [(method, attack) for method, attacks in ATTACKS.items() for attack in ("none", *attacks)]
 HEAD = ("set", "seed", "method", "attack", "error", "honest used", "Byzantine used", "seconds")
+
+
+def list_runs(name: str) -> list[tuple[str, str]]:
+    """Return the method and the attack of each run on a set."""
+    local_runs = [(method, "none") for method in (ALONE, *(CLASSIFIERS if name in CLASS_SETS else REGRESSORS))]
+    return local_runs + [(method, attack) for method, attacks in ATTACKS.items() for attack in ("none", *attacks)]
+
+
+@lru_cache(maxsize=2)
+def read_draw(name: str, seed: int, standardise: str) -> list[Dataset]:
+    """Return the rows of each task, which all runs of a draw share."""
+    return read_tasks({"data": name, "test": TEST_SHARES[name], "seed": seed}, standardise)
 
 
 def measure_ranking_errors(tasks: Sequence[Dataset], models: np.ndarray) -> np.ndarray:
@@ -63,10 +76,13 @@ def measure_run(name: str, seed: int, method: str, attack: str) -> list[str]:
     start = process_time()
     settings = {"data": name, "test": TEST_SHARES[name], "seed": seed}
     is_ranked = name == "landmine"  # Mines are so rare that the error rate says nothing.
-    tasks = read_tasks(settings, "common" if method in CENTRAL_FITS else "none")
+    estimator = (CLASSIFIERS | REGRESSORS).get(method)
+    is_outside = estimator is not None or method in CENTRAL_FITS
+    tasks = read_draw(name, seed, "common" if is_outside else "none")
     attackers = sorted(np.random.default_rng(seed).permutation(len(tasks))[: len(tasks) // 5].tolist())
-    if method in CENTRAL_FITS:
-        errors = (measure_ranking_errors if is_ranked else measure_test_errors)(tasks, CENTRAL_FITS[method](tasks))
+    if is_outside:
+        models = CENTRAL_FITS[method](tasks) if estimator is None else fit_each_task(estimator, tasks)
+        errors = (measure_ranking_errors if is_ranked else measure_test_errors)(tasks, models)
         shares = ["", ""]
     else:
         algorithm, _, screen = method.partition("/")
@@ -100,7 +116,7 @@ def main() -> None:
     flags.add_argument("--seeds", type=int, nargs="+", default=SEEDS)
     options = flags.parse_args()
     warnings.simplefilter("ignore")  # Many of these runs are beyond any guarantee.
-    runs = [(name, seed, *run) for seed, name, run in product(options.seeds, options.sets, RUNS)]
+    runs = [(name, seed, *run) for seed, name in product(options.seeds, options.sets) for run in list_runs(name)]
     digest = hashlib.sha256(repr((runs, digest_sources(ROOT))).encode()).hexdigest()[:16]
     try:
         print(table(HEAD, measure_runs(runs, ROOT / ".cache" / f"five-sets-{digest}.json")))

@@ -13,6 +13,8 @@ from benchmarks.runner.results import Table, read_result
 
 SIX = "six neighbours"
 ALONE = "local:best=true"
+OUTSIDE = "scikit-learn"
+"""The runs of its models have this name before a slash."""
 LEARNT = "laplacian:strength=auto/median"
 METHODS = ("laplacian", "laplacian/median", LEARNT, "laplacian/auto", "empirical-bayes")
 """The methods that run on the six real tables, each with its screen after a slash."""
@@ -24,6 +26,7 @@ SETS = {
     "wisdm": "WISDM",
 }
 ENGLISH = {
+    OUTSIDE: "scikit-learn's best linear model, each task alone",
     "one model": "one model for all",
     "server": "a server with all rows",
     "attacked": "… with 20 % Byzantine",
@@ -31,6 +34,7 @@ ENGLISH = {
 CHINESE = {
     "method": "方法",
     "worst draw": "最差抽样",
+    OUTSIDE: "各任务单独训练的 scikit-learn 最佳线性模型",
     "one model": "所有任务共用一个模型",
     "server": "拥有全部样本的服务器",
     "attacked": "… 有 20 % 拜占庭节点",
@@ -67,12 +71,20 @@ def format_cell(runs: pd.DataFrame, **selection: object) -> str:
 
 
 def read_five_sets(root: Path) -> pd.DataFrame:
-    """Return a row for each stored run of the five sets, with its error over that of learning alone."""
+    """Return a row for each stored run of the five sets, with its error over that of learning alone.
+
+    Of scikit-learn's models, each set keeps the one with the lowest mean ratio. That choice has seen the test rows.
+    """
     head, *rows = read_result(root, FIVE_SETS).tables[0]
     runs = pd.DataFrame(rows, columns=head).astype({"error": float})
     is_alone = runs["method"] == ALONE
     errors_alone = runs["error"].where(is_alone).groupby([runs["set"], runs["seed"]]).transform("first")
-    return runs.assign(ratio=runs["error"] / errors_alone)[~is_alone]
+    runs = runs.assign(ratio=runs["error"] / errors_alone)[~is_alone]
+    for _, outside_runs in runs[runs["method"].str.startswith(OUTSIDE)].groupby("set"):
+        is_best = outside_runs["method"] == outside_runs.groupby("method")["ratio"].mean().idxmin()
+        runs = runs.drop(outside_runs.index[~is_best])
+        runs.loc[outside_runs.index[is_best], "method"] = OUTSIDE
+    return runs
 
 
 def tabulate_headline(root: Path, words: dict[str, str] = ENGLISH) -> Table:

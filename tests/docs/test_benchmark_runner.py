@@ -14,6 +14,7 @@ from benchmarks.runner.catalogue import COMMANDS, FIVE_SETS, PAGES
 from benchmarks.runner.pages import MARKED, fill_pages, format_page, list_pages
 from benchmarks.runner.results import Result, read_result, renew_results, write_result
 from benchmarks.runner.summaries import SETS, SUMMARIES, format_cell, read_real_tables, tabulate_headline
+from dmtl.data import Dataset
 from tests.support.pages import ROOT
 
 SCRIPT = """
@@ -118,6 +119,45 @@ def test_the_headline_divides_by_learning_alone_in_the_same_draw_and_takes_its_w
     assert [row[1:] for row in tabulate_headline(root)[1:]] == [["0.60"] * 5 + ["0.70"], ["0.90"] * 5 + ["1.10"]]
 
 
+def test_the_headline_shows_the_best_outside_model_of_each_set_and_not_of_each_draw(root):
+    rows = []
+    for name in SETS:
+        errors = {"local:best=true": (10, 10), "scikit-learn/A": (5, 13), "scikit-learn/B": (10, 10)}
+        if name == "wisdm":
+            errors["scikit-learn/B"] = (8, 8)
+        rows += [[name, str(seed), method, "none", str(errors[method][seed])] for seed in (0, 1) for method in errors]
+    tables = [[["set", "seed", "method", "attack", "error"], *rows]]
+    write_result(root, FIVE_SETS, Result("", "", "", "", 0, "", tables))
+    for summary in ("headline", "headline-zh"):
+        _, (label, *cells) = SUMMARIES[summary][1](root)
+        assert "scikit-learn" in label
+        assert cells == ["0.90"] * 4 + ["0.80", "1.30"]
+
+
+@pytest.mark.parametrize(("classes", "seen"), [(2, [0, 1]), (4, [1, 3]), (4, [0, 2, 3])])
+def test_an_outside_model_predicts_as_its_estimator_although_classes_are_missing(classes, seen):
+    from sklearn.base import clone
+
+    from benchmarks.robustness.outside_models import CLASSIFIERS, fit_each_task
+    from benchmarks.robustness.tuned_server import measure_test_errors
+
+    y = np.resize(seen, 30)
+    x = np.random.default_rng(0).normal(size=(30, 3)) + y[:, None] / 2
+    for estimator in CLASSIFIERS.values():
+        tasks = [Dataset(x, y, x[:0], y[:0], x, clone(estimator).fit(x, y).predict(x), classes=classes)]
+        assert measure_test_errors(tasks, fit_each_task(estimator, tasks)).tolist() == [0]
+
+
+def test_the_server_gives_no_weight_to_noise_beside_a_separating_feature():
+    from benchmarks.robustness.tuned_server import fit_one_model
+
+    y = np.arange(12) % 3
+    tables = np.random.default_rng(0).normal(size=(3, 12, 20))
+    tables[..., 0] = y - 1 + tables[..., 0] / 10
+    model, *_ = np.abs(fit_one_model([Dataset(x, y, x[:0], y[:0], x, y, classes=3) for x in tables]))
+    assert model[1:-1].max() < 0.01 * model[0].max()
+
+
 def test_the_five_sets_go_on_after_an_interruption_and_then_forget_their_runs(tmp_path, monkeypatch):
     from benchmarks.robustness import five_sets
 
@@ -155,11 +195,11 @@ def test_the_server_solves_the_ridge_regression_of_all_rows():
 
 
 def test_every_draw_of_the_five_sets_has_all_runs():
-    from benchmarks.robustness.five_sets import RUNS, SEEDS
+    from benchmarks.robustness.five_sets import SEEDS, list_runs
 
     _, *rows = read_result(ROOT, FIVE_SETS).tables[0]
     assert sorted(row[:4] for row in rows) == sorted(
-        [name, str(seed), *run] for name in SETS for seed in SEEDS for run in RUNS
+        [name, str(seed), *run] for name in SETS for seed in SEEDS for run in list_runs(name)
     )
 
 
