@@ -172,4 +172,4 @@ def _draw_table(table: Table, results: Sequence[Result]) -> tuple[bytes, str]:
     from matplotlib import rc_context
 
     with rc_context(PAPER_STYLE):
-        return render_figure(figure, ".png"), compose_caption(table)
+        return render_figure(figure, ".png"), compose_caption(table._replace(notes_file="page"))

@@ -33,6 +33,7 @@ from dmtl.results.report.reader import format_spec
 from dmtl.study._training import BY_CURVATURE, OWN_SOLVER, summarise_training
 
 __all__ = [
+    "MARKED_TEST_ROWS",
     "NO_OUTLINE",
     "Note",
     "Outline",
@@ -48,6 +49,8 @@ __all__ = [
 Outline = Mapping[str, Mapping[str, str]]
 """The settings of a run as text, keyed by the component that owns them, such as "screen median", and then by name."""
 NO_OUTLINE: Outline = {}
+MARKED_TEST_ROWS = "as marked in the data"
+"""The value of ``test`` in the outline of a run whose data bring their own split."""
 Labels = Mapping[str, str]
 """The values of the settings that a study varies."""
 _Cell = tuple[tuple[str, str], ...]
@@ -124,7 +127,8 @@ def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], 
 
     Besides the settings, it has the planner's overruling decisions and, if there are ``states``, the training.
     """
-    outline = outline_config(plan.config, rounds=rounds)
+    test = MARKED_TEST_ROWS if plan.config.test and plan.pool.test is not None else plan.config.test
+    outline = outline_config(plan.config, rounds=rounds, test=test)
     if replacements := {
         decision.setting: decision.describe() for decision in plan.decisions if decision.overruled is not None
     }:

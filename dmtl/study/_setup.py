@@ -9,8 +9,9 @@ import re
 from collections.abc import Mapping, Sequence
 
 from dmtl.experiment.families import format_screen_name
+from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES
 from dmtl.results.report.formatting import shorten_name
-from dmtl.study._comparison import Note
+from dmtl.study._comparison import MARKED_TEST_ROWS, Note
 from dmtl.study._results import Result
 
 __all__ = ["describe_setup"]
@@ -37,7 +38,8 @@ def describe_setup(results: Sequence[Result], over: Mapping[str, Sequence[str]])
 
     def join_values(key: str) -> str:
         if len(over.get(key, ())) > 1:
-            return "varied" * (key in ("data", "topology"))
+            labels = dict.fromkeys(result.settings[key] for result in results)
+            return " or ".join(labels) if key in ("data", "topology") else ""
         values = dict.fromkeys(setup[key] for setup in setups if key in setup)
         return " or ".join(shorten_name(value, _MAX_LENGTH) for value in values)
 
@@ -61,12 +63,16 @@ def _complete_setup(result: Result) -> dict[str, str]:
     """Return a run's setup with the planned values of the main settings that the user has left open."""
     planned = dict(result.taken.get("", {}))
     planned |= next((settings for owner, settings in result.taken.items() if owner.startswith("byzantine ")), {})
+    if int(result.setup.get("format", 0)) < FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES:
+        planned.pop("test", None)  # Such a study has not recorded whether its data bring their own split.
     setup = {
         key: planned[key]
         for phrases in _PHRASES.values()
         for key in phrases
         if planned.get(key, "none") not in ("none", "natural")
     } | dict(result.setup)
+    if planned.get("test") == MARKED_TEST_ROWS:
+        setup["test"] = MARKED_TEST_ROWS
     if planned and setup.get("screen") in ("average", "none"):
         is_robust = result.taken.get(f"algorithm {planned['algorithm']}", {}).get("robust") != "false"
         screen = format_screen_name({"name": planned["algorithm"], "robust": is_robust}, "average")

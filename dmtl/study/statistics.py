@@ -149,7 +149,9 @@ class Table(NamedTuple):
 
     def get_metric(self, row: Row, column: str) -> str:
         """Return the metric of a cell."""
-        return next((part for part in self.parts.values() if (row, column) in part.cells), self).layout.metric
+        if self.layout.columns == "data":
+            return self.parts.get(column, self).layout.metric
+        return next((part for part in self.parts.values() if row in part.rows), self).layout.metric
 
     @property
     def averaged(self) -> dict[str, Sequence[str]]:

@@ -40,7 +40,7 @@ from dmtl.results.report.formatting import (
     wrap_to_terminal,
 )
 from dmtl.study._comparison import Note
-from dmtl.study.statistics import ALONE, Cell, Table, compute_mean_places, is_alone
+from dmtl.study.statistics import ALONE, METHOD_SETTINGS, Cell, Table, compute_mean_places, is_alone
 
 __all__ = [
     "BEYOND_GUARANTEE_TEXT",
@@ -391,12 +391,13 @@ def format_html(table: Table) -> str:
 
 def _format_latex(table: Table) -> str:
     """Return a tabular for booktabs. Its footnotes have the essential notes, and a comment has all."""
+    table = _drop_common_method(table)
     layout = table.layout
     label_count = len(layout.rows)
     column_count = label_count + len(table.columns)
     lines = [
         f"% {format_legend(table, texts.escape_latex)}",
-        rf"\begin{{tabular}}{{{'l' * column_count}}}",
+        rf"\begin{{tabular}}{{@{{}}{'l' * column_count}@{{}}}}",
         r"\toprule",
     ]
     if layout.columns:
@@ -427,10 +428,25 @@ def _format_latex(table: Table) -> str:
         prefix = _LATEX_SIGNS.get(sign, "")
         entry_text = f"{sign}: {text}" if sign and not prefix else text
         for line in wrap(entry_text, width, break_long_words=False, break_on_hyphens=False):
-            footnote = f"{prefix} {texts.escape_latex(line)}".strip().replace("+-", r"$\pm$")
-            lines.append(rf"\multicolumn{{{column_count}}}{{l}}{{\footnotesize {footnote}}} \\")
+            footnote = f"{prefix} {texts.escape_latex(line)}".strip().replace("+-", r"$\pm$").replace("--", "-{}-")
+            lines.append(rf"\multicolumn{{{column_count}}}{{@{{}}l@{{}}}}{{\footnotesize {footnote}}} \\")
             prefix = ""
     return "\n".join([*lines, r"\end{tabular}", ""])
+
+
+def _drop_common_method(table: Table) -> Table:
+    """Return a table of screens without the column that repeats their one method, if a note names that method."""
+    if table.layout.rows[-2:] != METHOD_SETTINGS:
+        return table
+    methods = {row[-2] for row in table.rows} - {ALONE}
+    if len(methods) != 1 or not any(f"Method: {min(methods)}" in note.text for note in table.notes):
+        return table
+    rows = {row: (*row[:-2], row[-1] or row[-2]) for row in (table.layout.rows, *table.rows)}
+    return table._replace(
+        layout=table.layout._replace(rows=rows[table.layout.rows]),
+        rows=tuple(rows[row] for row in table.rows),
+        cells={(rows[row], column): cell for (row, column), cell in table.cells.items()},
+    )
 
 
 def _name_latex_column(table: Table, column: str) -> str:

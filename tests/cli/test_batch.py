@@ -429,6 +429,8 @@ def test_jobs_of_an_array_write_one_table_at_the_same_time_under_each_scheduler(
         "curves",
         "results.csv",
         "study.json",
+        "table.csv",
+        "table.tex",
         "table-notes.txt",
         "runs-1.jsonl",
         "runs-2.jsonl",

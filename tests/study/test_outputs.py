@@ -83,11 +83,19 @@ def test_tables_and_captions_say_what_was_run():
     assert {*pd.read_csv("s/table.csv")["algorithm"]} == {"laplacian:strength=auto", "alone"}
 
 
+def test_no_share_of_test_rows_is_claimed_if_the_data_mark_them():
+    rows = pd.DataFrame(np.random.default_rng(0).normal(size=(80, 2)), columns=["x", "y"])
+    rows.assign(task=np.repeat([*"ABCD"], 20), test=[0, 1] * 40).to_csv("rows.csv", index=False)
+    study("--data rows.csv,target=y --over algorithm=pdmm --out s")
+    assert "test share as marked in the data" in Path("s/table-notes.txt").read_text()
+
+
 @pytest.mark.skipif(not shutil.which("pdflatex"), reason="needs LaTeX")
 def test_the_latex_table_compiles_and_fits_a_page():
-    table = run_study({"byzantine": [0, "25%"]}, algorithm="diffusion:step_size=0.01", **SMALL).table(format="latex")
+    over = {"byzantine": [0, "25%", "50%"], "screen": ["median", "auto"]}
+    table = run_study(over, algorithm="laplacian:strength=auto", **SMALL | {"seeds": 2}).table(format="latex")
     Path("main.tex").write_text(
-        rf"\documentclass{{article}}\usepackage{{booktabs}}\begin{{document}}{table}\end{{document}}"
+        rf"\documentclass{{article}}\usepackage{{booktabs}}\begin{{document}}\noindent\small{table}\end{{document}}"
     )
     done = subprocess.run(["pdflatex", "-halt-on-error", "main"], capture_output=True, check=True, timeout=120)
     assert b"Overfull" not in done.stdout
