@@ -151,7 +151,7 @@ def test_an_outside_model_predicts_as_its_estimator_although_classes_are_missing
 def test_the_server_gives_no_weight_to_noise_beside_a_separating_feature():
     from benchmarks.robustness.tuned_server import fit_one_model
 
-    y = np.arange(12) % 3
+    y = np.arange(12) // 4
     tables = np.random.default_rng(0).normal(size=(3, 12, 20))
     tables[..., 0] = y - 1 + tables[..., 0] / 10
     model, *_ = np.abs(fit_one_model([Dataset(x, y, x[:0], y[:0], x, y, classes=3) for x in tables]))
