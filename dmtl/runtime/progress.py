@@ -48,12 +48,15 @@ class TimeLeft:
             self._seconds_left = (now - start_time) * (self._rounds - finished_rounds) / (finished_rounds - first_round)
 
     def describe(self) -> str:
-        """Return a clause such as ", about 3 min left", or an empty string if there is no estimate."""
-        if self._seconds_left <= 0:
+        """Return a clause such as ", about 3 min left", or an empty string if there is no estimate.
+
+        A run with a stopping criterion has none, because it usually ends long before its limit.
+        """
+        if self._may_stop or self._seconds_left <= 0:
             return ""
         duration = _describe_duration(self._seconds_left + (self.last_step_seconds or 0.0))
         proviso = " before personalising" if self.last_step_seconds is None else ""
-        return f", {'up to' if self._may_stop else 'about'} {duration} left{proviso}"
+        return f", about {duration} left{proviso}"
 
 
 def _describe_duration(seconds: float) -> str:

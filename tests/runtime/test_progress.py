@@ -42,8 +42,10 @@ def test_the_time_left_of_a_resumed_run_follows_from_its_own_rounds(capsys, monk
     assert shown(capsys, monkeypatch, begin=60)[0] == "dmtl: round 70 of 100, loss 0.01429, about 15 s left"
 
 
-def test_a_run_with_a_goal_shows_the_time_to_its_limit(capsys, monkeypatch):
-    assert shown(capsys, monkeypatch, rounds=1211, stop="settled=0.1%")[0].endswith(", up to 10 min left")
+def test_a_run_with_a_goal_shows_no_time_left(capsys, monkeypatch):
+    line = shown(capsys, monkeypatch, rounds=1211, stop="settled=0.1%")[0]
+    assert line.startswith("dmtl: round ")
+    assert "left" not in line
 
 
 def test_a_flat_error_of_the_honest_ranks_is_told_once_after_twice_its_rounds(capsys, monkeypatch):
