@@ -7,11 +7,14 @@ from typing import Any
 
 import msgspec
 
+from dmtl.algorithms.wrappers.until import SETTLED
+from dmtl.core._needs import Sharing
 from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._planner.strength import ADAPTIVE_LOSSES
 from dmtl.experiment.config import Planning
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_screened_variant
-from dmtl.experiment.termination import is_gap_criterion
+from dmtl.experiment.registry import BUILTIN, find_component
+from dmtl.experiment.termination import SCORES, STEADY, is_gap_criterion
 from dmtl.formats.settings import detect_format
 from dmtl.formats.table import FIRST_FORMAT_WITH_PLANNING
 from dmtl.legacy._unrecorded_plans import can_stored_run_personalise
@@ -19,9 +22,7 @@ from dmtl.results.baseline import LINEAR_LOSSES, is_learning_alone
 
 __all__ = ["advise_if_worse_than_alone", "advise_on_neural_network", "advise_on_one_model", "advise_on_strength"]
 
-_REMEDIES = dict.fromkeys(("dmtrl", "pmtl"), "a lower strength, which --tune chooses") | {
-    "dsml": "dsml:threshold=0, which keeps all features"
-}
+_OBSTACLES_TO_TUNING = ("tune", "stream", "compressor", "time_varying", "splits", "join", "link")
 _ONE_MODEL_METHODS = next(family.members for family in FAMILIES["algorithm"] if family.name == "one model")
 
 
@@ -36,6 +37,8 @@ def advise_if_worse_than_alone(
         return ""
     is_undefended = is_attacked and not is_screened
     advice = advise_on_strength(config, is_undefended) or _advise_on_method(config, is_attacked, is_screened)
+    if not is_attacked and (setting := _name_tunable_setting(config)):
+        advice = f"{advice} To keep this method, let --tune choose its {setting}."
     if is_directed or not _can_use_empirical_bayes(config):
         return advice
     if "--algorithm auto" not in advice:
@@ -77,6 +80,25 @@ def advise_on_one_model(config: Mapping[str, Any], is_directed: bool) -> str:
     return f"{note}; if they differ, try --algorithm auto."
 
 
+def _name_tunable_setting(config: Mapping[str, Any]) -> str:
+    """Return what ``--tune`` would choose first, or an empty string if it was used, cannot run or would hardly help."""
+    algorithm = config.get("algorithm", {})
+    name = algorithm.get("name")
+    if name not in BUILTIN["algorithm"] or name in _ONE_MODEL_METHODS or any(map(config.get, _OBSTACLES_TO_TUNING)):
+        return ""
+    criterion = config.get("stop", "").partition("=")[0]
+    if criterion not in ("", SETTLED, STEADY, SCORES) or "async" in config.get("transport", ""):
+        return ""
+    method = find_component("algorithm", name)
+    is_self_tuned = method.self_contained or algorithm.get("strength") == "auto"
+    if is_self_tuned or getattr(method, "_sharing", None) is Sharing.ROWS or is_screened_variant(algorithm):
+        return ""
+    if any(key in algorithm for key in getattr(method, "strengths", ("strength",))):
+        return "strength"
+    task = config.get("task") or {}
+    return "ridge" if task.get("name") in LINEAR_LOSSES and isinstance(task.get("l2"), float) else ""
+
+
 def _can_learn_strength(config: Mapping[str, Any]) -> bool:
     """Return whether ``strength=auto`` is possible: the loss supports it, and the run is not streamed or private."""
     has_rows = not (config.get("stream") or config.get("private"))
@@ -115,8 +137,8 @@ def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened:
     if is_attacked:  # Most attacks cannot affect 'auto', so a run of it would not test the user's attack.
         setting = ":strength=auto" * _can_learn_strength(config)
         return f"{reason}Try --algorithm laplacian{setting}." if reason else ""
-    is_remedy_tried = algorithm.get("threshold") == 0 if method == "dsml" else config.get("tune")
-    remedy = f"{_REMEDIES[method]}, or " if method in _REMEDIES and not is_remedy_tried else ""
+    drops_features = method == "dsml" and algorithm.get("threshold") != 0
+    remedy = "dsml:threshold=0, which keeps all features, or " * drops_features
     option = " or --personalise" if should_personalise else ""
     return f"{reason}Try {remedy}--algorithm auto{option}."
 

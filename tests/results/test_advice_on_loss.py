@@ -1,7 +1,12 @@
 """A bad result is pointed to another method or setting, but only where that can take its place."""
 
+from contextlib import suppress
+
+import msgspec
 import pytest
 
+import dmtl
+from dmtl.experiment.registry import BUILTIN
 from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_network
 from tests.support import commands
 
@@ -82,3 +87,32 @@ def test_the_last_lines_of_a_harmed_network_name_the_way_out(options, is_advised
     done = commands.dmtl(*run.split(), *options.split(), "--out", str(tmp_path))
     assert done.code == 0, done.stderr
     assert ("try --algorithm auto" in " ".join(done.stderr.split())) == is_advised
+
+
+def advise(**settings):
+    run = dmtl.plan(dmtl.load({"ranks": 4, **settings}))
+    return advise_if_worse_than_alone(msgspec.to_builtins(run.config), bool(run.byzantine), False)
+
+
+def test_tuning_is_advised_to_the_methods_that_accept_it():
+    advice = {}
+    for method in (*BUILTIN["algorithm"], "laplacian:strength=1"):
+        with suppress(dmtl.ConfigError, dmtl.CompatibilityError):  # Some methods need settings or a neural network.
+            advice[method] = advise(algorithm=method)
+    for method in ("trace-norm", "dinuzzo", "mocha", "network-lasso", "laplacian:strength=1"):
+        assert "--tune choose its strength" in advice[method]
+    assert "--tune choose its ridge" in advice["fedem"]
+    for method in advice:
+        if "--tune" in advice[method]:
+            assert "let --tune" not in advise(algorithm=method, tune="auto")
+
+
+@pytest.mark.parametrize(
+    "obstacle",
+    [{"link": "drop=0.1"}, {"stream": 1, "algorithm": "dmtc"}, {"stop": "stalled=5"}, {"algorithm": "central-fista"}],
+)
+def test_tuning_is_not_advised_where_it_is_refused(obstacle):
+    settings = {"algorithm": "laplacian:strength=1", **obstacle}
+    assert "--tune" not in advise(**settings)
+    with pytest.raises(dmtl.CompatibilityError, match="--tune"):
+        advise(**settings, tune="auto")

@@ -90,7 +90,7 @@ def test_a_sample_of_ranks_is_the_same_in_any_process_and_is_named(monkeypatch):
 @pytest.mark.parametrize(
     ("method", "advice", "remedy"),
     [
-        ("dmtrl", "a lower strength", "strength=0.01"),
+        ("dmtrl", "--tune choose its strength", "strength=0.01"),
         ("pmtl", "--tune", "strength=0.01"),
         ("dsml", *["threshold=0"] * 2),
     ],
