@@ -15,6 +15,7 @@ a *neighbour* sends ever raises an exception: it is rejected and counted, and th
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 __all__ = [
     "CompatibilityError",
@@ -108,10 +109,24 @@ class DivergedError(DmtlError, ArithmeticError):
     ...     dmtl.simulate("ring", tasks, "diffusion:step_size=1e9", rounds=99)
     ... except dmtl.DivergedError as error:
     ...     print(error)
-    rank ... diverged in round ... Lower the step size, or scale the features.
+    rank ... diverged in round ... Lower the step size, or scale the features. Try 'diffusion:step_size=1e+08'.
     """
 
     exit_code = 3
+    _method = ""
+    """The words by which the message names the method, if it does."""
+
+    @classmethod
+    def _blame_method(cls, algorithm: Any, rank: int, round: int, fault: str) -> DivergedError:
+        """Return the error for a model with this ``fault``. It names the method inside any wrappers."""
+        while type(algorithm).__module__.startswith("dmtl.") and hasattr(algorithm, "inner"):
+            algorithm = algorithm.inner
+        error = cls(
+            f"rank {rank} diverged in round {round}: {algorithm} made a model {fault}. "
+            "Lower the step size, or scale the features."
+        )
+        error._method = str(algorithm)
+        return error
 
 
 class TransportError(DmtlError, RuntimeError):

@@ -58,7 +58,5 @@ class Growth:
             return
         self._least = min(self._least, loss)
         if loss >= _GROWTH_FACTOR * self._least or (view.round >= self._rounds and loss > last_loss):
-            raise DivergedError(
-                f"rank {view.rank} diverged in round {view.round}: {self._algorithm} made a model whose loss "
-                f"has grown to {loss:.0e}. Lower the step size, or scale the features."
-            )
+            fault = f"whose loss has grown to {loss:.0e}"
+            raise DivergedError._blame_method(self._algorithm, view.rank, view.round, fault)

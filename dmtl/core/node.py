@@ -357,10 +357,7 @@ class Node:
         # If the new model is the plain average, the mixer has already checked that it is finite.
         if x is not mixer.checked_average and not x.dot(x) < math.inf:
             if view.rank not in view.colluders:
-                raise DivergedError(
-                    f"rank {view.rank} diverged in round {view.round}: {self.algorithm} made a model that is not "
-                    f"finite. Lower the step size, or scale the features."
-                )
+                raise DivergedError._blame_method(self.algorithm, view.rank, view.round, "that is not finite")
             model = state.model
 
         # This replaces the last two fields, trust and round, several times faster than ``_replace``.

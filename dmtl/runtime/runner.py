@@ -27,6 +27,7 @@ from typing import Any, Self
 
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.algorithms.coupled._privacy import draw_noise_from
+from dmtl.core.errors import DivergedError
 from dmtl.core.growth import Growth
 from dmtl.core.node import Node
 from dmtl.experiment._defence.twin_plan import is_twin_needed
@@ -172,6 +173,10 @@ class Runner:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: Any) -> None:
+        if isinstance(error, DivergedError):
+            from dmtl.runtime._divergence import reword_divergence
+
+            reword_divergence(error, self.plan.config.algorithm)
         try:
             self._stack.__exit__(kind, error, trace)
         finally:  # The files are closed first, because the backend may end this process.

@@ -105,9 +105,14 @@ def test_only_methods_that_shorten_steps_take_a_limit():
         simulate(nx.path_graph(2), TWO, "diffusion:step_size=<=0.1")
 
 
+def test_a_bound_and_wrapped_method_diverges_under_its_name():
+    with pytest.raises(DivergedError, match=r"\d: 'drom' made a model .* Try 'drom:step_size=1e\+29/sqrt\(t\)'\.$"):
+        simulate(nx.path_graph(2), TWO, "drom:step_size=1e30/sqrt(t)")
+
+
 def test_a_loss_that_grows_without_bound_is_an_error_long_before_infinity():
     with pytest.raises(
-        DivergedError, match=r"rank 0 diverged in round \d\d: Diffusion\(step_size=0.13.*Lower the step"
+        DivergedError, match=r"rank 0 diverged in round \d\d: 'diffusion' made.*'diffusion:step_size=0.013'"
     ):
         simulate(nx.path_graph(2), TWO, "diffusion:step_size=0.13", rounds=40)
     with pytest.raises(DivergedError, match=r"rank 0 diverged in round 30:"):

@@ -47,7 +47,7 @@ def test_a_run_that_diverges_exits_3_and_names_rank_round_and_step_size_and_keep
     flags = ("--algorithm", "diffusion:step_size=1e9", "--rounds", "200", "--eval-every", "1", "--out", str(tmp_path))
     done = mpirun(2, *SMALL, "--topology", "path", *flags)
     assert done.returncode == 3, done.stderr
-    assert re.search(r"rank \d diverged in round \d+: Diffusion\(step_size=1000000000.0", done.stderr), done.stderr
+    assert re.search(r"rank \d diverged in round \d+: 'diffusion' made", done.stderr), done.stderr
     assert "RuntimeWarning" not in done.stderr
     for rank in range(2):
         lines, _ = read_events(read_rank_logs(tmp_path)[rank])
