@@ -27,6 +27,8 @@ METHODS: Mapping[str, tuple[str, float]] = {
     "Nash-MTL": ("nash-mtl", 0.3),
 }
 """The method of each row, and its chosen initial step size."""
+ACCURACIES = {"single task": ("97.23", "95.90"), "uniform weights": ("96.46", "94.99"), "MGDA-UB": ("97.26", "95.90")}
+"""The published accuracy on each of ``SIDES``. The other methods are more recent than the paper."""
 TWO_ROUND_METHODS = ("mgda-ub", "upgrad", "cagrad", "nash-mtl", "aligned-mtl")
 """The methods that need two rounds for a step, because they exchange gradients in one and average in the other."""
 
@@ -97,9 +99,9 @@ STUDY = Published(
     "Sener and Koltun, Multi-task learning as multi-objective optimization, NeurIPS 2018",
     "test accuracy in %",
     [
-        Figure("", row, side, "", _make_settings(method, size), side)
+        Figure("", row, side, accuracy, _make_settings(method, size), side)
         for row, (method, size) in METHODS.items()
-        for side in SIDES
+        for side, accuracy in zip(SIDES, ACCURACIES.get(row, ("", "")), strict=True)
     ],
     _run_experiment,
     25.0,
