@@ -27,7 +27,7 @@ TEXTS = {
     if path not in TUTORIALS
 }
 ELSEWHERE = {
-    "run --data exam --ranks 4": "65 tasks on four processes: tests/mpi/test_groups.py",
+    "run --data exam --algorithm auto --ranks 4": "65 tasks on four processes: tests/mpi/test_groups.py",
     "--transport async": "tests/mpi/test_async_run.py",
     "-- python train.py": "a script of the user: tests/cli/test_batch.py",
     "dmtl doctor --ranks 2": "the launcher and the library: tests/mpi/test_doctor.py",
