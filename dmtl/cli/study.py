@@ -228,7 +228,7 @@ def report_study(
     format_version = read_format(path)
     runs = read_stored_runs(path)
     request = Request(plots, figure, metric, along, width, labels)
-    label_of = request.read_labels([value for values in grid.over.values() for value in values])
+    label_of = _read_labels(request, grid)
     grid = grid.relabel(label_of)
     _warn_of_missing_runs(path, grid, runs)
     results = grid.list_results(runs)
@@ -281,6 +281,17 @@ def report_study(
     )
     if figure:
         write_table_figure(table, Path(figure), width or 1, results)
+
+
+def _read_labels(request: Request, grid: Grid) -> dict[str, str]:
+    """Return the label of each value of a study. Its only method may also be named without its settings."""
+    values = [value for values in grid.over.values() for value in values]
+    methods = grid.over.get("algorithm", ())
+    if len(methods) != 1 or (name := methods[0].partition(":")[0]) in values:
+        return request.read_labels(values)
+    texts = [methods[0] + text.removeprefix(name) if text.startswith(f"{name}=") else text for text in request.labels]
+    labels = request._replace(labels=texts).read_labels(values)
+    return labels | {name: labels[methods[0]]}
 
 
 def _warn_of_missing_runs(folder: Path, grid: Grid, results: Mapping[str, Done]) -> None:

@@ -81,6 +81,7 @@ def test_tables_and_captions_say_what_was_run():
     for name in ("table.tex", "table.csv", "figure.txt", "convergence.txt"):
         assert setup in Path("s", name).read_text(), name
     assert {*pd.read_csv("s/table.csv")["algorithm"]} == {"laplacian:strength=auto", "alone"}
+    assert "\nOurs " in run("report s --where algorithm=laplacian --label laplacian=Ours").stdout
 
 
 def test_no_share_of_test_rows_is_claimed_if_the_data_mark_them():
