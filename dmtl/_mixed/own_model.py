@@ -15,7 +15,13 @@ from dmtl._mixed._span import RowSpan
 from dmtl._mixed.alone import Alone
 from dmtl._mixed.counts import compute_loss_offsets
 from dmtl._mixed.fit import Prior
-from dmtl._mixed.likelihoods import LARGEST_LOG_RATE, compute_negative_log_likelihood, expand_loss
+from dmtl._mixed.likelihoods import (
+    LARGEST_LOG_RATE,
+    compute_negative_log_likelihood,
+    compute_score_covariances,
+    differentiate_losses,
+    expand_loss,
+)
 from dmtl._mixed.marginal import invert_precision
 from dmtl._mixed.population import WIDTHS
 from dmtl._mixed.summary import Design
@@ -135,10 +141,14 @@ def moderate_confidence(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
     variance. Rows count by their curvature there, because the uncertain score of a row that is far on the right side
     says nothing about those near the boundary.
     """
-    skew = expand_loss(rows, mode, covariance).linear - expand_loss(rows, mode).linear
-    scores = np.abs(rows.x @ mode)
+    scores = rows.x @ mode
+    score_variances = compute_score_covariances(rows.x, covariance).ravel()
+    *_, row_skews = differentiate_losses(rows, scores[:, None])
+    assert row_skews is not None, "a logistic model has one score"
+    skew = -(rows.weights * row_skews * score_variances / 2) @ rows.x
+    scores = np.abs(scores)
     curvatures = np.exp(scores.min() - scores) / (1 + np.exp(-scores)) ** 2
-    score_variance = float(np.average(np.vecdot(rows.x @ covariance, rows.x), weights=curvatures))
+    score_variance = float(np.average(score_variances, weights=curvatures))
     moderated_model: Vec = (mode + covariance @ skew) / np.sqrt(1 + np.pi / 8 * score_variance)
     return moderated_model
 

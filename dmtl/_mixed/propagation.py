@@ -92,26 +92,10 @@ def _find_cavities(rows: Observations, terms: _Terms, mean: Vec, covariance: Mat
 
 def _match_moments(family: Family, y: Vec, means: Mat, variances: Block) -> _Terms:
     """Return the quadratic terms that change each cavity's mean and covariance as the row's likelihood does."""
-    score_count = means.shape[1]
-    nodes, node_weights = _list_nodes(score_count)
-    contrasts = make_class_contrasts(score_count + 1) if family == "categorical" else np.array([[0.0], [1.0]])
-    labels = y.astype(np.int64)
-    # Only the symmetric root is continuous where variances are equal; any other lets rounding turn the nodes.
-    spreads, axes = np.linalg.eigh(variances)
-    symmetric_roots = axes * np.sqrt(np.maximum(spreads, 0.0))[:, None, :] @ axes.mT
-    logits = contrasts @ (means[:, :, None] + symmetric_roots @ nodes.T)
-    probabilities = np.exp(np.maximum(logits - logits.max(axis=1, keepdims=True), -200.0))
-    probabilities /= probabilities.sum(axis=1, keepdims=True)
-    tilted_weights = probabilities[np.arange(len(labels)), labels] * node_weights
-    tilted_weights /= tilted_weights.sum(axis=1, keepdims=True)
-    # The derivatives of the logarithm of a row's expected probability by the mean of its cavity.
-    class_shares = _apply_matrices(probabilities, tilted_weights)
-    class_products = (probabilities * tilted_weights[:, None, :]) @ probabilities.mT
-    class_hessians = class_shares[:, :, None] * (np.eye(len(contrasts)) + class_shares[:, None, :]) - 2 * class_products
-    gradients = contrasts[labels] - class_shares @ contrasts
+    differentiate = _differentiate_softmax if family == "categorical" else _differentiate_logistic
+    gradients, hessians = differentiate(y, means, variances)
     # The curvature is the inverse of (inverse Hessian - variance), which errors of the quadrature must not make
     # negative.
-    hessians = contrasts.T @ class_hessians @ contrasts
     lengths = np.maximum(np.vecdot(gradients, gradients), MIN_CURVATURE)
     deficits = np.maximum(
         1 / (2 * MAX_ROW_GAIN) - np.vecdot(gradients, _apply_matrices(hessians, gradients)) / lengths**2, 0.0
@@ -122,6 +106,41 @@ def _match_moments(family: Family, y: Vec, means: Mat, variances: Block) -> _Ter
     roots = roots @ eigenvectors / np.sqrt(1 - np.minimum(eigenvalues, MAX_NARROWING))[:, None, :]
     curvatures = roots @ roots.mT
     return _Terms(curvatures, gradients + _apply_matrices(curvatures, means + _apply_matrices(variances, gradients)))
+
+
+def _differentiate_softmax(y: Vec, means: Mat, variances: Block) -> tuple[Mat, Block]:
+    """Return the gradient and the negative Hessian of each row's log expected probability, by its cavity's mean."""
+    score_count = means.shape[1]
+    nodes, node_weights = _list_nodes(score_count)
+    contrasts = make_class_contrasts(score_count + 1)
+    labels = y.astype(np.int64)
+    # Only the symmetric root is continuous where variances are equal; any other lets rounding turn the nodes.
+    spreads, axes = np.linalg.eigh(variances)
+    symmetric_roots = axes * np.sqrt(np.maximum(spreads, 0.0))[:, None, :] @ axes.mT
+    logits = contrasts @ (means[:, :, None] + symmetric_roots @ nodes.T)
+    probabilities = np.exp(np.maximum(logits - logits.max(axis=1, keepdims=True), -200.0))
+    probabilities /= probabilities.sum(axis=1, keepdims=True)
+    tilted_weights = probabilities[np.arange(len(labels)), labels] * node_weights
+    tilted_weights /= tilted_weights.sum(axis=1, keepdims=True)
+    class_shares = _apply_matrices(probabilities, tilted_weights)
+    class_products = (probabilities * tilted_weights[:, None, :]) @ probabilities.mT
+    class_hessians = class_shares[:, :, None] * (np.eye(len(contrasts)) + class_shares[:, None, :]) - 2 * class_products
+    gradients = contrasts[labels] - class_shares @ contrasts
+    hessians = contrasts.T @ class_hessians @ contrasts
+    return gradients, hessians
+
+
+def _differentiate_logistic(y: Vec, means: Mat, variances: Block) -> tuple[Mat, Block]:
+    """Return the same derivatives for the single score of a logistic model, which needs no matrix for each row."""
+    nodes, node_weights = _list_nodes(1)
+    signs = 2 * y - 1
+    margins = signs * means.ravel() + nodes * np.sqrt(np.maximum(variances.ravel(), 0.0))  # The nodes are symmetric.
+    probabilities = 1 / (1 + np.exp(-margins.clip(-200.0, 200.0)))
+    squares = probabilities**2
+    totals = node_weights @ probabilities
+    shares = node_weights @ squares / totals
+    hessians = shares * (1 + shares) - 2 * node_weights @ (squares * probabilities) / totals
+    return (signs * (1 - shares))[:, None], hessians[:, None, None]
 
 
 def _compute_matrix_roots(matrices: Block, min_eigenvalue: float) -> Block:

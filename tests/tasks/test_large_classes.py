@@ -67,3 +67,14 @@ def test_blocks_of_rows_give_the_fit_and_the_summary_of_all_rows(classes, monkey
     assert len(arrays.split_rows(np.zeros((90, 5)))) == 5
     for result, expected in zip(compute_results(), expected_results, strict=True):
         np.testing.assert_allclose(result, expected, atol=1e-9)
+
+
+def test_the_logistic_quadrature_equals_that_of_a_softmax_with_two_classes():
+    y = np.arange(40.0) % 2
+    means = np.sinh(np.linspace(-7, 7, 40))[:, None]
+    variances = np.resize([0.0, 0.1, 3.0, 50.0, 1e4], (40, 1, 1))
+    unit = -np.sqrt(2)  # The log odds are this multiple of the contrast.
+    gradients, hessians = propagation._differentiate_logistic(y, unit * means, unit**2 * variances)
+    expected_gradients, expected_hessians = propagation._differentiate_softmax(y, means, variances)
+    np.testing.assert_allclose(unit * gradients, expected_gradients, atol=1e-12)
+    np.testing.assert_allclose(unit**2 * hessians, expected_hessians, atol=1e-12)
