@@ -32,6 +32,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_ONE_BASELINE",
     "FIRST_FORMAT_WITH_PLANNING",
     "FIRST_FORMAT_WITH_RARE_EVENTS",
+    "FIRST_FORMAT_WITH_RENEWED_SCALES",
     "FIRST_FORMAT_WITH_SAMPLES",
     "FIRST_FORMAT_WITH_SELECTION",
     "FIRST_FORMAT_WITH_SHARED_ROWS",
@@ -115,6 +116,8 @@ FIRST_FORMAT_WITH_FULL_FORWARDING = 10
 """
 FIRST_FORMAT_WITH_LEARNT_STRENGTH = 11
 """Before this format, ``--screen auto`` left the strength of 'laplacian' at 1."""
+FIRST_FORMAT_WITH_RENEWED_SCALES = 12
+"""Before this format, ``laplacian:strength=auto`` never renewed its features' scales, and classifiers had none."""
 FIRST_FORMAT_WITH_HEEDED_SETTINGS = 12
 """A stated ``l2`` keeps the strength fixed under ``--screen auto``, and ``--stop`` refuses an unknown metric."""
 
@@ -232,6 +235,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
         "*.alone_dof",
     ),
     11: (),
-    12: (),
+    12: ("*.is_settled",),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""

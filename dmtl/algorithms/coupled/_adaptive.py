@@ -5,6 +5,10 @@ learn the centre and both variances together, as in the EM algorithm for a hiera
 the task's mean row. ``_posteriors`` computes the posterior from a rank's own rows. A rank sends a proposal for the
 centre, and a vote, which is its estimate of the logarithms of both variances.
 
+The features share the variance of the slopes by their scales, which each rank renews twice from what it has received.
+Classification takes them from the screened centre. Regression has an exact evidence, by which it chooses among those
+scales, equal ones, and those of the proposals' spread.
+
 The result of a rank is the average of all its models so far, each weighted by its evidence, and the first of them is
 the model that it learns alone. So a long run keeps what its early rounds have gained, and a centre that does not fit
 the rows gets no weight. An attacker who knows the rows can forge evidence, so this is no guarantee.
@@ -21,13 +25,8 @@ import numpy as np
 
 from dmtl.algorithms._alone import LocalFits, fit_alone, fit_alone_with_cache
 from dmtl.algorithms.coupled._couplings import apply_edge_weights
-from dmtl.algorithms.coupled._posteriors import (
-    FIRST_VOTE,
-    OwnPosterior,
-    count_features,
-    estimate_scales,
-    make_posterior,
-)
+from dmtl.algorithms.coupled._feature_scales import estimate_scales_from_centre, estimate_scales_from_spread
+from dmtl.algorithms.coupled._posteriors import FIRST_VOTE, OwnPosterior, count_features, make_posterior
 from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
 from dmtl.core._batched.values import each
 from dmtl.core.likelihood import Likelihood
@@ -45,6 +44,14 @@ _ROUNDING = 1e-6
 """The relative distance within which the screen's result counts as the rank's own proposal."""
 _SAMPLED_PARAMETERS = 100
 """The number of parameters that suffice to estimate the weight of a rank's own proposal in the centre."""
+_RENEWALS = (6, 12)
+"""The numbers of updates after which a rank renews its scales. Further renewals would let a few features take all."""
+_LOG_ODDS_OF_KEEPING = 2.0
+"""The log evidence by which other scales must beat the present ones of a regression."""
+_SETTLED_VOTE = 0.1
+"""The change of a vote below which it has settled."""
+_SETTLED_PERIOD = 12
+"""A rank that has settled conditions its posterior only in one of this many updates."""
 
 
 class State(NamedTuple):
@@ -61,11 +68,13 @@ class State(NamedTuple):
     mode: Vec
     """(d,) The posterior mode of the last round."""
     scales: Vec
-    """(p,) The relative prior standard deviations of the slopes. In regression, the first proposals determine them."""
+    """(p,) The relative prior standard deviations of the slopes."""
     log_weight: float
     """The logarithm of the summed weights in ``x``."""
     updates: int
     """The number of rounds with a valid message, since the screen first used a neighbour."""
+    is_settled: bool = False
+    """Whether the mode and the votes hardly moved when they were last computed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,10 +83,8 @@ class AdaptiveGossip(Algorithm[State]):
 
     local_fits: LocalFits = field(default_factory=dict, compare=False, repr=False)
     """A cache of the models that the tasks learn alone. The last step and the baseline share it."""
-    posteriors: dict[tuple[int, bytes], OwnPosterior] = field(
-        default_factory=dict, init=False, compare=False, repr=False
-    )
-    """A cache of posteriors by task and scales. It is not part of the state, because the state is written to files."""
+    posteriors: dict[int, OwnPosterior] = field(default_factory=dict, init=False, compare=False, repr=False)
+    """A cache of each task's last posterior. It is not part of the state, because the state is written to files."""
 
     _screens_only_models: ClassVar[bool] = True
 
@@ -114,25 +121,44 @@ class AdaptiveGossip(Algorithm[State]):
         if not is_valid.any() or (is_own_proposal and not state.updates):
             return state
         proposals = messages[is_valid, 0]
-        scales = state.scales
-        if not state.updates and cast(Likelihood, task).has_noise:
-            scales = estimate_scales(state.proposal[: len(scales)], proposals[:, : len(scales)]).astype(scales.dtype)
-        votes = np.concatenate((_read_votes(state.ballot[None]), _read_votes(messages[:, 1:])[is_valid]))
         echo = _estimate_own_share(centre, state.proposal, proposals) * state.echo
-        posterior = self._get_posterior(task, scales)
-        mode, model, own_vote, log_evidence = posterior.condition(centre - echo, compute_median(votes), state.mode)
+        if state.is_settled and state.updates % _SETTLED_PERIOD:
+            return _propose(state, centre, echo, task)
+
+        vote = compute_median(np.concatenate((_read_votes(state.ballot[None]), _read_votes(messages[:, 1:])[is_valid])))
+        posterior = self._get_posterior(task, state.scales)
+        if posterior.task.has_noise:
+            if state.updates in (0, *_RENEWALS):
+                posterior = _choose_scales(posterior, state, centre - echo, vote, proposals)
+        elif state.updates in _RENEWALS:
+            scales = estimate_scales_from_centre(posterior.get_slopes(centre)).astype(state.scales.dtype)
+            # The rounds could not remove the noise that the centre has collected where the variance now falls.
+            factors = np.minimum(scales / state.scales, 1) ** 2
+            centre = posterior.multiply_slopes(centre, factors)
+            echo = posterior.multiply_slopes(echo, factors)
+            posterior = posterior.rescale(scales)
+        self.posteriors[id(task)] = posterior
+        mode, own_vote, log_evidence = posterior.condition(posterior.stretch(centre - echo), vote, state.mode)
         if not isfinite(log_evidence):
             return state
 
-        # Shorter steps draw the honest proposals together, which leaves a false one less room inside the screen.
-        step = (mode - centre - _compute_shrinkage(centre, mode, task.intercepts)) / (1 + state.updates / _TIME_SCALE)
-
+        ballot = _fill_ballot(own_vote, state.x)
+        is_settled = bool(abs(ballot - state.ballot).max() < _SETTLED_VOTE) and posterior.has_settled(mode, state.mode)
+        repeats = _SETTLED_PERIOD - state.updates % _SETTLED_PERIOD if is_settled else 1
         updates = state.updates + 1
-        log_weight = log_evidence + log(_COOPERATION_ODDS * 2 * _TIME_SCALE * updates / (updates + _TIME_SCALE) ** 3)
+        prior_odds = repeats * _COOPERATION_ODDS * 2 * _TIME_SCALE * updates / (updates + _TIME_SCALE) ** 3
+        log_weight = log_evidence + log(prior_odds)
         log_total = float(np.logaddexp(state.log_weight, log_weight))
-        average = state.x + exp(log_weight - log_total) * (model - state.x)
-        vectors = (average, centre + step, _fill_ballot(own_vote, state.x), echo + step, mode, scales)
-        return State._make((*(vector.astype(state.x.dtype, copy=False) for vector in vectors), log_total, updates))
+        dtype = state.x.dtype
+        state = state._replace(
+            x=(state.x + exp(log_weight - log_total) * (mode - state.x)).astype(dtype, copy=False),
+            ballot=ballot,
+            mode=mode.astype(dtype, copy=False),
+            scales=posterior.scales.astype(dtype, copy=False),
+            log_weight=log_total,
+            is_settled=is_settled,
+        )
+        return _propose(state, centre, echo, task)
 
     def _prepare(self, tasks: Sequence[Task]) -> None:
         """Fit and cache the models that the tasks without held-out rows learn alone, all at once."""
@@ -140,12 +166,43 @@ class AdaptiveGossip(Algorithm[State]):
 
     def _get_posterior(self, task: Task, scales: Vec) -> OwnPosterior:
         """Return the task's posterior for these ``scales`` (p,), which is created and cached on first use."""
-        key = id(task), scales.tobytes()
+        key = id(task)
         if key not in self.posteriors:
             # A screen may judge on held-out rows, and the shared fits have learnt from them.
             (local,) = fit_alone([task]) if task.held_out_rows else fit_alone_with_cache([task], self.local_fits)
-            self.posteriors[key] = make_posterior(cast(Likelihood, task), local, scales.astype(np.float64))
+            self.posteriors[key] = make_posterior(cast(Likelihood, task), local)
+        self.posteriors[key] = self.posteriors[key].rescale(scales)
         return self.posteriors[key]
+
+
+def _propose(state: State, centre: Vec, echo: Vec, task: Task) -> State:
+    """Return the state after an update, with a proposal between the ``centre`` (d,) and the state's mode."""
+    move = state.mode - centre - _compute_shrinkage(centre, state.mode, task.intercepts)
+    # Shorter steps draw the honest proposals together, which leaves a false one less room inside the screen.
+    step = move / (1 + state.updates / _TIME_SCALE)
+    proposal = (centre + step).astype(state.x.dtype, copy=False)
+    if not np.isfinite(proposal).all():
+        return state._replace(is_settled=False)
+    return state._replace(proposal=proposal, echo=(echo + step).astype(state.x.dtype), updates=state.updates + 1)
+
+
+def _choose_scales(posterior: OwnPosterior, state: State, centre: Vec, vote: Vec, proposals: Mat) -> OwnPosterior:
+    """Return the posterior of a regression with the scales that its rows prefer.
+
+    The first ``proposals`` (k, d) are local models, whose spread shows best in which slopes the tasks differ. But they
+    may be compressed, few or false, so the evidence may replace their scales.
+    """
+    features = len(state.scales)
+    spread_scales = estimate_scales_from_spread(state.proposal[:features], proposals[:, :features])
+    candidates = [spread_scales, np.ones(features)]
+    if state.updates:
+        candidates = [state.scales, *candidates, estimate_scales_from_centre(posterior.get_slopes(centre))]
+    elif 2 * np.count_nonzero(proposals) < len(proposals) * np.count_nonzero(state.proposal):
+        return posterior  # A compressor has not yet sent most slopes, and their zeros would pass for agreement.
+    posteriors = [posterior.rescale(scales.astype(state.scales.dtype)) for scales in candidates]
+    log_weights = np.array([candidate.condition(centre, vote, state.mode).log_evidence for candidate in posteriors])
+    log_weights[0] += _LOG_ODDS_OF_KEEPING
+    return posteriors[log_weights.argmax()]
 
 
 def _estimate_own_share(centre: Vec, proposal: Vec, other_proposals: Mat) -> float:

@@ -1,33 +1,33 @@
 """The posterior of a task's model under a normal prior around a centre, where the prior's variances are uncertain.
 
 A model has slopes and a *level*, which is the score of the task's mean row. The rows can move the slopes only within
-their span, so one singular value decomposition serves all rounds, and a round is linear in the number of features.
+their span, so the rows are decomposed only once, and a round is linear in the number of features.
 
 A *vote* is a rank's estimate of two log variances. The first is the variance which the deviation of all slopes adds to
 the score of a standardised row, and the second is the variance of the level. The agreed vote is the centre of a prior
-on both. The slopes share their variance equally, unless ``estimate_scales`` finds that the tasks differ mainly in a few
-of them.
+on both. The features share the slopes' variance by their *scales*; see ``_feature_scales``.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from copy import copy
+from functools import cached_property
 from math import log
-from typing import NamedTuple, cast
+from typing import NamedTuple, Self, cast
 
 import numpy as np
 
 from dmtl._mixed.alone import CANCELLATION_TOLERANCE
 from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.ridge_prior import compute_log_prior
-from dmtl.algorithms._alone import RIDGE_CHOICE_GAIN, LocalFit
-from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
+from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS, RIDGE_CHOICE_GAIN, LocalFit
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Block, Mat, Vec
 from dmtl.data.sparse import to_dense
 
-__all__ = ["FIRST_VOTE", "OwnPosterior", "count_features", "estimate_scales", "make_posterior"]
+__all__ = ["FIRST_VOTE", "OwnPosterior", "count_features", "make_posterior"]
 
 FIRST_VOTE = np.array([1.0, 1.0])
 """The initial vote on the log variances of the slopes and of the level."""
@@ -39,10 +39,6 @@ _HIGHEST_VOTE = np.array([_SLOPE_GRID[-1], _LEVEL_GRID[-1]])
 _VOTE_SPREAD = 3 * 1.5**2
 """A log variance has a Student's t prior around the vote, with three degrees of freedom and the scale 1.5."""
 _SIGNAL_RATIOS = np.geomspace(1e-3, 1e6, 37)
-_MIN_SPREAD = 0.01
-"""The smallest prior variance of a slope, as a share of the mean spread of all slopes among the tasks."""
-_USUAL_SPREAD = 3.0
-"""Up to this multiple of the median, the spread of a slope among a few tasks counts as chance."""
 _TINY = 1e-300
 
 _FACTORS = np.array([0.2, 1.0, 5.0])
@@ -55,14 +51,21 @@ _ALONE_VARIANCES = np.geomspace(0.1, 300, 6)
 """The prior variances among which a classification task chooses its ridge when it learns alone."""
 _MIN_LEVEL_VARIANCE = 0.4
 _LARGEST_CLASS_VARIANCE = 1000.0
-_SHARPENING = 0.5
-"""The share of the difference between the local model and a ridge's mode that is added to the mode around a centre."""
+_STRETCH_VARIANCE = 0.03
+"""The prior variance of the factor, near 1, by which a classification task multiplies the centre's slopes."""
+_MAX_STRETCH = 0.5
+_SCORE_VARIANCE = 100.0
+"""The prior variance of the centre's scores, without which rows that it separates would stretch it for ever."""
+_SETTLED_SCORES = 0.005
+"""The root mean square change of the rows' scores, from one mode to the next, below which the mode has settled."""
+_COST_TOLERANCE = 1e-3
+"""The decrease of a negative log posterior below which no further search or step follows."""
 _NEWTON_STEPS = 2
 _ALONE_SEARCHES = 3
 _MAX_ROTATED_AXES = 200
 """With more axes, the Hessian counts as diagonal along them. That changes the evidence, but not the mode."""
-_STEP_LENGTHS = np.array([0.0, 1.0, 0.3, 0.05, 0.005])
-"""The multiples of a Newton step that the line search tries."""
+_STEP_LENGTHS = (1.0, 0.3, 0.05, 0.005)
+"""The multiples of a Newton step that the line search tries, until the costs rise again."""
 
 
 class Conditioned(NamedTuple):
@@ -70,8 +73,6 @@ class Conditioned(NamedTuple):
 
     mode: Vec
     """(d,) The posterior mode, averaged over the variances."""
-    model: Vec
-    """(d,) The estimate of the posterior mean."""
     vote: Vec
     """(2,) The log variances of the slopes and of the level that this rank's rows suggest."""
     log_evidence: float
@@ -80,26 +81,50 @@ class Conditioned(NamedTuple):
 class OwnPosterior(ABC):
     """The posterior of one task's model, computed along the principal axes of the task's training rows."""
 
-    alone_evidence: float
-    """The log evidence of the model learnt alone, on the scale of ``Conditioned.log_evidence``, if all scales are 1."""
-
-    def __init__(self, task: Likelihood, local: LocalFit, scales: Vec) -> None:
+    def __init__(self, task: Likelihood, local: LocalFit) -> None:
         rows = cast(Observations, task._get_observations(keeps_sparse=True))
         self.task = task  # A cache uses the task's id as a key, and this reference keeps the id unique.
         self.local = local
         self._rows = rows
         self._weights = rows.weights / rows.weights.mean() if task.has_noise else rows.weights
         self._has_level = bool(task.intercepts)
-        self._features = len(scales)
+        self._features = count_features(task)
         table = to_dense(rows.x, "strength=auto")[:, : self._features]
         self._mean_row = self._has_level * np.average(table, axis=0, weights=self._weights)
-        self._scales = scales[:, None]
-        centred_rows = (table - self._mean_row) * scales
-        _, singular_values, axes = np.linalg.svd(centred_rows * np.sqrt(self._weights)[:, None], full_matrices=False)
-        self._axes = axes[
-            singular_values**2 > CANCELLATION_TOLERANCE * self._weights @ np.square(table * scales).sum(axis=1)
-        ]
-        self._prepare(centred_rows @ self._axes.T)
+        self._column_squares = self._weights @ np.square(table)
+        weighted_rows = table - self._mean_row
+        weighted_rows *= np.sqrt(self._weights)[:, None]
+        self._root = np.linalg.qr(weighted_rows, mode="r")
+        del weighted_rows
+        self._set_scales(np.ones(self._features))
+
+    def _set_scales(self, scales: Vec) -> None:
+        """Find the principal axes of the rows whose features are multiplied by the ``scales`` (p,)."""
+        self.scales = scales
+        _, singular_values, axes = np.linalg.svd(self._root * scales, full_matrices=False)
+        self._axes = axes[singular_values**2 > CANCELLATION_TOLERANCE * self._column_squares @ scales**2]
+        table = to_dense(self._rows.x, "strength=auto")[:, : self._features]
+        self._prepare((table - self._mean_row) @ (self._axes * scales).T)
+
+    def rescale(self, scales: Vec) -> Self:
+        """Return the posterior of the same rows, for slopes with these relative prior standard deviations (p,)."""
+        if np.array_equal(scales, self.scales):
+            return self
+        posterior = copy(self)
+        posterior._set_scales(scales.astype(np.float64))
+        return posterior
+
+    @cached_property
+    def alone_evidence(self) -> float:
+        """The log evidence of the model learnt alone, on the scale of ``Conditioned.log_evidence``."""
+        ridge_evidence = self.rescale(np.ones(self._features))._compute_ridge_evidence()
+        if not self.task.has_noise and self.task.dim > MAX_MIXED_PARAMETERS:
+            return ridge_evidence  # The gain of such a classifier is that of a regression, and on another scale.
+        return ridge_evidence + max(self.local.log_gain + RIDGE_CHOICE_GAIN, 0.0)
+
+    @abstractmethod
+    def _compute_ridge_evidence(self) -> float:
+        """Return the log evidence of a ridge around zero whose strength is unknown."""
 
     @abstractmethod
     def _prepare(self, coordinates: Mat) -> None:
@@ -114,16 +139,38 @@ class OwnPosterior(ABC):
         plausible_vote = np.minimum(np.maximum(vote, _LOWEST_VOTE), _HIGHEST_VOTE)
         return self._condition(centre.astype(np.float64, copy=False), plausible_vote, last_mode)
 
+    def stretch(self, centre: Vec) -> Vec:
+        """Return the ``centre`` (d,) with its slopes at the length that the rows suggest. Regression keeps it."""
+        return centre
+
+    def has_settled(self, mode: Vec, last_mode: Vec) -> bool:
+        """Return whether the mode has moved so little that the next rounds need not search for it again.
+
+        Regression needs no search, and never settles.
+        """
+        return False
+
+    def get_slopes(self, model: Vec) -> Mat:
+        """Return the slopes (p, c) of a ``model`` (d,)."""
+        return model.reshape(self._rows.x.shape[1], -1)[: self._features]
+
+    def multiply_slopes(self, model: Vec, factors: Vec | float) -> Vec:
+        """Return the ``model`` (d,) at the same level, with each feature's slopes times one of the ``factors`` (p,)."""
+        return model + self._join(self.get_slopes(model) * (np.reshape(factors, (-1, 1)) - 1), np.zeros(1))
+
     def _to_model(self, coordinates: Mat, level: Vec) -> Vec:
         """Return the model (d,) with these coordinates (r, c) of the slopes, and this ``level`` (c,)."""
-        slopes = self._scales * (self._axes.T @ coordinates)
+        return self._join(self.scales[:, None] * (self._axes.T @ coordinates), level)
+
+    def _join(self, slopes: Mat, level: Vec) -> Vec:
+        """Return the model (d,) with these ``slopes`` (p, c) and this ``level`` (c,)."""
         return np.concatenate((slopes.ravel(), level - self._mean_row @ slopes)) if self._has_level else slopes.ravel()
 
     def _to_coordinates(self, model: Vec) -> tuple[Mat, Vec]:
         """Return the coordinates (r, c) of the slopes of a ``model`` (d,), and its level (c,)."""
         matrix = model.reshape(self._rows.x.shape[1], -1)
         slopes = matrix[: self._features]
-        return self._axes @ (slopes / self._scales), self._has_level * matrix[-1] + self._mean_row @ slopes
+        return self._axes @ (slopes / self.scales[:, None]), self._has_level * matrix[-1] + self._mean_row @ slopes
 
 
 class _OfNumbers(OwnPosterior):
@@ -141,7 +188,6 @@ class _OfNumbers(OwnPosterior):
         self._residual_shares = self._compute_residual_shares(np.exp(_SLOPE_GRID) / max(self._features, 1))
         self._level_variances = np.exp(_LEVEL_GRID) + 1 / self._count
         self._log_volumes = self._compute_log_determinants(self._residual_shares)
-        self.alone_evidence = self._compute_ridge_evidence() + max(self.local.log_gain + RIDGE_CHOICE_GAIN, 0.0)
 
     def _compute_residual_shares(self, variances: Vec) -> Mat:
         """Return the unfitted share (g, r) of a residual on each axis, for each of the ``variances`` (g,)."""
@@ -188,7 +234,7 @@ class _OfNumbers(OwnPosterior):
         level_move = level_residual * (1 - level_weights @ (1 / self._level_variances) / self._count)
         model = centre + self._to_model(move[:, None], level_move)
         own_vote = np.array([slope_weights @ _SLOPE_GRID, level_weights @ _LEVEL_GRID])
-        return Conditioned(model, model, own_vote, float(max_log_evidence + np.log(total)))
+        return Conditioned(model, own_vote, float(max_log_evidence + np.log(total)))
 
 
 def _compute_grid_prior(grid: Vec, vote: float) -> Vec:
@@ -212,37 +258,71 @@ class _Modes(NamedTuple):
 class _OfClasses(OwnPosterior):
     """Laplace's approximation for classification, with a Hessian that is a Kronecker product over rows and classes.
 
-    Where the rows can be separated, that approximation fails in three ways, and each has its correction.
+    Where the rows can be separated, three corrections are needed.
 
-    * A centre to which the rows have contributed fits them too well, so the votes would fall towards one model for
-      all. The variance of a slope is therefore at least one over the number of rows, as with ``strength=1``.
-    * The mode is much less confident than the posterior mean. A part of the difference between the local model and the
-      mode of its ridge is therefore added.
+    * A rank moves the centre by its variance times its gradient, and rows that the centre fits well have small
+      gradients. Similar tasks vote for a small variance, so the centre would stop long before it is confident. The
+      variance of a slope is therefore at least one over the number of *uncertain* rows, which scales the move as in
+      Newton's method. On noisy rows that is about one over the number of all rows, as with ``strength=1``.
+    * The centre begins much too short, because local models are shrunk and a screen shrinks them further. Each rank
+      therefore stretches it by a factor that its rows suggest. All ranks agree on that move, so it passes a median.
     * The evidence is far too low, and cannot be compared with that of the local model. Learning alone therefore
       counts with the evidence of its ridge, in the same approximation.
     """
 
     def _prepare(self, coordinates: Mat) -> None:
-        """Build the design, and choose by its evidence the ridge with which the task learns alone."""
         rows = self._rows
         classes = self.task.dim // rows.x.shape[1]
         self._labels = rows.y[:, None] if classes == 1 else np.eye(classes)[rows.y.astype(np.int64)]
         self._design = np.column_stack((coordinates, np.full(len(coordinates), float(self._has_level))))
-        self._least_variance = max(self._features, 1) / self._weights.sum()
+
+    def _compute_ridge_evidence(self) -> float:
         zero_scores = np.zeros(self._labels.shape)
-        deviation = np.zeros((self._design.shape[1], classes))
-        ridges = []
-        for variance in _ALONE_VARIANCES:
+        deviation = np.zeros((self._design.shape[1], self._labels.shape[1]))
+        log_evidence = np.full(len(_ALONE_VARIANCES), -np.inf)
+        for index, variance in enumerate(_ALONE_VARIANCES):
             for _ in range(_ALONE_SEARCHES):
                 ridge = self._find_modes(zero_scores, np.array([variance, LEVEL_VAR]), np.ones(1), deviation)
                 (deviation,) = ridge.deviations
-            ridges.append((float(ridge.log_evidence[0]), deviation))
-        self.alone_evidence, deviation = max(ridges, key=lambda ridge: ridge[0])
-        self._sharpening = _SHARPENING * (self.local.model - self._to_model(deviation[:-1], deviation[-1]))
+                change = ridge.log_evidence[0] - log_evidence[index]
+                log_evidence[index] = ridge.log_evidence[0]
+                if abs(change) < _COST_TOLERANCE:
+                    break
+        return float(np.logaddexp.reduce(log_evidence)) - log(len(log_evidence))
+
+    def _compute_scores(self, model: Vec) -> Mat:
+        """Return the scores (m, c) of the rows under a ``model`` (d,)."""
+        scores: Mat = self._rows.x @ model.reshape(self._rows.x.shape[1], -1)
+        return scores
+
+    def stretch(self, centre: Vec) -> Vec:
+        """Return the ``centre`` (d,) after one Newton step on a common factor of its slopes."""
+        weights = self._weights
+        scores = self._compute_scores(centre.astype(np.float64, copy=False))
+        probabilities = self._predict_probabilities(scores)
+        changes = scores - self._has_level * (weights @ scores) / weights.sum()
+        if changes.shape[1] > 1:
+            changes -= changes.mean(axis=1, keepdims=True)
+        prior_gradient = weights @ np.vecdot(changes, changes) / (weights.sum() * _SCORE_VARIANCE)
+        gradient = weights @ np.vecdot(probabilities - self._labels, changes) + prior_gradient
+        curvature = weights @ (np.vecdot(probabilities, changes**2) - np.vecdot(probabilities, changes) ** 2)
+        step = float(gradient / (curvature + 1 / _STRETCH_VARIANCE))
+        return self.multiply_slopes(centre, 1 - min(max(step, -_MAX_STRETCH), _MAX_STRETCH))
+
+    def has_settled(self, mode: Vec, last_mode: Vec) -> bool:
+        return bool(np.square(self._compute_scores(mode - last_mode)).mean() < _SETTLED_SCORES**2)
+
+    def _count_uncertain_rows(self, scores: Mat) -> float:
+        """Return the number of rows with equally probable classes that have the curvature of these ``scores``."""
+        probabilities = self._predict_probabilities(scores)
+        classes = scores.shape[1]
+        max_curvature = 1 / 4 if classes == 1 else 1 - 1 / classes
+        return float(self._weights @ np.vecdot(probabilities, 1 - probabilities) / max_curvature)
 
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
-        scores = self._rows.x @ centre.reshape(self._rows.x.shape[1], -1)
-        min_variances = np.array([self._least_variance, _MIN_LEVEL_VARIANCE])
+        scores = self._compute_scores(centre)
+        least_variance = max(self._features, 1) / (1 + self._count_uncertain_rows(scores))
+        min_variances = np.array([np.fmin(least_variance, _LARGEST_CLASS_VARIANCE), _MIN_LEVEL_VARIANCE])
         variances = np.maximum(np.minimum(np.exp(vote), _LARGEST_CLASS_VARIANCE), min_variances)
         factors = np.maximum(_FACTORS, min_variances[0] / variances[0])
         modes = self._find_modes(scores, variances, factors, np.vstack(self._to_coordinates(last_mode - centre)))
@@ -251,7 +331,7 @@ class _OfClasses(OwnPosterior):
         mode = centre + self._to_model(deviation[:-1], deviation[-1])
         level_variance = weights @ (np.square(modes.deviations[:, -1]).mean(axis=1) + modes.level_variances)
         own_vote = np.array([weights @ np.log(factors * variances[0]), np.log(level_variance)])
-        return Conditioned(mode, mode + self._sharpening, own_vote, float(log_evidence))
+        return Conditioned(mode, own_vote, float(log_evidence))
 
     def _find_modes(self, scores: Mat, variances: Vec, factors: Vec, start: Mat) -> _Modes:
         """Approximate the modes around a centre with these ``scores`` (m, c), for ``factors`` times ``variances``.
@@ -260,38 +340,58 @@ class _OfClasses(OwnPosterior):
         Hessian there. A few steps suffice, because the next round goes on from their result.
         """
         scales = np.sqrt(np.append(np.full(len(start) - 1, variances[0] / max(self._features, 1)), variances[1]))
-        design = self._design * scales
+        scales = scales[:, None]
+        design = self._design
         precisions = 1 / factors[:, None, None]
-        lengths = _STEP_LENGTHS[:, None, None, None]
-        starts = np.array([0 * start, start / scales[:, None]])
-        point = starts[self._compute_costs(starts, scores + design @ starts, 1.0).argmin()]
-        row_axes, class_axes, curvatures = self._decompose_hessian(design, scores + design @ point)
-        points = np.array([point] * len(factors))
+        starts = np.array([0 * start, start / scales])
+        start_scores = np.array([scores, scores + design @ start])
+        start_costs = self._compute_costs(starts, start_scores, 1.0)
+        best = start_costs.argmin()
+        row_axes, class_axes, curvatures = self._decompose_hessian(scales, start_scores[best])
+        points = starts[[best]]
+        point_scores = start_scores[[best]]
+        costs = start_costs[best] + (1 / factors - 1) * np.square(points).sum() / 2
         for _ in range(_NEWTON_STEPS):
-            point_scores = scores + design @ points
             errors = self._weights[:, None] * (self._predict_probabilities(point_scores) - self._labels)
-            gradients = row_axes.T @ (design.T @ errors + precisions * points) @ class_axes
+            gradients = row_axes.T @ (scales * (design.T @ errors) + precisions * points) @ class_axes
             steps = row_axes @ (gradients / (precisions + curvatures)) @ class_axes.T
-            trials = points - lengths * steps
-            costs = self._compute_costs(trials, point_scores - lengths * (design @ steps), precisions)
-            points = trials[costs.argmin(axis=0), np.arange(len(factors))]
-        log_evidence = -costs.min(axis=0) - np.log1p(curvatures / precisions).sum(axis=(1, 2)) / 2
+            score_steps = design @ (scales * steps)
+            lengths = np.zeros_like(precisions)
+            last_costs = costs
+            for length in _STEP_LENGTHS:
+                trial_costs = self._compute_costs(
+                    points - length * steps, point_scores - length * score_steps, precisions
+                )
+                is_better = trial_costs < costs
+                lengths[is_better] = length
+                costs = np.fmin(costs, trial_costs)
+                if lengths.all() and not is_better.any():
+                    break
+            points = points - lengths * steps
+            point_scores = point_scores - lengths * score_steps
+            if (last_costs - costs).max() < _COST_TOLERANCE:
+                break
+        log_evidence = -costs - np.log1p(curvatures / precisions).sum(axis=(1, 2)) / 2
         level_variances = variances[1] * (row_axes[-1] ** 2 @ (1 / (precisions + curvatures))).mean(axis=1)
-        return _Modes(points * scales[:, None], log_evidence, level_variances)
+        return _Modes(points * scales, log_evidence, level_variances)
 
-    def _decompose_hessian(self, design: Mat, scores: Mat) -> tuple[Mat, Mat, Mat]:
-        """Return the eigenvectors of the Hessian's row factor and class factor, and its eigenvalues (r + 1, c)."""
-        probabilities = np.nan_to_num(self._predict_probabilities(scores))  # A decomposition must get finite numbers.
+    def _decompose_hessian(self, scales: Mat, scores: Mat) -> tuple[Mat, Mat, Mat]:
+        """Return the eigenvectors of the Hessian's row factor and class factor, and its eigenvalues (r + 1, c).
+
+        The coordinates are in units of their prior standard deviations, the ``scales`` (r + 1, 1).
+        """
+        probabilities = np.fmin(self._predict_probabilities(scores), 1)  # A decomposition must not get NaN.
         weighted_probabilities = self._weights[:, None] * probabilities
         row_curvatures = (weighted_probabilities * (1 - probabilities)).sum(axis=1)
         class_factor = (np.diag(weighted_probabilities.sum(axis=0)) - weighted_probabilities.T @ probabilities) / (
             row_curvatures.sum() + _TINY
         )
+        design = self._design * np.sqrt(row_curvatures)[:, None]
         if design.shape[1] > _MAX_ROTATED_AXES:
-            row_values = row_curvatures @ design**2
+            row_values = np.vecdot(design.T, design.T) * scales[:, 0] ** 2
             row_axes = np.eye(design.shape[1])
         else:
-            row_values, row_axes = np.linalg.eigh((design.T * row_curvatures) @ design)
+            row_values, row_axes = np.linalg.eigh(scales * (design.T @ design) * scales.T)
         class_values, class_axes = np.linalg.eigh(class_factor)
         return row_axes, class_axes, np.outer(np.maximum(row_values, 0), class_values.clip(0, 1))
 
@@ -302,7 +402,7 @@ class _OfClasses(OwnPosterior):
 
     def _compute_costs(self, points: Block, scores: Block, precisions: Block | float) -> Vec:
         """Return the negative log posteriors (...,) of ``points`` (..., r + 1, c) with these ``scores`` (..., m, c)."""
-        misfits = (_compute_log_normalisers(scores) - np.vecdot(scores, self._labels)) @ self._weights
+        misfits = (_compute_log_normalisers(scores) - np.einsum("...mc,mc->...m", scores, self._labels)) @ self._weights
         costs: Vec = misfits + (precisions * points**2).sum(axis=(-2, -1)) / 2
         return costs
 
@@ -310,7 +410,8 @@ class _OfClasses(OwnPosterior):
 def _compute_log_normalisers(scores: Block) -> Mat:
     """Return log sum exp of the ``scores`` (..., m, c) of each row. Of two classes, the first has the score zero."""
     if scores.shape[-1] == 1:
-        return np.logaddexp(0.0, scores[..., 0])
+        # This is several times as fast as np.logaddexp.
+        return cast(Mat, np.maximum(scores, 0) + np.log1p(np.exp(-np.abs(scores))))[..., 0]
     max_scores = scores.max(axis=-1)
     log_normalisers: Mat = max_scores + np.log(np.exp(scores - max_scores[..., None]).sum(axis=-1))
     return log_normalisers
@@ -321,21 +422,6 @@ def count_features(task: Likelihood) -> int:
     return int(cast(Observations, task._get_observations(keeps_sparse=True)).x.shape[1]) - bool(task.intercepts)
 
 
-def estimate_scales(own_slopes: Vec, neighbour_slopes: Mat) -> Vec:
-    """Return the relative prior standard deviations (p,) of the slopes, from their spread among the local models.
-
-    ``own_slopes`` is (p,), and the neighbours' slopes are (k, p). The mean square of the result is 1. A minority of
-    false models can move each spread only within the range of the honest models.
-    """
-    centre = compute_median(np.vstack((own_slopes, neighbour_slopes)))
-    spreads = compute_median(np.square(neighbour_slopes - centre, dtype=np.float64))
-    if not 0 < spreads.sum() < np.inf:
-        return np.ones(len(spreads))
-    variances = np.maximum(spreads, np.fmax(_USUAL_SPREAD * compute_median(spreads), _MIN_SPREAD * spreads.mean()))
-    scales: Vec = np.sqrt(variances / variances.mean())
-    return scales
-
-
-def make_posterior(task: Likelihood, local: LocalFit, scales: Vec) -> OwnPosterior:
-    """Return the posterior of a linear regression or classification task, for slopes with these ``scales`` (p,)."""
-    return _OfNumbers(task, local, scales) if task.has_noise else _OfClasses(task, local, scales)
+def make_posterior(task: Likelihood, local: LocalFit) -> OwnPosterior:
+    """Return the posterior of a linear regression or classification task, with equal scales for all features."""
+    return _OfNumbers(task, local) if task.has_noise else _OfClasses(task, local)

@@ -90,7 +90,8 @@ class Laplacian(Accelerated[State], Accelerable):
     2. takes the median of their votes on two variances, those of a task's slopes and of its level around c;
     3. computes its posterior mean x under that prior, and votes for the variances that its own rows suggest;
     4. proposes about c + (x - c) / (1 + t / 20), so that honest proposals draw together.
-    For least squares, slopes in which the first proposals differ much get more of the variance.
+    After 6 and 12 rounds, features with large slopes in c get more of the variance. For least squares the evidence
+    decides between that, equal shares, and larger shares for slopes in which the proposals differ much.
     A rank's result averages the x of all rounds and the model of 'local:best=true' by their evidence. That is no
     guarantee, but --personalise limits the distance from the local model, and --screen auto chooses both where it can.
     The setting serves least squares, logistic and softmax. Other losses, --stream and --private get strength=1 and a

@@ -21,6 +21,7 @@ from dmtl.core.node import Node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Needs
 from dmtl.experiment._checked_run import get_tasks
+from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
 from dmtl.experiment.config import get_true_format
 from dmtl.experiment.plan import Plan
@@ -28,6 +29,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
     FIRST_FORMAT_WITH_FILLED_PLACES,
     FIRST_FORMAT_WITH_FULL_FORWARDING,
+    FIRST_FORMAT_WITH_RENEWED_SCALES,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
 )
 
@@ -64,6 +66,7 @@ def describe_correction(plan: Plan, node: Node | None = None) -> str:
     """Return a warning for a resumed run of format 1 with a corrected fault, or else an empty string.
 
     A mixed model of format 4 gets a warning too, and so does 'frank-wolfe' if an earlier release began to tune it.
+    The same holds for a learnt strength of format 11.
 
     ``node`` is the node of rank 0. If it is None, it is built here, which a single rank of an MPI job must not do.
     """
@@ -71,6 +74,11 @@ def describe_correction(plan: Plan, node: Node | None = None) -> str:
         return (
             "this run has format 4, whose effects could be biased and whose intervals too narrow. It finishes with "
             "the corrected estimator, so its figures may differ from those of that version."
+        )
+    if has_learnt_strength(plan.config) and get_true_format(plan.config) < FIRST_FORMAT_WITH_RENEWED_SCALES:
+        return (
+            "release 0.11.0 began this run. It finishes with the corrected estimator of strength=auto, which learns "
+            "in its first rounds which features matter, so its figures may differ."
         )
     tunes_frank_wolfe = plan.config.tune and plan.config.algorithm["name"] == "frank-wolfe"
     if tunes_frank_wolfe and get_true_format(plan.config) < FIRST_FORMAT_WITH_TUNING_FOLDS:

@@ -82,8 +82,8 @@ def test_the_posterior_of_numbers_is_that_of_the_dense_formulas(rows, features, 
             log_weights.append(log_density + np.log(slope_weight * level_weight))
             means.append(centre + gain @ dual)
 
-    posterior = make_posterior(task, *fit_alone([task]), scales).condition(centre, vote, centre)
-    np.testing.assert_allclose(posterior.model, softmax(log_weights) @ means, atol=1e-5)
+    posterior = make_posterior(task, *fit_alone([task])).rescale(scales).condition(centre, vote, centre)
+    np.testing.assert_allclose(posterior.mode, softmax(log_weights) @ means, atol=1e-5)
 
 
 @pytest.mark.parametrize("classes", [2, 4])
@@ -96,13 +96,14 @@ def test_the_searches_of_classes_reach_the_posterior_mode(classes, most_rotated,
     labels = np.arange(20) % classes
     task = build_task(Logistic() if classes == 2 else Softmax(), table, labels, classes)
     centre = rng.normal(size=task.dim)
+    scales = rng.uniform(0.5, 2, 5)
 
     def compute_cost(model):
         deviation = (model - centre).reshape(6, -1)
         level = deviation[-1] + table.mean(axis=0) @ deviation[:-1]
-        return task.misfit(model) + np.square(deviation[:-1]).sum() * 5 / 3 / 2 + level @ level / 2 / 2
+        return task.misfit(model) + np.square(deviation[:-1].T / scales).sum() * 5 / 3 / 2 + level @ level / 2 / 2
 
-    posterior = make_posterior(task, *fit_alone([task]), np.ones(5))
+    posterior = make_posterior(task, *fit_alone([task])).rescale(scales)
     mode = centre
     for _ in range(40):
         mode = posterior.condition(centre, np.log([3.0, 2.0]), mode).mode
@@ -118,10 +119,10 @@ def test_the_evidence_of_two_classes_is_near_the_integral():
     log_priors = _posteriors._LOG_FACTOR_PRIOR[:, None] - (slopes**2 / variances + np.log(2 * np.pi * variances)) / 2
     integral = logsumexp(log_priors - [task.misfit(slope[None]) for slope in slopes]) + np.log(slopes[1] - slopes[0])
 
-    posterior = make_posterior(task, *fit_alone([task]), np.ones(1))
+    posterior = make_posterior(task, *fit_alone([task]))
     mode = np.zeros(1)
     for _ in range(5):
-        mode, _, _, log_evidence = posterior.condition(np.zeros(1), np.zeros(2), mode)
+        mode, _, log_evidence = posterior.condition(np.zeros(1), np.zeros(2), mode)
     assert log_evidence == pytest.approx(integral, abs=0.1)
 
 

@@ -1,0 +1,53 @@
+"""The relative prior standard deviations of the features' slopes in ``laplacian:strength=auto``, called scales.
+
+Their mean square is 1, so they only divide the voted variance among the features. Both estimates let a feature stand
+out only beyond chance, and leave every feature a share with which the rows can still move its slopes.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
+from dmtl.core.types import Mat, Vec
+
+__all__ = ["estimate_scales_from_centre", "estimate_scales_from_spread"]
+
+_USUAL_SPREAD = 3.0
+"""Up to this multiple of the median, the spread of a slope among a few tasks counts as chance."""
+_MIN_SPREAD = 0.01
+"""The smallest prior variance of a slope, as a share of the mean spread of all slopes among the tasks."""
+_USUAL_SQUARE = 5.0
+"""Up to this multiple of the median, one squared slope counts as chance. A sum over several classes varies less."""
+_ADDED_SQUARE = 0.05
+"""The share of the centre's mean squared slope that every feature gets in addition to its own."""
+
+
+def estimate_scales_from_spread(own_slopes: Vec, neighbour_slopes: Mat) -> Vec:
+    """Return scales (p,) that are large where the rank's slopes (p,) and those of its neighbours (k, p) differ much.
+
+    A minority of false models can move each spread only within the range of the honest models.
+    """
+    centre = compute_median(np.vstack((own_slopes, neighbour_slopes)))
+    spreads = compute_median(np.square(neighbour_slopes - centre, dtype=np.float64))
+    if not 0 < spreads.sum() < np.inf:
+        return np.ones(len(spreads))
+    return _to_scales(np.maximum(spreads, max(_USUAL_SPREAD * np.median(spreads), _MIN_SPREAD * spreads.mean())))
+
+
+def estimate_scales_from_centre(slopes: Mat) -> Vec:
+    """Return scales (p,) that are large where the ``slopes`` (p, c) of the screened centre are large."""
+    classes = slopes.shape[1]
+    if classes > 1:  # A shift of all classes changes no prediction, so no rows would refute a false one.
+        slopes = slopes - slopes.mean(axis=1, keepdims=True)
+    squares = np.square(slopes, dtype=np.float64).sum(axis=1)
+    if not 0 < squares.sum() < np.inf:
+        return np.ones(len(squares))
+    squares /= squares.mean()
+    return _to_scales(np.maximum(squares, _USUAL_SQUARE / max(classes - 1, 1) * np.median(squares)) + _ADDED_SQUARE)
+
+
+def _to_scales(variances: Vec) -> Vec:
+    """Return the square roots of the ``variances`` (p,) over their mean."""
+    scales: Vec = np.sqrt(variances / variances.mean())
+    return scales
