@@ -26,7 +26,7 @@ import numpy as np
 from dmtl.algorithms._alone import LocalFits, fit_alone, fit_alone_with_cache
 from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.algorithms.coupled._feature_scales import estimate_scales_from_centre, estimate_scales_from_spread
-from dmtl.algorithms.coupled._posteriors import FIRST_VOTE, OwnPosterior, count_features, make_posterior
+from dmtl.algorithms.coupled._posteriors import FIRST_VOTE, SHARING_TASKS, OwnPosterior, count_features, make_posterior
 from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
 from dmtl.core._batched.values import each
 from dmtl.core.likelihood import Likelihood
@@ -38,8 +38,6 @@ _TIME_SCALE = 20
 """The number of rounds after which the centre's steps are halved. Models from about then get the most weight."""
 _COOPERATION_ODDS = 8.0
 """The prior odds of the models of all rounds together, against learning alone."""
-_SHARING_TASKS = 10
-"""The assumed number of tasks that share the centre's zero-mean normal prior. Each rank applies one share."""
 _ROUNDING = 1e-6
 """The relative distance within which the screen's result counts as the rank's own proposal."""
 _SAMPLED_PARAMETERS = 100
@@ -228,7 +226,7 @@ def _compute_shrinkage(centre: Vec, model: Vec, intercepts: int) -> Vec:
     deviation = model[slopes] - centre[slopes]
     shrinkage = np.zeros(len(centre))
     if spread := deviation @ deviation:
-        shrinkage[slopes] = centre[slopes] * (spread / (spread + _SHARING_TASKS * centre[slopes] @ centre[slopes]))
+        shrinkage[slopes] = centre[slopes] * (spread / (spread + SHARING_TASKS * centre[slopes] @ centre[slopes]))
     return shrinkage
 
 

@@ -27,10 +27,12 @@ from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Block, Mat, Vec
 from dmtl.data.sparse import to_dense
 
-__all__ = ["FIRST_VOTE", "OwnPosterior", "count_features", "make_posterior"]
+__all__ = ["FIRST_VOTE", "SHARING_TASKS", "OwnPosterior", "count_features", "make_posterior"]
 
 FIRST_VOTE = np.array([1.0, 1.0])
 """The initial vote on the log variances of the slopes and of the level."""
+SHARING_TASKS = 10
+"""The assumed number of tasks that share the centre. Each rank applies one share of its zero-mean normal prior."""
 
 _SLOPE_GRID = np.log(np.geomspace(1e-3, 1e5, 17))
 _LEVEL_GRID = np.log(np.geomspace(1e-2, 1e8, 11))
@@ -56,6 +58,8 @@ _STRETCH_VARIANCE = 0.03
 _MAX_STRETCH = 0.5
 _SCORE_VARIANCE = 100.0
 """The prior variance of the centre's scores, without which rows that it separates would stretch it for ever."""
+_ABSORBED_MARGIN = 2.5
+"""The amount by which a row with the leverage 1 on the centre raises the score of its own class."""
 _SETTLED_SCORES = 0.005
 """The root mean square change of the rows' scores, from one mode to the next, below which the mode has settled."""
 _COST_TOLERANCE = 1e-3
@@ -258,7 +262,7 @@ class _Modes(NamedTuple):
 class _OfClasses(OwnPosterior):
     """Laplace's approximation for classification, with a Hessian that is a Kronecker product over rows and classes.
 
-    Where the rows can be separated, three corrections are needed.
+    Where the rows can be separated, four corrections are needed.
 
     * A rank moves the centre by its variance times its gradient, and rows that the centre fits well have small
       gradients. Similar tasks vote for a small variance, so the centre would stop long before it is confident. The
@@ -266,6 +270,8 @@ class _OfClasses(OwnPosterior):
       Newton's method. On noisy rows that is about one over the number of all rows, as with ``strength=1``.
     * The centre begins much too short, because local models are shrunk and a screen shrinks them further. Each rank
       therefore stretches it by a factor that its rows suggest. All ranks agree on that move, so it passes a median.
+    * With many independent features, the centre fits the rank's rows merely because it has absorbed them. Both rules
+      therefore use approximate leave-one-out scores, or they would make a centre of pure noise confident.
     * The evidence is far too low, and cannot be compared with that of the local model. Learning alone therefore
       counts with the evidence of its ridge, in the same approximation.
     """
@@ -275,6 +281,19 @@ class _OfClasses(OwnPosterior):
         classes = self.task.dim // rows.x.shape[1]
         self._labels = rows.y[:, None] if classes == 1 else np.eye(classes)[rows.y.astype(np.int64)]
         self._design = np.column_stack((coordinates, np.full(len(coordinates), float(self._has_level))))
+        centred_labels = self._labels - np.average(self._labels, axis=0, weights=self._weights)
+        margin = _ABSORBED_MARGIN * self._estimate_leverage(coordinates)
+        self._absorbed_scores = margin * (2 if classes == 1 else 1) * centred_labels
+
+    def _estimate_leverage(self, coordinates: Mat) -> float:
+        """Return a row's leverage on the centre, from the effective number of features and the rows of all tasks.
+
+        That number is tr(S)^2 / tr(S^2) for the features' covariance S, without the bias of few rows.
+        """
+        count = self._weights.sum()
+        squares = np.einsum("m,mr,mr->r", self._weights, coordinates, coordinates)
+        concentration = np.square(squares / (squares.sum() + _TINY)).sum() - 1 / max(count - 1, 1)
+        return float(1 / (1 + SHARING_TASKS * count * max(concentration, 1 / max(self._features, 1))))
 
     def _compute_ridge_evidence(self) -> float:
         zero_scores = np.zeros(self._labels.shape)
@@ -298,7 +317,7 @@ class _OfClasses(OwnPosterior):
     def stretch(self, centre: Vec) -> Vec:
         """Return the ``centre`` (d,) after one Newton step on a common factor of its slopes."""
         weights = self._weights
-        scores = self._compute_scores(centre.astype(np.float64, copy=False))
+        scores = self._compute_scores(centre.astype(np.float64, copy=False)) - self._absorbed_scores
         probabilities = self._predict_probabilities(scores)
         changes = scores - self._has_level * (weights @ scores) / weights.sum()
         if changes.shape[1] > 1:
@@ -321,7 +340,7 @@ class _OfClasses(OwnPosterior):
 
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
         scores = self._compute_scores(centre)
-        least_variance = max(self._features, 1) / (1 + self._count_uncertain_rows(scores))
+        least_variance = max(self._features, 1) / (1 + self._count_uncertain_rows(scores - self._absorbed_scores))
         min_variances = np.array([np.fmin(least_variance, _LARGEST_CLASS_VARIANCE), _MIN_LEVEL_VARIANCE])
         variances = np.maximum(np.minimum(np.exp(vote), _LARGEST_CLASS_VARIANCE), min_variances)
         factors = np.maximum(_FACTORS, min_variances[0] / variances[0])

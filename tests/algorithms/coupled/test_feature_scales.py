@@ -55,8 +55,9 @@ def test_classes_gain_by_the_scales_even_if_a_minority_aims_at_them(monkeypatch)
     np.testing.assert_array_less(scaled, 0.9 * equal)
 
 
-def test_labels_without_signal_get_no_confident_model():
-    assert measure_log_loss(np.zeros((20, 2)), rows=40, rounds=60) < 1.05 * np.log(2)
+@pytest.mark.parametrize("features", [20, 150])
+def test_labels_without_signal_get_no_confident_model(features):
+    assert measure_log_loss(np.zeros((features, 2)), rows=30, rounds=60) < 1.08 * np.log(2)
 
 
 def test_slopes_that_differ_by_chance_or_by_a_shift_of_all_classes_get_nearly_equal_scales():
