@@ -11,6 +11,7 @@ The measured tables in ``benchmarks/`` are pages below that of the benchmarks.
 from __future__ import annotations
 
 import json
+import logging
 import os
 import re
 import sys
@@ -171,6 +172,7 @@ def main() -> int:
     """Build the site; return the exit code of Sphinx."""
     folder = Path(sys.argv[1]) if len(sys.argv) > 1 else ROOT / "build/site"
     work = folder.with_name(folder.name + "-sources")
+    logging.getLogger("dmtl").setLevel(logging.ERROR)  # Advice on the short runs behind the pictures is of no use here.
     gather(work)
     strict = ["--fail-on-warning", "--keep-going", "--quiet", "--write-all"]
     failed = sphinx([*strict, "-c", str(HERE), "-d", f"{work}-read", str(work), str(folder)])

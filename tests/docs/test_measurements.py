@@ -23,7 +23,7 @@ SECTIONS = {
 WHOLE = ("accuracy/defaults",)
 SHORT = {
     "accuracy/against_lme4": "--sets sleepstudy --seeds 11",
-    "figures/demonstration": "--seeds 1",
+    "figures/demonstration": "--seeds 1 --out demonstration.png",
     "robustness/promise": "--scenarios 2 --worst 1 --repeats 2 --jobs 1 --fix model=narrow",
     "speed/costs": "--rounds 50 --blocks Laplacian",
     "speed/round_cost": "--ranks 2 --dims 10 --repeats 1 --seconds 0.01",
