@@ -24,6 +24,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_HELD_OUT_SCORES",
     "FIRST_FORMAT_WITH_HONEST_RANK",
     "FIRST_FORMAT_WITH_KEPT_CLASSES",
+    "FIRST_FORMAT_WITH_KEPT_VOTES",
     "FIRST_FORMAT_WITH_LASTING_PULL",
     "FIRST_FORMAT_WITH_LEARNT_STRENGTH",
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
@@ -120,6 +121,8 @@ FIRST_FORMAT_WITH_RENEWED_SCALES = 12
 """Before this format, ``laplacian:strength=auto`` never renewed its features' scales, and classifiers had none."""
 FIRST_FORMAT_WITH_HEEDED_SETTINGS = 12
 """A stated ``l2`` keeps the strength fixed under ``--screen auto``, and ``--stop`` refuses an unknown metric."""
+FIRST_FORMAT_WITH_KEPT_VOTES = 12
+"""Before this format, a neighbour that failed a check of 'median-pull' lost its vote."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {
@@ -235,6 +238,14 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
         "*.alone_dof",
     ),
     11: (),
-    12: ("*.is_settled",),
+    12: (
+        "*.is_settled",
+        "*.probes.*.borrowed",
+        "*.probes.*.related",
+        "*.record.mean_scores",
+        "*.record.best_scores",
+        "*.record.initial_losses",
+        "*.record.learnt_rows",
+    ),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""

@@ -379,6 +379,21 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
             self.parts.train, order[np.searchsorted(cumulative_weights, quantiles * cumulative_weights[-1])]
         )
 
+    @cached_property
+    def _sample_targets(self) -> Mat | None:
+        """The ideal predictions (rows, outputs) for ``_balanced_sample``, or None if they are unknown or constant."""
+        if not self._predicts_targets():
+            return None
+        y = np.array(self._balanced_sample.y.tolist(), np.float64)
+        targets = (
+            1.0 * (y[:, None] == np.arange(self.classes)) if self.classes and y.ndim == 1 else y.reshape(len(y), -1)
+        )
+        return targets if (targets != targets[0]).any() else None
+
+    def _predicts_targets(self) -> bool:
+        """Return whether ``_predict`` is known to estimate the targets, or the probabilities of the classes."""
+        return True
+
     def _list_labels(self) -> NDArray[np.int64]:
         """Return the class of each training row, or 0 for all rows in regression."""
         y = self.parts.train.y

@@ -227,6 +227,9 @@ class TorchTask(NetworkTask):
         losses: Vec = self.criterion.rows(self.network.compute_outputs(w, part.x), part.y).cpu().numpy()
         return losses
 
+    def _predicts_targets(self) -> bool:
+        return self.criterion.name == ("cross-entropy" if self.classes else "mse")
+
     def _predict(self, part: Part, w: Vec) -> Mat:
         outputs = self.network.compute_outputs(w, part.x)
         predictions: Mat = (outputs.softmax(1) if self.classes else outputs).cpu().numpy()

@@ -60,7 +60,7 @@ def test_a_state_of_an_earlier_release_resumes_with_the_bounded_pull_however_oft
 
 
 @pytest.mark.parametrize("checks", ["false", "true"])
-def test_a_state_without_the_checks_or_the_projection_resumes_without_them(checks):
+def test_a_state_without_the_checks_or_a_borrowed_part_resumes_without_them(checks):
     # In releases 0.5.0 and 0.6.0 'auto' was 'median-pull' with these settings, and its probes lacked some arrays.
     earlier = train(rounds=range(2), method=f"median-pull:checks={checks}")
     named = train(method=f"median-pull:checks={checks}")
@@ -70,6 +70,18 @@ def test_a_state_without_the_checks_or_the_projection_resumes_without_them(check
             old["models"][name] = group | {"key": new_group["key"]}
     assert have_equal_models(train(rounds=range(2, 4), resumed=earlier), named)
     assert not have_equal_models(named, train())
+
+
+def test_a_state_whose_checks_took_votes_away_goes_on_with_the_corrected_rule_and_says_so():
+    earlier = train(rounds=range(2))
+    for _, state in earlier:
+        for group in state["models"].values():
+            del group["keeps_votes"], group["probes"]["0.borrowed"], group["record"]["mean_scores"]
+    with pytest.warns(UserWarning, match="corrected rule"):
+        resumed = train(rounds=range(2, 4), resumed=earlier)
+    (group,) = resumed[0][1]["models"].values()
+    assert group["probes"]["0.borrowed"].any()
+    assert group["record"]["rounds"] == 3
 
 
 @pytest.mark.parametrize("rows", [1, 20])

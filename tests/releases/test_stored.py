@@ -49,6 +49,8 @@ FIRST = "ef2b844"
 RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in STORED.glob("*.tar.xz"))
 LATER = [release for release in RELEASES if release != FIRST]
 CORRECTED = {(FIRST, "default-step"), (FIRST, "trace-norm")}
+WITH_LOST_VOTES = ("0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0")
+"""The releases in which a neighbour that failed a check of 'median-pull' had no vote."""
 OTHER_PROCESSOR = 1e-13
 """The stored checkpoints have the rounding errors of the processor that computed them."""
 
@@ -139,6 +141,10 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
     said = [ran("run", "-q", "--config", f"{name}/config.toml", "--out", "again"), ran("run", "-q", "--resume", name)]
     if (release, name) in CORRECTED:
         assert all(len(text.splitlines()) == 1 and "format 1" in text for text in said)
+    elif name in ("held-out", "trusting-network", "cautious-network") and release in WITH_LOST_VOTES:
+        assert all(len(text.splitlines()) == 1 and "corrected rule" in text for text in said)
+        wanted = known(release)["runs"][name]
+        assert np.linalg.norm(np.subtract(models(Path(name)), wanted)) < 0.25 * np.linalg.norm(wanted)
     else:
         has_other_effects = (release, name) == ("0.4.0", "mixed")
         is_corrected = name == "mixed" and release in ("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")

@@ -7,13 +7,14 @@ Theory of operation
 -------------------
 Two mechanisms prevent two kinds of harm. The agreement, a cosine between the updates of the rank and of a neighbour,
 filters out honest neighbours whose labels mean something else, but any attacker can pass it. The median filters out a
-minority of attackers. A neighbour without agreement is not left out of the median, but votes for staying, with a
-difference of 0. Otherwise attackers would be the majority at a site with few similar ones.
+minority of attackers.
 
-Weight decay keeps erasing what neighbours have taught, because the rank's own rows do not need it. A model is at rest
-when the pull cancels the update. So a pull that vanishes, or that may only ever undo a part of the update, leaves just
-one fixed point, the model of learning alone. A projected pull, which is one whose component against the last update is
-limited, therefore keeps a minimum strength, and may undo whole updates once the rank has had time to fit its rows.
+A bound on each round lets small shifts add up. So the form that 'auto' chooses keeps the sum of its pulls, the borrowed
+part of the model. That part leaks, so that a steady shift adds up to at most 33 times its size. It is also cut to the
+length of the rank's own part, whatever the votes are. Attackers can influence that length through the training.
+
+Weight decay would erase what neighbours have taught, because the rank's own rows do not need it. The method's training
+spares the borrowed part. A user's optimiser does not, so what it has undone is written off, and can be borrowed again.
 
 All statistics come from a sample of the coordinates of each block of the model. So a training loop can exchange a
 model block by block, without a copy of any neighbour's model.
@@ -28,11 +29,11 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._median_pull.pull_checks import HISTORY_DECAY, Checks
-from dmtl.core._sorting_networks import build_program
+from dmtl.algorithms._median_pull.pull_checks import Checks, find_copies, find_fast_neighbours
+from dmtl.algorithms._median_pull.vote import compute_vote
 from dmtl.core.types import Mask, Mat, Vec
 
-__all__ = ["UNRELATED_AGREEMENT", "Probe", "split_into_blocks"]
+__all__ = ["Probe", "split_into_blocks"]
 
 BLOCK_LENGTH = 2**19 - 1
 """The largest number of coordinates in a block, which is the size of one message of a training loop."""
@@ -52,31 +53,19 @@ OTHER_START_RATIO = 3.0
 """
 FULL_ROUNDS = 4
 """The number of rounds at full strength. Later updates have less in common, but leave as much room for an attack."""
-PROJECTED_FULL_ROUNDS = 15
-"""The rounds at full strength of a projected pull. With fewer, a false majority harms too slowly to be noticed early.
-"""
-MIN_STRENGTH_SHARE = 0.2
-"""The share of the full strength below which a projected pull does not fade."""
+LEAK = 0.03
+"""The share of the borrowed part that is lost in each round, and the largest share that is written off."""
+MAX_UNDONE_SHARE = 0.2
+"""The share of the last update that a pull may undo. With more, a false half does more harm."""
 LEARNING_ROUNDS = 200
-"""The number of rounds after which updates are assumed to be mostly a reaction to pulls. A projected pull may then undo
-a whole update, and the weights of further rounds in the agreement have a finite sum, so that the agreement does not
-decay."""
+"""The number of rounds after which the updates of a rank that borrows are mostly a reaction to pulls. The weights of
+further rounds in the agreement have a finite sum, so that it does not decay."""
 RADIUS_IN_MEAN_UPDATES = 2.0
 """The radius, in mean updates of the rank. With 1 its training undoes most of the gain."""
 MAX_LAST_UPDATES = 4.0
 """The largest radius, in last updates of the rank, so that the pull ends when a schedule ends the training."""
 MAX_CHECKED_LAST_UPDATES = 1.5
 """The largest radius with checks=true but no hold_out. Under skewed labels more costs more than training restores."""
-INITIAL_UNDONE_SHARE = 0.2
-"""The share of the last update that a projected pull may undo at first. With more, sites with few classes lose."""
-MAX_RESISTANCE = 0.3
-"""With lasting=false, the share of a projected pull that the next training may undo before the pull shrinks."""
-PROJECTED_RADIUS_FACTOR = 2.5
-"""The factor on the radius of a projected pull, which may be longer because it hardly raises the rank's own loss."""
-_TILE_COLUMNS = 2**15
-"""The number of columns whose median is taken at once, so that they stay in the cache."""
-_MAX_NETWORK_ROWS = 56
-"""The number of rows beyond which a sorting network is slower than a partition."""
 
 
 class Probe(NamedTuple):
@@ -95,24 +84,19 @@ class Probe(NamedTuple):
     rounds: int
     """The number t of rounds in which local training has changed the block."""
     checks: Checks | None = None
-    """The state of the checks, or None without checks=true and for a tiny block."""
-    whole_start: Vec | None = None
-    """All coordinates of the block of which ``start`` is a sample, if the pull is projected."""
+    """The state of the checks of pace and lag, or None without checks=true, for a tiny block, and with ``borrowed``."""
+    borrowed: Vec | None = None
+    """The borrowed part of all coordinates of the block, in the form that 'auto' chooses."""
+    related: Vec | None = None
+    """(k,) With ``borrowed``, how far each neighbour's last model counted as related, from 0 to 1."""
     copies: Mask | None = None
-    """(k,) Whether each neighbour's last model was too similar to the rank's own, if the pull is projected."""
-    last_pull: Vec | None = None
-    """(n,) The change of the model by the last pull. It is kept only for a projected pull with lasting=false."""
-    resistance: float | None = None
-    """The running mean of the share of ``last_pull`` that the next local training has undone."""
+    """(k,) With ``borrowed``, whether each neighbour's last model was too similar to the rank's own."""
+    whole_start: Vec | None = None
+    """With ``borrowed``, all coordinates of the block of which ``start`` is a sample. A training loop keeps none."""
 
     @classmethod
     def from_initial_block(
-        cls,
-        block: Vec,
-        neighbour_count: int,
-        has_checks: bool = False,
-        is_projected: bool = False,
-        is_lasting: bool = True,
+        cls, block: Vec, neighbour_count: int, has_checks: bool = False, borrows: bool = False
     ) -> Probe:
         """Return the probe of a block from which the rank is about to train."""
         start = block[_choose_sample_indices(len(block))]
@@ -121,71 +105,51 @@ class Probe(NamedTuple):
         probe = cls(
             origins, start, np.zeros_like(start), np.zeros(neighbour_count), np.zeros(neighbour_count), 0, checks
         )
-        if not (checks and is_projected):
+        if not (checks and borrows):
             return probe
-        probe = probe._replace(whole_start=block, copies=np.zeros(neighbour_count, np.bool_))
-        return probe if is_lasting else probe._replace(last_pull=np.zeros_like(start), resistance=0.0)
-
-    @property
-    def is_lasting(self) -> bool:
-        """Whether the pull is projected, and follows the rules for long training."""
-        return self.whole_start is not None and self.resistance is None
+        related = np.zeros(neighbour_count)
+        return probe._replace(checks=None, borrowed=np.zeros_like(block), related=related, copies=related > 0)
 
     @property
     def passes_checks(self) -> Mask:
-        """The mask (k,) of the neighbours that pass the checks, and so have a vote."""
+        """The mask (k,) of the neighbours that pass the checks."""
+        if self.copies is not None:
+            return ~self.copies
         return self.checks.passes_checks if self.checks else np.ones(len(self.agreement), np.bool_)
 
     @property
     def trust(self) -> Vec:
-        """The trust g (k,), which is the share of each neighbour's difference that enters the median."""
-        trust: Vec = np.clip(
-            (self.agreement - UNRELATED_AGREEMENT) / (RELATED_AGREEMENT - UNRELATED_AGREEMENT), 0.0, 1.0
-        )
-        return trust * (self.passes_checks if self.copies is None else self.passes_checks & ~self.copies)
+        """The trust g (k,), which is the share of each neighbour's difference that enters the vote."""
+        return (_convert_to_trust(self.agreement) if self.related is None else self.related) * self.passes_checks
 
-    def count_own_votes(self, voter_count: int) -> int:
-        """Return the number of the rank's own votes for staying: 1, or for a projected pull a quarter of the voters.
-
-        It is never below 1. With several, a bare majority of voters cannot move the rank.
-        """
-        return 1 if self.whole_start is None else max(voter_count // 4, 1)
-
-    def observe_blocks(self, own: Vec, others: Mat, present: Mask) -> Probe:
+    def observe_blocks(self, own: Vec, others: Mat, present: Mask, is_related: Mask | None = None) -> Probe:
         """Return the probe updated with the blocks of one round.
 
         ``own`` is the rank's trained block, and ``others`` (k, length) are those of the neighbours. The mask
-        ``present`` (k,) marks the neighbours whose blocks have arrived.
+        ``present`` (k,) marks the neighbours whose blocks have arrived. ``is_related`` (k,) is the verdict of the
+        rank's rows, if it has any. With a borrowed part, it replaces the agreement.
         """
         sample = _choose_sample_indices(len(own))
         trained_sample = own[sample]
         update_sum = self.learnt + (trained_sample - self.start)
         rounds = self.rounds + bool((trained_sample != self.start).any())
-        pull_sum = trained_sample - self.origins[0] - update_sum
-        direction = _centre_runs(update_sum - PAST_PULL_WEIGHT * pull_sum)
-        update_norm = float(np.linalg.norm(_centre_runs(update_sum)))
-        origins = self.origins.copy()
-        agreement = self.agreement.copy()
-        evidence = self.evidence.copy()
-        inverse_weight = max(rounds, rounds**2 / LEARNING_ROUNDS) if self.is_lasting else rounds
-        for row in np.flatnonzero(present):
-            neighbour_sample = others[row][sample]
-            displacement = _centre_runs(neighbour_sample - origins[1 + row])
-            distance = float(np.linalg.norm(displacement))
-            if not evidence[row] and distance > OTHER_START_RATIO * update_norm:
-                origins[1 + row] = neighbour_sample
-            elif distance * update_norm > 0:
-                evidence[row] += 1 / inverse_weight
-                cosine = float(displacement @ direction) / (distance * update_norm)
-                agreement[row] += (cosine - agreement[row]) / (inverse_weight * evidence[row])
-        checks = self.checks and self.checks.observe_positions(
-            np.vstack([trained_sample, others[:, sample]]) - origins, present, update_sum
-        )
-        is_copy = self.copies
-        if checks and is_copy is not None:
-            is_copy = checks.find_copies(present & (agreement > UNRELATED_AGREEMENT), update_sum)
-        probe = self._replace(origins=origins, learnt=update_sum, agreement=agreement, evidence=evidence, rounds=rounds)
-        return probe._replace(checks=checks, copies=is_copy, resistance=self._measure_resistance(trained_sample))
+        probe = self._replace(learnt=update_sum, rounds=rounds)
+        if is_related is None or self.borrowed is None or not self.evidence[present].all():
+            probe = probe._observe_agreement(trained_sample, others, present)  # This also finds each origin.
+        if not self.checks and self.borrowed is None:
+            return probe
+        positions = np.vstack([trained_sample, others[:, sample]]) - probe.origins
+        if self.borrowed is None:
+            return probe._replace(checks=self.checks and self.checks.observe_positions(positions, present, update_sum))
+        positions[1:][~present] = 0
+        if is_related is None and present.any():
+            is_fast = find_fast_neighbours(positions, rounds * self._measure_update(own))
+            related = _convert_to_trust(probe.agreement) * (present & is_fast)
+            undone_share = _measure_undone_share(self.borrowed[sample], trained_sample - self.start)
+            probe = probe._replace(borrowed=(1 - min(max(undone_share, 0.0), LEAK)) * self.borrowed)
+        else:
+            related = (present if is_related is None else is_related).astype(np.float64)
+        return probe._replace(related=related, copies=find_copies(positions, related > 0, update_sum))
 
     def compute_radius(self, own_block: Vec, max_last_updates: float = MAX_LAST_UPDATES) -> float:
         """Return the radius r, the largest change of a parameter by a pull, for the block that was just observed.
@@ -196,69 +160,74 @@ class Probe(NamedTuple):
         mean_update = float(np.linalg.norm(self.learnt)) / max(self.rounds, 1)
         return min(RADIUS_IN_MEAN_UPDATES * mean_update, max_last_updates * last_update) / sqrt(len(self.start))
 
-    def compute_pull(self, own_block: Vec, neighbour_blocks: Mat, is_present: Mask, trust: Vec, strength: float) -> Vec:
-        """Return the limited step of the just observed block towards the median of the trust-weighted differences.
+    def compute_pull(
+        self,
+        own: Vec,
+        others: Mat,
+        is_present: Mask,
+        trust: Vec,
+        strength: float,
+        minority: int = 0,
+        has_rows: bool = False,
+    ) -> Vec:
+        """Return the limited step of the just observed block ``own`` towards the result of the neighbours' vote.
 
-        The neighbours that are present and pass the checks have a vote. One without trust, or with checks one that
-        trains too slowly, votes for a difference of 0, as the rank itself does.
+        With checks=true, missing messages do not let ``minority`` neighbours decide the vote. ``has_rows`` says whether
+        the rank's rows have tested the neighbours' models, in which case a borrowed part needs no radius.
         """
-        pull = np.zeros_like(own_block)
-        if not (strength and self.rounds and trust.any()):
-            return pull
-        if self.checks:
-            trust = trust * self.checks.find_fast_neighbours(self.rounds * self._measure_update(own_block))
-        rows = np.flatnonzero(is_present & self.passes_checks)
-        own_votes = self.count_own_votes(len(rows))
-        votes = np.zeros((own_votes + len(rows), min(len(own_block), _TILE_COLUMNS)), own_block.dtype)
-        for offset in range(0, len(own_block), _TILE_COLUMNS):
-            tile = slice(offset, offset + _TILE_COLUMNS)
-            tile_votes = votes[:, : len(own_block[tile])]
-            for vote, row in zip(tile_votes[own_votes:], rows, strict=True):
-                if trust[row]:
-                    np.subtract(neighbour_blocks[row, tile], own_block[tile], out=vote)
-                if 0 < trust[row] < 1:
-                    vote *= float(trust[row])
-            pull[tile] = _compute_median(tile_votes)
-        if self.is_lasting:
-            strength *= min(max(PROJECTED_FULL_ROUNDS / self.rounds, MIN_STRENGTH_SHARE), 1.0)
-        return self.limit_pull(own_block, pull, strength)
-
-    def limit_pull(self, own_block: Vec, pull: Vec, strength: float) -> Vec:
-        """Return ``pull`` after scaling, clipping and, if that applies, projecting it. The argument is overwritten."""
-        if self.whole_start is None:
-            radius = self.compute_radius(own_block, MAX_CHECKED_LAST_UPDATES if self.checks else MAX_LAST_UPDATES)
+        if not (strength and self.rounds and (trust if self.borrowed is None else is_present).any()):
+            return np.zeros_like(own)
+        if self.borrowed is None:
+            if self.checks:
+                trust = trust * find_fast_neighbours(self.checks.positions, self.rounds * self._measure_update(own))
+            pull = compute_vote(own, others, is_present, trust, minority if self.checks else 0, is_median=True)
             pull *= strength * min(1.0, sqrt(FULL_ROUNDS / self.rounds))
+            radius = self.compute_radius(own, MAX_CHECKED_LAST_UPDATES if self.checks else MAX_LAST_UPDATES)
             return np.clip(pull, -radius, radius, out=pull)
-        radius = PROJECTED_RADIUS_FACTOR * self.compute_radius(own_block)
-        pull *= strength
+        vote = compute_vote(own, others, is_present, trust, minority, is_median=False)
+        pull = (1 - LEAK) * strength * vote - LEAK * self.borrowed
+        sample = _choose_sample_indices(len(own))
+        own_part = own[sample] - self.borrowed[sample] - self.origins[0]
+        max_length = float(np.linalg.norm(own_part)) * sqrt(len(own) / len(sample))
+        radius = 2 * max_length if has_rows else self.compute_radius(own)  # The first only prevents an overflow.
         np.clip(pull, -radius, radius, out=pull)
-        update = own_block - self.whole_start
-        undone_share = -float(pull @ update) / (float(update @ update) or 1.0)
-        if self.resistance is not None:
-            pull += max(undone_share - INITIAL_UNDONE_SHARE, 0.0) * update
-            return pull * (MAX_RESISTANCE / max(self.resistance, MAX_RESISTANCE)) ** 3
-        max_undone_share = min(max(self.rounds / LEARNING_ROUNDS, INITIAL_UNDONE_SHARE), 1.0)
-        pull += max(undone_share - max_undone_share, 0.0) * update
-        return pull
+        if has_rows and self.whole_start is not None:
+            update = own - self.whole_start
+            pull += max(_measure_undone_share(update, pull) - MAX_UNDONE_SHARE, 0.0) * update
+        borrowed = self.borrowed + pull
+        length = float(np.linalg.norm(borrowed))
+        return borrowed * (max_length / length) - self.borrowed if radius and length > max_length else pull
+
+    def borrow(self, pull: Vec) -> Probe:
+        """Return the probe whose borrowed part, if it keeps one, includes a ``pull`` that the rank has applied."""
+        return self if self.borrowed is None else self._replace(borrowed=self.borrowed + pull)
 
     def restart_from(self, block: Vec) -> Probe:
         """Return the probe that has the pulled ``block`` as the start of the next local training."""
-        start = block[_choose_sample_indices(len(block))]
-        probe = self._replace(start=start, whole_start=None if self.whole_start is None else block)
-        if self.last_pull is None or self.checks is None:
-            return probe
-        return probe._replace(last_pull=start - self.origins[0] - self.checks.positions[0])
+        whole_start = None if self.whole_start is None else block
+        return self._replace(start=block[_choose_sample_indices(len(block))], whole_start=whole_start)
 
-    def _measure_resistance(self, trained_sample: Vec) -> float | None:
-        """Return the next running mean of the share of a pull that local training undoes, or None if it is not kept."""
-        if (
-            self.resistance is None
-            or self.last_pull is None
-            or not (squared_norm := float(self.last_pull @ self.last_pull))
-        ):
-            return self.resistance
-        undone_share = -float((trained_sample - self.start) @ self.last_pull) / squared_norm
-        return HISTORY_DECAY * self.resistance + (1 - HISTORY_DECAY) * min(max(undone_share, 0.0), 1.0)
+    def _observe_agreement(self, trained_sample: Vec, others: Mat, present: Mask) -> Probe:
+        """Return the probe with one more cosine in each agreement, or with a new origin for a distant first model."""
+        sample = _choose_sample_indices(others.shape[1])
+        pull_sum = trained_sample - self.origins[0] - self.learnt
+        direction = _centre_runs(self.learnt - PAST_PULL_WEIGHT * pull_sum)
+        update_norm = float(np.linalg.norm(_centre_runs(self.learnt)))
+        origins = self.origins.copy()
+        agreement = self.agreement.copy()
+        evidence = self.evidence.copy()
+        inverse_weight = self.rounds if self.borrowed is None else max(self.rounds, self.rounds**2 / LEARNING_ROUNDS)
+        for row in np.flatnonzero(present):
+            neighbour_sample = others[row][sample]
+            displacement = _centre_runs(neighbour_sample - origins[1 + row])
+            distance = float(np.linalg.norm(displacement))
+            if not evidence[row] and distance > OTHER_START_RATIO * update_norm:
+                origins[1 + row] = neighbour_sample
+            elif distance * update_norm > 0:
+                evidence[row] += 1 / inverse_weight
+                cosine = float(displacement @ direction) / (distance * update_norm)
+                agreement[row] += (cosine - agreement[row]) / (inverse_weight * evidence[row])
+        return self._replace(origins=origins, agreement=agreement, evidence=evidence)
 
     def _measure_update(self, own_block: Vec) -> float:
         """Return the norm of the last local update, on the sample."""
@@ -300,14 +269,10 @@ def _centre_runs(sample: Vec) -> Vec:
     return np.ravel(runs - means[:, None])
 
 
-def _compute_median(rows: Mat) -> Vec:
-    """Return the median of each column. Minima and maxima of whole rows are many times faster than ``np.median``."""
-    count = len(rows)
-    if count > _MAX_NETWORK_ROWS:
-        return np.asarray(np.median(rows, axis=0))
-    sorting_network = build_program(count, 0, ((count - 1) // 2, count // 2), range(0))
-    buffers = [*rows, *np.empty((sorting_network.scratch, rows.shape[1]), rows.dtype)]
-    for operation, left, right, result in sorting_network.steps:
-        operation(buffers[left], buffers[right], out=buffers[result])
-    low, high = sorting_network.results
-    return np.asarray((buffers[low] + buffers[high]) / 2)
+def _convert_to_trust(agreement: Vec) -> Vec:
+    trust: Vec = np.clip((agreement - UNRELATED_AGREEMENT) / (RELATED_AGREEMENT - UNRELATED_AGREEMENT), 0.0, 1.0)
+    return trust
+
+
+def _measure_undone_share(move: Vec, next_move: Vec) -> float:
+    return -float(next_move @ move) / (float(move @ move) or 1.0)

@@ -12,7 +12,7 @@ import numpy as np
 
 from dmtl.core.types import Mask, Mat, Vec
 
-__all__ = ["HISTORY_DECAY", "Checks"]
+__all__ = ["HISTORY_DECAY", "Checks", "find_copies", "find_fast_neighbours"]
 
 MAX_PACE_RATIO = 1.4
 """The largest ratio of a neighbour's pace to the rank's own or the median pace, whichever is larger.
@@ -52,28 +52,6 @@ class Checks(NamedTuple):
         """The mask (k,) of the neighbours that pass both checks."""
         return (self.spare_pace >= 0) & (self.spare_lag > 0)
 
-    def find_fast_neighbours(self, enough_distance: float) -> Mask:
-        """Return a mask (k,) of the neighbours that have moved nearly as far as the rank, or ``enough_distance``.
-
-        A pull towards slower neighbours would mostly undo the rank's training. ``enough_distance`` is the distance that
-        the rank would have covered at its present pace. So once it has little left to learn, slower neighbours no
-        longer hold it back.
-        """
-        distances = _compute_row_norms(self.positions)
-        return np.asarray(distances[1:] >= min(distances[0] / MAX_PACE_RATIO, enough_distance))
-
-    def find_copies(self, is_related: Mask, update_sum: Vec) -> Mask:
-        """Return a mask (k,) of the related neighbours that lag much less than others along the rank's ``update_sum``.
-
-        Their models already contain the rank's updates, as copies of its own model would.
-
-        More than a third of the neighbours, and at least two, must lag more. So the honest ones need not be a majority,
-        and fewer Byzantine ones cannot raise the threshold.
-        """
-        lags = _compute_lag_vectors(self.positions) @ update_sum
-        reference_lags = np.sort(lags[is_related & self.find_fast_neighbours(np.inf)])[: -max(len(lags) // 3, 1)]
-        return np.asarray(is_related & (lags < MIN_RELATIVE_LAG * reference_lags.max(initial=-np.inf)))
-
     def observe_positions(self, positions: Mat, present: Mask, learnt: Vec) -> Checks:
         """Return the checks updated with the ``positions`` (1 + k, n) after a round.
 
@@ -89,6 +67,30 @@ class Checks(NamedTuple):
         cosines = np.divide(lag_vectors @ learnt, lengths, out=np.full_like(lengths, MIN_LAG_COSINE), where=lengths > 0)
         spare_pace = HISTORY_DECAY * self.spare_pace + allowed_move - moves[1:]
         return Checks(positions, spare_pace, HISTORY_DECAY * self.spare_lag + present * (cosines - MIN_LAG_COSINE))
+
+
+def find_fast_neighbours(positions: Mat, enough_distance: float) -> Mask:
+    """Return a mask (k,) of the neighbours that have moved nearly as far as the rank, or ``enough_distance``.
+
+    A pull towards slower neighbours would mostly undo the rank's training. ``enough_distance`` is the distance that
+    the rank would have covered at its present pace. So once it has little left to learn, slower neighbours no
+    longer hold it back.
+    """
+    distances = _compute_row_norms(positions)
+    return np.asarray(distances[1:] >= min(distances[0] / MAX_PACE_RATIO, enough_distance))
+
+
+def find_copies(positions: Mat, is_related: Mask, update_sum: Vec) -> Mask:
+    """Return a mask (k,) of the related neighbours that lag much less than others along the rank's ``update_sum``.
+
+    Their models already contain the rank's updates, as copies of its own model would.
+
+    More than a third of the neighbours, and at least two, must lag more. So the honest ones need not be a majority,
+    and fewer Byzantine ones cannot raise the threshold.
+    """
+    lags = _compute_lag_vectors(positions) @ update_sum
+    reference_lags = np.sort(lags[is_related & find_fast_neighbours(positions, np.inf)])[: -max(len(lags) // 3, 1)]
+    return np.asarray(is_related & (lags < MIN_RELATIVE_LAG * reference_lags.max(initial=-np.inf)))
 
 
 def _compute_lag_vectors(positions: Mat) -> Mat:

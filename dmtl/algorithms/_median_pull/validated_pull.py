@@ -1,7 +1,7 @@
 """'median-pull' with hold_out, where a rank's held-out rows decide how far its model follows the cooperative one.
 
 The pull is a bounded step towards the neighbours' models. A probe holds the statistics of one block of the model, and
-the record is the history of the neighbours' losses. A neighbour's slope is that of the held-out loss towards its model.
+the record is the history of the neighbours' scores. A neighbour's slope is that of the held-out loss towards its model.
 
 Theory of operation
 -------------------
@@ -35,14 +35,14 @@ import numpy as np
 from dmtl.algorithms._median_pull.method import (
     ADAM_STEP_SIZE,
     MedianPull,
-    choose_adam_epsilon,
     choose_share_from_gains,
     compute_gains,
+    gather_borrowed,
 )
 from dmtl.algorithms._median_pull.method import State as PullState
 from dmtl.algorithms._median_pull.probe import Probe, split_into_blocks
-from dmtl.algorithms._median_pull.record import NEGLIGIBLE_SHARE, Obstacle, Record
-from dmtl.algorithms.local_steps.steps import Moments, run_adam
+from dmtl.algorithms._median_pull.record import NEGLIGIBLE_SHARE, Obstacle, Record, assess_models
+from dmtl.algorithms.local_steps.steps import Moments
 from dmtl.algorithms.wrappers.personal import Cut, Shared, select_parameters
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.schedules import evaluate_schedule
@@ -165,7 +165,7 @@ class ValidatedPull(Algorithm[State]):
         if not self.method.hold_out:
             sent_model = state.cooperative.w
             state = self._pull_to_median(state, inbox, mix, task, view)
-            trained_network = self._train_one_round(state.cooperative, task, view, 1)
+            trained_network = self._train_one_round(state.cooperative, task, view, 1, state.probes)
             model = self.method.choose_model(sent_model, state.cooperative.w, trained_network.w)
             return state._replace(
                 x=model, cooperative=trained_network, psi=self._select_shared_layers(trained_network.w, task)
@@ -179,7 +179,7 @@ class ValidatedPull(Algorithm[State]):
             state = self._pull_to_median(state, inbox, mix, training_task, view)
         else:
             state = self._pull_to_mean(state, inbox, mix, held_out_task, view)
-        cooperative_network = self._train_one_round(state.cooperative, training_task, view, 1)
+        cooperative_network = self._train_one_round(state.cooperative, training_task, view, 1, state.probes)
         control_network = self._train_one_round(state.control, training_task, view, 1)
         state = state._replace(
             cooperative=cooperative_network,
@@ -197,15 +197,13 @@ class ValidatedPull(Algorithm[State]):
     def _pull_to_median(self, state: State, inbox: Inbox, mix: Mix, task: Any, view: View) -> State:
         """Pull the cooperative network towards the median of the neighbours, by ``MedianPull.move``."""
 
-        def compute_losses(models: Mat) -> Any:
-            return task._sample_losses(
-                np.array([self._add_private_layers(shared_layers, state, task) for shared_layers in models])
-            )
+        def assess(models: Mat) -> tuple[Mat, Mask | None]:
+            return assess_models(task, (self._add_private_layers(layers, state, task) for layers in models))
 
         validation_task = None if self.method.hold_out else self.message_task(state, task)
         pull_state = PullState(state.psi, state.psi, state.probes, state.trust, state.cooperative.moments, state.record)
         pull_state = self.method.move(
-            pull_state, inbox, mix, view, validation_task, compute_losses if hasattr(task, "_sample_losses") else None
+            pull_state, inbox, mix, view, validation_task, assess if hasattr(task, "_sample_targets") else None
         )
         cooperative_network = state.cooperative._replace(w=self._add_private_layers(pull_state.x, state, task))
         return state._replace(
@@ -232,12 +230,12 @@ class ValidatedPull(Algorithm[State]):
                     _normalise_vector(neighbour_models[row] - psi) @ unit_gradient - slopes[row]
                 )
         trust = screen_trust * np.mean([probe.trust for probe in probes], axis=0)
-        is_voter = is_present & _has_low_slope(slopes, trust > 0)
+        is_accepted = is_present & _has_low_slope(slopes, trust > 0)
         pulled_layers = psi.copy()
         for block, probe in zip(blocks, probes, strict=True):
-            shares = self.method.strength * screen_trust * probe.trust
+            shares = self.method.strength * screen_trust * probe.trust * is_accepted
             pulled_layers[block] += _average_clipped_differences(
-                psi[block], neighbour_models[:, block], shares, is_voter & probe.passes_checks, probe
+                psi[block], neighbour_models[:, block], shares, view.weights[1:] > 0, probe
             )
         restarted_probes = tuple(
             probe.restart_from(pulled_layers[block]) for block, probe in zip(blocks, probes, strict=True)
@@ -246,7 +244,7 @@ class ValidatedPull(Algorithm[State]):
             w=self._add_private_layers(pulled_layers, state, held_out_task)
         )
         return state._replace(
-            cooperative=cooperative_network, probes=restarted_probes, slopes=slopes, trust=trust * is_voter
+            cooperative=cooperative_network, probes=restarted_probes, slopes=slopes, trust=trust * is_accepted
         )
 
     def _divide_rows(self, task: Task) -> tuple[Weighted, Weighted]:
@@ -268,16 +266,20 @@ class ValidatedPull(Algorithm[State]):
     def _select_shared_layers(self, w: Vec, task: Task) -> Vec:
         return select_parameters(w, Cut.from_task(task, self.private).shared) if self.private else w
 
-    def _train_one_round(self, network: Network, task: Task, view: View, round_offset: int) -> Network:
+    def _train_one_round(
+        self, network: Network, task: Task, view: View, round_offset: int, probes: tuple[Probe, ...] = ()
+    ) -> Network:
         """Return a network after a round of training. With hold_out it takes half as many steps of twice the size."""
+        borrowed = gather_borrowed(probes)
+        if borrowed is not None and self.private:
+            private_part = np.zeros(len(network.w) - len(borrowed), borrowed.dtype)
+            borrowed = Cut.from_task(task, self.private).assemble_model(borrowed, private_part)
         if not self.method.hold_out:
-            return Network(*self.method.train(*network, task, view, round_offset))
+            return Network(*self.method.train(*network, task, view, round_offset, borrowed))
         steps = max(self.method.steps // 2, 1)
         schedule = ADAM_STEP_SIZE if self.method.step_size is None else self.method.step_size
         step_size = evaluate_schedule(schedule, view.round + round_offset) * self.method.steps / steps
-        epsilon = choose_adam_epsilon(self.method, task, step_size, network.moments)
-        batches = view.batch(round_offset)
-        return Network(*run_adam(task.grad, network.w, batches, step_size, steps, 0.0, network.moments, epsilon))
+        return Network(*self.method._run_adam(*network, task, view.batch(round_offset), step_size, steps, borrowed))
 
 
 def split_for_trial(task: Divisible, share: float, start: Vec) -> tuple[Weighted, Weighted, float]:

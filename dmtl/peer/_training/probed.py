@@ -14,6 +14,7 @@ import numpy as np
 from dmtl.algorithms._median_pull.method import MedianPull
 from dmtl.algorithms._median_pull.probe import Probe
 from dmtl.algorithms._median_pull.record import Record
+from dmtl.algorithms._median_pull.vote import count_minority
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Inbox, Vec, View
@@ -23,6 +24,8 @@ from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer._training.sharing import CoupledTensors
 from dmtl.results.checkpoints import flatten_to_arrays, unflatten_from_arrays
+from dmtl.results.earlier.corrections import PULL_CORRECTION
+from dmtl.runtime.observers import issue_warnings
 
 __all__ = ["make_coupled_tensors"]
 
@@ -55,7 +58,8 @@ class _ProbedTensors(CoupledTensors):
     def state_dict(self) -> dict[str, Any]:
         arrays = flatten_to_arrays(tuple(self._probes.values())) if self._state_key else {}
         probes = {name: array.copy() for name, array in arrays.items()}
-        return self._saved or {"key": self._state_key, "probes": probes, "record": flatten_to_arrays(self._record)}
+        record = flatten_to_arrays(self._record)
+        return self._saved or {"key": self._state_key, "probes": probes, "record": record, "keeps_votes": True}
 
     def load_state_dict(self, saved_state: dict[str, Any]) -> None:
         self._saved = saved_state
@@ -69,22 +73,23 @@ class _ProbedTensors(CoupledTensors):
         neighbour_count = len(self.scheduler.backend.neighbours)
         saved_probes = self._saved["probes"] if self._saved and self._saved["key"] == self.key else None
         has_checks = self._method.checks
-        is_projected = self._method.trust_majority is not None
-        is_lasting = self._method.lasting
-        if saved_probes:  # A resumed run keeps its rules: 'auto' had no checks in 0.5.0, and no projection in 0.6.0.
-            has_checks = any(".checks." in name for name in saved_probes)
-            is_projected = any(name.endswith(".whole_start") for name in saved_probes)
-            is_lasting = not any(name.endswith(".resistance") for name in saved_probes)
+        borrows = self._method.trust_majority is not None
+        if saved_probes:  # A resumed run keeps its form: 'auto' had no checks in 0.5.0, and found no copies in 0.6.0.
+            borrows = any(name.endswith(".copies") for name in saved_probes)
+            has_checks = borrows or any(".checks." in name for name in saved_probes)
         probes = tuple(
-            Probe.from_initial_block(self._read_chunk(*chunk), neighbour_count, has_checks, is_projected, is_lasting)
+            Probe.from_initial_block(self._read_chunk(*chunk), neighbour_count, has_checks, borrows)
             for chunk in chunks.items()
         )
         if saved_probes:
+            if has_checks and self._saved and not self._saved.get("keeps_votes"):
+                issue_warnings([PULL_CORRECTION])
+                saved_probes = flatten_to_arrays(probes) | saved_probes
             probes = unflatten_from_arrays(probes, saved_probes)
         self._probes = dict(zip(chunks, probes, strict=True))
         self._record = None if self._method.trust_majority is None else Record.make_initial(neighbour_count)
         if saved_probes and self._saved and self._saved.get("record"):
-            self._record = unflatten_from_arrays(self._record, self._saved["record"])
+            self._record = unflatten_from_arrays(self._record, flatten_to_arrays(self._record) | self._saved["record"])
         self._saved = None
         self._state_key = self.key
 
@@ -127,7 +132,10 @@ class _ProbedTensors(CoupledTensors):
             channel.stream(self.view, access, edges)
             trust, age, invalid_mask, *_ = channel.statistics
             is_present = age >= 0 if invalid_mask is None else (age >= 0) & ~invalid_mask
-            return channel, self._record and self._record.end_round(trust, is_present, [*self._probes.values()])
+            minority = count_minority(channel.view.weights)
+            return channel, self._record and self._record.end_round(
+                trust, is_present, [*self._probes.values()], minority
+            )
         empty_state = channel.ensure_state(self.view, np.zeros(0, self.dtype)).model
         trained_vector = self.model.to_vector()
         self.view.trained = trained_vector
@@ -148,10 +156,12 @@ class _ProbedTensors(CoupledTensors):
         neighbour_chunks = inbox.messages[:, 0]
         is_present = inbox.valid & (view.weights[1:] > 0)
         probe = self._probes[offset].observe_blocks(own_chunk, neighbour_chunks, is_present)
-        self._probes[offset] = probe
         trust = probe.trust * is_present
-        pull = probe.compute_pull(own_chunk, neighbour_chunks, is_present, trust, self._method.strength)
-        return own_chunk + pull, trust if probe.whole_start is None else trust * pull.any()
+        pull = probe.compute_pull(
+            own_chunk, neighbour_chunks, is_present, trust, self._method.strength, count_minority(view.weights)
+        )
+        self._probes[offset] = probe.borrow(pull)
+        return own_chunk + pull, trust if probe.borrowed is None else trust * pull.any()
 
     def _store_chunk(self, new_chunks: Sequence[Vec], offset: int) -> None:
         """Write an updated chunk into the model, and make it the starting point of the chunk's probe."""

@@ -29,11 +29,13 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
     FIRST_FORMAT_WITH_FILLED_PLACES,
     FIRST_FORMAT_WITH_FULL_FORWARDING,
+    FIRST_FORMAT_WITH_KEPT_VOTES,
     FIRST_FORMAT_WITH_RENEWED_SCALES,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
 )
 
 __all__ = [
+    "PULL_CORRECTION",
     "can_restart_from_models",
     "describe_correction",
     "describe_fit_correction",
@@ -43,6 +45,10 @@ __all__ = [
     "has_freed_intercepts",
 ]
 
+PULL_CORRECTION = (
+    "an earlier release began this run, in which the checks of 'median-pull' could give a Byzantine minority most of "
+    "the votes. It goes on with the corrected rule, so it may reach other models."
+)
 _PENALISED_INTERCEPTS = frozenset(
     (
         *("clustered", "dirty", "dmtrl", "frank-wolfe", "hierarchical", "joint-sparse", "mean-regularised", "mocha"),
@@ -67,6 +73,7 @@ def describe_correction(plan: Plan, node: Node | None = None) -> str:
 
     A mixed model of format 4 gets a warning too, and so does 'frank-wolfe' if an earlier release began to tune it.
     The same holds for a learnt strength of format 11.
+    It also holds for a 'median-pull' of an earlier release that could deny a neighbour its vote.
 
     ``node`` is the node of rank 0. If it is None, it is built here, which a single rank of an MPI job must not do.
     """
@@ -80,6 +87,8 @@ def describe_correction(plan: Plan, node: Node | None = None) -> str:
             "release 0.11.0 began this run. It finishes with the corrected estimator of strength=auto, which learns "
             "in its first rounds which features matter, so its figures may differ."
         )
+    if get_true_format(plan.config) < FIRST_FORMAT_WITH_KEPT_VOTES and _has_checked_pull(plan.config.algorithm):
+        return PULL_CORRECTION
     tunes_frank_wolfe = plan.config.tune and plan.config.algorithm["name"] == "frank-wolfe"
     if tunes_frank_wolfe and get_true_format(plan.config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
         return (
@@ -148,6 +157,12 @@ def describe_wrapper_correction(plan: Plan) -> str:
     }
     clauses = ", and ".join(change for change, applies in changes.items() if applies)
     return clauses and f"an earlier release began this run. From here on {clauses}, so the models may differ."
+
+
+def _has_checked_pull(method: Mapping[str, Any]) -> bool:
+    """Return whether these settings are those of a 'median-pull' that uses its neighbours and checks them."""
+    has_checks = method.get("checks") or method.get("hold_out") or method.get("trust_majority") is not None
+    return bool(method["name"] == "median-pull" and method.get("strength") != 0 and has_checks)
 
 
 def _has_misread_messages(plan: Plan) -> bool:

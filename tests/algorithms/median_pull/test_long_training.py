@@ -1,4 +1,4 @@
-"""Weight decay does not erase what neighbours have taught a neural network under 'auto'."""
+"""In long runs of 'auto', attacks on a neural network do not add up, and weight decay does not erase its gain."""
 
 from dataclasses import replace
 
@@ -9,6 +9,7 @@ import dmtl
 from dmtl.algorithms._median_pull.method import MedianPull
 from dmtl.algorithms._median_pull.probe import Probe
 from dmtl.algorithms.local_steps.steps import Moments
+from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks import MLP
 from tests.algorithms.median_pull.test_median_pull import make_sites
 
@@ -61,3 +62,40 @@ def test_late_rounds_have_a_bounded_weight_in_the_agreement():
     probe = Probe.from_initial_block(np.zeros(500), 1, True, True)._replace(rounds=9999, evidence=np.ones(1))
     probe = probe.observe_blocks(rng.standard_normal(500), rng.standard_normal((1, 500)), np.ones(1, bool))
     assert probe.evidence[0] - 1 == pytest.approx(200 / 10_000**2)
+
+
+def test_the_ridge_takes_nothing_of_the_borrowed_part():
+    site = make_sites()[0]
+    rows = site.parts.train
+    blind = replace(site, parts=site.parts._replace(train=rows._replace(x=0 * rows.x)))
+    start = blind.start(np.random.default_rng(0))
+    view = dmtl.plan(dmtl.Config(), ranks=2).node(0).view
+    moments = Moments(0 * start, 0 * start, 1000)
+    trained, _ = MedianPull(trust_majority=True).train(start, moments, blind, view, 0, borrowed=start)
+    np.testing.assert_array_equal(trained[:1024], start[:1024])
+
+
+@pytest.mark.parametrize(("shift", "limit"), [(0.001, 0.001 * 97 / 3), (1.0, 1.0), (1e30, 1.0)])
+def test_a_steady_shift_by_all_neighbours_adds_up_to_33_shifts_or_to_the_length_of_the_own_updates(shift, limit):
+    own_part = np.resize(np.float32([1, -1]), 100)
+    model = own_part
+    present = np.ones(2, bool)
+    probe = Probe.from_initial_block(0 * model, 2, True, True).observe_blocks(model, np.zeros((2, 100)), present)
+    for _ in range(300):
+        pull = probe.compute_pull(model, np.tile(model + shift, (2, 1)), present, np.ones(2), 1.0, has_rows=True)
+        probe = probe.borrow(pull)
+        model = model + pull
+    np.testing.assert_allclose(model - own_part, limit, rtol=0.01)
+
+
+def test_under_attack_a_model_is_its_start_plus_its_updates_plus_a_shorter_borrowed_part():
+    settings = {"task": "mlp:hidden=16", "algorithm": "auto:step_size=0.015", "topology": "complete", "force": True}
+    plan = dmtl.plan(dmtl.load({**settings, "byzantine": [{"ranks": [1, 2], "attack": "drag:r=0.001"}]}), ranks=3)
+    (probe,) = run_nodes([plan.node(rank) for rank in range(3)], 40)[0].model.probes
+    np.testing.assert_allclose(probe.start, probe.origins[0] + probe.learnt + probe.borrowed, atol=1e-4)
+    assert 0 < np.linalg.norm(probe.borrowed) <= 1.0001 * np.linalg.norm(probe.learnt)
+
+
+def test_the_manual_states_the_rule_of_auto_in_250_words():
+    (rule,) = (text for text in MedianPull.__doc__.split("\n\n") if "The rule of 'auto'" in text)
+    assert len(rule.split()) <= 250

@@ -72,7 +72,7 @@ def move(own, others):
 
 @pytest.mark.parametrize("neighbours", [1, 2, 5, 6, 60])
 def test_the_pull_is_a_share_of_the_way_to_the_median_of_all(neighbours, monkeypatch):
-    monkeypatch.setattr("dmtl.algorithms._median_pull.probe._TILE_COLUMNS", 300)
+    monkeypatch.setattr("dmtl.algorithms._median_pull.vote._TILE_COLUMNS", 300)
     rng = np.random.default_rng(neighbours)
     models = rng.standard_normal(1000) + 0.3 * rng.standard_normal((1 + neighbours, 1000))
     pull, trust = move(models[0], models[1:])

@@ -1,0 +1,61 @@
+"""The vote of 'median-pull' on each coordinate, in which a Byzantine minority stays a minority.
+
+Attackers can pass any test that honest neighbours fail. So a neighbour without trust is never left out: it votes for
+staying, with a difference of 0, as the rank itself does.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from dmtl.core._sorting_networks import build_program
+from dmtl.core.types import Mask, Mat, Vec
+
+__all__ = ["compute_vote", "count_minority"]
+
+_TILE_COLUMNS = 2**15
+"""The number of columns that are sorted at once, so that they stay in the cache."""
+_MAX_NETWORK_ROWS = 56
+"""The number of rows beyond which a sorting network is slower than numpy's sort."""
+
+
+def count_minority(weights: Vec) -> int:
+    """Return the largest number below half of the neighbours that have a positive mixing weight (1 + k,)."""
+    return max(int(np.count_nonzero(weights[1:] > 0)) - 1, 0) // 2
+
+
+def compute_vote(own: Vec, others: Mat, is_present: Mask, trust: Vec, minority: int, is_median: bool) -> Vec:
+    """Return the middle (n,) of 0 and of the present neighbours' differences from ``own``, each times its ``trust``.
+
+    That is the median, or else the mean without the ``minority`` largest and smallest votes, and at least a third on
+    each side. Missing neighbours vote 0 as far as that is needed to outvote ``minority`` neighbours.
+    """
+    rows = np.flatnonzero(is_present)
+    count = max(1 + len(rows), 2 * minority + 1)
+    trimmed = (count - 1) // 2 if is_median else max(minority, count // 3)
+    result = np.empty_like(own)
+    votes = np.zeros((count, min(len(own), _TILE_COLUMNS)), own.dtype)
+    for offset in range(0, len(own), _TILE_COLUMNS):
+        tile = slice(offset, offset + _TILE_COLUMNS)
+        tile_votes = votes[:, : len(own[tile])]
+        for vote, row in zip(tile_votes[1:], rows, strict=False):
+            if trust[row]:
+                np.subtract(others[row, tile], own[tile], out=vote)
+            if 0 < trust[row] < 1:
+                vote *= float(trust[row])
+        result[tile] = _average_middle_rows(tile_votes, trimmed)
+    return result
+
+
+def _average_middle_rows(rows: Mat, trimmed: int) -> Vec:
+    """Return each column's trimmed mean. Minima and maxima of whole rows are many times faster than a sort."""
+    ranks = tuple(range(trimmed, len(rows) - trimmed))
+    if len(rows) > _MAX_NETWORK_ROWS:
+        middle_rows = list(np.sort(rows, axis=0)[list(ranks)])
+    else:
+        sorting_network = build_program(len(rows), 0, ranks, range(0))
+        buffers = [*rows, *np.empty((sorting_network.scratch, rows.shape[1]), rows.dtype)]
+        for operation, left, right, result in sorting_network.steps:
+            operation(buffers[left], buffers[right], out=buffers[result])
+        middle_rows = [buffers[result] for result in sorting_network.results]
+    return np.asarray(sum(row / len(ranks) for row in middle_rows))
