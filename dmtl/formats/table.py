@@ -122,7 +122,7 @@ FIRST_FORMAT_WITH_RENEWED_SCALES = 12
 FIRST_FORMAT_WITH_HEEDED_SETTINGS = 12
 """A stated ``l2`` keeps the strength fixed under ``--screen auto``, and ``--stop`` refuses an unknown metric."""
 FIRST_FORMAT_WITH_KEPT_VOTES = 12
-"""Before this format, a neighbour that failed a check of 'median-pull' lost its vote."""
+"""Before this format, a neighbour that failed a check of 'median-pull' or 'empirical-bayes' lost its vote."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

@@ -36,6 +36,7 @@ from dmtl.results.earlier.corrections import (
     describe_fit_correction,
     describe_personalising_correction,
     describe_screen_correction,
+    describe_vote_correction,
     describe_wrapper_correction,
 )
 from dmtl.results.folder import (
@@ -237,8 +238,9 @@ class RunFiles(Observer):
             self._plan
         ):
             run.notify(note, warning=True, urgent=backend.first)
-        for note in filter(None, (describe_screen_correction(self._plan), describe_wrapper_correction(self._plan))):
-            run.notify(note)
+        for describe in (describe_screen_correction, describe_wrapper_correction, describe_vote_correction):
+            if note := describe(self._plan):
+                run.notify(note)
         if own_start_rounds:
             start_list = join_first_items(
                 [f"rank {rank} from its own round {round}" for rank, round in own_start_rounds.items()], 8

@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl.algorithms._empirical_bayes.votes import VOTE_WIDTHS, aggregate_votes
 from dmtl.algorithms._median_pull.validated_pull import ValidatedPull
 from dmtl.experiment.specs import make_from_spec
 from tests.algorithms.median_pull.test_median_pull import make_sites
@@ -83,3 +84,9 @@ def test_the_neighbours_that_a_gate_rejects_still_outvote_a_minority(vote, neigh
     result = node.screen(rows, node.view.weights, node.screen.init(node.task, node.view), node.task, node.view)
     assert not result.trust[1 + attackers :].any()
     assert result.value[0] == 0
+
+
+@pytest.mark.parametrize(("neighbours", "attackers"), MINORITIES)
+def test_a_minority_that_alone_is_trusted_moves_hyperparameters_by_less_than_a_width(neighbours, attackers):
+    agreed = aggregate_votes(np.zeros(8), np.full((attackers, 8), 500.0), neighbours)
+    np.testing.assert_allclose(agreed, attackers / (1 + attackers) * VOTE_WIDTHS)

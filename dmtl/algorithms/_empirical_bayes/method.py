@@ -273,12 +273,14 @@ class EmpiricalBayes(Algorithm[State]):
         if not state.round:
             is_accepted = screen_trust > 0
             if is_accepted.any():
-                state = each(_begin_first_stage, state, differences[is_accepted], votes[is_accepted], task, view)
+                agreed_vote = aggregate_votes(state.vote, votes[is_accepted], len(votes[is_valid]))
+                state = each(_begin_first_stage, state, differences[is_accepted], agreed_vote, task, view)
             return state._replace(trust=screen_trust)
         round_in_stage = state.round % STAGE_ROUNDS
         # Voting ends, because the bounded biases of ever more stages would add up without a bound.
         if not round_in_stage and state.round < ROUNDS:
-            agreed_hyper = Hyperparameters(*aggregate_votes(state.vote, votes[screen_trust * state.trust >= 0.5]))
+            trusted_votes = votes[screen_trust * state.trust >= 0.5]
+            agreed_hyper = Hyperparameters(*aggregate_votes(state.vote, trusted_votes, len(votes[is_valid])))
             if self.hedged:
                 agreed_hyper = agreed_hyper._replace(
                     mean_scale=each(min, agreed_hyper.mean_scale, MAX_AGREED_MEAN_SCALE)
@@ -344,12 +346,12 @@ def _estimate_log_noise_var(task: Likelihood, local_model: Vec, weight_var: floa
     return log(squares / max(task.training_rows - task.intercepts, 1))
 
 
-def _begin_first_stage(state: State, differences: Block, votes: Mat, task: Likelihood, view: View) -> State:
+def _begin_first_stage(state: State, differences: Block, agreed_vote: Vec, task: Likelihood, view: View) -> State:
     """Return the state at the start of the first stage, after the first messages have arrived.
 
     The variance of the intercepts comes from those of the neighbours, and all ranks draw the same random directions.
     """
-    hyper = Hyperparameters(*aggregate_votes(state.vote, votes))
+    hyper = Hyperparameters(*agreed_vote)
     slope_count = task.dim - task.intercepts
     intercept_var = _compute_lower_median(np.square(differences[:, 0, 0, slope_count:]).sum(axis=1)) / max(
         task.intercepts, 1

@@ -94,7 +94,7 @@ def clip_hyperparameters(
     )
 
 
-def aggregate_votes(own_vote: Vec, received_votes: Mat) -> Vec:
+def aggregate_votes(own_vote: Vec, received_votes: Mat, senders: int = 0) -> Vec:
     """Return the mean (8,) of the ``own_vote`` (8,) and the ``received_votes`` (k, 8), clipped around their median.
 
     Between two middle votes the median is the point that is nearest to the own vote. So if b of the n votes that are
@@ -103,8 +103,12 @@ def aggregate_votes(own_vote: Vec, received_votes: Mat) -> Vec:
 
     A rank that abstains chooses the point that is nearest to 0, so for it the first bound holds with 0 counted among
     the honest votes. The second bound does not hold for it, because it has to learn the scale from its neighbours.
+
+    If a filter has left only these votes of ``senders`` neighbours, copies of the own vote join the median, but not the
+    mean, until a minority of the senders cannot decide it.
     """
-    votes = np.concatenate((own_vote[None], received_votes))
+    copies = max(2 * ((senders - 1) // 2) - len(received_votes), 0)
+    votes = np.concatenate((*[own_vote[None]] * (1 + copies), received_votes))
     is_cast = np.abs(votes) <= _MAX_VOTE
     count = is_cast.sum(axis=0)
     columns = np.arange(len(own_vote))
@@ -118,7 +122,6 @@ def aggregate_votes(own_vote: Vec, received_votes: Mat) -> Vec:
         median,
     )
     median = np.where(count > 0, median, ABSTAIN)
-    mean: Vec = median + (np.clip(votes - median, -VOTE_WIDTHS, VOTE_WIDTHS) * is_cast).sum(axis=0) / np.maximum(
-        count, 1
-    )
+    deviations = np.clip(votes[copies:] - median, -VOTE_WIDTHS, VOTE_WIDTHS) * is_cast[copies:]
+    mean: Vec = median + deviations.sum(axis=0) / np.maximum(is_cast[copies:].sum(axis=0), 1)
     return mean

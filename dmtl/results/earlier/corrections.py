@@ -41,6 +41,7 @@ __all__ = [
     "describe_fit_correction",
     "describe_personalising_correction",
     "describe_screen_correction",
+    "describe_vote_correction",
     "describe_wrapper_correction",
     "has_freed_intercepts",
 ]
@@ -138,6 +139,19 @@ def describe_screen_correction(plan: Plan) -> str:
     return (
         "an earlier release began this run. From here on the screen is corrected for missing and invalid messages, so "
         "the models may differ if there are any."
+    )
+
+
+def describe_vote_correction(plan: Plan) -> str:
+    """Return a note if a release in which distrust could hand a vote to a minority has begun 'empirical-bayes'."""
+    if (
+        plan.config.algorithm["name"] != "empirical-bayes"
+        or get_true_format(plan.config) >= FIRST_FORMAT_WITH_KEPT_VOTES
+    ):
+        return ""
+    return (
+        "an earlier release began this run. From here on the vote on hyperparameters is corrected for distrusted "
+        "neighbours, so the models may differ if there are any."
     )
 
 
