@@ -39,6 +39,7 @@ from dmtl.results._model._extrapolation import describe_extrapolation
 from dmtl.results._model.model_file import extract_model
 from dmtl.results._model.new_rows import encode_frame_rows, group_rows_by_task, match_task_spellings
 from dmtl.results._model.trained import Trained, compute_linear_form, get_model_choice
+from dmtl.results.recorder import has_unbounded_attack
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.mpi.world import is_rank
 from dmtl.runtime.observers import Outcome, issue_warnings
@@ -654,4 +655,4 @@ def _describe_too_few_rounds(plan: Plan, outcome: Outcome) -> str:
     two_thirds_index = int(np.searchsorted(outcome.history["round"], 2 * config.rounds // 3, side="right")) - 1
     losses = zip(plan.held, outcome.history["loss"][[0, two_thirds_index, -1]].T.tolist(), strict=True)
     honest_losses = [curve for rank, curve in losses if rank not in plan.byzantine]
-    return describe_unconverged(config.rounds, honest_losses, bool(plan.byzantine))
+    return describe_unconverged(config.rounds, honest_losses, bool(plan.byzantine), has_unbounded_attack(plan))

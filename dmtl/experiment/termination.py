@@ -15,8 +15,9 @@ changed by more than that share of their size in the last third of the run. ``ga
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from math import ceil, inf, isfinite, nan
+from typing import Any
 
 import numpy as np
 
@@ -50,6 +51,7 @@ __all__ = [
     "describe_unconverged",
     "describe_unreliability",
     "find_trend",
+    "has_active_attack",
     "is_gap_criterion",
     "measure_change",
     "parse_stop",
@@ -118,7 +120,9 @@ def count_steps_to_converge(task: Task, config: Config) -> int:
     return count_local_steps_to_converge(task, x, parse_stop(TRIAL_STOP).limit, MAX_RUN_ROUNDS)
 
 
-def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]], is_attacked: bool = False) -> str:
+def describe_unconverged(
+    rounds: int, losses: Sequence[Sequence[float]], is_attacked: bool = False, is_unbounded: bool = False
+) -> str:
     """Return a warning if the training losses still changed in the last third of a run, or an empty string.
 
     ``losses`` has each honest rank's loss at the start, before the last third and at the end. Each rank counts with its
@@ -127,16 +131,29 @@ def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]], is_atta
     if abs(_average_change(losses, INITIAL_LOSS_SHARE, VOTE)) <= MAX_CONVERGED_CHANGE:
         return ""
     change = measure_change(losses)
-    advice = advise_on_rounds(change, is_attacked, f"Give more, as --rounds {3 * rounds}.")
+    advice = advise_on_rounds(change, is_attacked, f"Give more, as --rounds {3 * rounds}.", is_unbounded)
     return (
         f"the models have {NOT_CONVERGED} after {rounds} rounds: the training losses {describe_change(change)} in the "
         f"last third. {advice}"
     )
 
 
-def advise_on_rounds(change: float, is_attacked: bool, usual_advice: str = "Try more --rounds.") -> str:
-    """Return the advice for losses that still ``change``, which is not to run longer if they rise under attack."""
+def advise_on_rounds(
+    change: float, is_attacked: bool, usual_advice: str = "Try more --rounds.", is_unbounded: bool = False
+) -> str:
+    """Return the advice for losses that still ``change``.
+
+    It is not to run longer if they rise under attack, or if the attack ``is_unbounded``. A model can fit its training
+    rows ever better while such an attack ruins it on all others.
+    """
+    if is_unbounded:
+        return "The attack is not bounded, so more rounds can make the models worse."
     return "Under attack, more rounds can add to the harm." if is_attacked and change > 0 else usual_advice
+
+
+def has_active_attack(config: Mapping[str, Any]) -> bool:
+    """Return whether the stored settings have Byzantine ranks that are not just silent."""
+    return any((group.get("attack") or {}).get("name") != "silent" for group in config.get("byzantine") or ())
 
 
 def find_trend(losses: Sequence[Sequence[float]]) -> int:

@@ -19,6 +19,7 @@ from dmtl.experiment.termination import (
     describe_change,
     describe_unconverged,
     find_trend,
+    has_active_attack,
     measure_change,
 )
 from dmtl.formats._reading import UnreadableError, skip_if_incomplete
@@ -34,7 +35,7 @@ from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
 from dmtl.results._ranking import read_ranking
 from dmtl.results._sites import has_ended, list_site_warnings
 from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
-from dmtl.results.files import parse_event, parse_line_rank, read_first_start, read_settings
+from dmtl.results.files import has_recorded_weakness, parse_event, parse_line_rank, read_first_start, read_settings
 from dmtl.results.report.formatting import format_number, name_metric
 from dmtl.results.report.metrics import TEST_SETTINGS, describe_loss_rise, get_test_setting
 from dmtl.results.report.reader import read_baseline_metrics
@@ -141,8 +142,15 @@ def read_ending(
     is_worse_than_alone = has_worse_auc or has_worse_error
     ending = Ending()
     if should_judge_losses:
+        is_unbounded = has_active_attack(config) and has_recorded_weakness(folder)
         ending = judge_losses(
-            config, losses[0], losses[1], losses[2], has_run_all_rounds and bool(last_third), earlier_round
+            config,
+            losses[0],
+            losses[1],
+            losses[2],
+            has_run_all_rounds and bool(last_third),
+            earlier_round,
+            is_unbounded,
         )
     advice = ending.falling
     if is_worse_than_alone:
@@ -239,6 +247,7 @@ def judge_losses(
     last_losses: Losses,
     should_converge: bool,
     earlier_round: int = 0,
+    is_unbounded: bool = False,
 ) -> Ending:
     """Return an ``Ending`` with at most one sentence: that the losses rose, did not converge, or were still falling.
 
@@ -246,14 +255,16 @@ def judge_losses(
 
     ``should_converge`` says whether the losses should have converged in the last third, because dmtl has chosen the
     length of the run. ``earlier_round`` is the round of the ``earlier_losses``, or 0 if the run has not reached its
-    last round.
+    last round. ``is_unbounded`` says whether the run has an attack that its defence does not bound.
     """
     if rise_warning := describe_loss_rise(config, _align_losses(first_losses, last_losses)):
         return Ending(risen=rise_warning)
     losses = _align_losses(first_losses, earlier_losses, last_losses)
     is_attacked = bool(config.get("byzantine"))
     should_warn = should_converge and not config.get("personalise")
-    if should_warn and (convergence_warning := describe_unconverged(config["rounds"], losses, is_attacked)):
+    if should_warn and (
+        convergence_warning := describe_unconverged(config["rounds"], losses, is_attacked, is_unbounded)
+    ):
         return Ending(unconverged=convergence_warning)
     # A stopping criterion reports on convergence itself, and the losses of streams and of trials are not comparable.
     is_comparable = should_converge or not any(map(config.get, ("stop", "stream", "tune")))
@@ -262,7 +273,7 @@ def judge_losses(
     models = "before personalising, the models had" if config.get("personalise") else "the models have"
     change = measure_change(losses)
     finding = f"{models} {NOT_CONVERGED}: the losses {describe_change(change)} after round {earlier_round}."
-    return Ending(falling=f"{finding} {advise_on_rounds(change, is_attacked)}")
+    return Ending(falling=f"{finding} {advise_on_rounds(change, is_attacked, is_unbounded=is_unbounded)}")
 
 
 def _find_unfinished_ranks(folder: Path, ranks: int) -> set[int]:

@@ -39,6 +39,7 @@ from dmtl.formats.settings import add_format_version, detect_format, fill_format
 __all__ = [
     "Log",
     "count_run_ranks",
+    "has_recorded_weakness",
     "open_run",
     "parse_event",
     "parse_line_rank",
@@ -207,6 +208,17 @@ def read_first_start(folder: Path) -> dict[str, Any]:
     """Return the first 'start' event in a folder without reading further, or an empty dictionary if there is none."""
     events = (parse_event(line) for path in open_run(folder).events for line in _read_lines(path))
     return next((event for event in events if event and event["event"] == "start"), {})
+
+
+def has_recorded_weakness(folder: Path) -> bool:
+    """Return whether a 'start' event at the top of a file says that an attacker can act, and is not bounded."""
+    for path in open_run(folder).events:
+        for event in filter(None, map(parse_event, _read_lines(path))):
+            if event["event"] == "round":
+                break
+            if event.get("weakness") and not event.get("powerless"):
+                return True
+    return False
 
 
 def parse_line_rank(line: bytes) -> int:

@@ -39,6 +39,7 @@ __all__ = [
     "Recorder",
     "collect_diagnostics",
     "describe_defence",
+    "has_unbounded_attack",
     "measure_ranking",
     "record_evaluations",
     "score_test_rows",
@@ -180,6 +181,16 @@ def describe_defence(plan: Plan) -> dict[int, dict[str, Any]]:
     powerless_reasons = find_powerless_attackers(plan.method, plan.byzantine)
     notes = {rank: clauses | {"powerless": powerless_reasons.get(rank, "")} for rank in plan.byzantine}
     return {**notes, **{rank: {"cut_off": True} for rank in find_cut_off_ranks(plan)}}
+
+
+def has_unbounded_attack(plan: Plan) -> bool:
+    """Return whether the defence has a weakness, and some Byzantine rank is neither silent nor powerless."""
+    if not (plan.weakness and plan.byzantine):
+        return False
+    from dmtl.attacks import Silent  # Only attacked runs need that package.
+
+    reasons = find_powerless_attackers(plan.method, plan.byzantine)
+    return not all(reasons.get(rank) or isinstance(faults.attack, Silent) for rank, faults in plan.byzantine.items())
 
 
 def _describe_run(plan: Plan) -> dict[str, Any]:

@@ -415,6 +415,7 @@ class Runner:
         if outcome.stopped or (self.files and not (self.backend.first and self.backend.closes)):
             return outcome
         from dmtl.results.ending import Ending, judge_losses, read_ending  # Other processes need not load it.
+        from dmtl.results.recorder import has_unbounded_attack
 
         plan = self.plan
         if self.files:
@@ -423,11 +424,15 @@ class Runner:
             )
         elif is_minimising_loss(plan):
             keys = ("stream", "start_from", "rounds", "personalise", "stop", "tune")
-            settings = {key: getattr(plan.config, key) for key in keys}
+            settings = {key: getattr(plan.config, key) for key in keys} | {"byzantine": plan.byzantine}
             is_complete = outcome.round == plan.config.rounds
             losses = (self._first_losses, self._earlier_losses, self._last_losses)
             ending = judge_losses(
-                settings, *losses, is_complete and bool(plan.last_third), is_complete * self._earlier_round
+                settings,
+                *losses,
+                is_complete and bool(plan.last_third),
+                is_complete * self._earlier_round,
+                has_unbounded_attack(plan),
             )
         else:
             ending = Ending()

@@ -2,6 +2,7 @@
 
 import pytest
 
+import dmtl
 from dmtl.results.ending import judge_losses
 from tests.support import commands
 
@@ -35,3 +36,17 @@ def test_more_rounds_are_not_advised_if_losses_rise_under_attack(byzantine, shou
     text = ending.unconverged or ending.falling
     assert "rose by" in text
     assert ("--rounds" in text) == (not byzantine)
+
+
+@pytest.mark.filterwarnings("ignore:beyond the guarantee")
+@pytest.mark.parametrize("attack", ["drag", "silent"])
+def test_falling_losses_are_no_reason_for_more_rounds_under_an_unbounded_attack(attack, tmp_path):
+    options = "--loss mlp:hidden=8 --algorithm auto:step_size=0.001 --ranks 5 --rounds 12 --byzantine 1 --attack"
+    texts = [run(f"{options} {attack}", tmp_path)]
+    report = commands.dmtl("report", str(tmp_path))
+    texts.append(" ".join((report.stdout + report.stderr).split()))
+    settings = {"loss": "mlp:hidden=8", "algorithm": "auto:step_size=0.001", "ranks": 5, "rounds": 12}
+    texts.append(" ".join(str(dmtl.simulate("complete", data="synthetic", byzantine={1: attack}, **settings)).split()))
+    for text in texts:
+        assert ("Try more" in text) == (attack == "silent")
+        assert ("can make the models worse" in text) == (attack == "drag")

@@ -20,7 +20,7 @@ from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.experiment._planner.rank_order import has_former_order
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find_component
-from dmtl.experiment.termination import advise_on_rounds, describe_change, find_trend, measure_change
+from dmtl.experiment.termination import advise_on_rounds, describe_change, find_trend, has_active_attack, measure_change
 from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._following import describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
@@ -122,7 +122,9 @@ def compare_runs(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[R
             else ""
         )
         change = loss_changes[least_converged]
-        advice = advise_on_rounds(change, bool(runs_by_name[least_converged].config.get("byzantine")))
+        run = runs_by_name[least_converged]
+        is_unbounded = has_active_attack(run.config) and any(rank.is_beyond_guarantee for rank in run.ranks)
+        advice = advise_on_rounds(change, bool(run.config.get("byzantine")), is_unbounded=is_unbounded)
         warnings.append(
             f"{join_names(list(loss_changes))} had not converged{stage}: {losses} "
             f"{describe_change(change)} in the last third. {advice}"
