@@ -25,10 +25,7 @@ PAGES = {
     },
     "accuracy": {
         "against-lme4": "accuracy/against_lme4.py",
-        "defaults": (
-            "accuracy/defaults.py --sets exam synthetic small "
-            "--methods alone auto laplacian trace-norm relationship diffusion"
-        ),
+        "published-methods": "accuracy/published_methods.py",
         "certified": 'effects/certified.py --draws 40 --sites 10 20 100 --lies "shift 3" "shift 2, wide column"',
     },
 }
