@@ -25,7 +25,9 @@ __all__ = [
     "ResultsError",
     "RevokedError",
     "TransportError",
+    "make_divergence_error",
     "make_unknown_name_error",
+    "rename_diverged_method",
 ]
 
 
@@ -116,17 +118,24 @@ class DivergedError(DmtlError, ArithmeticError):
     _method = ""
     """The words by which the message names the method, if it does."""
 
-    @classmethod
-    def _blame_method(cls, algorithm: Any, rank: int, round: int, fault: str) -> DivergedError:
-        """Return the error for a model with this ``fault``. It names the method inside any wrappers."""
-        while type(algorithm).__module__.startswith("dmtl.") and hasattr(algorithm, "inner"):
-            algorithm = algorithm.inner
-        error = cls(
-            f"rank {rank} diverged in round {round}: {algorithm} made a model {fault}. "
-            "Lower the step size, or scale the features."
-        )
-        error._method = str(algorithm)
-        return error
+
+def make_divergence_error(algorithm: Any, rank: int, round: int, fault: str) -> DivergedError:
+    """Return the error for a model with this ``fault``. It names the method inside any wrappers."""
+    while type(algorithm).__module__.startswith("dmtl.") and hasattr(algorithm, "inner"):
+        algorithm = algorithm.inner
+    error = DivergedError(
+        f"rank {rank} diverged in round {round}: {algorithm} made a model {fault}. "
+        "Lower the step size, or scale the features."
+    )
+    error._method = str(algorithm)
+    return error
+
+
+def rename_diverged_method(error: DivergedError, name: str, advice: str) -> None:
+    """Let an error of ``make_divergence_error`` use the method's ``name``, and end with the ``advice``."""
+    if error._method:
+        error.args = (f"{str(error).replace(error._method, repr(name), 1)} {advice}".rstrip(),)
+        error._method = ""
 
 
 class TransportError(DmtlError, RuntimeError):

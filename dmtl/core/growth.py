@@ -10,7 +10,7 @@ from __future__ import annotations
 from math import inf
 from typing import Any
 
-from dmtl.core.errors import DivergedError
+from dmtl.core.errors import make_divergence_error
 from dmtl.core.node import NodeState
 
 __all__ = ["Growth"]
@@ -59,4 +59,4 @@ class Growth:
         self._least = min(self._least, loss)
         if loss >= _GROWTH_FACTOR * self._least or (view.round >= self._rounds and loss > last_loss):
             fault = f"whose loss has grown to {loss:.0e}"
-            raise DivergedError._blame_method(self._algorithm, view.rank, view.round, fault)
+            raise make_divergence_error(self._algorithm, view.rank, view.round, fault)

@@ -21,7 +21,7 @@ import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from dmtl.core.channel import Channel, ChannelState
-from dmtl.core.errors import DivergedError
+from dmtl.core.errors import DivergedError, make_divergence_error
 from dmtl.core.mailbox import Mailbox, expand_outbox, make_silent_inbox
 from dmtl.core.mixing import Mixer, Rule
 from dmtl.core.random import Purpose, make_rng
@@ -357,7 +357,7 @@ class Node:
         # If the new model is the plain average, the mixer has already checked that it is finite.
         if x is not mixer.checked_average and not x.dot(x) < math.inf:
             if view.rank not in view.colluders:
-                raise DivergedError._blame_method(self.algorithm, view.rank, view.round, "that is not finite")
+                raise make_divergence_error(self.algorithm, view.rank, view.round, "that is not finite")
             model = state.model
 
         # This replaces the last two fields, trust and round, several times faster than ``_replace``.

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from dmtl.core.errors import DivergedError
+from dmtl.core.errors import DivergedError, rename_diverged_method
 from dmtl.experiment.registry import BUILTIN
 
 __all__ = ["reword_divergence"]
@@ -20,11 +20,10 @@ def reword_divergence(error: DivergedError, method: Mapping[str, Any]) -> None:
     A node knows only the object into which the method was bound and wrapped.
     """
     name = method["name"]
-    if not error._method or name not in BUILTIN["algorithm"]:
+    if name not in BUILTIN["algorithm"]:
         return
-    text = str(error).replace(error._method, repr(name), 1)
+    advice = ""
     if step_size := method.get("step_size"):
         smaller_step = _FIRST_NUMBER.sub(lambda match: f"{float(match[0]) / 10:.3g}", str(step_size), 1)
-        text += f" Try '{name}:step_size={smaller_step}'."
-    error.args = (text,)
-    error._method = ""
+        advice = f"Try '{name}:step_size={smaller_step}'."
+    rename_diverged_method(error, name, advice)

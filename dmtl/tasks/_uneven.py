@@ -7,22 +7,28 @@ some kernels of BLAS add in another order unless a vector is aligned like a newl
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from dmtl.core._batched.columns import join_columns
-from dmtl.core._batched.ragged import make_layout
+from dmtl.core._batched.ragged import Layout, make_layout
 from dmtl.core._batched.values import Batched, number
 from dmtl.core.types import Mat, Vec
-from dmtl.tasks.rows import Part
+from dmtl.tasks.rows import Part, RidgeTask
 
-if TYPE_CHECKING:
-    from dmtl.tasks.linear import SingleScore
+__all__ = ["Formulas", "UnevenTasks"]
 
-__all__ = ["UnevenTasks"]
+
+class Formulas(NamedTuple):
+    """The functions of a loss, which read nothing of a task but the part that they are given."""
+
+    differentiate_loss: Callable[[Part, Mat], Vec]
+    compute_row_losses: Callable[[Part, Mat], Vec]
+    sum_losses_by_task: Callable[[Part, Mat, Layout], Vec]
+    step_duals: Callable[[Part, Vec, Vec, Vec], Vec]
 
 
 class _BlockDiagonal:
@@ -63,31 +69,33 @@ class UnevenTasks:
     ``BatchedTask`` passes a batched array of doubles first, and no generator of mini-batches.
     """
 
-    def __init__(self, tasks: Sequence[SingleScore]) -> None:
+    def __init__(self, tasks: Sequence[RidgeTask], formulas: Formulas) -> None:
         self._tasks = tasks
-        self._formulas = tasks[0]
+        self._formulas = formulas
         self._train = _join_parts([task.parts.train for task in tasks])
         self._layout = self._train.x.layout
-        self._ridges = np.array([np.broadcast_to(task._l2, task.dim) for task in tasks])
+        self._ridges = np.array(
+            [np.full(task.dim, task.settings.l2) if task.ridges is None else task.ridges for task in tasks]
+        )
 
     @cached_property
     def _held_out(self) -> Any:
         return _join_parts([task.parts.held_out for task in self._tasks])
 
     def grad(self, w: Batched, rng: None = None) -> Batched:
-        slopes = self._formulas._differentiate_loss(self._train, w.rows)
+        slopes = self._formulas.differentiate_loss(self._train, w.rows)
         return Batched(self._train.x.average(slopes) + self._ridges * w.rows)
 
     def weighted_grad(self, w: Batched, weights: Any, rng: None = None) -> Batched:
-        slopes = self._formulas._differentiate_loss(self._train, w.rows) * self._layout.flatten(weights)
+        slopes = self._formulas.differentiate_loss(self._train, w.rows) * self._layout.flatten(weights)
         return Batched(self._train.x.average(slopes) + self._ridges * w.rows)
 
     def loss(self, w: Batched, rng: None = None) -> Batched:
-        if self._formulas.ridges is None:
+        if self._tasks[0].ridges is None:
             ridges = self._ridges[:, 0] * (w @ w).rows
         else:
             ridges = (w @ (Batched(self._ridges) * w)).rows
-        sums = self._formulas._sum_losses_by_task(self._train, w.rows, self._layout)
+        sums = self._formulas.sum_losses_by_task(self._train, w.rows, self._layout)
         return Batched(sums / self._layout.lengths + ridges / 2, weak=True)
 
     def losses(self, models: Batched, rng: None = None) -> Batched:
@@ -101,7 +109,7 @@ class UnevenTasks:
 
     def _compute_losses_by_row(self, part: Any, models: Batched) -> Any:
         with np.errstate(all="ignore"):  # A malicious model may overflow.
-            losses = np.array([self._formulas._compute_row_losses(part, w.rows) for w in models])
+            losses = np.array([self._formulas.compute_row_losses(part, w.rows) for w in models])
         losses[np.isnan(losses)] = np.inf
         return join_columns(losses.reshape(len(models), len(part.y)), part.x.layout)
 
@@ -114,4 +122,4 @@ class UnevenTasks:
     def dual_steps(self, alpha: Any, z: Any, q: float) -> Any:
         layout = self._layout
         arguments = (layout.flatten(alpha), layout.flatten(z), layout.repeat(number(q)))
-        return layout.unflatten(self._formulas._step_duals(self._train, *arguments))
+        return layout.unflatten(self._formulas.step_duals(self._train, *arguments))

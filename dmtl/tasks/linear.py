@@ -211,12 +211,16 @@ class SingleScore(LinearTask, Dual):
     @classmethod
     def _join_uneven(cls, tasks: Sequence[Self]) -> Any:
         """Return ``UnevenTasks`` for built-in tasks with dense rows of doubles, and otherwise only the gradients."""
-        from dmtl.tasks._uneven import UnevenTasks  # A rank with one task never needs it.
+        from dmtl.tasks._uneven import Formulas, UnevenTasks  # A rank with one task never needs it.
 
         forms = {(task.ridges is None, task.parts.train.weights is None) for task in tasks}
         is_dense = all(type(task.rows) is np.ndarray and task.rows.dtype == np.float64 for task in tasks)
         if is_dense and len(forms) == 1 and cls.__module__.startswith("dmtl.tasks."):
-            return UnevenTasks(tasks)
+            task = tasks[0]
+            formulas = Formulas(
+                task._differentiate_loss, task._compute_row_losses, task._sum_losses_by_task, task._step_duals
+            )
+            return UnevenTasks(tasks, formulas)
         return super(SingleScore, cls)._join_uneven(tasks)
 
     def _sum_losses_by_task(self, part: Part, models: Mat, layout: Layout) -> Vec:

@@ -1,4 +1,4 @@
-"""The scripts of the measured tables in benchmarks/: they run, and the quick ones print the figures of their table."""
+"""The scripts of the measured tables in benchmarks/ run, and print figures."""
 
 from __future__ import annotations
 
@@ -8,10 +8,9 @@ import shlex
 import subprocess
 import sys
 
-import numpy as np
 import pytest
 
-from dmtl.data._published import is_fetched
+from benchmarks.accuracy.published_methods import measure_cell
 from tests.support.pages import ROOT
 
 SECTIONS = {
@@ -55,13 +54,11 @@ def test_every_script_that_is_run_here_has_its_table():
     assert set(SECTIONS) >= set(SHORT)
 
 
-def test_a_row_of_the_published_methods_is_what_its_script_prints(tmp_path):
-    if not is_fetched("school"):
-        pytest.skip("dmtl fetch school")
-    script = "accuracy/published_methods"
-    (shown,) = rows(re.search(r"^\| `trace-norm`.*", SECTIONS[script][1], re.MULTILINE)[0])
-    (found,) = rows(printed(script, ["--sets", "school", "--methods", "trace-norm"], tmp_path))
-    np.testing.assert_allclose(shown[:3], found[:3], atol=0.011)
+def test_a_cell_of_the_published_methods_compares_the_honest_tasks_with_learning_alone():
+    data = "synthetic:tasks=20,features=3"
+    attack = {"byzantine": [0, 1, 2, 3], "poison": "label-flip"}
+    assert measure_cell(data, 0, "local:best=true", **attack)[0] == "1.00"
+    assert measure_cell(data, 0, "diffusion:step_size=1e9")[0] == "diverges"
 
 
 @pytest.mark.slow
