@@ -34,6 +34,7 @@ from dmtl.results.checkpoints import (
 from dmtl.results.claim import check_claim, claim_start, find_last_start_number
 from dmtl.results.earlier.corrections import (
     describe_fit_correction,
+    describe_local_fit_correction,
     describe_personalising_correction,
     describe_screen_correction,
     describe_vote_correction,
@@ -234,8 +235,10 @@ class RunFiles(Observer):
             run.notify(f"{self.folder} is finished already: all {config.rounds} rounds are done{death_note}")
             return False
         run.notify(f"{self.folder} goes on from round {first_round}")
-        if note := describe_fit_correction(read_saved_settings(self.folder)) or describe_personalising_correction(
-            self._plan
+        if note := (
+            describe_fit_correction(read_saved_settings(self.folder))
+            or describe_personalising_correction(self._plan)
+            or describe_local_fit_correction(self._plan)
         ):
             run.notify(note, warning=True, urgent=backend.first)
         for describe in (describe_screen_correction, describe_wrapper_correction, describe_vote_correction):

@@ -39,6 +39,7 @@ __all__ = [
     "can_restart_from_models",
     "describe_correction",
     "describe_fit_correction",
+    "describe_local_fit_correction",
     "describe_personalising_correction",
     "describe_screen_correction",
     "describe_vote_correction",
@@ -129,6 +130,22 @@ def describe_personalising_correction(plan: Plan) -> str:
     if not (has_two_classes or get_tasks(plan).get(plan.held[0]).dim > MAX_MIXED_PARAMETERS):
         return ""
     return "release 0.8.0 began this run. Its last step has been corrected, so the personalised models may differ."
+
+
+def describe_local_fit_correction(plan: Plan) -> str:
+    """Return a warning if an earlier release began a run of classifiers that fits its local models again."""
+    config = plan.config
+    has_classes = config.task is not None and config.task["name"] in ("logistic", "softmax")
+    if not has_classes or get_true_format(config) >= FIRST_FORMAT_WITH_RENEWED_SCALES:
+        return ""
+    method = config.algorithm
+    if not (config.personalise or method["name"] == "mixed-model" or method.get("screened")):
+        return ""
+    return (
+        "an earlier release began this run. It finishes with the corrected estimator, whose local classifiers weigh "
+        "their features. If some features separate the classes, the models may differ, and the gain over the stored "
+        "baseline may be too large."
+    )
 
 
 def describe_screen_correction(plan: Plan) -> str:

@@ -272,6 +272,7 @@ def test_a_run_of_format_8_with_two_classes_names_its_corrected_last_step(tmp_pa
     resumed = commands.dmtl("run", "--resume", str(tmp_path / "run"), "--rounds", "3")
     assert resumed.code == 0, resumed.stderr
     assert ("release 0.8.0 began this run" in resumed.stderr) == is_corrected
+    assert ("local classifiers weigh" in " ".join(resumed.stderr.split())) == (number == 9)
 
 
 def test_a_wide_run_of_format_8_names_its_corrected_last_step():
