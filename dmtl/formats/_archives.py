@@ -112,7 +112,7 @@ def list_members(path: Path) -> Mapping[str, Place]:
     with skip_if_absent(path):
         status = path.stat()
         return _scan_archive(path, status.st_size, status.st_mtime_ns)
-    return {}
+    return {}  # type: ignore[unreachable]
 
 
 @lru_cache(maxsize=16)

@@ -119,7 +119,7 @@ def read_answers(folder: Path) -> bytes:
     """Return the stored results of the collective calls before round 0, or empty bytes if no rank can rejoin."""
     with skip_if_absent(folder / ANSWERS_FILE), open_regular(folder / ANSWERS_FILE, 2**30) as file:
         return file.read()
-    return b""
+    return b""  # type: ignore[unreachable]
 
 
 def _format_common_files(plan: Plan, earlier_settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

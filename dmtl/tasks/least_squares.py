@@ -233,7 +233,8 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         residual = part.x.dot(models) - part.y
         residuals = layout.split(residual)
         weighted_residuals = residuals if part.weights is None else layout.split(apply_weights(part, residual))
-        return np.array(list(map(np.ndarray.dot, residuals, weighted_residuals))) / 2
+        sums: Vec = np.array(list(map(np.ndarray.dot, residuals, weighted_residuals))) / 2
+        return sums
 
     def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         """Return the error rate and the loss for classes, or else the RMSE and, if the targets vary, R^2."""

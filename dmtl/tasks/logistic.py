@@ -241,7 +241,8 @@ def _solve_dual_steps(offsets: Vec, q: float | Vec) -> Vec:
         if not is_true_on_any_node(is_moving.any()):
             break
         s = np.where(is_moving, s - step, s)
-    return np.where(is_mirrored, 1 - p, p)
+    solutions: Vec = np.where(is_mirrored, 1 - p, p)
+    return solutions
 
 
 def _differentiate_twice(y: Vec, z: Vec) -> tuple[Vec, Vec]:

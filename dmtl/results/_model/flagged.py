@@ -27,7 +27,7 @@ def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("m
 
     with skip_if_incomplete():  # That a run is unfinished is reported where its logs are read.
         return Trained(folder).summary()
-    return None
+    return None  # type: ignore[unreachable]
 
 
 def describe_flagged(summary: FitSummary | None) -> list[str]:
