@@ -38,6 +38,8 @@ _TIME_SCALE = 20
 """The number of rounds after which the centre's steps are halved. Models from about then get the most weight."""
 _COOPERATION_ODDS = 8.0
 """The prior odds of the models of all rounds together, against learning alone."""
+_LOCAL_SHARE = 0.1
+"""The least weight of a classifier's local model. The evidence overrates a centre that has absorbed the rank's rows."""
 _ROUNDING = 1e-6
 """The relative distance within which the screen's result counts as the rank's own proposal."""
 _SAMPLED_PARAMETERS = 100
@@ -147,9 +149,10 @@ class AdaptiveGossip(Algorithm[State]):
         prior_odds = repeats * _COOPERATION_ODDS * 2 * _TIME_SCALE * updates / (updates + _TIME_SCALE) ** 3
         log_weight = log_evidence + log(prior_odds)
         log_total = float(np.logaddexp(state.log_weight, log_weight))
+        model = mode if posterior.task.has_noise else mode + _LOCAL_SHARE * (posterior.local.model - mode)
         dtype = state.x.dtype
         state = state._replace(
-            x=(state.x + exp(log_weight - log_total) * (mode - state.x)).astype(dtype, copy=False),
+            x=(state.x + exp(log_weight - log_total) * (model - state.x)).astype(dtype, copy=False),
             ballot=ballot,
             mode=mode.astype(dtype, copy=False),
             scales=posterior.scales.astype(dtype, copy=False),

@@ -17,8 +17,8 @@ _USUAL_SPREAD = 3.0
 """Up to this multiple of the median, the spread of a slope among a few tasks counts as chance."""
 _MIN_SPREAD = 0.01
 """The smallest prior variance of a slope, as a share of the mean spread of all slopes among the tasks."""
-_USUAL_SQUARE = 5.0
-"""Up to this multiple of the median, one squared slope counts as chance. A sum over several classes varies less."""
+_CHANCE_EXCESS = 4.0
+"""About one in eight sums of k squared normal slopes exceeds 1 + 4 / k times their median. Less counts as chance."""
 _ADDED_SQUARE = 0.05
 """The share of the centre's mean squared slope that every feature gets in addition to its own."""
 
@@ -44,7 +44,8 @@ def estimate_scales_from_centre(slopes: Mat) -> Vec:
     if not 0 < squares.sum() < np.inf:
         return np.ones(len(squares))
     squares /= squares.mean()
-    return _to_scales(np.maximum(squares, _USUAL_SQUARE / max(classes - 1, 1) * np.median(squares)) + _ADDED_SQUARE)
+    usual_square = (1 + _CHANCE_EXCESS / max(classes - 1, 1)) * np.median(squares)
+    return _to_scales(np.maximum(squares, usual_square) + _ADDED_SQUARE)
 
 
 def _to_scales(variances: Vec) -> Vec:
