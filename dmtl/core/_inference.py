@@ -62,6 +62,8 @@ class Caution(enum.IntEnum):
     """Nothing screens the records of wide tasks, so the majority counts only where the rank's rows cannot judge."""
     UNSEALED = 7
     """Without sealed records no limit is possible."""
+    GOSSIP = 8
+    """As ``UNSCREENED``, but a large classifier also moves a limited distance towards the model of gossip."""
 
 
 class Certification(enum.IntEnum):

@@ -118,7 +118,10 @@ FIRST_FORMAT_WITH_FULL_FORWARDING = 10
 FIRST_FORMAT_WITH_LEARNT_STRENGTH = 11
 """Before this format, ``--screen auto`` left the strength of 'laplacian' at 1."""
 FIRST_FORMAT_WITH_RENEWED_SCALES = 12
-"""Before this format, ``laplacian:strength=auto`` never renewed its features' scales, and classifiers had none."""
+"""Before this format, ``laplacian:strength=auto`` never renewed its features' scales, and classifiers had none.
+
+Large classifiers did not run that gossip beside their sealed records.
+"""
 FIRST_FORMAT_WITH_HEEDED_SETTINGS = 12
 """A stated ``l2`` keeps the strength fixed under ``--screen auto``, and ``--stop`` refuses an unknown metric."""
 FIRST_FORMAT_WITH_KEPT_VOTES = 12

@@ -25,7 +25,7 @@ from dmtl.algorithms._empirical_bayes.candidates import Family, Support, make_pl
 from dmtl.algorithms._empirical_bayes.rows import Rows
 from dmtl.core.types import Block, Mat, Vec
 
-__all__ = ["Average", "average_priors", "merge_supports"]
+__all__ = ["Average", "average_priors", "compute_log_evidence", "merge_supports"]
 
 SPREADS = np.geomspace(0.003, 3e4, 13)
 """The grid of the variance that v adds to a score, relative to the noise variance."""
@@ -183,6 +183,11 @@ class _Table:
         innovations = y.ravel() @ self.solved[spread, :, span] - means * self.information[spread, span]
         components: Vec = means + self.posterior_var[spread, strength, span] * innovations
         return components
+
+
+def compute_log_evidence(rows: Rows, families: Sequence[Family]) -> float:
+    """Return the log evidence of the ``families`` without task-specific features, up to a constant of the rows."""
+    return float(np.logaddexp.reduce(_Table(rows, families).compute_log_posteriors(rows.y)[0].ravel()))
 
 
 def merge_supports(rows: Rows, supports: Sequence[Support]) -> Family:

@@ -25,6 +25,7 @@ __all__ = [
     "Support",
     "add_directions",
     "estimate_relevance",
+    "keep_common_mean",
     "make_plain_family",
     "normalise_vectors",
     "propose_directions",
@@ -116,6 +117,11 @@ def propose_directions(rows: Rows, ridge: Family, models: Block, probability: fl
     ]
     all_models = np.concatenate((clipped_models, unit_models)).reshape(-1, *models.shape[1:])
     return ridge._replace(models=all_models, directions=directions)
+
+
+def keep_common_mean(family: Family) -> Family:
+    """Return a ``family`` of ``propose_directions`` with only the priors that use the mean of all records."""
+    return family._replace(directions=family.directions[:2])
 
 
 def propose_supports(rows: Rows, z_scores: Mat) -> Iterator[list[Support]]:

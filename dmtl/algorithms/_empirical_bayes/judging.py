@@ -19,11 +19,12 @@ from typing import NamedTuple
 import numpy as np
 from scipy.special import expit
 
-from dmtl.algorithms._empirical_bayes.averaging import Average, average_priors, merge_supports
+from dmtl.algorithms._empirical_bayes.averaging import Average, average_priors, compute_log_evidence, merge_supports
 from dmtl.algorithms._empirical_bayes.candidates import (
     Family,
     add_directions,
     estimate_relevance,
+    keep_common_mean,
     normalise_vectors,
     propose_directions,
     propose_local_ridges,
@@ -49,6 +50,11 @@ _MAX_SHARPENING = 8.0
 """The largest factor between the slopes of a classifier and those of the regression on its working responses."""
 _LINK_VAR = 0.1
 """The relative variance of the difference between the slopes of a classifier and those of that regression."""
+_CHANCE_LOG_FACTOR = 3.0
+"""A log Bayes factor that is added to the gain of all priors, so that a small gain gives gossip a small share."""
+_MAX_GOSSIP_DISTANCE = 0.75
+"""The largest squared distance of gossip's model from m, over the mean squared score of m. Below 1, it cannot erase m.
+"""
 
 
 class SealedModel(NamedTuple):
@@ -182,6 +188,25 @@ class Judge:
         if rival and not self._shares_rows:
             model = model + expit(rival[1] - log_factor + np.log(_PRIMAL_DUAL_ODDS)) * (rival[0] - model)
         return limit_move(sealed_model.model, model, sealed_model.allowance, self.rows.measure)
+
+    def estimate_common_share(self, first_records: Mat) -> float:
+        """Return the share, from 0 to 1, of the sealed records' gain in log evidence that their mean alone achieves.
+
+        It is small if the tasks form clusters, share only the choice of features, or have nothing in common.
+        """
+        if not (len(first_records) and self.rows.is_informative):
+            return 0.0
+        families = self._propose_families(first_records, self._read_slopes(first_records))
+        local_evidence = compute_log_evidence(self.rows, self._local_families)
+        mean_gain = compute_log_evidence(self.rows, [keep_common_mean(families[0])]) - local_evidence
+        if not mean_gain > 0:
+            return 0.0
+        return mean_gain / (compute_log_evidence(self.rows, families) - local_evidence + _CHANCE_LOG_FACTOR)
+
+    def limit_gossip_model(self, sealed_model: SealedModel, model: Vec) -> Vec:
+        """Return the ``model`` (d,) of the gossip, at a limited distance from the ``sealed_model``."""
+        allowance = _MAX_GOSSIP_DISTANCE * self.rows.measure(sealed_model.model)
+        return limit_move(sealed_model.model, model, allowance, self.rows.measure)
 
     def add_shared_effects(self, slopes: Vec, model: Vec, all_first_records: Mat) -> Vec:
         """Return a record's ``slopes`` (p c,) with some entries replaced by the weights of the ``model``.

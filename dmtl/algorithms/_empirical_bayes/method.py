@@ -136,6 +136,10 @@ class EmpiricalBayes(Algorithm[State]):
     features of its own by the evidence of its rows. Unsealed information, such as the result of the primal-dual method,
     which then runs only up to 128 features, can cost a rank part of the gain of the sealed records.
 
+    Classifiers with over 400 parameters and under 4,000 features run 'laplacian:strength=auto' behind a median instead
+    of the primal-dual method. Its model counts as far as the mean of the sealed records explains the rank's rows, and
+    only within a limited distance. That part needs an honest majority of neighbours; trust_majority=false omits it.
+
     Records cannot be sealed with compression, --stream, --tune, --private, --stop gap, or ranks that join at any time.
     Several targets of the same rows share only their choice of features.
 
@@ -154,7 +158,7 @@ class EmpiricalBayes(Algorithm[State]):
     sealed: bool = False
     """whether ranks also relay sealed records, which their own rows judge"""
     trust_majority: bool = field(default=True, kw_only=True)
-    """with sealed=true, whether the other ranks decide the weights of columns that are constant in a rank's rows"""
+    """with sealed=true, whether others decide the weights of a rank's constant columns, and large classifiers gossip"""
     hedged: bool = field(default=True, kw_only=True)
     """false is the method of formats 1 to 9, which trusts votes and evidence more; no effect with sealed=true"""
 

@@ -4,7 +4,7 @@ A record holds a rank's slopes and z-scores. The first is sealed by a hash befor
 These three versions are its editions, and a stage is the run of rounds that belongs to one edition. Records have O(p)
 numbers, and a message has three records. For tasks with few features a message begins with that of the primal-dual
 method, which runs alongside. For wide tasks it begins with the rank's local model, by which a screen can judge the
-sender.
+sender. For large classifiers that trust the majority it begins with the message of ``side_gossip``.
 """
 
 from __future__ import annotations
@@ -31,7 +31,15 @@ from dmtl.algorithms._empirical_bayes.records import (
     encode_payload,
     encode_record,
 )
+from dmtl.algorithms._empirical_bayes.side_gossip import (
+    GOSSIP_VECTORS,
+    can_afford_gossip,
+    is_large_classifier,
+    step_behind_median,
+)
 from dmtl.algorithms._relay.seal import Author, Seals
+from dmtl.algorithms.coupled._adaptive import AdaptiveGossip
+from dmtl.algorithms.coupled._adaptive import State as GossipState
 from dmtl.core._inference import Caution
 from dmtl.core._joint import GatherHashes
 from dmtl.core.likelihood import Likelihood
@@ -60,6 +68,7 @@ class State(NamedTuple):
     trust: Vec
     primal_dual: PrimalDualState | None
     caution: int = Caution.UNSTATED.value
+    gossip: GossipState | None = None
 
 
 @dataclass(frozen=True, eq=False)
@@ -76,6 +85,8 @@ class Sealed(Algorithm[State]):
     """The sealed record of each rank of this process that sends records."""
     has_primal_dual: bool = True
     shares_rows: bool = False
+    gossip: AdaptiveGossip | None = None
+    """The gossip that takes the place of the primal-dual method for large classifiers."""
 
     needs: ClassVar[Needs] = EmpiricalBayes.needs
     least_rounds: ClassVar[int] = ROUNDS
@@ -83,12 +94,16 @@ class Sealed(Algorithm[State]):
     stackable: ClassVar[bool] = False
 
     @classmethod
-    def from_method(cls, method: EmpiricalBayes, seals: Seals, task: Task, shares_rows: bool) -> Sealed:
+    def from_method(
+        cls, method: EmpiricalBayes, seals: Seals, task: Task, shares_rows: bool, may_gossip: bool
+    ) -> Sealed:
         """Return the algorithm with the settings of ``method`` for tasks of this size."""
         # ``Judge`` weighs the primal-dual model against learning alone, so that model needs no hedging of its own.
         primal_dual = EmpiricalBayes(
             method.directions, method.folds, trust_majority=method.trust_majority, hedged=False
         )
+        if may_gossip and method.trust_majority and not shares_rows and is_large_classifier(task):
+            return cls(primal_dual, seals, has_primal_dual=False, gossip=AdaptiveGossip())
         return cls(
             primal_dual,
             seals,
@@ -97,13 +112,15 @@ class Sealed(Algorithm[State]):
         )
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return the shape of a message, which holds a model or a primal-dual message, and then the records."""
+        """Return the shape of a message, which holds a model or that of the side method, and then the records."""
         leading_vector_count = self.primal_dual.message_shape(task)[0] if self.has_primal_dual else 1
+        if self.gossip:
+            leading_vector_count = GOSSIP_VECTORS
         return leading_vector_count + _count_record_vectors(count_record_numbers(task), task.dim), task.dim
 
     def message_votes(self, task: Task) -> int:
         """Return the number of vectors of votes and records."""
-        vote_vector_count = self.has_primal_dual * self.primal_dual.message_votes(task)
+        vote_vector_count = self.has_primal_dual * self.primal_dual.message_votes(task) + bool(self.gossip)
         return vote_vector_count + _count_record_vectors(count_record_numbers(task), task.dim)
 
     def _message_folds(self) -> int:
@@ -122,6 +139,7 @@ class Sealed(Algorithm[State]):
         if view.rank in self.first_records:
             steps[0] = self.first_records[view.rank][HEADER_LENGTH : HEADER_LENGTH + task.dim]
         sealed_model = SealedModel(local_model, 0.0, 0.0, -1)
+        is_affordable = can_afford_gossip(cast(Likelihood, task).training_rows, count_features(task))
         return State(
             local_model.astype(x0.dtype),
             local_model,
@@ -131,11 +149,14 @@ class Sealed(Algorithm[State]):
             0,
             np.ones(len(view.sources)),
             primal_dual,
+            gossip=self.gossip.init(x0, task, view) if self.gossip and is_affordable else None,
         )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send all neighbours the same message, which ends with the records that have been sent least often."""
         leading_vectors = self.primal_dual.send(state.primal_dual, view) if state.primal_dual else (state.x,)
+        if self.gossip:
+            leading_vectors = self.gossip.send(state.gossip, view) if state.gossip else (state.x, 0 * state.x)
         store = self._get_initialised_store(state, view)
         return (*leading_vectors, *_pack_records(store.records[store.choose_next_records()], state.x))
 
@@ -155,6 +176,10 @@ class Sealed(Algorithm[State]):
         record_vectors = inbox.messages[:, -_count_record_vectors(record_length, task.dim) :]
         # A rank whose rows differ from those of its neighbours has no trust in their models, and needs their records.
         is_accepted = inbox.valid if state.primal_dual or not view.sources else mix.trust() > 0
+        if self.gossip and state.gossip and view.round < ROUNDS:
+            state = state._replace(
+                gossip=step_behind_median(self.gossip, state.gossip, inbox.messages, is_accepted & inbox.valid, task)
+            )
         senders = np.flatnonzero(is_accepted)
         senders = np.roll(senders, -np.searchsorted(np.array(view.sources)[senders], view.rank))
         candidates = [
@@ -190,6 +215,10 @@ class Sealed(Algorithm[State]):
             model = judge.fit_final_model(state.sealed, first_records, latest_records, steps, rival, view)
             if caution == Caution.UNSCREENED:
                 model = judge.adopt_unseen_effects(model, first_records, latest_records)
+                if state.gossip and (share := judge.estimate_common_share(first_records)):
+                    share *= state.gossip.updates / ROUNDS
+                    model = model + share * (judge.limit_gossip_model(state.sealed, state.gossip.x) - model)
+                    caution = Caution.GOSSIP
             edition_sum = _sum_editions(state.store) + 1
             return state._replace(x=model.astype(state.x.dtype), editions=edition_sum, caution=caution.value)
         if view.rank not in self.first_records or not len(first_records) or self.shares_rows:

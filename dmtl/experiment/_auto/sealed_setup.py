@@ -28,7 +28,7 @@ from dmtl.experiment._checked_run import Plan, copy_plan, get_datasets, get_task
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.termination import GAP, parse_stop
-from dmtl.formats.table import FIRST_FORMAT_WITH_TRUST
+from dmtl.formats.table import FIRST_FORMAT_WITH_RENEWED_SCALES, FIRST_FORMAT_WITH_TRUST
 
 if TYPE_CHECKING:  # They load much of scipy, which a run of the mixed model does not need.
     from dmtl.algorithms._empirical_bayes.judging import Judge
@@ -78,9 +78,10 @@ def add_sealed_rounds(plan: Plan, method: EmpiricalBayes) -> Plan:
 
     task = get_tasks(plan).get(get_datasets(plan).ranks[0])
     seals = (FormerSeals if get_true_format(plan.config) < FIRST_FORMAT_WITH_TRUST else Seals)("empirical-bayes")
+    may_gossip = get_true_format(plan.config) >= FIRST_FORMAT_WITH_RENEWED_SCALES
     return copy_plan(
         plan,
-        algorithm=Sealed.from_method(method, seals, task, bool(plan.config.shared_rows)),
+        algorithm=Sealed.from_method(method, seals, task, bool(plan.config.shared_rows), may_gossip),
         setup=_seal_first_records,
     )
 

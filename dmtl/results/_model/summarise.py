@@ -82,6 +82,8 @@ _CAUTION_TEXTS: dict[float, str] = {
     Caution.UNSCREENED: _CAUTION_PREFIX
     + "this method cannot tell which tasks do not fit; it trusts the majority about columns "
     "that are constant in the task",
+    Caution.GOSSIP: "each task follows the majority of its neighbours for a limited distance, because its own rows "
+    "confirm that the tasks have a common mean",
     Caution.UNSEALED: "none, because nothing was sealed; each task needs an honest majority of neighbours",
 }
 

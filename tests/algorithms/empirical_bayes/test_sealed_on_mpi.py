@@ -11,11 +11,12 @@ from tests.support.commands import dmtl
 pytestmark = pytest.mark.mpi
 
 
-def test_sites_on_mpi_ranks_have_the_bits_of_the_simulation(shared_job, tmp_path):
+@pytest.mark.parametrize("features", [130, 410], ids=["records", "records-and-gossip"])
+def test_sites_on_mpi_ranks_have_the_bits_of_the_simulation(features, shared_job, tmp_path):
     rng = np.random.default_rng(0)
-    header = ",".join([*(f"x{column}" for column in range(130)), "y"])
+    header = ",".join([*(f"x{column}" for column in range(features)), "y"])
     for site in range(4):
-        x = rng.normal(size=(30, 130))
+        x = rng.normal(size=(30, features)) + (features > 400) * rng.normal(size=(30, 1))
         rows = np.c_[x, x[:, :2].sum(axis=1) > 0]
         np.savetxt(tmp_path / f"{site}.csv", rows, "%.4g", delimiter=",", header=header, comments="")
     options = ["--data", f"file:{tmp_path}/{{rank}}.csv,target=y", "--algorithm", "auto", "--topology", "complete"]
