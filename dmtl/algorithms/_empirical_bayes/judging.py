@@ -171,7 +171,7 @@ class Judge:
         It mixes the posterior mean from the latest records with the rival by their evidence. If the tasks share their
         rows, it is the sealed model.
 
-        ``rival`` is the model of the primal-dual method and its log Bayes factor, or None.
+        ``rival`` is the model of the primal-dual method or of gossip, with its log Bayes factor, or None.
         """
         model = sealed_model.model
         log_factor = -np.inf
@@ -189,19 +189,21 @@ class Judge:
             model = model + expit(rival[1] - log_factor + np.log(_PRIMAL_DUAL_ODDS)) * (rival[0] - model)
         return limit_move(sealed_model.model, model, sealed_model.allowance, self.rows.measure)
 
-    def estimate_common_share(self, first_records: Mat) -> float:
-        """Return the share, from 0 to 1, of the sealed records' gain in log evidence that their mean alone achieves.
+    def assess_common_mean(self, first_records: Mat) -> tuple[float, float]:
+        """Return the log Bayes factor of the sealed records' mean against a ridge, and its share of that of all priors.
 
-        It is small if the tasks form clusters, share only the choice of features, or have nothing in common.
+        The share lies from 0 to 1. It is small if the tasks form clusters, share only the choice of features, or have
+        nothing in common.
         """
         if not (len(first_records) and self.rows.is_informative):
-            return 0.0
+            return 0.0, 0.0
         families = self._propose_families(first_records, self._read_slopes(first_records))
         local_evidence = compute_log_evidence(self.rows, self._local_families)
         mean_gain = compute_log_evidence(self.rows, [keep_common_mean(families[0])]) - local_evidence
         if not mean_gain > 0:
-            return 0.0
-        return mean_gain / (compute_log_evidence(self.rows, families) - local_evidence + _CHANCE_LOG_FACTOR)
+            return mean_gain, 0.0
+        total_gain = compute_log_evidence(self.rows, families) - local_evidence
+        return mean_gain, mean_gain / (total_gain + _CHANCE_LOG_FACTOR)
 
     def limit_gossip_model(self, sealed_model: SealedModel, model: Vec) -> Vec:
         """Return the ``model`` (d,) of the gossip, at a limited distance from the ``sealed_model``."""

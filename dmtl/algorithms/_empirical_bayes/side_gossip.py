@@ -2,7 +2,7 @@
 
 Records are regressions on the labels, and make poor classifiers if the classes are nearly separable. The gossip of
 ``laplacian:strength=auto`` fits the true likelihood, but knows only one centre, and nothing protects its evidence. So
-the sealed records decide what share its model gets; see ``Judge.estimate_common_share``.
+the sealed records decide what share its model gets; see ``Judge.assess_common_mean``.
 """
 
 from __future__ import annotations

@@ -58,7 +58,7 @@ def test_gossip_counts_only_where_one_mean_explains_the_records(clusters, signal
     judge, *others = (Judge(task, np.zeros(task.dim)) for task in draw_clusters(clusters, signal))
     contents = (other.compute_first_record() for other in others)
     records = np.array([np.hstack((np.zeros(HEADER_LENGTH), slopes, 0, z_scores)) for slopes, z_scores in contents])
-    assert bounds[0] <= judge.estimate_common_share(records) < bounds[1]
+    assert bounds[0] <= judge.assess_common_mean(records)[1] < bounds[1]
 
 
 def test_no_model_of_the_gossip_reverses_the_sealed_one():
