@@ -133,7 +133,7 @@ class AdaptiveGossip(Algorithm[State]):
         elif state.updates in _RENEWALS:
             scales = estimate_scales_from_centre(posterior.get_slopes(centre)).astype(state.scales.dtype)
             # The rounds could not remove the noise that the centre has collected where the variance now falls.
-            factors = np.minimum(scales / state.scales, 1) ** 2
+            factors = np.minimum(scales / state.scales, 1)
             centre = posterior.multiply_slopes(centre, factors)
             echo = posterior.multiply_slopes(echo, factors)
             posterior = posterior.rescale(scales)
