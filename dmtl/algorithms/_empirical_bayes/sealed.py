@@ -34,6 +34,7 @@ from dmtl.algorithms._empirical_bayes.records import (
 from dmtl.algorithms._empirical_bayes.side_gossip import (
     GOSSIP_VECTORS,
     can_afford_gossip,
+    discount_model,
     is_large_classifier,
     step_behind_median,
 )
@@ -213,14 +214,14 @@ class Sealed(Algorithm[State]):
                 fold = view.rank % self.primal_dual.folds
                 rival = state.primal_dual.x, compute_log_bayes_factor(state.primal_dual, task, fold)[1]
             gossip_share = 0.0
-            if state.gossip and 2 * state.gossip.updates > ROUNDS:
+            if self.gossip and state.gossip and 2 * state.gossip.updates > ROUNDS:
                 log_factor, gossip_share = judge.assess_common_mean(first_records)
-                rival = state.gossip.x, log_factor
+                rival = discount_model(self.gossip, state.gossip, state.sealed.model, task), log_factor
             model = judge.fit_final_model(state.sealed, first_records, latest_records, steps, rival, view)
             if caution == Caution.UNSCREENED:
                 model = judge.adopt_unseen_effects(model, first_records, latest_records)
-                if state.gossip and gossip_share:
-                    model = model + gossip_share * (judge.limit_gossip_model(state.sealed, state.gossip.x) - model)
+                if rival and gossip_share:
+                    model = model + gossip_share * (judge.limit_gossip_model(state.sealed, rival[0]) - model)
                     caution = Caution.GOSSIP
             edition_sum = _sum_editions(state.store) + 1
             return state._replace(x=model.astype(state.x.dtype), editions=edition_sum, caution=caution.value)

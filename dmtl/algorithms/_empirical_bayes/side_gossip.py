@@ -13,9 +13,9 @@ from dmtl.algorithms._alone import MAX_FEATURES, MAX_MIXED_PARAMETERS
 from dmtl.algorithms.coupled._adaptive import AdaptiveGossip, State
 from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Block, Mask, Task
+from dmtl.core.types import Block, Mask, Task, Vec
 
-__all__ = ["GOSSIP_VECTORS", "can_afford_gossip", "is_large_classifier", "step_behind_median"]
+__all__ = ["GOSSIP_VECTORS", "can_afford_gossip", "discount_model", "is_large_classifier", "step_behind_median"]
 
 GOSSIP_VECTORS = 2
 """The number of vectors, a proposal and the votes, with which a message then begins."""
@@ -35,6 +35,15 @@ def is_large_classifier(task: Task) -> bool:
 def can_afford_gossip(rows: int, features: int) -> bool:
     """Return whether a rank takes part in the gossip. Otherwise it proposes the model that it has."""
     return rows * features <= _MAX_ENTRIES
+
+
+def discount_model(gossip: AdaptiveGossip, state: State, sealed_model: Vec, task: Task) -> Vec:
+    """Return gossip's model (d,), moved towards the ``sealed_model`` by the leverage of a row on gossip's centre.
+
+    A centre that has absorbed the rank's rows cannot be calibrated on them, whereas sealed records can.
+    """
+    leverage = gossip._get_posterior(task, np.ones_like(state.scales)).leverage
+    return state.x + leverage * (sealed_model - state.x)
 
 
 def step_behind_median(gossip: AdaptiveGossip, state: State, messages: Block, is_accepted: Mask, task: Task) -> State:

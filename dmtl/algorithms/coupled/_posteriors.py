@@ -86,6 +86,9 @@ class Conditioned(NamedTuple):
 class OwnPosterior(ABC):
     """The posterior of one task's model, computed along the principal axes of the task's training rows."""
 
+    leverage = 0.0
+    """The leverage of a row on the centre, from 0 to 1. Only classification estimates it."""
+
     def __init__(self, task: Likelihood, local: LocalFit) -> None:
         rows = cast(Observations, task._get_observations(keeps_sparse=True))
         self.task = task  # A cache uses the task's id as a key, and this reference keeps the id unique.
@@ -283,8 +286,8 @@ class _OfClasses(OwnPosterior):
         self._labels = rows.y[:, None] if classes == 1 else np.eye(classes)[rows.y.astype(np.int64)]
         self._design = np.column_stack((coordinates, np.full(len(coordinates), float(self._has_level))))
         centred_labels = self._labels - np.average(self._labels, axis=0, weights=self._weights)
-        margin = _ABSORBED_MARGIN * self._estimate_leverage(coordinates)
-        self._absorbed_scores = margin * (2 if classes == 1 else 1) * centred_labels
+        self.leverage = self._estimate_leverage(coordinates)
+        self._absorbed_scores = _ABSORBED_MARGIN * self.leverage * (2 if classes == 1 else 1) * centred_labels
 
     def _estimate_leverage(self, coordinates: Mat) -> float:
         """Return a row's leverage on the centre, from the effective number of features and the rows of all tasks.
