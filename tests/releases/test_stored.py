@@ -149,7 +149,7 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
         has_other_effects = (release, name) == ("0.4.0", "mixed")
         is_corrected = name == "mixed" and release in ("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
         expected = [has_other_effects or None, is_corrected or None]
-        if (release, name) == ("0.11.0", "learnt-strength"):
+        if release == "0.11.0" and name in ("learnt-strength", "personalised"):
             expected = [True, True]
         assert [("corrected estimator" in text) if text else None for text in said] == expected
         wanted = known(release)["runs"][name]

@@ -32,7 +32,9 @@ def estimate_scales_from_spread(own_slopes: Vec, neighbour_slopes: Mat) -> Vec:
     spreads = compute_median(np.square(neighbour_slopes - centre, dtype=np.float64))
     if not 0 < spreads.sum() < np.inf:
         return np.ones(len(spreads))
-    return _to_scales(np.maximum(spreads, max(_USUAL_SPREAD * np.median(spreads), _MIN_SPREAD * spreads.mean())))
+    return _to_scales(
+        np.maximum(spreads, np.fmax(_USUAL_SPREAD * compute_median(spreads), _MIN_SPREAD * spreads.mean()))
+    )
 
 
 def estimate_scales_from_centre(slopes: Mat) -> Vec:
@@ -44,7 +46,7 @@ def estimate_scales_from_centre(slopes: Mat) -> Vec:
     if not 0 < squares.sum() < np.inf:
         return np.ones(len(squares))
     squares /= squares.mean()
-    usual_square = (1 + _CHANCE_EXCESS / max(classes - 1, 1)) * np.median(squares)
+    usual_square = (1 + _CHANCE_EXCESS / max(classes - 1, 1)) * compute_median(squares)
     return _to_scales(np.maximum(squares, usual_square) + _ADDED_SQUARE)
 
 
