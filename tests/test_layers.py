@@ -15,7 +15,7 @@ import pytest
 
 PACKAGE = Path(__file__).parent.parent / "dmtl"
 FOLDERS = (
-    *("core", "_mixed", "_inputs", "network", "data", "tasks", "screens", "attacks", "algorithms"),
+    *("core", "_linear", "_mixed", "_inputs", "network", "data", "tasks", "screens", "attacks", "algorithms"),
     *("formats", "experiment", "results", "runtime", "api", "study", "peer", "cli"),
 )
 """a folder imports from itself and from those before it"""

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.evidence import normalise_log_weights
-from dmtl._mixed.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios
+from dmtl._linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
+from dmtl._linear.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios
 from dmtl._mixed.sparse import count_selection_steps, select_forward
 from dmtl._mixed.summary import Design, split_into_batches
 from dmtl.core._summary import Summary
@@ -27,8 +27,6 @@ __all__ = [
     "stack_alone_models",
 ]
 
-CANCELLATION_TOLERANCE = 1e-13
-"""A centred sum of squares below this share of the uncentred one is rounding error."""
 CHANCE_FACTOR = 4.0
 """The factor by which chance may make a column's standard deviation smaller in a task's rows than in new rows."""
 LEVEL_PRIOR_VARIANCE = 30.0

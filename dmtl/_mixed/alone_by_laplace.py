@@ -11,8 +11,8 @@ from contextlib import suppress
 
 import numpy as np
 
+from dmtl._linear.numerics import normalise_log_weights
 from dmtl._mixed.alone import Alone, find_own_scales
-from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.own_model import fit_alone_by_laplace
 from dmtl._mixed.pooled import fit_ridge
 from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier

@@ -23,8 +23,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._linear.numerics import normalise_log_weights
 from dmtl._mixed import screen
-from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.marginal import Batch, compute_hat_blocks, list_batches
 from dmtl._mixed.population import WIDTHS
 from dmtl._mixed.summary import Design, Tasks, remove_intercepts

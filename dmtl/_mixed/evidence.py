@@ -26,9 +26,10 @@ from __future__ import annotations
 
 import numpy as np
 
+from dmtl._linear.numerics import normalise_log_weights
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["measure_support", "normalise_log_weights", "weigh_candidates"]
+__all__ = ["measure_support", "weigh_candidates"]
 
 
 def weigh_candidates(log_evidence: Mat, alone_shares: Vec) -> Mat:
@@ -49,11 +50,3 @@ def measure_support(log_evidence: Mat, alone_shares: Vec) -> Mat:
     finite_evidence = np.where(np.isfinite(log_evidence), log_evidence, -1e100)
     support: Mat = np.logaddexp(0.0, finite_evidence - finite_evidence[:, :1] + np.log(1 / alone_shares - 1)[:, None])
     return support
-
-
-def normalise_log_weights(log_weights: Mat) -> tuple[Mat, Vec]:
-    """Return the softmax of each row of ``log_weights``, and the log-sum-exp of each row."""
-    maxima = log_weights.max(axis=1)
-    weights = np.exp(log_weights - maxima[:, None])
-    totals = weights.sum(axis=1)
-    return weights / totals[:, None], maxima + np.log(totals)

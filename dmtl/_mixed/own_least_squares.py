@@ -14,8 +14,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from dmtl._linear.numerics import normalise_log_weights
 from dmtl._mixed.alone import Alone
-from dmtl._mixed.evidence import normalise_log_weights
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.limits import ENOUGH_ROWS
 from dmtl._mixed.own_model import Candidate

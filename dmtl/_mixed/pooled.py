@@ -10,11 +10,11 @@ from collections.abc import Callable, Generator, Sequence
 
 import numpy as np
 
+from dmtl._linear.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios
 from dmtl._mixed.alone import fit_ridges
 from dmtl._mixed.likelihoods import compute_negative_log_likelihood, expand_loss
 from dmtl._mixed.own_model import MAX_NEWTON_STEPS, MIN_NEWTON_GAIN
 from dmtl._mixed.population import FLAT_PRIOR_VARIANCE
-from dmtl._mixed.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios
 from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary

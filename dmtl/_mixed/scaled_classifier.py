@@ -19,8 +19,8 @@ from typing import Any
 
 import numpy as np
 
-from dmtl._mixed.alone import CANCELLATION_TOLERANCE, find_own_scales
-from dmtl._mixed.evidence import normalise_log_weights
+from dmtl._linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
+from dmtl._mixed.alone import find_own_scales
 from dmtl._mixed.likelihoods import make_class_contrasts
 from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations

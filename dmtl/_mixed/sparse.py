@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.evidence import normalise_log_weights
+from dmtl._linear.numerics import normalise_log_weights
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
 __all__ = ["SparseModels", "compute_log_prior", "count_selection_steps", "select_forward"]

@@ -31,7 +31,7 @@ from weakref import WeakKeyDictionary
 
 import numpy as np
 
-from dmtl._mixed.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios, compute_log_prior
+from dmtl._linear.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios, compute_log_prior
 from dmtl.core._newton import find_proximal_point
 from dmtl.core.arrays import split_rows
 from dmtl.core.errors import ConfigError

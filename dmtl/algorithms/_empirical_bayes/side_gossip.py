@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import numpy as np
 
+from dmtl._linear.numerics import compute_median
 from dmtl.algorithms._alone import MAX_FEATURES, MAX_MIXED_PARAMETERS
 from dmtl.algorithms.coupled._adaptive import AdaptiveGossip, State
-from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mask, Task, Vec
 

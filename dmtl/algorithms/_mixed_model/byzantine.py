@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from dmtl._mixed.evidence import normalise_log_weights
+from dmtl._linear.numerics import normalise_log_weights
 from dmtl._mixed.fit import Fit, Prior
 from dmtl._mixed.groups import pack_sums, unpack_sums
 from dmtl._mixed.own_model import OwnModel

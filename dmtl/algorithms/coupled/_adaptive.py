@@ -23,11 +23,11 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl._linear.numerics import compute_median
 from dmtl.algorithms._alone import LocalFits, fit_alone, fit_alone_with_cache
 from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.algorithms.coupled._feature_scales import estimate_scales_from_centre, estimate_scales_from_spread
 from dmtl.algorithms.coupled._posteriors import FIRST_VOTE, SHARING_TASKS, OwnPosterior, count_features, make_posterior
-from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
 from dmtl.core._batched.values import each
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Task, Vec, View

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
+from dmtl._linear.numerics import compute_median
 from dmtl.core.types import Mat, Vec
 
 __all__ = ["estimate_scales_from_centre", "estimate_scales_from_spread"]

@@ -18,9 +18,8 @@ from typing import NamedTuple, Self, cast
 
 import numpy as np
 
-from dmtl._mixed.alone import CANCELLATION_TOLERANCE
-from dmtl._mixed.evidence import normalise_log_weights
-from dmtl._mixed.ridge_prior import compute_log_prior
+from dmtl._linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
+from dmtl._linear.ridge_prior import compute_log_prior
 from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS, RIDGE_CHOICE_GAIN, LocalFit
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 
-from dmtl._mixed.ridge_prior import compute_log_prior
+from dmtl._linear.ridge_prior import compute_log_prior
 from dmtl.algorithms.regularised._screened.coupling import Prior
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.alone import CANCELLATION_TOLERANCE
+from dmtl._linear.numerics import CANCELLATION_TOLERANCE
 from dmtl.core.types import Mat, Vec
 
 __all__ = ["Curvature", "RotatedRows", "centre_moments", "decompose_products"]

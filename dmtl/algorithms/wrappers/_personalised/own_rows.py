@@ -12,7 +12,7 @@ from typing import cast
 
 import numpy as np
 
-from dmtl._mixed.evidence import normalise_log_weights
+from dmtl._linear.numerics import compute_median, normalise_log_weights
 from dmtl.algorithms._alone import LocalFit
 from dmtl.algorithms._relay.limit import limit_move
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
@@ -21,7 +21,7 @@ from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mat, Vec
 
-__all__ = ["OwnRows", "compute_median", "examine_own_rows"]
+__all__ = ["OwnRows", "examine_own_rows"]
 
 _ECHO = 0.25
 """The echo of a rank's rows in its neighbours' models, as a multiple of a ridge fit to the residuals."""
@@ -135,13 +135,6 @@ class OwnRows:
             model[-task.intercepts :] += level_share * expansion.estimate_level_change(offset, noise_var)
         limited_model = limit_move(local_model, model, squared_radius * self.error, geometry.measure)
         return limited_model if np.isfinite(limited_model).all() else local_model
-
-
-def compute_median(values: Mat) -> Vec:
-    """Return the median of ``values`` (k, ...) along axis 0. For small k, ``np.median`` takes several times as long."""
-    sorted_values = np.sort(values, axis=0)
-    median: Vec = (sorted_values[(len(values) - 1) // 2] + sorted_values[len(values) // 2]) / 2
-    return median
 
 
 def examine_own_rows(task: Likelihood, local: LocalFit, neighbours: int) -> OwnRows | None:

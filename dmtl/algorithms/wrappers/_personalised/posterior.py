@@ -14,8 +14,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.alone import CANCELLATION_TOLERANCE
-from dmtl._mixed.evidence import normalise_log_weights
+from dmtl._linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Block, Mat, Vec
