@@ -31,9 +31,9 @@ from weakref import WeakKeyDictionary
 
 import numpy as np
 
-from dmtl._linear.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios, compute_log_prior
+from dmtl._linear.ridge_prior import choose_ridges, choose_signal_ratios, compute_log_prior
+from dmtl._linear.spectrum import CentredRows, centre_kernel
 from dmtl.core._newton import find_proximal_point
-from dmtl.core.arrays import split_rows
 from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import LEVEL_VAR, Expansion, Likelihood
 from dmtl.core.task import Smooth
@@ -77,7 +77,6 @@ class _Features(NamedTuple):
 
     x: Mat
     """(m, p) The features, in double precision."""
-    bias: bool
     mean: Vec
     """(p,) The mean of each column, or 0 without an intercept."""
     spread: float
@@ -101,40 +100,7 @@ class _Features(NamedTuple):
             else _compute_weighted_moments(x, train.weights.astype(np.float64))
         )
         spread = float(variance.sum() + (0.0 if bias else mean @ mean))
-        return cls(x, bias, mean * bias, spread or 1.0)
-
-    def compute_gram(self, weights: Vec) -> Any:
-        """Return the smaller of Z'Z and ZZ', where Z is the centred rows times the roots of ``weights`` (m,)."""
-        x, roots = self.x, np.sqrt(weights)
-        centre = self.bias * (x.T @ weights) / weights.sum()
-        if not is_sparse(x):
-            blocks = ((x[rows] - centre) * roots[rows, None] for rows in split_rows(x))
-            return sum(z.T @ z if x.shape[1] <= x.shape[0] else z @ z.T for z in blocks)
-        if x.shape[1] <= x.shape[0]:
-            return compute_weighted_gram(x, weights) - weights.sum() * np.outer(centre, centre)
-        centre_products = x @ centre
-        kernel: Mat = (
-            compute_weighted_gram(x.T, np.ones(x.shape[1]))
-            - centre_products
-            - centre_products[:, None]
-            + centre @ centre
-        )
-        return kernel * np.outer(roots, roots)
-
-    def multiply_transposed(self, r: Vec) -> Vec:
-        """Return Z'r (p,), where Z holds the centred rows."""
-        return self.x.T @ r - self.mean * r.sum() if is_sparse(self.x) else (self.x - self.mean).T @ r
-
-
-def _weigh_kernel(kernel: Mat, weights: Vec, bias: bool) -> Mat:
-    """Return the Gram matrix ZZ' (m, m) for these row ``weights``, given the ``kernel`` ZZ' for equal weights."""
-    shares = bias * weights / weights.sum()
-    centre_products = kernel @ shares
-    roots = np.sqrt(weights)
-    gram_matrix: Mat = (kernel - centre_products - (centre_products - centre_products @ shares)[:, None]) * np.outer(
-        roots, roots
-    )
-    return gram_matrix
+        return cls(x, mean * bias, spread or 1.0)
 
 
 def _compute_weighted_moments(x: Any, weights: Vec) -> tuple[Vec, Vec]:
@@ -150,37 +116,16 @@ def fit_ridge_by_evidence(train: Part, bias: bool) -> tuple[float, Vec]:
     features = _Features.from_part(train, bias)
     rows, columns = features.x.shape
     weights = np.ones(rows) if train.weights is None else train.weights.astype(np.float64)
-    roots = np.sqrt(weights)
     # The noise of a typical row has the variance s^2 / mean weight, so a common factor of all weights changes nothing.
     spread = features.spread * float(weights.mean())
     y = train.y.astype(np.float64)
     target_mean = float((weights * y).sum() / weights.sum()) * bias
-    y = roots * (y - target_mean)
-    eigenvalues, eigenvectors = np.linalg.eigh(features.compute_gram(weights))
-    is_nonzero = eigenvalues > eigenvalues[-1:] * max(rows, columns) * np.finfo(np.float64).eps
-    eigenvalues, eigenvectors = eigenvalues[is_nonzero], eigenvectors[:, is_nonzero]
-    # These are the targets in the basis of the left singular vectors.
-    coordinates = (
-        eigenvectors.T @ features.multiply_transposed(roots * y) / np.sqrt(eigenvalues)
-        if columns <= rows
-        else eigenvectors.T @ y
-    )
-    log_evidence = np.zeros_like(SIGNAL_RATIOS)
-    if sum_of_squares := float(y @ y):
-        variance_factors = 1 + np.outer(SIGNAL_RATIOS / spread, eigenvalues)
-        unexplained_share = (
-            max(1 - float(coordinates @ coordinates) / sum_of_squares, 0.0) if len(eigenvalues) < rows - bias else 0.0
-        )
-        misfit = unexplained_share + (coordinates**2 / sum_of_squares / variance_factors).sum(axis=1)
-        log_evidence = -np.log(variance_factors).sum(axis=1) / 2 - (rows - bias) / 2 * np.log(misfit)
-    ridge = spread / choose_signal_ratios(log_evidence[None])[0].item()
-    shrunk_coordinates = coordinates / (eigenvalues + ridge)
-    w = (
-        eigenvectors @ (np.sqrt(eigenvalues) * shrunk_coordinates)
-        if columns <= rows
-        else features.multiply_transposed(roots * (eigenvectors @ shrunk_coordinates))
-    )
-    return ridge / rows, np.append(w, target_mean - features.mean @ w) if bias else w
+    y -= target_mean
+    centred_rows = CentredRows(features.x, weights, bias)
+    rounding = float(np.linalg.norm(centred_rows.gram)) * max(rows, columns) * np.finfo(np.float64).eps
+    spectrum = centred_rows.decompose(y, rounding)
+    (w,), (ratio,), _, _ = choose_ridges(spectrum, weights @ y**2, np.array([spread]), rows - bias)
+    return spread / float(ratio) / rows, np.append(w, target_mean - features.mean @ w) if bias else w
 
 
 @dataclass(frozen=True, slots=True, eq=False, weakref_slot=True)
@@ -258,7 +203,7 @@ class ClassTask(LinearTask, Smooth, Likelihood):
                 smoothness=self.smoothness + max(l2, intercept_precision / rows),
             )
 
-        kernel = features.compute_gram(np.ones(rows)) if rows < features.x.shape[1] else None
+        kernel = CentredRows(features.x, np.ones(rows), bias).gram if rows < features.x.shape[1] else None
         log_evidence: list[float] = []
         models: list[Vec] = [np.zeros(self.dim)]
         for ratio in _CLASS_RATIOS:
@@ -269,7 +214,9 @@ class ClassTask(LinearTask, Smooth, Likelihood):
             weights, hessian_sum = task._compute_curvatures(w)
             class_eigenvalues = np.maximum(np.linalg.eigvalsh(hessian_sum), 0.0)
             weights = np.maximum(weights, np.finfo(np.float64).tiny)
-            product = features.compute_gram(weights) if kernel is None else _weigh_kernel(kernel, weights, bias)
+            product = (
+                CentredRows(features.x, weights, bias).gram if kernel is None else centre_kernel(kernel, weights, bias)
+            )
             if kernel is not None and len(class_eigenvalues) == 1:
                 factor = class_eigenvalues[0] / (weights.sum() * rows * task.settings.l2)
                 log_determinant = np.linalg.slogdet(np.eye(rows) + factor * product).logabsdet
