@@ -14,7 +14,8 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
-from dmtl._linear.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios
+from dmtl._linear.ridge_prior import SIGNAL_RATIOS, choose_ridges
+from dmtl._linear.spectrum import Spectrum, centre_moments
 from dmtl._mixed.sparse import count_selection_steps, select_forward
 from dmtl._mixed.summary import Design, split_into_batches
 from dmtl.core._summary import Summary
@@ -127,14 +128,10 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool
     row_counts = np.array([summary.rows for summary in summaries])
     slope_count = linear_terms.shape[1] - has_intercept
     weights = curvatures[:, -1, -1] if has_intercept else row_counts
-    means = has_intercept * curvatures[:, -1, :slope_count] / weights[:, None]
+    products, means = centre_moments(curvatures, has_intercept)
     levels = has_intercept * linear_terms[:, -1] / weights
     uncentred_squares = np.diagonal(curvatures, axis1=1, axis2=2)[:, :slope_count]
-    products = (
-        curvatures[:, :slope_count, :slope_count] - weights[:, None, None] * means[:, :, None] * means[:, None, :]
-    )
-    is_varying = np.diagonal(products, axis1=1, axis2=2) > CANCELLATION_TOLERANCE * uncentred_squares
-    products *= is_varying[:, :, None] & is_varying[:, None, :]
+    is_varying = np.diagonal(products, axis1=1, axis2=2) > 0
     totals = squares - weights * levels**2
     has_spread = totals > CANCELLATION_TOLERANCE * squares
     gradients = (linear_terms[:, :slope_count] - means * (weights * levels)[:, None]) * is_varying * has_spread[:, None]
@@ -177,24 +174,11 @@ def _average_models(sums: _Centred, common_ridges: _Ridges, has_intercept: bool)
 
 def _solve_ridges(sums: _Centred, scales: Mat, has_intercept: bool) -> _Ridges:
     """Return each task's ridge model on columns divided by ``scales`` (n, p), with a strength chosen by evidence."""
-    eigenvalues, eigenvectors = np.linalg.eigh(sums.products / (scales[:, :, None] * scales[:, None, :]))
-    is_nonzero = eigenvalues > CANCELLATION_TOLERANCE * (sums.uncentred / scales**2).sum(axis=1, keepdims=True)
-    eigenvalues *= is_nonzero
-    rotated_gradients = np.vecdot(eigenvectors.mT, (sums.gradients / scales)[:, None, :]) * is_nonzero
-    has_spread = sums.totals > 0
-    explained_shares = (
-        rotated_gradients**2 / np.where(is_nonzero, eigenvalues, 1.0) / np.where(has_spread, sums.totals, 1.0)[:, None]
-    )
     dof = sums.rows - has_intercept
-    unexplained_shares = np.maximum(1 - explained_shares.sum(axis=1), 0.0) * (is_nonzero.sum(axis=1) < dof)
-    spreads = eigenvalues.sum(axis=1) / sums.rows
-    spreads = np.where(spreads > 0, spreads, sums.weights / sums.rows)
-    stretches = 1 + (SIGNAL_RATIOS / spreads[:, None])[:, :, None] * eigenvalues[:, None, :]
-    misfits = unexplained_shares[:, None] + (explained_shares[:, None, :] / stretches).sum(axis=2)
-    log_evidence = -(np.log(stretches).sum(axis=2) + dof[:, None] * np.log(np.maximum(misfits, 1e-300))) / 2
-    log_evidence *= has_spread[:, None]
-    ratios, total_evidence = choose_signal_ratios(log_evidence)
+    rounding = CANCELLATION_TOLERANCE * (sums.uncentred / scales**2).sum(axis=1, keepdims=True)
+    grams = sums.products / (scales[:, :, None] * scales[:, None, :])
+    spectrum = Spectrum.from_products(grams, sums.gradients / scales, sums.totals, rounding, dof)
+    spreads = np.where(spectrum.values.any(axis=1), spectrum.values.sum(axis=1), sums.weights) / sums.rows
+    slopes, ratios, total_evidence, log_evidence = choose_ridges(spectrum, sums.totals, spreads, dof)
     chosen_evidence = [np.interp(ratio, SIGNAL_RATIOS, row) for ratio, row in zip(ratios, log_evidence, strict=True)]
-    penalties = (spreads / ratios)[:, None]
-    slopes = np.vecdot(eigenvectors, (rotated_gradients / (eigenvalues + penalties))[:, None, :])
-    return _Ridges(slopes / scales, 1 / (penalties * scales**2), total_evidence, np.array(chosen_evidence))
+    return _Ridges(slopes / scales, (ratios / spreads)[:, None] / scales**2, total_evidence, np.array(chosen_evidence))

@@ -20,6 +20,7 @@ from typing import Any
 import numpy as np
 
 from dmtl._linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
+from dmtl._linear.spectrum import CentredRows
 from dmtl._mixed.alone import find_own_scales
 from dmtl._mixed.likelihoods import make_class_contrasts
 from dmtl._mixed.summary import Design
@@ -127,15 +128,6 @@ def _cross_validate(x: Mat, labels: Mat) -> Mat:
     return losses
 
 
-def _find_principal_axes(x: Mat) -> Mat:
-    """Return the right singular vectors (r, p) that span the rows ``x``, from the smaller of their Gram matrices."""
-    is_wide = len(x) < x.shape[1]
-    squares, vectors = np.linalg.eigh(x @ x.T if is_wide else x.T @ x)
-    is_spanned = squares > CANCELLATION_TOLERANCE * squares.sum()
-    axes: Mat = vectors.T[is_spanned]
-    return axes @ x / np.sqrt(squares[is_spanned, None]) if is_wide else axes
-
-
 def _fit_modes(x: Mat, labels: Mat, scales: Vec) -> Block:
     """Approximate the posterior modes (g, p + 1, classes) of a softmax model, for each of ``_SCORE_VARIANCES``.
 
@@ -144,7 +136,9 @@ def _fit_modes(x: Mat, labels: Mat, scales: Vec) -> Block:
     weights = labels.sum(axis=1)
     centre = weights @ x / weights.sum()
     scaled_x = (x - centre) * scales
-    axes = _find_principal_axes(scaled_x * np.sqrt(weights)[:, None])
+    rows = CentredRows(scaled_x, weights, has_intercept=False)
+    spectrum = rows.decompose(np.zeros(len(x)), CANCELLATION_TOLERANCE * rows.gram.trace())
+    axes = spectrum.combine(spectrum.vectors)
     coordinates = np.vstack((axes @ scaled_x.T, np.ones(len(x))))
     squares = coordinates**2 @ weights
     precisions = np.full((len(_SCORE_VARIANCES), 1, len(squares)), 1 / LEVEL_VAR)
