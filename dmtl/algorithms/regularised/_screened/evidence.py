@@ -12,10 +12,12 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 
+from dmtl._linear.posterior import compute_posteriors
 from dmtl._linear.ridge_prior import compute_log_prior
+from dmtl._linear.spectrum import Spectrum
 from dmtl.algorithms.regularised._screened.coupling import Prior
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Mat, Vec
+from dmtl.core.types import Vec
 
 __all__ = ["DECISIVE_LOG_FACTOR", "OwnRows", "estimate_prior_odds"]
 
@@ -48,11 +50,10 @@ class OwnRows:
         centred_hessian = (
             hessian[:feature_count, :feature_count] - hessian[:feature_count, feature_count:] @ self._means
         )
-        self._x = _compute_root(centred_hessian, _EPSILON * hessian.trace())
-        self._squares = np.vecdot(self._x, self._x)
-        residuals = self._x @ gradient / self._squares
-        self._y = self._x @ self._slopes - residuals
-        self._unexplained = max(2 * task.misfit(model) - residuals @ residuals, 0.0)
+        spectrum = Spectrum.from_products(centred_hessian, gradient, 2 * task.misfit(model), _EPSILON * hessian.trace())
+        self._squares, axis_gradient, self._unexplained, axes, _ = spectrum.drop_null_axes()
+        self._x = np.sqrt(self._squares)[:, None] * axes
+        self._y = self._x @ self._slopes - axis_gradient / np.sqrt(self._squares)
 
     def average(self, priors: Sequence[Prior], fallback: Vec) -> tuple[Vec, float]:
         """Return the posterior mean (d,) over the priors, and their log Bayes factor against learning alone.
@@ -102,20 +103,17 @@ class OwnRows:
                 shares = (0.0,) if prior.is_strict else _RIDGE_SHARES
                 spreads = [share * ridge + (1 - share) * shared_spread for share in shares]
         for spread in spreads:  # Each one is x times a covariance.
-            eigenvalues, eigenvectors = np.linalg.eigh(spread @ x.T)
-            residuals = (self._y - x @ mean) @ eigenvectors
-            stretches = 1 + np.outer(_SIGNAL_TO_NOISE_RATIOS, np.maximum(eigenvalues, 0))
-            misfits = (residuals**2 / stretches).sum(axis=1)
-            means = mean + (_SIGNAL_TO_NOISE_RATIOS[:, None] * residuals / stretches) @ eigenvectors.T @ spread
+            spectrum = Spectrum.from_kernel(spread @ x.T, self._y - x @ mean, spread.__rmatmul__)
+            grid = compute_posteriors(spectrum.values, spectrum.products, _SIGNAL_TO_NOISE_RATIOS)
+            means = mean + spectrum.to_slopes(grid.means)
             if self._task.has_noise:
-                misfits = self._dof * np.log(misfits + self._unexplained + _EPSILON * (self._y @ self._y))
+                unexplained = spectrum.unexplained + self._unexplained + _EPSILON * (self._y @ self._y)
+                misfits = self._dof * np.log(grid.squares + unexplained)
             else:  # The expansion is poor far from its model, so each posterior mean is charged its true misfit.
                 with np.errstate(over="ignore", invalid="ignore"):
-                    exact_misfits = np.fmin(
-                        [2 * self._task.misfit(self._add_intercepts(slopes)) for slopes in means], 1 / _EPSILON**2
-                    )
-                misfits += exact_misfits - np.square(residuals / stretches).sum(axis=1)
-            log_evidences = _LOG_PRIOR - (np.log(stretches).sum(axis=1) + misfits) / 2
+                    exact_misfits = [2 * self._task.misfit(self._add_intercepts(slopes)) for slopes in means]
+                misfits = np.fmin(exact_misfits, 1 / _EPSILON**2) + grid.penalties
+            log_evidences = _LOG_PRIOR - (grid.log_determinants + misfits) / 2
             total_log_evidence = np.logaddexp.reduce(log_evidences)
             yield total_log_evidence, np.exp(log_evidences - total_log_evidence) @ means
 
@@ -134,10 +132,3 @@ def estimate_prior_odds(votes: Vec, trim_count: int) -> float:
     )
     weights = np.exp(log_posterior - log_posterior.max())
     return float(np.log(weights @ _RELATED_FRACTIONS / (weights @ (1 - _RELATED_FRACTIONS))))
-
-
-def _compute_root(matrix: Mat, threshold: float) -> Mat:
-    """Return orthogonal rows R with R'R = ``matrix``, leaving out the eigenvalues up to ``threshold``."""
-    values, vectors = np.linalg.eigh(matrix)
-    root: Mat = (vectors[:, values > threshold] * np.sqrt(values[values > threshold])).T
-    return root
