@@ -13,10 +13,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._linear.numerics import CANCELLATION_TOLERANCE
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Curvature", "RotatedRows", "centre_moments", "decompose_products"]
+__all__ = ["Curvature", "RotatedRows", "decompose_products"]
 
 
 class Curvature(NamedTuple):
@@ -32,20 +31,6 @@ class Curvature(NamedTuple):
     """The sum of the weights, or zero without an intercept."""
     is_exact: bool = True
     """Whether the axes are eigenvectors. Otherwise the curvature in other directions may be larger than it seems."""
-
-
-def centre_moments(moments: Mat, has_intercept: bool) -> tuple[Mat, Vec]:
-    """Return the sums of products (p, p) around the mean row, and that row (p,), from the uncentred ``moments``.
-
-    Without an intercept, the moments are returned as they are, with a mean row of 0. Otherwise a feature that is
-    constant up to rounding gets products of exactly 0.
-    """
-    if not has_intercept:
-        return moments, np.zeros(len(moments))
-    mean_row = moments[-1, :-1] / moments[-1, -1]
-    products = moments[:-1, :-1] - np.outer(mean_row, moments[-1, :-1])
-    is_varying = products.diagonal() > CANCELLATION_TOLERANCE * moments.diagonal()[:-1]
-    return products * np.outer(is_varying, is_varying), mean_row
 
 
 def decompose_products(products: Mat, scales: Vec) -> tuple[Vec, Mat]:

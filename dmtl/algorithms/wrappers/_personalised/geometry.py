@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import numpy as np
 
+from dmtl._linear.spectrum import centre_moments
 from dmtl._mixed.alone import find_own_scales
 from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS
-from dmtl.algorithms.wrappers._personalised.curvature import Curvature, RotatedRows, centre_moments, decompose_products
+from dmtl.algorithms.wrappers._personalised.curvature import Curvature, RotatedRows, decompose_products
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mat, Vec
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
+from dmtl._linear.posterior import compute_posteriors
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Block, Mat, Vec
@@ -154,10 +155,11 @@ class Quadratic:
         """Return the posterior under each combination of one of the ``means`` (a, p, c) with one of the ``RATIOS``."""
         variances = self._variances
         offsets = self._compute_offsets(means)[:, None]
-        moves, changes, penalties, log_determinants = _minimise_quadratic(
-            self._values, self._gradient, offsets, variances
-        )
+        grid = compute_posteriors(self._values, -self._gradient, variances[:, 0], offsets)
+        moves = grid.means
+        penalties = grid.penalties
         if self._task.has_noise:
+            changes = np.vecdot(2 * self._gradient + self._values * moves, moves)
             squares = np.maximum(2 * self._misfit + changes, CANCELLATION_TOLERANCE * self._misfit) + penalties + _TINY
             deviances = self._dof * np.log(squares)
             noise_vars = squares / max(self._dof, 1)
@@ -168,7 +170,7 @@ class Quadratic:
             deviances = 2 * np.fmin(misfits, 1 / _TINY) + penalties + np.log1p(LEVEL_VAR * self.level_values).sum()
             noise_vars = np.ones_like(deviances)
         return _PosteriorGrid(
-            moves, np.log(prior[:, : len(variances)]) - (deviances + log_determinants) / 2, noise_vars
+            moves, np.log(prior[:, : len(variances)]) - (deviances + grid.log_determinants) / 2, noise_vars
         )
 
     def _backtrack(self, moves: Block, misfits: Mat, penalties: Mat, offsets: Mat, variances: Vec) -> None:
@@ -191,20 +193,18 @@ class Quadratic:
     def estimate_level_change(self, offset: Vec, noise_var: float) -> Vec:
         """Return the posterior mean (c,) of the level's change, if the neighbours' level is ``offset`` (c,) away."""
         axes = self._score_axes
-        variances = _LEVEL_VARIANCES[:, None]
-        offsets = (offset @ axes)[None].repeat(len(variances), axis=0)
+        offsets = (offset @ axes)[None].repeat(len(_LEVEL_VARIANCES), axis=0)
         offsets[-1] = 0  # An unrelated level ignores the neighbours, so it prevails if their level is remote.
-        moves, changes, penalties, log_determinants = _minimise_quadratic(
-            self.level_values, self._level_gradient, offsets, variances
-        )
-        deviances = changes + penalties
+        grid = compute_posteriors(self.level_values, -self._level_gradient, _LEVEL_VARIANCES, offsets)
+        moves = grid.means
         if self._task.has_noise:
+            deviances = np.vecdot(2 * self._level_gradient + self.level_values * moves, moves) + grid.penalties
             dof = max(self._dof, 1)
             deviances = (dof + 1) * np.log(dof * noise_var + np.maximum(deviances, 0))
         else:
             shifts = np.pad(moves @ axes.T, ((0, 0), (len(self._values), 0)))
-            deviances = 2 * np.fmin(self._task._compute_misfits(self._model + shifts), 1 / _TINY) + penalties
-        (weights,), _ = normalise_log_weights((np.log(_LEVEL_PRIOR) - (deviances + log_determinants) / 2)[None])
+            deviances = 2 * np.fmin(self._task._compute_misfits(self._model + shifts), 1 / _TINY) + grid.penalties
+        (weights,), _ = normalise_log_weights((np.log(_LEVEL_PRIOR) - (deviances + grid.log_determinants) / 2)[None])
         change: Vec = axes @ (weights[:-1] @ moves[:-1])
         return change
 
@@ -223,15 +223,3 @@ def _multiply_blocks(matrix: Mat, blocks: Block) -> Block:
     """Return ``matrix @ blocks``, (..., p, c), as one product, which is much faster than one for each block."""
     columns = blocks.mT
     return (columns.reshape(-1, len(matrix)) @ matrix.T).reshape(columns.shape).mT
-
-
-def _minimise_quadratic(curvatures: Vec, gradient: Vec, offsets: Block, variances: Mat) -> tuple[Block, Mat, Mat, Vec]:
-    """Minimise a diagonal quadratic under the priors N(offset, variance I), for each of the ``variances`` (r, 1).
-
-    Return the minimisers, twice the values of the quadratic and of the priors' exponents there, and log determinants.
-    """
-    stretches = 1 + variances * curvatures
-    moves = (offsets - variances * gradient) / stretches
-    changes = np.vecdot(2 * gradient + curvatures * moves, moves)
-    penalties = np.vecdot(np.square(gradient + curvatures * offsets), variances / np.square(stretches))
-    return moves, changes, penalties, np.log(stretches).sum(axis=-1)
