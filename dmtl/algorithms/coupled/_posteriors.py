@@ -19,7 +19,9 @@ from typing import NamedTuple, Self, cast
 import numpy as np
 
 from dmtl._linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
+from dmtl._linear.posterior import PosteriorGrid, compute_posteriors
 from dmtl._linear.ridge_prior import compute_log_prior
+from dmtl._linear.spectrum import CentredRows, Spectrum
 from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS, RIDGE_CHOICE_GAIN, LocalFit
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
@@ -97,21 +99,19 @@ class OwnPosterior(ABC):
         self._has_level = bool(task.intercepts)
         self._features = count_features(task)
         table = to_dense(rows.x, "strength=auto")[:, : self._features]
-        self._mean_row = self._has_level * np.average(table, axis=0, weights=self._weights)
-        self._column_squares = self._weights @ np.square(table)
-        weighted_rows = table - self._mean_row
-        weighted_rows *= np.sqrt(self._weights)[:, None]
-        self._root = np.linalg.qr(weighted_rows, mode="r")
-        del weighted_rows
+        self._centred_rows = CentredRows(table, self._weights, self._has_level)
+        self._mean_row = self._centred_rows.mean
+        self._level = self._has_level * float(self._weights @ rows.y) / len(table)
+        self._column_squares = np.einsum("m,mp,mp->p", self._weights, table, table)
         self._set_scales(np.ones(self._features))
 
     def _set_scales(self, scales: Vec) -> None:
         """Find the principal axes of the rows whose features are multiplied by the ``scales`` (p,)."""
         self.scales = scales
-        _, singular_values, axes = np.linalg.svd(self._root * scales, full_matrices=False)
-        self._axes = axes[singular_values**2 > CANCELLATION_TOLERANCE * self._column_squares @ scales**2]
-        table = to_dense(self._rows.x, "strength=auto")[:, : self._features]
-        self._prepare((table - self._mean_row) @ (self._axes * scales).T)
+        rounding = CANCELLATION_TOLERANCE * float(self._column_squares @ scales**2)
+        spectrum = self._centred_rows.decompose(self._rows.y - self._level, rounding, scales)
+        self._axes = np.ascontiguousarray(spectrum.combine(spectrum.vectors))
+        self._prepare(spectrum)
 
     def rescale(self, scales: Vec) -> Self:
         """Return the posterior of the same rows, for slopes with these relative prior standard deviations (p,)."""
@@ -134,8 +134,8 @@ class OwnPosterior(ABC):
         """Return the log evidence of a ridge around zero whose strength is unknown."""
 
     @abstractmethod
-    def _prepare(self, coordinates: Mat) -> None:
-        """Precompute the quantities of all rounds from the ``coordinates`` (m, r) of the centred rows on the axes."""
+    def _prepare(self, spectrum: Spectrum) -> None:
+        """Precompute the quantities of all rounds from the ``spectrum`` of the scaled rows."""
 
     @abstractmethod
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
@@ -183,61 +183,39 @@ class OwnPosterior(ABC):
 class _OfNumbers(OwnPosterior):
     """The exact posterior of least squares on a grid of variances, which are multiples of the unknown noise."""
 
-    def _prepare(self, coordinates: Mat) -> None:
-        weights = self._weights
-        self._count = len(weights)
-        self._level = self._has_level * float(weights @ self._rows.y) / self._count
-        targets = self._rows.y - self._level
-        self._squares = weights @ coordinates**2
-        self._fitted = (weights * targets) @ coordinates / self._squares
-        residual_squares = weights @ (targets - coordinates @ self._fitted) ** 2
-        self._unexplained = residual_squares + CANCELLATION_TOLERANCE * weights @ self._rows.y**2 + _TINY
-        self._residual_shares = self._compute_residual_shares(np.exp(_SLOPE_GRID) / max(self._features, 1))
+    def _prepare(self, spectrum: Spectrum) -> None:
+        self._count = len(self._weights)
+        self._unexplained = spectrum.unexplained + CANCELLATION_TOLERANCE * self._weights @ self._rows.y**2 + _TINY
+        variances = np.exp(_SLOPE_GRID) / max(self._features, 1)
+        self._grid = compute_posteriors(spectrum.values, spectrum.products, variances)
         self._level_variances = np.exp(_LEVEL_GRID) + 1 / self._count
-        self._log_volumes = self._compute_log_determinants(self._residual_shares)
 
-    def _compute_residual_shares(self, variances: Vec) -> Mat:
-        """Return the unfitted share (g, r) of a residual on each axis, for each of the ``variances`` (g,)."""
-        shares: Mat = 1 / (1 + variances[:, None] * self._squares)
-        return shares
-
-    def _compute_log_determinants(self, residual_shares: Mat) -> Mat:
-        """Return the log determinants (g, l) of the targets' covariance, for the variances of slopes and of level."""
-        log_determinants: Mat = np.log(self._level_variances) - np.log(residual_shares).sum(axis=1)[:, None]
-        return log_determinants
-
-    def _compute_log_evidence(self, residual_shares: Mat, log_determinants: Mat, residuals: Vec, level: float) -> Mat:
-        """Return the log evidence (g, l) on the grid of variances.
-
-        The least-squares fit differs from the prior mean by ``residuals`` (r,) in the slopes, and by ``level`` in the
-        level.
-        """
-        squares = self._unexplained + residual_shares @ (self._squares * residuals**2)
-        misfits = self._count * np.log(squares[:, None] + level**2 / self._level_variances)
-        log_evidence: Mat = -(misfits + log_determinants) / 2
-        return log_evidence
+    def _compute_log_evidence(self, grid: PosteriorGrid, level_residual: float) -> Mat:
+        """Return the log evidence (g, l) for the variances of the slopes and of the level."""
+        squares = grid.squares[:, None] + (self._unexplained + level_residual**2 / self._level_variances)
+        log_determinants = grid.log_determinants[:, None] + np.log(self._level_variances)
+        return np.asarray((self._count * np.log(squares) + log_determinants) / -2)
 
     def _compute_ridge_evidence(self) -> float:
         """Return the log evidence of a ridge around zero, with the prior of ``l2=auto`` on its strength."""
-        shares = self._compute_residual_shares(_SIGNAL_RATIOS * self._count / (self._squares.sum() or 1.0))
-        log_evidence = self._compute_log_evidence(
-            shares, self._compute_log_determinants(shares), self._fitted, self._level
-        )
+        (values,), (products,), *_ = self._grid
+        grid = compute_posteriors(values, products, _SIGNAL_RATIOS * self._count / (values.sum() or 1.0))
+        log_evidence = self._compute_log_evidence(grid, self._level)
         log_evidence += compute_log_prior(_SIGNAL_RATIOS)[:, None] - log(len(_LEVEL_GRID))
         return float(normalise_log_weights(log_evidence.reshape(1, -1))[1][0])
 
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
         coordinates, (level,) = self._to_coordinates(centre)
-        residuals = self._fitted - coordinates[:, 0]
+        grid = self._grid._replace(prior_means=coordinates.T)
         level_residual = self._level - level
-        log_evidence = self._compute_log_evidence(self._residual_shares, self._log_volumes, residuals, level_residual)
+        log_evidence = self._compute_log_evidence(grid, level_residual)
         max_log_evidence = log_evidence.max()
         weights = np.exp(log_evidence - max_log_evidence) * _compute_grid_prior(_LEVEL_GRID, vote[1])
         weights *= _compute_grid_prior(_SLOPE_GRID, vote[0])[:, None]
         total = weights.sum()
         slope_weights = weights.sum(axis=1) / total
         level_weights = weights.sum(axis=0) / total
-        move = residuals * (1 - slope_weights @ self._residual_shares)
+        move = slope_weights @ grid.means - coordinates[:, 0]
         level_move = level_residual * (1 - level_weights @ (1 / self._level_variances) / self._count)
         model = centre + self._to_model(move[:, None], level_move)
         own_vote = np.array([slope_weights @ _SLOPE_GRID, level_weights @ _LEVEL_GRID])
@@ -279,10 +257,12 @@ class _OfClasses(OwnPosterior):
       counts with the evidence of its ridge, in the same approximation.
     """
 
-    def _prepare(self, coordinates: Mat) -> None:
+    def _prepare(self, spectrum: Spectrum) -> None:
         rows = self._rows
         classes = self.task.dim // rows.x.shape[1]
         self._labels = rows.y[:, None] if classes == 1 else np.eye(classes)[rows.y.astype(np.int64)]
+        table = to_dense(rows.x, "strength=auto")[:, : self._features]
+        coordinates = (table - self._mean_row) @ (self._axes * self.scales).T
         self._design = np.column_stack((coordinates, np.full(len(coordinates), float(self._has_level))))
         centred_labels = self._labels - np.average(self._labels, axis=0, weights=self._weights)
         self.leverage = self._estimate_leverage(coordinates)
