@@ -63,7 +63,7 @@ class Threaded(Collective):
 @pytest.fixture(autouse=True)
 def _unlocked(monkeypatch):
     """In Python 3.11 all objects share the lock of a cached property, so threads could not ask at the same time."""
-    for member in (*vars(Plan).values(), *vars(Datasets).values()):
+    for member in (member for owner in (Plan, *Datasets.__mro__) for member in vars(owner).values()):
         if isinstance(member, cached_property):
             monkeypatch.setattr(member, "lock", nullcontext(), raising=False)
 
