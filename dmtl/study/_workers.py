@@ -1,15 +1,30 @@
-"""Starts the worker processes of studies and boards."""
+"""The worker processes of studies and boards, and the time and memory that their runs take."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
-from concurrent.futures import ProcessPoolExecutor
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
+from concurrent.futures.process import BrokenProcessPool
 from contextlib import contextmanager
+from functools import partial
 from multiprocessing import get_context
+from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
+from time import perf_counter
+from typing import Any
 
-__all__ = ["start_workers"]
+from dmtl.core.errors import TransportError
+from dmtl.study._single_run import (
+    RESTART_ADVICE,
+    Done,
+    Run,
+)
 
+__all__ = ["compute_runs", "estimate_cost", "start_workers"]
+
+QUEUED_RUNS_PER_WORKER = 3
+"""The number of runs that are submitted to each worker at a time."""
 _SAFE_PATH = "PYTHONSAFEPATH"
 
 
@@ -41,3 +56,68 @@ def _restore_variable(user_value: str | None) -> None:
         os.environ.pop(_SAFE_PATH, None)
     else:
         os.environ[_SAFE_PATH] = user_value
+
+
+def compute_runs(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> Iterator[Done]:
+    """Yield the results of the pending runs as they finish, using worker processes if ``jobs`` exceeds 1."""
+    if jobs == 1:
+        yield from map(run, pending_runs, pending_runs.values())
+        return
+    with start_workers(jobs, _initialise_worker) as workers:
+        remaining_runs, active_futures = iter(pending_runs.items()), set()
+        try:
+            while True:
+                for key, raw_config in remaining_runs:
+                    active_futures.add(workers.submit(_run_unless_orphaned, run, os.getpid(), key, raw_config))
+                    if len(active_futures) >= QUEUED_RUNS_PER_WORKER * jobs:
+                        break
+                if not active_futures:
+                    return
+                finished_futures, active_futures = wait(active_futures, return_when=FIRST_COMPLETED)
+                # Results are yielded before any error is raised.
+                for future in sorted(finished_futures, key=lambda future: future.exception() is not None):
+                    yield future.result()
+        except BrokenProcessPool:
+            raise TransportError(
+                f"a worker process of the study was killed, perhaps for lack of memory, which fewer --jobs than {jobs} "
+                f"would save. {RESTART_ADVICE}"
+            ) from None
+        except BaseException:  # Do not wait for runs that nobody wants. Without an error, 'with' waits for them.
+            workers.shutdown(wait=False, cancel_futures=True)
+            raise
+
+
+def _run_unless_orphaned(run: Run, parent_pid: int, key: str, raw_config: Mapping[str, Any]) -> Done:
+    """Compute a run, or end this worker if the study was killed."""
+    if os.getppid() != parent_pid:
+        os._exit(1)
+    return run(key, raw_config)
+
+
+def _initialise_worker() -> None:
+    """Make a worker ignore keyboard interrupts."""
+    import signal
+    import warnings
+
+    from dmtl.runtime.memory import keep_freed_memory
+
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends the study.
+    warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
+    keep_freed_memory()
+
+
+def estimate_cost(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:
+    """Estimate the seconds that all runs will take, and a worker's peak memory in bytes, from a sample of the runs."""
+    sample = dict(list(pending_runs.items())[:: max(1, len(pending_runs) // (3 * jobs))])
+    costs = [result.rows[0] for result in compute_runs(sample, jobs, partial(_measure_cost, run))]
+    seconds = sum(cost["seconds"] for cost in costs) / len(costs) * len(pending_runs) / min(jobs, len(pending_runs))
+    return seconds, max(cost["peak"] for cost in costs)
+
+
+def _measure_cost(run: Run, key: str, raw_config: Mapping[str, Any]) -> Done:
+    """Compute a run, and return a result with only its seconds and the peak memory of its process in bytes."""
+    start_time = perf_counter()
+    run(key, raw_config)
+    unit = 1 if sys.platform == "darwin" else 1024
+    peak_bytes = max(getrusage(usage_scope).ru_maxrss for usage_scope in (RUSAGE_SELF, RUSAGE_CHILDREN)) * unit
+    return Done(key, [{"seconds": perf_counter() - start_time, "peak": peak_bytes}])

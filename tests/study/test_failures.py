@@ -11,7 +11,7 @@ import pytest
 from dmtl.cli.leaderboard import run_board
 from dmtl.cli.reproduce import print_study
 from dmtl.core.errors import ConfigError, DivergedError, TransportError
-from dmtl.study import runs
+from dmtl.study import _mpi_run, runs
 from dmtl.study.published import two_domains
 
 
@@ -64,4 +64,4 @@ def test_a_leaderboard_tries_a_stored_refusal_again(tmp_path):
 def test_a_fault_of_the_machine_on_an_mpi_rank_is_no_result(error):
     events = defaultdict(dict, failed={0: {"error": "RevokedError: "}, 1: {"error": error}})
     with pytest.raises(TransportError, match=f"{error}.*Start the study again"):
-        runs._explain_failure(CompletedProcess([], 1, "", ""), events)
+        _mpi_run._explain_failure(CompletedProcess([], 1, "", ""), events)

@@ -24,7 +24,7 @@ from dmtl.cli.main import cli
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.registry import BUILTIN
 from dmtl.results.files import read_events, read_rank_logs
-from dmtl.study import leaderboard
+from dmtl.study import _mpi_run, leaderboard
 from dmtl.study import runs as study_runs
 from dmtl.study._figures import write_table_figure
 from dmtl.study._results import Result
@@ -398,14 +398,14 @@ def test_runs_on_mpi_have_the_numbers_of_the_simulator(tmp_path):
     ids=lambda settings: settings["algorithm"],
 )
 def test_a_run_on_mpi_is_judged_without_what_it_prints(monkeypatch, settings):
-    start = study_runs.subprocess.run
+    start = _mpi_run.subprocess.run
 
     def start_silently(*arguments, **options):
         ended = start(*arguments, **options)
         ended.stderr = ""
         return ended
 
-    monkeypatch.setattr(study_runs.subprocess, "run", start_silently)
+    monkeypatch.setattr(_mpi_run.subprocess, "run", start_silently)
     raw = {"data": "synthetic:tasks=3,rows=20", "topology": "complete", "rounds": 12, **settings}
     simulated = study_runs.run_once("", raw)
     real = study_runs.run_on_mpi("", raw | {"transport": "sync"})

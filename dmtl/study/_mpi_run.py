@@ -1,0 +1,174 @@
+"""One run of a study as a job of MPI ranks on this machine."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import tomllib
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any
+
+from dmtl._inputs.kinds import Kind, tag_sentence
+from dmtl.core.errors import ConfigError, DivergedError, TransportError
+from dmtl.experiment.families import is_screened_variant
+from dmtl.results.folder import to_json_value
+from dmtl.study._comparison import outline_run
+from dmtl.study._metrics import measure_ranks
+from dmtl.study._single_run import (
+    RESTART_ADVICE,
+    Done,
+    add_evidence,
+    describe_weakness,
+    record_error,
+)
+
+if TYPE_CHECKING:
+    from dmtl.core.node import Node
+    from dmtl.experiment.config import Config
+    from dmtl.experiment.plan import Plan
+
+__all__ = ["run_on_mpi"]
+
+_SECONDARY_ERRORS = ("RevokedError", "TransportError", "AgreedError")
+_MACHINE_FAULT = re.compile(r"(Results|Unreadable|\w*Memory|Import|ModuleNotFound)Error: |\w+: \[Errno ")
+"""The beginning of an error in a rank's log that ``is_machine_fault`` would accept."""
+_Events = defaultdict[str, dict[int, dict[str, Any]]]
+"""The last event of each kind, by its kind and its rank."""
+
+
+def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = None) -> Done:
+    """Compute one run as a job of MPI ranks on this machine. Some ranks may have no results, as after an attack.
+
+    Raises TransportError if the job could not start or was killed, which says nothing about the run.
+    """
+    from dmtl.experiment._defence.cut_warnings import warn_of_cuts
+    from dmtl.experiment.config import parse_config
+    from dmtl.experiment.plan import plan_for_runner
+    from dmtl.results.files import read_events, read_rank_logs
+    from dmtl.results.report.reader import read_run
+    from dmtl.runtime.mpi.local_job import build_job_environment, build_mpirun_command
+    from dmtl.study._plots.course import read_course
+
+    config = parse_config(raw_config)
+    try:
+        plan = plan_for_runner(config)
+        nodes = [plan.node(rank) for rank in range(plan.topology.size)]
+    except Exception as error:
+        return record_error(Done(key, []), error, study)
+    run = Done(key, [], "", [*warn_of_cuts(plan), *plan.warnings, *plan.data_warnings()], describe_weakness(plan))
+    with TemporaryDirectory(prefix="dmtl-") as folder:
+        settings_path = Path(folder, "settings.toml")
+        run_folder = Path(folder, "run")
+        settings_path.write_text(_format_stated_settings(config), encoding="utf-8")
+        job = build_mpirun_command(
+            len(nodes), ["-m", "dmtl", "run", "--config", str(settings_path), "--trust-code", "--out", str(run_folder)]
+        )
+        process = subprocess.run(
+            job, env=build_job_environment(), capture_output=True, text=True, errors="replace", check=False
+        )
+        events: _Events = defaultdict(dict)
+        for rank, log in read_rank_logs(run_folder).items() if run_folder.exists() else ():
+            for event in read_events(log)[0]:
+                events[event["event"]][rank] = event
+        if study and events["round"]:
+            read_course(read_run(run_folder)).write(study, key)
+        if events["end"] and process.returncode != DivergedError.exit_code:
+            return _read_results(run, plan, nodes, run_folder, events)
+    return run._replace(why=_explain_failure(process, events))
+
+
+def _format_stated_settings(config: Config) -> str:
+    """Return the settings that the user has stated, and the version of the format, as TOML.
+
+    A file with all settings could not distinguish a stated default from a setting that is left to the planner.
+    """
+    import tomli_w
+
+    from dmtl.experiment.config import is_stated, to_toml
+
+    settings = tomllib.loads(to_toml(config))
+    return tomli_w.dumps({key: value for key, value in settings.items() if key == "format" or is_stated(config, key)})
+
+
+def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, events: _Events) -> Done:
+    """Return the run with the metrics and warnings that its MPI job has left in ``folder`` and in the ``events``."""
+    from dmtl.algorithms.wrappers import regrouped
+    from dmtl.results._defence import read_message_use
+    from dmtl.results._following import FOLLOWING_METRICS
+    from dmtl.results._model.flagged import describe_flagged, read_model_summary
+    from dmtl.results._sites import list_site_warnings
+    from dmtl.results.checkpoints import Saved
+    from dmtl.results.ending import read_ending
+    from dmtl.runtime.backend import is_minimising_loss
+
+    rows: list[dict[str, Any]] = []
+    for rank in sorted({*events["round"], *plan.byzantine}):  # A dead attacker still counts in the Byzantine share.
+        last_event = events["round"].get(rank, {})
+        metrics = {name: value for name, value in last_event.items() if isinstance(value, float | int | None)}
+        facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine}
+        rows.append(facts | ({"rounds": metrics.pop("round")} if last_event else {}) | metrics)
+    rounds = max(end["round"] for end in events["end"].values())
+    finished_nodes = [nodes[rank] for rank in events["end"]]
+    checkpoints = Saved(folder)
+    states = [checkpoints.load(nodes[rank], end["round"]) for rank, end in events["end"].items()]
+    extra_metrics = measure_ranks(plan, finished_nodes, states, events["round"])
+    rows = [to_json_value(row | extra_metrics.get(row["rank"], {})) for row in rows]
+    if any(isinstance(state.model, regrouped.State) for state in states):  # The method has started again, or halted.
+        states = []
+    ending = read_ending(folder, len(nodes), plan.byzantine, plan.last_third, is_minimising_loss(plan))
+    unfinished_warning = ""
+    if events["halted"]:
+        unfinished_warning = f"the run has stopped after {rounds} rounds, because a rank went missing."
+    elif plan.config.stop and not (
+        finished_nodes[0].algorithm.done(states[0].model) if states else rounds < plan.config.rounds
+    ):
+        unfinished_warning = f"did not terminate within {rounds} rounds: --stop {plan.config.stop} was not reached."
+    warnings = [
+        *run.warnings,
+        *list_site_warnings(folder),
+        *ending.sites,
+        ending.risen or ending.unconverged,
+        unfinished_warning,
+    ]
+    warnings += describe_flagged(read_model_summary(folder, plan.config.algorithm["name"]))
+    if events[Kind.UNASKED]:
+        warnings.append(
+            tag_sentence(Kind.UNASKED, "the screen had no effect: the method never called mix() or mix.trust().")
+        )
+    following_rows = [row for row in rows if row.keys() >= set(FOLLOWING_METRICS) and not row["byzantine"]]
+    run = run._replace(
+        rows=rows,
+        warnings=[*dict.fromkeys(filter(None, warnings))],
+        following=[{name: row[name] for name in FOLLOWING_METRICS} for row in following_rows],
+        is_variant=is_screened_variant(plan.config.algorithm),
+        unconverged=bool(unfinished_warning or ending.unconverged or ending.falling) or Kind.UNFINISHED in run.kinds,
+        taken=outline_run(plan, finished_nodes, states, rounds),
+    )
+    return add_evidence(run, plan, nodes, read_message_use(folder))
+
+
+def _explain_failure(process: subprocess.CompletedProcess[str], events: _Events) -> str:
+    """Return the reason why an MPI job has no results. Raise TransportError if the machine is at fault."""
+    # One failure makes the other ranks fail too. A job that ends before it has a folder can only print its error.
+    errors = sorted(
+        (event["error"] for event in events["failed"].values()), key=lambda error: error.startswith(_SECONDARY_ERRORS)
+    )
+    errors += re.findall(r"(?m)^dmtl: error: (.*)", process.stderr)
+    exit_code = process.returncode
+    if exit_code == DivergedError.exit_code:
+        return tag_sentence(Kind.DIVERGED, f"diverged: {next(iter(errors), '').removeprefix('DivergedError: ')}")
+    if fault := next(filter(_MACHINE_FAULT.match, errors), ""):
+        raise TransportError(f"the MPI job of a run failed with {fault.rstrip('.')}. {RESTART_ADVICE}")
+    is_killed = not 0 <= exit_code <= 128
+    if not is_killed and (events["round"] or events["failed"] or (errors and exit_code == ConfigError.exit_code)):
+        return str(next(iter(errors), f"the job ended with {exit_code}"))
+    # Open MPI frames its messages with lines of dashes, which are skipped.
+    text_lines = [line.strip() for line in process.stderr.splitlines() if re.search(r"\w", line)]
+    reason = next(iter(errors), " ".join(text_lines[:3]).partition(". ")[0] or "it gave no reason")
+    raise TransportError(
+        f"the MPI job of a run {'was killed' if is_killed else 'could not start'} (exit code {exit_code}): "
+        f"{reason.rstrip('.')}. Check the machine with 'mpirun -n 2 dmtl doctor'. {RESTART_ADVICE}"
+    )

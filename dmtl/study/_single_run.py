@@ -1,0 +1,209 @@
+"""The results of one run of a study, and their computation in this process."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from numbers import Real
+from pathlib import Path
+from time import perf_counter
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
+from dmtl.core.errors import ConfigError, DivergedError
+from dmtl.experiment.families import is_screened_variant
+from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
+from dmtl.results.folder import to_json_value
+from dmtl.study._comparison import NO_OUTLINE, Outline, outline_run
+from dmtl.study._metrics import hash_graph, measure_minority_share, measure_ranks
+
+if TYPE_CHECKING:
+    from dmtl.core.node import Node
+    from dmtl.experiment.plan import Plan
+    from dmtl.results._defence import MessageUse
+
+__all__ = [
+    "RESTART_ADVICE",
+    "Done",
+    "Run",
+    "add_evidence",
+    "describe_weakness",
+    "is_machine_fault",
+    "record_error",
+    "run_once",
+]
+
+RESTART_ADVICE = "Start the study again; the runs that are done stay."
+
+
+class Done(NamedTuple):
+    """The results of one run."""
+
+    key: str
+    """The digest of its settings."""
+    rows: list[dict[str, Any]]
+    """The number, task, role (Byzantine or not) and metrics of each rank.
+
+    The list is empty if the run has diverged or failed.
+    """
+    why: str = ""
+    """The reason why the run has no results, or an empty string."""
+    warnings: Sequence[str] = ()
+    weakness: str | None = None
+    """The reason why its defence did not bound the attack, or else empty. Releases up to 0.6.0 stored none."""
+    following: Sequence[Mapping[str, float]] = ()
+    """The metrics of how far each honest rank's neural network has followed its neighbours, if the method has them."""
+    is_judged_whole: bool = True
+    """Whether the ``weakness`` is about the whole run. Releases up to 0.7.0 checked only single rounds."""
+    is_variant: bool = False
+    """Whether its penalty ran as the screened variant."""
+    unconverged: bool = False
+    """Whether the run reported that more rounds would change its models. Releases up to 0.8.0 did not record this."""
+    taken: Outline = NO_OUTLINE
+    """The settings of its plan, with the rounds that it took. Releases up to 0.8.0 did not record them."""
+    graph: str = ""
+    """A digest of its graph. Releases up to 0.10.0 recorded neither this field nor the next two."""
+    isolated: int = 0
+    """The number of its honest ranks that used no honest message in any logged round."""
+    minority_share: float | None = None
+    """The share of its test rows outside the most frequent class, or None if the targets are not classes."""
+
+    @property
+    def kinds(self) -> list[Kind]:
+        """The kind of the failure in ``why``, followed by the kind of each warning."""
+        return [*map(find_kind, (self.why, *self.warnings))]
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether it was refused, or ended with an error other than divergence."""
+        return not self.rows and Kind.DIVERGED not in self.kinds
+
+
+Run = Callable[[str, Mapping[str, Any]], Done]
+"""A function that computes a run from its key and its settings. Other processes must be able to import it."""
+
+
+def describe_weakness(plan: Plan) -> str:
+    """Return the reason why a run's defence does not bound its attack, in the words of the run's report.
+
+    The result is empty if there is no attack, or if it is bounded or has no way to act.
+    """
+    from dmtl.results.recorder import describe_defence
+
+    notes = describe_defence(plan).values() if plan.byzantine else ()
+    return next((note["weakness"] for note in notes if note.get("weakness") and not note["powerless"]), "")
+
+
+def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None) -> Done:
+    """Compute all ranks of one run in this process, and return its results.
+
+    ``key`` is the digest of the run. If ``study`` is given, the run's curves are stored in that folder. A run that
+    diverges or is refused returns no rows, and has the reason in ``why``; ``record_error`` decides on other errors.
+    """
+    from dmtl.experiment.config import parse_config
+    from dmtl.experiment.plan import plan_for_runner
+    from dmtl.results._defence import tally_message_use
+    from dmtl.results._following import collect_following_metrics, describe_following
+    from dmtl.results.recorder import collect_diagnostics
+    from dmtl.runtime.evaluation import Evaluation
+    from dmtl.runtime.runner import Runner
+    from dmtl.study._plots.course import CourseLog, MessageLog
+
+    start_time = perf_counter()
+    warnings: list[str] = []
+    weakness = ""
+    course_log = None
+    try:
+        plan = plan_for_runner(parse_config(raw_config))
+        weakness = describe_weakness(plan)
+        course_log = CourseLog(plan)
+        message_log = MessageLog(plan)
+        runner = Runner(plan, observers=[course_log, message_log] if study else [message_log], progress=False)
+        warnings = runner.warnings
+        outcome = runner.run()
+    except DivergedError as error:
+        if study and course_log:
+            course_log.build_course().write(study, key)
+        return Done(key, [], tag_sentence(Kind.DIVERGED, f"diverged: {error}"), warnings, weakness)
+    except Exception as error:
+        return record_error(Done(key, [], "", warnings, weakness), error, study)
+    seconds = perf_counter() - start_time
+    rows = []
+    last_evaluation = Evaluation(runner.nodes, outcome.states)
+    if (
+        course_log.last_evaluation
+        and course_log.last_evaluation.nodes is last_evaluation.nodes
+        and course_log.last_evaluation.round == plan.config.rounds
+    ):
+        last_evaluation = course_log.last_evaluation
+    observations = {
+        node.view.rank: observation
+        for node, observation in zip(last_evaluation.nodes, last_evaluation.map_nodes(collect_diagnostics), strict=True)
+    }
+    extra_metrics = measure_ranks(plan, last_evaluation.nodes, last_evaluation.states, observations)
+    for node, state, metrics in zip(
+        last_evaluation.nodes, last_evaluation.states, last_evaluation.numbers, strict=True
+    ):
+        rank, rounds = state.view.rank, state.view.round
+        facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine, "rounds": rounds}
+        all_metrics = {**metrics, **node.algorithm.metrics(state.model, state.view), **extra_metrics[rank]}
+        scalars = {name: value for name, value in all_metrics.items() if isinstance(value, Real) and name not in facts}
+        rows.append(to_json_value({**facts, **scalars, "bytes": node.bytes_sent(rounds), "seconds": seconds}))
+    if study:
+        course_log.build_course().write(study, key)
+    following_metrics = collect_following_metrics(last_evaluation.nodes, last_evaluation.states, plan.byzantine)
+    _, following_warning = describe_following(rank.get for rank in following_metrics)
+    limited_tests_warning = describe_limited_predictions(row.get(LIMITED_SHARE) for row in rows if not row["byzantine"])
+    warnings = [
+        *dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged, following_warning, limited_tests_warning]))
+    ]
+    result = Done(
+        key, rows, "", warnings, weakness, following_metrics, is_variant=is_screened_variant(plan.config.algorithm)
+    )
+    result = add_evidence(result, plan, last_evaluation.nodes, tally_message_use(plan, message_log.rounds))
+    is_unconverged = bool(outcome.unconverged or outcome.falling) or Kind.UNFINISHED in result.kinds
+    return result._replace(
+        unconverged=is_unconverged,
+        taken=outline_run(plan, last_evaluation.nodes, last_evaluation.states, outcome.round),
+    )
+
+
+def add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], message_use: MessageUse) -> Done:
+    """Return the run with its graph's digest, its count of isolated ranks and its share of minority classes.
+
+    A warning is added if no valid message of an attacker reached an honest rank, unless all attackers are meant to be
+    silent. A table uses all this to judge whether the run tested its settings.
+    """
+    from dmtl.attacks.silent import Silent
+
+    warnings = [*run.warnings]
+    is_silence_intended = all(isinstance(faults.attack, Silent) for faults in plan.byzantine.values())
+    if message_use.is_attack_unheard and not is_silence_intended and Kind.POWERLESS not in run.kinds:
+        text = "the attack had no way to act: no valid message of it reached an honest rank in any logged round."
+        warnings.append(tag_sentence(Kind.POWERLESS, text))
+    minority_share = measure_minority_share(plan, nodes)
+    return run._replace(
+        warnings=warnings, graph=hash_graph(plan), isolated=message_use.isolated, minority_share=minority_share
+    )
+
+
+def is_machine_fault(error: BaseException) -> bool:
+    """Return whether an error comes from a file, a lack of memory or a missing package.
+
+    The same settings may run once that is mended, so it must not be stored as their result.
+    """
+    cause = error.__cause__ or (error.__context__ if error.__suppress_context__ else None)
+    return isinstance(error, OSError | MemoryError | ImportError) or (cause is not None and is_machine_fault(cause))
+
+
+def record_error(run: Done, error: Exception, study_folder: Path | None) -> Done:
+    """Return the run with the text of the ``error`` as the reason why it has no results.
+
+    A fault of the machine is raised again. So is any error other than ConfigError if there is no study folder.
+    """
+    if is_machine_fault(error):
+        raise error
+    if isinstance(error, ConfigError):
+        return Done(run.key, [], tag_sentence(find_kind(error.args[0]), str(error)))
+    if study_folder is None:
+        raise error
+    return run._replace(why=f"{type(error).__name__}: {error}")
