@@ -21,8 +21,8 @@ class _Format9(GroupStep):
     ties_level = False
 
     def find_echoes(self, own_rows: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
-        """Return a mask (k,) of the neighbours whose first slopes fit the rank's rows about as well as its own do."""
-        return compute_misfits(own_rows, first_slopes) <= compute_echo_limit(own_rows)
+        """Return a mask (1, k) of the neighbours whose first slopes fit the rank's rows about as well as its own."""
+        return compute_misfits(own_rows, first_slopes)[None] <= compute_echo_limit(own_rows)
 
     def weigh_centres(self, group_weights: Vec, equal_weights: Vec, selection_cost: float) -> tuple[Mat, Vec]:
         """Return the neighbours' weights (3, k) in the three centres, and the prior weight (3,) of each centre."""

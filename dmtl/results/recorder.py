@@ -31,7 +31,7 @@ from dmtl.results._metric import AUC
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, ClassScores, score_classes
 from dmtl.results._ranking import Ranking, count_test_classes, get_test_labels, measure_margin_auc
 from dmtl.results.claim import check_successor
-from dmtl.results.final import keep_unchanged_members, pack_final_files
+from dmtl.results.final import pack_final_files
 from dmtl.results.folder import describe_environment, translate_write_errors
 from dmtl.tasks.rows import RowTask, compute_weighted_sum
 
@@ -279,8 +279,7 @@ def write_final_results(
 
     with translate_write_errors(files.folder):
         nodes = [recorder._node for recorder in recorders]
-        files.add_all(keep_unchanged_members(files.folder, nodes, states))
-        files.add_all(pack_final_files(recorders[0]._plan, nodes, states, models))
+        files.add_all(pack_final_files(recorders[0]._plan, nodes, states, models, files.folder))
         files.sync()
         files.log_all((state.view.rank, build_end_event(recorder, state)) for recorder, state in pairs)
 

@@ -128,9 +128,14 @@ def plan_study(
         for labels, raw_config in cells
         if not labels["seed"] and format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS
     ]
-    own_solver_configs = [raw_config for raw_config in matched_configs if has_own_solver(raw_config)]
-    solvers = choose_solvers(raw_config for raw_config in matched_configs if raw_config not in own_solver_configs)
     scales = {"truthful_scales": True} if is_truthful_scale_needed(matched_configs) else {}
+    plans: dict[str, tuple[Config | None, str]] = {}
+
+    def plan_cell(raw_config: Mapping[str, Any]) -> Config | None:
+        return plans.setdefault(compute_run_key(raw_config) + suffix, try_plan(raw_config, inferences))[0]
+
+    own_solver_configs = [config for config in matched_configs if has_own_solver({**config, **scales}, plan_cell)]
+    solvers = choose_solvers(raw_config for raw_config in matched_configs if raw_config not in own_solver_configs)
     notes = describe_solvers(solvers) + [TRUTHFUL_SCALES_NOTE] * bool(scales)
     requested_outlines: dict[str, Outline] = {}
     outline: Outline = {}
@@ -147,7 +152,7 @@ def plan_study(
             unplanned_runs[key] = first_seed_config
             planned_config = common_plans.get(data_key)
         elif is_dry or not labels["seed"] or not planned_config:
-            planned_config, reason = try_plan(raw_config, inferences)
+            planned_config, reason = plans.get(key) or try_plan(raw_config, inferences)
             if is_dry and reason:
                 refusals.append(reason)
                 continue

@@ -10,7 +10,7 @@ choice of solver, and takes no part in this.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from dmtl.algorithms.common.solvers import allows_fast_solver
@@ -18,7 +18,7 @@ from dmtl.core._decision import METHOD_PREFIX
 from dmtl.core.errors import CompatibilityError
 from dmtl.experiment._defence.auto_screen import is_screen_auto
 from dmtl.experiment._defence.bounds import has_learnt_strength
-from dmtl.experiment.config import parse_config
+from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.families import is_screened_variant
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
@@ -30,14 +30,14 @@ Solvers = Mapping[str, Mapping[str, str]]
 """The solver settings that all cells of a method share, keyed by the method's name."""
 
 
-def has_own_solver(raw_config: Settings) -> bool:
+def has_own_solver(raw_config: Settings, plan_cell: Callable[[Settings], Config | None]) -> bool:
     """Return whether a cell learns the strength of its penalty, and so takes no part in the common solver.
 
     Such a cell has ``laplacian:strength=auto``, by its settings or by the choice of ``--screen auto``.
     """
     config = parse_config(raw_config)
-    if config.algorithm["name"] == "laplacian" and is_screen_auto(config) and (run := _try_plan(raw_config)):
-        config = run.config
+    if config.algorithm["name"] == "laplacian" and is_screen_auto(config):
+        config = plan_cell(raw_config) or config
     return has_learnt_strength(config)
 
 

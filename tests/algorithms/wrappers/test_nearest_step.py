@@ -71,7 +71,7 @@ def test_a_neighbour_whose_first_or_last_model_echoes_the_local_one_is_left_out(
     first[0] = own.local.model
     last[1] = own.local.model
     is_echo = personalise_by_groups.find_echoes(own, *map(own.geometry.get_slopes, (first, last)))
-    assert is_echo.tolist() == [True, True, False, False, False]
+    assert is_echo.tolist() == [[True, False, False, False, False], [False, True, False, False, False]]
 
 
 def test_a_small_site_takes_precise_neighbours_neither_for_echoes_nor_for_copies():

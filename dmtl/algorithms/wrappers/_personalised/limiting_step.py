@@ -32,8 +32,6 @@ def limit_model(
 
     ``first_models`` is None if the neighbours have not started at their locally learnt models. Then nothing is blended.
     """
-    if local.examined is None:  # Both steps then examine the rows only once.
-        local = local._replace(examined=[])
     neighbours = len(last_models)
     own_rows = examine_own_rows(task, local, neighbours)
     if own_rows is None:
@@ -43,6 +41,7 @@ def limit_model(
     limited_model = limit_move(local.model, local.model + move, max_squared_move, own_rows.geometry.measure)
     if first_models is None:
         return limited_model
-    cluster_share = personalise_by_groups.estimate_cluster_share(own_rows, first_models, last_models, ranks)
-    group_model = personalise_by_groups(task, local, first_models, last_models, ranks)
+    examined = personalise_by_groups.examine_neighbours(own_rows, first_models, last_models, ranks)
+    cluster_share = personalise_by_groups.estimate_cluster_share(own_rows, examined)
+    group_model = personalise_by_groups.personalise(own_rows, examined)
     return limited_model + cluster_share * (group_model - limited_model)

@@ -75,6 +75,8 @@ class _Neighbours(NamedTuple):
     """(k, d) The last models at full length. Their median level counts as the level of the neighbours."""
     leverage: float
     """The leverage of the rank's rows on these models."""
+    echoes: Mask
+    """The result of ``GroupStep.find_echoes``."""
 
 
 @dataclass(frozen=True)
@@ -84,7 +86,6 @@ class GroupStep:
     ties_level = True
     """Whether only a task with related slopes shares its level."""
 
-    @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
     def __call__(self, task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat, ranks: int) -> Vec:
         """Return the rank's final model (d,), from its neighbours' finite first and last models (k, d).
 
@@ -93,28 +94,31 @@ class GroupStep:
         own_rows = examine_own_rows(task, local, len(last_models))
         if own_rows is None:
             return local.model
-        geometry = own_rows.geometry
-        neighbours, is_echo = self._examine_neighbours(own_rows, first_models, last_models, ranks)
+        return self.personalise(own_rows, self.examine_neighbours(own_rows, first_models, last_models, ranks))
+
+    @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
+    def personalise(self, own_rows: OwnRows, neighbours: _Neighbours) -> Vec:
+        """Return the rank's final model (d,), from the result of ``examine_neighbours``."""
+        is_echo = np.logical_or.reduce(neighbours.echoes)
         bold_model = self._learn_from_neighbours(own_rows, neighbours, ~is_echo)
         if is_echo.mean() >= _EXPECTED_ATTACKERS:
             return bold_model
         cautious_model = self._learn_from_neighbours(
             own_rows, neighbours, ~is_echo & ~self._find_suspects(own_rows, neighbours, bold_model, is_echo)
         )
-        return limit_move(
-            cautious_model, bold_model, _RISKED_SHARE * geometry.measure(cautious_model - local.model), geometry.measure
-        )
+        measure = own_rows.geometry.measure
+        max_squared_move = _RISKED_SHARE * measure(cautious_model - own_rows.local.model)
+        return limit_move(cautious_model, bold_model, max_squared_move, measure)
 
     @np.errstate(all="ignore")
-    def estimate_cluster_share(self, own_rows: OwnRows, first_models: Mat, last_models: Mat, ranks: int) -> float:
+    def estimate_cluster_share(self, own_rows: OwnRows, neighbours: _Neighbours) -> float:
         """Return the probability that the task is like a group of its neighbours, and not like all of them.
 
         It is 1 if no neighbour can be judged, because the step by groups then keeps the local model. It is also 1 if a
         last model is an echo, because only that step leaves its sender out. A first model may fit few rows by chance.
         """
-        neighbours, is_echo = self._examine_neighbours(own_rows, first_models, last_models, ranks)
-        last_slopes = own_rows.geometry.get_slopes(own_rows.centre_classes(last_models))
-        if is_echo.all() or self.find_echoes(own_rows, last_slopes, last_slopes).any():
+        is_echo, is_last_echo = neighbours.echoes
+        if is_echo.all() or is_last_echo.any():
             return 1.0
         slopes = neighbours.first_slopes[~is_echo]
         equal_weights = neighbours.plausibilities[~is_echo] / neighbours.plausibilities[~is_echo].sum()
@@ -128,28 +132,26 @@ class GroupStep:
         (shares,), _ = normalise_log_weights((log_evidence + np.log(_CENTRE_PRIOR))[None])
         return float(np.nan_to_num(shares[0], nan=1.0))
 
-    def _examine_neighbours(
-        self, own_rows: OwnRows, first_models: Mat, last_models: Mat, ranks: int
-    ) -> tuple[_Neighbours, Mask]:
-        """Return the neighbours' models with clipped slopes, and a mask (k,) of the neighbours that are echoes."""
+    @np.errstate(all="ignore")
+    def examine_neighbours(self, own_rows: OwnRows, first_models: Mat, last_models: Mat, ranks: int) -> _Neighbours:
+        """Return the neighbours' models with clipped slopes, and which of them are echoes."""
         geometry = own_rows.geometry
         last_models = own_rows.centre_classes(last_models)
         first_slopes = geometry.get_slopes(own_rows.centre_classes(first_models))
         last_slopes = geometry.get_slopes(last_models)
-        is_echo = self.find_echoes(own_rows, first_slopes, last_slopes)
+        echoes = self.find_echoes(own_rows, first_slopes, last_slopes)
         first_slopes, plausibilities = geometry.clip_slopes(first_slopes, own_rows.target_variance)
         last_slopes, _ = geometry.clip_slopes(last_slopes, own_rows.target_variance)
         leverage = own_rows.estimate_leverage(len(last_models), ranks)
-        return _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage), is_echo
+        return _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage, echoes)
 
     def find_echoes(self, own_rows: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
-        """Return a mask (k,) that is true for neighbours whose first or last slopes fit the rank's rows too well."""
+        """Return masks (2, k) of the neighbours whose first, and whose last, slopes fit the rank's rows too well."""
         misfits = np.array([compute_misfits(own_rows, first_slopes), compute_misfits(own_rows, last_slopes)])
         # The upper median is that of an honest neighbour even if half of them are echoes.
         usual_misfits = np.sort(misfits)[:, [len(first_slopes) // 2]]
-        is_echo = misfits <= np.fmin(compute_echo_limit(own_rows), _ECHO_SHARE * usual_misfits)
-        has_echoed: Mask = is_echo[0] | is_echo[1]
-        return has_echoed
+        is_echo: Mask = misfits <= np.fmin(compute_echo_limit(own_rows), _ECHO_SHARE * usual_misfits)
+        return is_echo
 
     def _learn_from_neighbours(self, own_rows: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
         """Return the model (d,) after points 2 to 5 of the module, with the neighbours for which ``is_used`` is true.
