@@ -21,7 +21,7 @@ def list_pages(root: Path) -> list[Path]:
 def describe_origin(results: Sequence[Result]) -> str:
     """Return a sentence with the version, processor and cost of some measurements."""
     origins = dict.fromkeys(
-        f"{f'commit {result.commit}, after ' if result.commit else ''}release {result.release}, on {result.processor}"
+        f"{f'commit {result.commit}' if result.commit else f'release {result.release}'}, on {result.processor}"
         for result in results
     )
     seconds = sum(result.seconds for result in results)
