@@ -177,12 +177,12 @@ class MedianPull(Algorithm[State]):
         return trained if self.trust_majority is not None and (pulled != sent).any() else pulled
 
     def move(
-        self, state: State, inbox: Inbox, mix: Mix, view: View, judge: Task | None, assess: Callable[[Mat], Any] | None
+        self, state: State, inbox: Inbox, mix: Mix, view: View, judge: Task | None, losses: Callable[[Mat], Any] | None
     ) -> State:
         """Return the state whose model is ``psi`` pulled towards the median of the neighbours.
 
-        The held-out rows of the task ``judge`` decide how much of the pull is applied. ``assess`` maps models (m, d)
-        to the result of ``assess_models``.
+        The held-out rows of the task ``judge`` decide how much of the pull is applied. ``losses`` maps models (m, d)
+        to their losses on a sample of the training rows, or to the pair that ``assess_models`` returns.
         """
         psi = state.psi
         neighbour_models = inbox.messages[:, 0]
@@ -192,11 +192,12 @@ class MedianPull(Algorithm[State]):
             screen_trust = drop_harmful_neighbours(psi, neighbour_models, screen_trust, judge)
         record = state.record
         is_related = None
-        if record and record.start is not None and assess and self.strength and is_present.any():
+        if record and record.start is not None and losses and self.strength and is_present.any():
             if not record.initial_losses.size:
-                record = record._replace(initial_losses=assess(record.start[None])[0][0].astype(np.float64))
-            losses, verdicts = assess(neighbour_models[is_present])
-            record = record.observe_losses(losses, is_present)
+                (initial_losses,), _ = _as_pair(losses(record.start[None]))
+                record = record._replace(initial_losses=initial_losses.astype(np.float64))
+            neighbour_losses, verdicts = _as_pair(losses(neighbour_models[is_present]))
+            record = record.observe_losses(neighbour_losses, is_present)
             screen_trust *= ~record.refuted & (not record.misled_rounds)
             if verdicts is not None:
                 is_related = is_present.copy()
@@ -309,3 +310,7 @@ def gather_borrowed(probes: Sequence[Probe]) -> Vec | None:
     """Return the borrowed part of all blocks as one vector, or None if the rank keeps none."""
     parts = [probe.borrowed for probe in probes if probe.borrowed is not None]
     return np.concatenate(parts) if parts else None
+
+
+def _as_pair(result: Any) -> tuple[Any, ...]:
+    return result if isinstance(result, tuple) else (result, None)

@@ -85,14 +85,14 @@ class Probe(NamedTuple):
     """The number t of rounds in which local training has changed the block."""
     checks: Checks | None = None
     """The state of the checks of pace and lag, or None without checks=true, for a tiny block, and with ``borrowed``."""
+    whole_start: Vec | None = None
+    """With ``borrowed``, all coordinates of the block of which ``start`` is a sample. A training loop keeps none."""
+    copies: Mask | None = None
+    """(k,) With ``borrowed``, whether each neighbour's last model was too similar to the rank's own."""
     borrowed: Vec | None = None
     """The borrowed part of all coordinates of the block, in the form that 'auto' chooses."""
     related: Vec | None = None
     """(k,) With ``borrowed``, how far each neighbour's last model counted as related, from 0 to 1."""
-    copies: Mask | None = None
-    """(k,) With ``borrowed``, whether each neighbour's last model was too similar to the rank's own."""
-    whole_start: Vec | None = None
-    """With ``borrowed``, all coordinates of the block of which ``start`` is a sample. A training loop keeps none."""
 
     @classmethod
     def from_initial_block(
@@ -113,7 +113,7 @@ class Probe(NamedTuple):
     @property
     def passes_checks(self) -> Mask:
         """The mask (k,) of the neighbours that pass the checks."""
-        if self.copies is not None:
+        if self.copies is not None and not self.checks:
             return ~self.copies
         return self.checks.passes_checks if self.checks else np.ones(len(self.agreement), np.bool_)
 

@@ -61,12 +61,9 @@ class Record(NamedTuple):
     best_scores: Vec
     """(k,) The lowest mean so far, or 2. It is forgotten as fast as a pull, because honest networks overfit slowly."""
     refuted: Mask
-    learnt_rows: Mask
-    """(k, rows) The mask of the rows on which each neighbour is scored. It has no columns before the first round."""
-    initial_losses: Vec
-    """(rows,) The losses of the initial model, whose mean is the unit of all losses."""
     start: Vec | None = None
     """(d,) The initial model, or None in a training loop, whose rows are unknown."""
+    unit: float = 0.0  # This and ``shortfall`` are unused. They keep the positions of the fields in pickled results.
     rounds: int = 0
     misled_rounds: int = 0
     """The number of rounds until most neighbours were refuted, if the rank had followed them, or else 0."""
@@ -76,12 +73,17 @@ class Record(NamedTuple):
     """The result of the vote if all differences were 1, averaged over the rounds."""
     obstacle: int = 0
     """The ``Obstacle`` of the last round."""
+    shortfall: float = 0.0
+    initial_losses: Vec = np.zeros(0)
+    """(rows,) The losses of the initial model, whose mean is the unit of all losses."""
+    learnt_rows: Mask = np.zeros((0, 0), np.bool_)
+    """(k, rows) The mask of the rows on which each neighbour is scored. It is empty before the first round."""
 
     @classmethod
     def make_initial(cls, neighbour_count: int, start: Vec | None = None) -> Record:
         """Return the record before the first round."""
         scores = np.zeros(neighbour_count)
-        return cls(scores, scores + 2, scores > 0, np.zeros((neighbour_count, 0), np.bool_), np.zeros(0), start)
+        return cls(scores, scores + 2, scores > 0, start)
 
     def observe_losses(self, losses: Mat, is_present: Mask) -> Record:
         """Return the record updated with the ``losses`` (m, rows) of the m neighbours that are present."""
@@ -135,7 +137,7 @@ def assess_models(task: Any, models: Iterable[Vec]) -> tuple[Mat, Mask | None]:
         outputs = [task._predict(task._balanced_sample, model) for model in models]
         predictions = np.array(outputs, np.float64).reshape(-1, *targets.shape)
         squared_errors = np.square(predictions - targets).sum(axis=2)
-        losses = -np.log((predictions * targets).sum(axis=2) + 1e-30) if task.classes else squared_errors
+        losses = -np.log((predictions * targets).sum(axis=2) + 1e-30) if task.classes else squared_errors / 2
         deviations = (targets - targets.mean(axis=0)).ravel()
         spread = np.linalg.norm(deviations)
         centred = (predictions - predictions.mean(axis=1, keepdims=True)).reshape(-1, targets.size)

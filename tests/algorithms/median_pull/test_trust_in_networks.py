@@ -96,7 +96,7 @@ def test_a_related_model_correlates_with_the_targets_and_has_about_their_level_a
     models = np.array([(1, 0, *line) for line in slopes_and_intercepts])
     losses, is_related = assess_models(make_regression(x, x), models)
     assert is_related.tolist() == [True] * 2 + [False] * 5
-    np.testing.assert_allclose(losses[2], (x - 0.5) ** 2)
+    np.testing.assert_allclose(losses[2], (x - 0.5) ** 2 / 2)
 
 
 def test_constant_targets_give_losses_but_no_verdict():
