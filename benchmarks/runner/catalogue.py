@@ -10,6 +10,7 @@ PAGES = {
         **{name: f"robustness/real_tables.py {table}" for name, table in REAL_TABLES.items()},
         "empirical-bayes": "robustness/empirical_bayes.py",
         "learnt-strength": "robustness/learnt_strength.py",
+        "feature-scales": "robustness/feature_scales.py",
         "demonstration": "figures/demonstration.py --out docs/images/demonstration.png",
     },
     "guarantees": {
