@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import sys
 import warnings
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -43,6 +44,7 @@ SETS: dict[str, Settings] = {
 }
 
 
+@dataclass(frozen=True)
 class FalseRelevance(dmtl.Attack):
     """The honest proposal without the slopes of its stronger half of features, and with large ones for the others."""
 
