@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import hypot
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
@@ -25,7 +25,7 @@ from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["MedianPull", "State", "choose_share_from_gains", "compute_gains", "gather_borrowed"]
+__all__ = ["MedianPull", "State", "choose_share_from_gains", "compute_gains", "gather_borrowed", "train_by_adam"]
 
 ADAM_STEP_SIZE = 0.001
 """The default step size of Adam, as in Kingma and Ba."""
@@ -161,7 +161,7 @@ class MedianPull(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Move towards the median, then train for the next round."""
-        assess = partial(assess_models, task) if hasattr(task, "_sample_targets") else None
+        assess = partial(assess_models, cast(Any, task)) if hasattr(task, "_sample_targets") else None
         pulled_state = self.move(state, inbox, mix, view, task, assess)
         borrowed = gather_borrowed(pulled_state.probes)
         trained_model, moments = self.train(pulled_state.x, pulled_state.moments, task, view, 1, borrowed)
@@ -264,24 +264,32 @@ class MedianPull(Algorithm[State]):
         step_size = (
             ADAM_STEP_SIZE if self.step_size is None else evaluate_schedule(self.step_size, view.round + round_offset)
         )
-        return self._run_adam(x, moments, task, view.batch(round_offset), step_size, self.steps, borrowed)
+        return train_by_adam(self, x, moments, task, view.batch(round_offset), step_size, self.steps, borrowed)
 
-    def _run_adam(
-        self, x: Vec, moments: Moments, task: Task, rng: Any, step_size: float, steps: int, borrowed: Vec | None
-    ) -> tuple[Vec, Moments]:
-        """Take steps of Adam. With trust_majority, the ridge does not erase what neighbours have taught.
 
-        Adam divides by the size of the gradient. Once the rank's rows are fitted, the gradient is mostly that of the
-        ridge, however small, and weights would fall by a whole step in every step. The larger epsilon lets it take at
-        most the share 1 / (2 n) of a weight in step n. It takes nothing of the ``borrowed`` part (d,).
-        """
-        ridge = float(np.max(getattr(task, "_l2", 0.0))) if self.trust_majority is not None and self.lasting else 0.0
-        _, _, steps_taken = moments
-        epsilon = max(EPSILON, 2 * steps_taken * ridge * step_size)
-        if borrowed is None or not ridge:
-            return run_adam(task.grad, x, rng, step_size, steps, 0.0, moments, epsilon)
-        spared = ridge * borrowed
-        return run_adam(lambda w, batch: task.grad(w, batch) - spared, x, rng, step_size, steps, 0.0, moments, epsilon)
+def train_by_adam(
+    method: MedianPull,
+    x: Vec,
+    moments: Moments,
+    task: Task,
+    rng: Any,
+    step_size: float,
+    steps: int,
+    borrowed: Vec | None,
+) -> tuple[Vec, Moments]:
+    """Take steps of Adam. With trust_majority, the ridge does not erase what neighbours have taught.
+
+    Adam divides by the size of the gradient. Once the rank's rows are fitted, the gradient is mostly that of the
+    ridge, however small, and weights would fall by a whole step in every step. The larger epsilon lets it take at
+    most the share 1 / (2 n) of a weight in step n. It takes nothing of the ``borrowed`` part (d,).
+    """
+    ridge = float(np.max(getattr(task, "_l2", 0.0))) if method.trust_majority is not None and method.lasting else 0.0
+    _, _, steps_taken = moments
+    epsilon = max(EPSILON, 2 * steps_taken * ridge * step_size)
+    if borrowed is None or not ridge:
+        return run_adam(task.grad, x, rng, step_size, steps, 0.0, moments, epsilon)
+    spared = ridge * borrowed
+    return run_adam(lambda w, batch: task.grad(w, batch) - spared, x, rng, step_size, steps, 0.0, moments, epsilon)
 
 
 def choose_share_from_gains(gains: Vec, noise: float = 0.0, credit: float = 1.0) -> float:

@@ -161,30 +161,23 @@ class Probe(NamedTuple):
         return min(RADIUS_IN_MEAN_UPDATES * mean_update, max_last_updates * last_update) / sqrt(len(self.start))
 
     def compute_pull(
-        self,
-        own: Vec,
-        others: Mat,
-        is_present: Mask,
-        trust: Vec,
-        strength: float,
-        minority: int = 0,
-        has_rows: bool = False,
+        self, own: Vec, others: Mat, heard: Mask, trust: Vec, strength: float, minority: int = 0, has_rows: bool = False
     ) -> Vec:
         """Return the limited step of the just observed block ``own`` towards the result of the neighbours' vote.
 
         With checks=true, missing messages do not let ``minority`` neighbours decide the vote. ``has_rows`` says whether
         the rank's rows have tested the neighbours' models, in which case a borrowed part needs no radius.
         """
-        if not (strength and self.rounds and (trust if self.borrowed is None else is_present).any()):
+        if not (strength and self.rounds and (trust if self.borrowed is None else heard).any()):
             return np.zeros_like(own)
         if self.borrowed is None:
             if self.checks:
                 trust = trust * find_fast_neighbours(self.checks.positions, self.rounds * self._measure_update(own))
-            pull = compute_vote(own, others, is_present, trust, minority if self.checks else 0, is_median=True)
+            pull = compute_vote(own, others, heard, trust, minority if self.checks else 0, is_median=True)
             pull *= strength * min(1.0, sqrt(FULL_ROUNDS / self.rounds))
             radius = self.compute_radius(own, MAX_CHECKED_LAST_UPDATES if self.checks else MAX_LAST_UPDATES)
             return np.clip(pull, -radius, radius, out=pull)
-        vote = compute_vote(own, others, is_present, trust, minority, is_median=False)
+        vote = compute_vote(own, others, heard, trust, minority, is_median=False)
         pull = (1 - LEAK) * strength * vote - LEAK * self.borrowed
         sample = _choose_sample_indices(len(own))
         own_part = own[sample] - self.borrowed[sample] - self.origins[0]

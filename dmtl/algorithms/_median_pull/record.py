@@ -14,9 +14,9 @@ skewed labels it knows the other classes only through its own pulls, and forgett
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
@@ -35,6 +35,14 @@ MAX_RELATIVE_ERROR = 2.0
 """The largest RMSE of a related neighbour, in standard deviations. A correlation ignores level and scale."""
 MAX_SCORE_RISE = 0.07
 """The rise of a neighbour's mean score above its recent best at which it is refuted. The start scores about 1."""
+
+
+class _Sampled(Protocol):
+    classes: int
+    _balanced_sample: Any
+    _sample_targets: Mat | None
+    _sample_losses: Callable[[Mat], Mat]
+    _predict: Callable[[Any, Vec], Mat]
 
 
 class Obstacle(IntEnum):
@@ -125,7 +133,7 @@ class Record(NamedTuple):
         return {"followed": self.followed, "obstacle": int(self.obstacle), "doubted": int(suspects_majority)}
 
 
-def assess_models(task: Any, models: Iterable[Vec]) -> tuple[Mat, Mask | None]:
+def assess_models(task: _Sampled, models: Iterable[Vec]) -> tuple[Mat, Mask | None]:
     """Return the losses (m, rows) of m models on a sample of a neural network's rows, and a mask of the related ones.
 
     The mask is None if the task has no predictions to compare with its targets.

@@ -38,6 +38,7 @@ from dmtl.algorithms._median_pull.method import (
     choose_share_from_gains,
     compute_gains,
     gather_borrowed,
+    train_by_adam,
 )
 from dmtl.algorithms._median_pull.method import State as PullState
 from dmtl.algorithms._median_pull.probe import Probe, split_into_blocks
@@ -131,7 +132,6 @@ class ValidatedPull(Algorithm[State]):
         initial_network = Network(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0))
         trained_network = self._train_one_round(initial_network, training_task, view, 0)
         pull_state = self.method.make_state(self._select_shared_layers(x0, task), len(view.sources))
-        shared_layers = self._select_shared_layers(trained_network.w, task)
         return State(
             x0,
             initial_network,
@@ -141,7 +141,7 @@ class ValidatedPull(Algorithm[State]):
             0 * pull_state.trust,
             0.0,
             pull_state.trust,
-            shared_layers,
+            self._select_shared_layers(trained_network.w, task),
             pull_state.record,
         )
 
@@ -279,7 +279,9 @@ class ValidatedPull(Algorithm[State]):
         steps = max(self.method.steps // 2, 1)
         schedule = ADAM_STEP_SIZE if self.method.step_size is None else self.method.step_size
         step_size = evaluate_schedule(schedule, view.round + round_offset) * self.method.steps / steps
-        return Network(*self.method._run_adam(*network, task, view.batch(round_offset), step_size, steps, borrowed))
+        return Network(
+            *train_by_adam(self.method, *network, task, view.batch(round_offset), step_size, steps, borrowed)
+        )
 
 
 def split_for_trial(task: Divisible, share: float, start: Vec) -> tuple[Weighted, Weighted, float]:
