@@ -49,7 +49,7 @@ else:
     message, private = np.zeros(shape, "float32"), comm.Dup()
     if comm.rank:
         end = Incoming(private, 0, shape, "float32")
-        while not end.read(message) and not end.failure():
+        while not end.read(message) and not end.describe_failure():
             pass
     else:
         message[0, -1] = 7.0
