@@ -42,7 +42,7 @@ def discount_model(gossip: AdaptiveGossip, state: State, sealed_model: Vec, task
 
     A centre that has absorbed the rank's rows cannot be calibrated on them, whereas sealed records can.
     """
-    leverage = gossip._get_posterior(task, np.ones_like(state.scales)).leverage
+    leverage = gossip.get_posterior(task, np.ones_like(state.scales)).leverage
     return state.x + leverage * (sealed_model - state.x)
 
 
@@ -55,4 +55,4 @@ def step_behind_median(gossip: AdaptiveGossip, state: State, messages: Block, is
         return state
     proposals = np.where(is_accepted[:, None], messages[:, 0], state.proposal)
     centre = compute_median(np.vstack((state.proposal, proposals)))
-    return gossip._update(state, centre, messages[:, :GOSSIP_VECTORS], is_accepted, task)
+    return gossip.update(state, centre, messages[:, :GOSSIP_VECTORS], is_accepted, task)

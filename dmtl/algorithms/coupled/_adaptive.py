@@ -95,7 +95,7 @@ class AdaptiveGossip(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the locally learnt model, and propose it as the centre unless ``x0`` is a trained model."""
         scales = np.ones(count_features(cast(Likelihood, task)), x0.dtype)
-        posterior = self._get_posterior(task, scales)
+        posterior = self.get_posterior(task, scales)
         model = posterior.local.model.astype(x0.dtype)
         proposal = x0 if x0.any() else model
         ballot = _fill_ballot(FIRST_VOTE, x0)
@@ -108,10 +108,10 @@ class AdaptiveGossip(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Screen the proposals, and update the rank with the resulting centre."""
         apply_edge_weights(mix, inbox, view)
-        return each(self._update, state, mix(0), inbox.messages, inbox.valid, task)
+        return each(self.update, state, mix(0), inbox.messages, inbox.valid, task)
 
     @np.errstate(all="ignore")  # A false centre may overflow, and then has no evidence.
-    def _update(self, state: State, centre: Vec, messages: Block, is_valid: Mask, task: Task) -> State:
+    def update(self, state: State, centre: Vec, messages: Block, is_valid: Mask, task: Task) -> State:
         """Return the state after conditioning the rank's posterior on the screened ``centre`` (d,).
 
         The state is unchanged without a valid message, until the screen first uses a neighbour, and if the centre has
@@ -126,7 +126,7 @@ class AdaptiveGossip(Algorithm[State]):
             return _propose(state, centre, echo, task)
 
         vote = compute_median(np.concatenate((_read_votes(state.ballot[None]), _read_votes(messages[:, 1:])[is_valid])))
-        posterior = self._get_posterior(task, state.scales)
+        posterior = self.get_posterior(task, state.scales)
         if posterior.task.has_noise:
             if state.updates in (0, *_RENEWALS):
                 posterior = _choose_scales(posterior, state, centre - echo, vote, proposals)
@@ -165,7 +165,7 @@ class AdaptiveGossip(Algorithm[State]):
         """Fit and cache the models that the tasks without held-out rows learn alone, all at once."""
         fit_alone_with_cache([task for task in tasks if not task.held_out_rows], self.local_fits)
 
-    def _get_posterior(self, task: Task, scales: Vec) -> OwnPosterior:
+    def get_posterior(self, task: Task, scales: Vec) -> OwnPosterior:
         """Return the task's posterior for these ``scales`` (p,), which is created and cached on first use."""
         key = id(task)
         if key not in self.posteriors:

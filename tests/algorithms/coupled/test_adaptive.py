@@ -341,7 +341,7 @@ def test_a_median_that_returns_the_own_proposal_stops_only_a_rank_that_has_never
     messages = np.stack((truths[:3], np.tile(first_state.ballot, (3, 1))), axis=1)
 
     def update(state, centre):
-        return method._update(state, centre, messages, np.ones(3, bool), task)
+        return method.update(state, centre, messages, np.ones(3, bool), task)
 
     assert update(first_state, first_state.proposal * (1 + 1e-15)) is first_state
     state = update(first_state, truths[0])

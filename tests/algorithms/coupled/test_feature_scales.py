@@ -97,7 +97,7 @@ def update(task, centre, proposals, **fields):
     method = AdaptiveGossip()
     state = method.init(np.zeros(task.dim), task, None)._replace(**fields)
     messages = np.stack((proposals, np.tile(state.ballot, (len(proposals), 1))), axis=1)
-    return method._update(state, centre, messages, np.ones(len(proposals), bool), task)
+    return method.update(state, centre, messages, np.ones(len(proposals), bool), task)
 
 
 def test_a_regression_replaces_scales_that_its_rows_refute():
