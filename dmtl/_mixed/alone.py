@@ -49,6 +49,8 @@ class Alone(NamedTuple):
     """() The log evidence of the average over all own models, minus that of the ridge whose strength the rows have
     chosen.
     """
+    scaled_share: Vec = np.zeros(())
+    """() The share of the scaled classifier in ``model``."""
 
     def compute_prior(self, design: Design) -> tuple[Mat, Block]:
         """Return the mean (d,) of the prior and a square root (d, d) of its covariance, in units of the noise."""
@@ -144,7 +146,7 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool
     if has_intercept:
         models = np.column_stack((models, levels - np.vecdot(means, models)))
         variances = np.column_stack((variances, np.full(len(row_counts), LEVEL_PRIOR_VARIANCE)))
-    return Alone(models, variances, means, is_varying, log_evidence - chosen_evidence)
+    return Alone(models, variances, means, is_varying, log_evidence - chosen_evidence, np.zeros(len(models)))
 
 
 def _average_models(sums: _Centred, common_ridges: _Ridges, has_intercept: bool) -> _Ridges:

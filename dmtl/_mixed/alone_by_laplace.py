@@ -35,7 +35,8 @@ def average_own_models(rows: Observations, common_ridge: Alone, design: Design) 
     average = _average_by_evidence(rows, common_ridge, design)
     if rows.family == "bernoulli":
         return average
-    return average._replace(model=mix_in_scaled_classifier(average.model, rows, design))
+    model, share = mix_in_scaled_classifier(average.model, rows, design)
+    return average._replace(model=model, scaled_share=np.array(share))
 
 
 def _average_by_evidence(rows: Observations, common_ridge: Alone, design: Design) -> Alone:

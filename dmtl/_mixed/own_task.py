@@ -58,7 +58,7 @@ class OwnTask:
         _, root = self.ridge.compute_prior(self.design)
         precision = np.eye(len(root)) + root.T @ expand_loss(self.rows, self.ridge.model).curvature @ root
         model = moderate_confidence(self.rows, self.ridge.model, root @ np.linalg.solve(precision, root.T))
-        return mix_in_scaled_classifier(model, self.rows, self.design)
+        return mix_in_scaled_classifier(model, self.rows, self.design)[0]
 
     @cached_property
     def first_summary(self) -> Summary:

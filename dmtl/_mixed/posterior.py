@@ -170,6 +170,14 @@ def _fit_batch(
         )
         model = model + move
         covariances = covariances + move[:, :, None] * move[:, None, :]  # Intervals allow for either slope.
+    if has_alone_candidate and uses_priors and (lead := 2 * float(alone.scaled_share[0]) - 1) > 0:
+        # No prior weighs the features as the scaled classifier does, and it has no evidence. So it gets up to half of
+        # the model, by its lead in cross-validation and by the degrees of freedom that the prior leaves to the rows.
+        dof = np.vdot(covariances, compute_curvatures(model, noise))
+        alone_dof = np.vdot(alone_covariances, compute_curvatures(alone.model, noise))
+        move = lead * np.clip(dof / alone_dof, 0.0, 0.5) * (anchors - model)
+        model = model + move
+        covariances = covariances + move[:, :, None] * move[:, None, :]
     if design.family == "bernoulli" and not design.is_classical:
         model = moderate_confidence(own_rows, model[0], covariances[0])[None]
     if has_alone_candidate and uses_priors:  # Intervals also allow for the population's slopes that were not adopted.

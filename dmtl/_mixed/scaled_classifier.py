@@ -48,20 +48,20 @@ _MAX_ENTRIES = 2**21
 """The size of the largest table that gets the candidate, which needs dense copies of it."""
 
 
-def mix_in_scaled_classifier(model: Vec, rows: Observations, design: Design) -> Vec:
-    """Return the average of the candidate and the task's other ``model``, which has a score per class or per contrast.
+def mix_in_scaled_classifier(model: Vec, rows: Observations, design: Design) -> tuple[Vec, float]:
+    """Return the average of the candidate and the task's other ``model``, and the candidate's share in it.
 
-    The ``rows`` may be sparse. The model is unchanged unless the task has classes, an intercept, independent rows, and
-    features that separate the classes beyond chance.
+    The model has a score per class or per contrast, and the ``rows`` may be sparse. The share is 0 unless the task has
+    classes, an intercept, independent rows, and features that separate the classes beyond chance.
     """
     if rows.family not in ("bernoulli", "categorical") or not design.has_intercept or rows.repeats > 1:
-        return model
+        return model, 0.0
     if len(rows.y) > min(_MAX_ROWS_PER_PARAMETER * design.parameters, _MAX_ENTRIES / design.features):
-        return model
+        return model, 0.0
     x: Any = rows.x[:, :-1]
     labels = rows.weights[:, None] * (rows.y[:, None] == np.arange(design.scores + 1))
     if not _has_separating_features(x, labels):
-        return model
+        return model, 0.0
     x = x if isinstance(x, np.ndarray) else x.toarray()
     (shares,), _ = normalise_log_weights(-_TEMPERING * _cross_validate(x, labels).reshape(1, -1))
     candidate_shares, rival_shares = shares.reshape(2, -1)
@@ -72,7 +72,7 @@ def mix_in_scaled_classifier(model: Vec, rows: Observations, design: Design) -> 
     elif candidate.size > model.size:
         candidate = candidate @ make_class_contrasts(design.scores + 1)
     average: Vec = rival_shares.sum() * model + candidate.ravel()
-    return average
+    return average, float(candidate_shares.sum())
 
 
 def _measure_features(x: Any, labels: Mat) -> tuple[Vec, Vec]:

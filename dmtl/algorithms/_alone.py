@@ -112,7 +112,7 @@ def _fit_wide_task(task: Likelihood, design: Design) -> LocalFit:
         return LocalFit(task.alone()[0])
     model, log_gain = judge.fit_without_records()
     rows = cast(Observations, task._get_observations(keeps_sparse=True))
-    return LocalFit(mix_in_scaled_classifier(model, rows, design), log_gain)
+    return LocalFit(mix_in_scaled_classifier(model, rows, design)[0], log_gain)
 
 
 def complete_baselines(tasks: Sequence[OwnTask]) -> list[Vec]:

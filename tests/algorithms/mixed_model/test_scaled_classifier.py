@@ -7,6 +7,7 @@ import pytest
 from scipy.sparse import csr_array
 from scipy.special import softmax
 
+from dmtl import simulate
 from dmtl._mixed import scaled_classifier
 from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier
 from dmtl._mixed.summary import Design
@@ -30,7 +31,7 @@ def mix_with_zero(x, y, layout=np.asarray, **fields):
     table = layout(np.column_stack((x, np.ones(len(y)))))
     rows = Observations("categorical", table, y, np.ones(len(y)), np.zeros(len(y)), **fields)
     design = Design("categorical", table.shape[1], int(y.max()), True)
-    return mix_in_scaled_classifier(np.zeros(design.parameters), rows, design).reshape(table.shape[1], -1)
+    return mix_in_scaled_classifier(np.zeros(design.parameters), rows, design)[0].reshape(table.shape[1], -1)
 
 
 @pytest.mark.parametrize(("features", "classes"), [(30, 2), (30, 5), (120, 5)])
@@ -95,3 +96,23 @@ def test_sparse_rows_and_other_units_give_the_same_slopes_and_a_constant_column_
     assert slopes[:-1].all()
     assert not slopes[-1].any()
     np.testing.assert_allclose(1e3 * mix_with_zero(1e3 * x + 50, y, csr_array)[:-1], slopes, atol=1e-9)
+
+
+def test_the_mixed_model_keeps_a_part_of_the_candidate_where_tasks_differ(monkeypatch):
+    rng = np.random.default_rng(0)
+    y = np.arange(336) % 3
+    class_means = 2 * rng.normal(size=(3, 3))
+    tables = rng.normal(size=(8, len(y), 15))
+    tables[..., :3] += (class_means + 1.5 * rng.normal(size=(8, 3, 3)))[:, y]
+    tables /= tables.std(axis=(0, 1))
+
+    def measure_loss():
+        tasks = [Softmax().build(Dataset(x[:36], y[:36], x[:0], y[:0], x[36:], y[36:], classes=3)) for x in tables]
+        return simulate("complete", tasks, "mixed-model", baseline=False).history["test_loss"][-1].mean()
+
+    loss = measure_loss()
+    monkeypatch.setattr(
+        "dmtl._mixed.alone_by_laplace.mix_in_scaled_classifier",
+        lambda *arguments: (mix_in_scaled_classifier(*arguments)[0], 0.0),
+    )
+    assert loss < 0.98 * measure_loss()
