@@ -108,7 +108,7 @@ def test_the_mixed_model_keeps_a_part_of_the_candidate_where_tasks_differ(monkey
 
     def measure_loss():
         tasks = [Softmax().build(Dataset(x[:36], y[:36], x[:0], y[:0], x[36:], y[36:], classes=3)) for x in tables]
-        return simulate("complete", tasks, "mixed-model", baseline=False).history["test_loss"][-1].mean()
+        return simulate("complete", tasks, "mixed-model").history["test_loss"][-1].mean()
 
     loss = measure_loss()
     monkeypatch.setattr(
