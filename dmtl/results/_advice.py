@@ -20,9 +20,15 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_PLANNING
 from dmtl.legacy._unrecorded_plans import can_stored_run_personalise
 from dmtl.results.baseline import LINEAR_LOSSES, is_learning_alone
 
-__all__ = ["advise_if_worse_than_alone", "advise_on_neural_network", "advise_on_one_model", "advise_on_strength"]
+__all__ = [
+    "OBSTACLES_TO_TUNING",
+    "advise_if_worse_than_alone",
+    "advise_on_neural_network",
+    "advise_on_one_model",
+    "advise_on_strength",
+]
 
-_OBSTACLES_TO_TUNING = ("tune", "stream", "compressor", "time_varying", "splits", "join", "link")
+OBSTACLES_TO_TUNING = ("tune", "stream", "compressor", "time_varying", "splits", "join", "link")
 _ONE_MODEL_METHODS = next(family.members for family in FAMILIES["algorithm"] if family.name == "one model")
 
 
@@ -84,7 +90,7 @@ def _name_tunable_setting(config: Mapping[str, Any]) -> str:
     """Return what ``--tune`` would choose first, or an empty string if it was used, cannot run or would hardly help."""
     algorithm = config.get("algorithm", {})
     name = algorithm.get("name")
-    if name not in BUILTIN["algorithm"] or name in _ONE_MODEL_METHODS or any(map(config.get, _OBSTACLES_TO_TUNING)):
+    if name not in BUILTIN["algorithm"] or name in _ONE_MODEL_METHODS or any(map(config.get, OBSTACLES_TO_TUNING)):
         return ""
     criterion = config.get("stop", "").partition("=")[0]
     if criterion not in ("", SETTLED, STEADY, SCORES) or "async" in config.get("transport", ""):

@@ -11,6 +11,7 @@ from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.experiment.tuning import has_tunable_setting
+from dmtl.results._advice import OBSTACLES_TO_TUNING
 from dmtl.results.baseline import BEST_ALONE
 from dmtl.results.report.formatting import join_names
 from dmtl.study._comparison import Note, name_affected_cells
@@ -82,10 +83,11 @@ def describe_unequal_tuning(results: Sequence[Result]) -> list[Note]:
     default_runs = [run for run in runs if _has_default_strength(run)]
     if not (default_runs and any(map(_learns_strength, runs))):
         return []
+    can_tune = all(run.setup.keys().isdisjoint(OBSTACLES_TO_TUNING) for run in default_runs)
     return [
         Note(
             f"For {name_cells(default_runs)}, the strength is an untuned default, whereas other cells learn theirs "
-            "from the data. For a fair comparison, add --tune."
+            f"from the data. For a fair comparison, {'add --tune' if can_tune else 'list several strengths'}."
         )
     ]
 

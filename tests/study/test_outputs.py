@@ -150,6 +150,12 @@ def test_a_study_says_that_a_default_strength_meets_auto():
     assert "--tune" not in run_study({"algorithm": ["laplacian", "diffusion"]}, **SMALL).table()
 
 
+@pytest.mark.parametrize(("link", "advice"), [(None, "add --tune"), ("drop=0.3", "list several strengths")])
+def test_tuning_is_advised_only_where_it_can_run(link, advice):
+    study = run_study({"algorithm": ["laplacian", "laplacian:strength=auto"]}, link=link, **SMALL)
+    assert advice in " ".join(study.notes)
+
+
 def test_tuning_passes_over_methods_that_have_nothing_to_tune():
     over = {"algorithm": ["auto", "diffusion", "laplacian"]}
     options = SMALL | {"rounds": 60}

@@ -53,7 +53,10 @@ def adapt_to_rows(
     """
     model_and_population = find_largest_population(models)
     if model_and_population is None:
-        raise ConfigError("this run has no population from which a new task could learn. Train with 'dmtl fit'.")
+        raise ConfigError(
+            "this run has no population from which a new task could learn. Only the mixed model has one, which "
+            "'dmtl fit' takes for up to 400 parameters. Fit all tasks again, with the new one among them."
+        )
     model, population = model_and_population
     facts = model.facts
     pool = _read_rows(facts, data, "none" if task else column or facts.by)
