@@ -233,7 +233,7 @@ def test_a_study_over_byzantine_ranks_writes_the_figure_of_a_paper(tmp_path, cap
     assert lines[-1].get_xdata() == pytest.approx([0, 40])
     cells = list(csv.DictReader((tmp_path / "table.csv").read_text().splitlines()))
     assert [float(cell["mean"]) for cell in cells[-5::2]] == pytest.approx([*expected.values()])
-    assert r"topology & algorithm & screen & 0 & 40\% \\" in (tmp_path / "table.tex").read_text()
+    assert r"topology & screen & 0 & 40\% \\" in (tmp_path / "table.tex").read_text()
     assert (tmp_path / "figure.pdf").read_bytes().startswith(b"%PDF")
 
 
