@@ -60,3 +60,4 @@ def test_a_rank_that_does_not_report_loads_none_of_these_until_its_job_ends(mpir
     modules = set(done.stdout.split())
     assert "dmtl.runtime.mpi.sync" in modules
     assert not set(UNUSED) & modules
+    assert sum(name.startswith("dmtl.") for name in modules) <= 350

@@ -21,7 +21,6 @@ from dmtl.core._batched.values import Batched
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, make_rngs
 from dmtl.core.types import Mask, Vec
-from dmtl.data._holding_out import hold_out_groups
 from dmtl.data.pool import Dataset, Origin, Pool, RowValues, take_features
 from dmtl.data.sparse import fill_nans
 
@@ -112,12 +111,16 @@ def draw_held_out(labels: Rows, groups: Rows, max_rows: int, rng: np.random.Gene
     _, first_rows, group_of_row, sizes = np.unique(groups, return_index=True, return_inverse=True, return_counts=True)
     order = draw_stratified_order(labels[first_rows].astype(np.float64), rng, reserve=True)
     is_drawn = np.isin(group_of_row, order[:-1][(sizes[order].cumsum() - sizes[order] / 2 <= max_rows)[:-1]])
+    from dmtl.data._holding_out import hold_out_groups
+
     return np.asarray(hold_out_groups(np.where(is_drawn, 0, -1), groups, labels.astype(np.int64)) == 0)
 
 
 def keep_classes_in_training(part: Rows, groups: Rows, labels: Rows) -> Rows:
     """Return ``part`` (m,), changed so that no label has all of its non-test rows held out. Test rows are unchanged."""
     is_movable = part != TEST
+    from dmtl.data._holding_out import hold_out_groups
+
     # The complement makes the two halves negative, which marks them as always used for training.
     signed_parts = hold_out_groups(
         np.where(is_training(part), ~part, part)[is_movable], groups[is_movable], labels[is_movable]

@@ -27,7 +27,6 @@ from dmtl.formats.table import FORMAT
 from dmtl.legacy.keys import make_former_round_keys
 from dmtl.results._defence_table import Influence
 from dmtl.results._edited_code import describe_code
-from dmtl.results._metric import AUC
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, ClassScores, score_classes
 from dmtl.results._ranking import Ranking, count_test_classes, get_test_labels, measure_margin_auc
 from dmtl.results.claim import check_successor
@@ -304,7 +303,11 @@ def measure_ranking(
 def _measure_auc(plan: Plan, task: Task, model: Vec) -> dict[str, float]:
     """Return the AUC of a single model under its name, or nothing if it has none."""
     scores = _score_mixture(plan, task, lambda: ([model], np.ones(1)))
-    return {AUC: scores.auc} if scores and scores.auc is not None else {}
+    if not scores or scores.auc is None:
+        return {}
+    from dmtl.results._metric import AUC
+
+    return {AUC: scores.auc}
 
 
 def _score_mixture(

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from dmtl.algorithms.common.refit import refit_on_subspace
 from dmtl.core.task import Curved
 from dmtl.core.types import Mat, Task, Vec
 
@@ -56,4 +55,6 @@ def refit_intercepts(task: Task, w: Vec) -> Vec:
     if not (k and np.isfinite(task.grad(w)).all()):
         return w
     intercept_task = _Intercepts(task, w[:-k].astype(np.float64))
+    from dmtl.algorithms.common.refit import refit_on_subspace
+
     return intercept_task.join_parameters(refit_on_subspace(intercept_task, np.eye(k), w[-k:])).astype(w.dtype)

@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from math import ceil, inf
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
@@ -44,15 +44,16 @@ from dmtl.experiment._defence.bounds import (
     has_local_start,
     is_sure_to_personalise,
 )
-from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment._defence.payload import has_unknown_payload
 from dmtl.experiment._defence.safeguard import bind_method, has_built_in_screen
 from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
-from dmtl.experiment._defence.widths import Ball, measure_balls
 from dmtl.network._cuts import find_connected_parts
 from dmtl.screens.piped import Piped
 from dmtl.tasks.logistic import LogisticTask
 from dmtl.tasks.softmax import SoftmaxTask
+
+if TYPE_CHECKING:
+    from dmtl.experiment._defence.widths import Ball
 
 __all__ = ["Guarantee", "assess_guarantee"]
 
@@ -169,6 +170,8 @@ def _assess_force(plan: Plan, limit: ForceLimit, attacker_counts: Mapping[int, i
         curvature = limit.curvature(task)
         return force / curvature if curvature > 0 else inf
 
+    from dmtl.experiment._defence.widths import measure_balls
+
     balls = measure_balls(get_tasks(plan), attacker_counts, find_radius, limit.curvature)
     widest_ball = balls[0]
     if widest_ball.relative_radius < 1:
@@ -220,6 +223,8 @@ def _assess_anchor(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
             "on halves of the rank's rows"
         )
         return Guarantee(Claim(width, _ANY_ATTACKERS, Evidence.PROVED).describe())
+    from dmtl.experiment._defence.widths import measure_balls
+
     balls = measure_balls(
         get_tasks(plan), attacker_counts, lambda rank, task: radius, lambda task: task.strong_convexity
     )
@@ -237,6 +242,8 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
     """
     screen = plan.screen
     degrees = {rank: len(plan.topology.sources(rank)) for rank in attacker_counts}
+    from dmtl.experiment._defence.draws import find_capacity_in_draws
+
     for rank, count in attacker_counts.items():
         if count > find_capacity_in_draws(screen, plan.changing, degrees[rank]):
             return Guarantee(weakness=f"in a draw of the links, Byzantine ranks can outvote the screen of rank {rank}")

@@ -21,7 +21,6 @@ from dmtl.core.task import (
 )
 from dmtl.core.types import Algorithm, Method, Needs, Screen
 from dmtl.experiment._defence.bounds import is_sure_to_personalise
-from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import DEFENDED_RELATIVES
 from dmtl.experiment.specs import describe_screen, make_from_spec, make_screen
@@ -152,6 +151,8 @@ def warn_of_low_degrees(
 
 def warn_of_small_draws(screen: Screen, topology: Topology, changing: ChangingGraph, config: Config) -> list[str]:
     """Return a warning if a screen withstands attackers with all links active, but none with those of some round."""
+    from dmtl.experiment._defence.draws import find_capacity_in_draws
+
     for degree in sorted({len(topology.sources(rank)) for rank in range(topology.size)}):
         if screen.capacity(degree) and not find_capacity_in_draws(screen, changing, degree):
             return [

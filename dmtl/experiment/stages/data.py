@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -18,7 +18,6 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
-from dmtl.data._r_tables import RTable
 from dmtl.data.collective import ROWS, Collective, OwnRanks
 from dmtl.data.partition import check_task_count
 from dmtl.data.pool import Data, Partition, Poison, Pool
@@ -183,8 +182,8 @@ def read_rows(
     else:
         narrow_source = _make_narrow_source(source, data, config) if collective else None
         has_stored_type = narrow_source is not None
-        if collective and collective.delivers and isinstance(source, RTable):
-            full_pool = source.load_together(collective, ranks or _DEFAULT_RANKS, config.seed)
+        if collective and collective.delivers and is_instance_of(source, "dmtl.data._r_tables:RTable"):
+            full_pool = cast(Any, source).load_together(collective, ranks or _DEFAULT_RANKS, config.seed)
         else:
             full_pool = (narrow_source or source).load(ranks or _DEFAULT_RANKS, config.seed)
         pool, partition, rows, assignment = _divide_pool(

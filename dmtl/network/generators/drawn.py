@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, make_rng
-from dmtl.network.generators._regular import draw_regular_edges
 from dmtl.network.generators.common import GraphGenerator, check_connected, check_rank_count, from_edges
 from dmtl.network.spectrum import MAX_DENSE_RANKS
 
@@ -116,6 +115,8 @@ def draw_regular_graph(generator: RandomRegular, ranks: int | None, seed: int, m
     _check_enough_ranks("random-regular", "d", d, n)
     if n * d % 2:
         raise ConfigError(f"'random-regular' with d={d} needs an even number of ranks, got {n}. Use {n + 1}.")
+    from dmtl.network.generators._regular import draw_regular_edges
+
     graph = from_edges(n, draw_regular_edges(d, n, _draw_seed(generator.seed, seed), may_complement))
     advice = "Use d of at least 3, or give another seed."
     check_connected(graph, f"'random-regular' with d={d} and {n} ranks", advice)

@@ -31,7 +31,6 @@ from dmtl.experiment.config import get_true_format
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
-from dmtl.results._model._extrapolation import record_training_moments
 from dmtl.results._model._tensors import pack_tensors
 from dmtl.results._model.model_choice import is_single_model_method
 
@@ -128,7 +127,11 @@ def _assemble_model(
         model = record_count_limits(model, node.task)
     # A compressor may add noise for privacy, which exact moments would undo.
     has_moments = facts.method in ("mixed-model", "empirical-bayes") and not config.compressor
-    return record_training_moments(model, node.task) if has_moments else model
+    if not has_moments:
+        return model
+    from dmtl.results._model._extrapolation import record_training_moments
+
+    return record_training_moments(model, node.task)
 
 
 def _split_inference(

@@ -15,7 +15,6 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms._alone import LocalFit, LocalFits, fit_alone_with_cache
-from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.limiting_step import limit_model
 from dmtl.algorithms.wrappers._personalised.nearest_step import GroupStep, personalise_by_groups
 from dmtl.algorithms.wrappers.wrapped import Wrapped
@@ -185,6 +184,8 @@ class Personalised(Wrapped[State]):
             )
         # Without neighbours' models, two copies of the method's model stand in. They allow only a small move.
         models = state.models[state.is_heard] if state.sends_models else np.array([state.x, state.x])
+        from dmtl.algorithms.wrappers._personalised.last_step import personalise
+
         return personalise(task._include_held_out_rows(), local, models.astype(np.float64), self.ranks).astype(
             state.x.dtype
         )
