@@ -4,7 +4,8 @@
     python benchmarks/robustness/five_sets.py [--sets school wisdm] [--seeds 701 702]
 
 The script prints a row for each run. benchmarks/defence.md describes the runs and has their summaries. Finished runs
-are kept in .cache/ until the table is printed, so the same command goes on after an interruption.
+are kept in .cache/ until the table is printed, so the same command goes on after an interruption. The seconds that the
+runner stores then omit the earlier runs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""What ``make benchmarks`` measures."""
+"""What ``make benchmarks`` measures.
+
+To add a table, write a script that prints it as Markdown, and name its command here. Put the lines
+``<!-- table NAME -->`` and ``<!-- end -->`` into its page, and run ``make benchmarks PAGE=NAME``. From then on, a test
+fails if the page differs from the stored rows.
+"""
 
 FIVE_SETS = "five-sets"
 REAL_TABLES = {
