@@ -45,14 +45,20 @@ def test_a_loop_with_weight_decay_keeps_its_gain():
     assert late < 1.05 * early
 
 
-def test_the_ridge_takes_a_bounded_share_of_a_weight_that_no_row_needs():
+def train_without_features(method, is_borrowed=False):
+    """Return a model before and after a late round on rows of zeros, where only the ridge moves the first layer."""
     site = make_sites()[0]
     rows = site.parts.train
     blind = replace(site, parts=site.parts._replace(train=rows._replace(x=0 * rows.x)))
     start = blind.start(np.random.default_rng(0))
     view = dmtl.plan(dmtl.Config(), ranks=2).node(0).view
     moments = Moments(0 * start, 0 * start, 1000)
-    trained, _ = MedianPull(step_size=0.01, trust_majority=True).train(start, moments, blind, view, 0)
+    trained, _ = method.train(start, moments, blind, view, 0, start if is_borrowed else None)
+    return start, trained
+
+
+def test_the_ridge_takes_a_bounded_share_of_a_weight_that_no_row_needs():
+    start, trained = train_without_features(MedianPull(step_size=0.01, trust_majority=True))
     lost = 1 - trained[:1024] / start[:1024]
     assert 0 < lost.min() <= lost.max() <= 10 / (2 * 1000)
 
@@ -65,13 +71,7 @@ def test_late_rounds_have_a_bounded_weight_in_the_agreement():
 
 
 def test_the_ridge_takes_nothing_of_the_borrowed_part():
-    site = make_sites()[0]
-    rows = site.parts.train
-    blind = replace(site, parts=site.parts._replace(train=rows._replace(x=0 * rows.x)))
-    start = blind.start(np.random.default_rng(0))
-    view = dmtl.plan(dmtl.Config(), ranks=2).node(0).view
-    moments = Moments(0 * start, 0 * start, 1000)
-    trained, _ = MedianPull(trust_majority=True).train(start, moments, blind, view, 0, borrowed=start)
+    start, trained = train_without_features(MedianPull(trust_majority=True), is_borrowed=True)
     np.testing.assert_array_equal(trained[:1024], start[:1024])
 
 
