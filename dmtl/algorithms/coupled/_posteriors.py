@@ -1,7 +1,7 @@
 """The posterior of a task's model under a normal prior around a centre, where the prior's variances are uncertain.
 
 A model has slopes and a *level*, which is the score of the task's mean row. The rows can move the slopes only within
-their span, so the rows are decomposed only once, and a round is linear in the number of features.
+their span, so only new scales need a new decomposition, and a round is linear in the number of features.
 
 A *vote* is a rank's estimate of two log variances. The first is the variance which the deviation of all slopes adds to
 the score of a standardised row, and the second is the variance of the level. The agreed vote is the centre of a prior
