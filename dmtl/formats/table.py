@@ -47,7 +47,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 12
+FORMAT = 13
 """The format that this version writes."""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """Before this format, a rank of a large mixed model kept its nearest tasks and no common sample."""
@@ -217,6 +217,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     },
     11: {},
     12: {},
+    13: {},
 }
 """The value that each added setting had in all earlier formats.
 
@@ -250,5 +251,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
         "*.record.initial_losses",
         "*.record.learnt_rows",
     ),
+    13: (),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""
