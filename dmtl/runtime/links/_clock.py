@@ -8,12 +8,16 @@ only loops that read it at least every ``LONGEST_GAP`` seconds.
 
 from __future__ import annotations
 
-from time import monotonic
+from time import monotonic, sleep
 
-__all__ = ["LONGEST_GAP", "read_waiting_clock"]
+__all__ = ["LONGEST_GAP", "pause_polling", "read_waiting_clock"]
 
 LONGEST_GAP = 0.5
 """The maximum advance in seconds between two readings. The clock always advances, so every wait still ends."""
+
+_SPIN_SECONDS = 3e-3
+"""A wait does not sleep during its first seconds, because even the shortest sleep takes about 0.1 ms."""
+_LONGEST_PAUSE = 2e-3
 
 _last_reading = (monotonic(), 0.0)
 """The real time and the time of this clock. They are one object, so that threads and signal handlers need no lock."""
@@ -27,3 +31,9 @@ def read_waiting_clock() -> float:
     time = last_time + min(real_time - last_real_time, LONGEST_GAP)
     _last_reading = (real_time, time)
     return time
+
+
+def pause_polling(idle_seconds: float) -> None:
+    """Sleep between two polls of a wait in which nothing has come for ``idle_seconds``, for up to 2 % of that time."""
+    if idle_seconds > _SPIN_SECONDS:
+        sleep(min(idle_seconds / 50, _LONGEST_PAUSE))

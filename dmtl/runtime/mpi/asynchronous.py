@@ -50,7 +50,7 @@ from dmtl.runtime.mpi.world import install_abort_hook
 
 __all__ = ["AsynchronousExchange", "connect_async"]
 
-_PAUSE = 1e-4
+_PAUSE = 1e-3
 """The seconds between two polls by a rank that has finished and waits for its neighbours."""
 
 

@@ -10,7 +10,7 @@ mailbox stays silent, and the round goes on. Nothing here is collective.
 ``Requests.prepare_all_links`` returns has to be passed to ``wait`` before its buffers are used again.
 
 *Waits.* ``Connections.wait`` is the only one. It tests the requests in a loop: MPI_Waitall costs as much, and between
-two tests this rank can check the clock, signals and unexpected messages. Its wait for a neighbour ends
+two tests this rank can sleep, or check the clock, signals and unexpected messages. Its wait for a neighbour ends
 
 * when the requests of that edge are complete;
 * when MPI reports an error on them: the neighbour is dead, or its message too long;
@@ -51,7 +51,7 @@ from numpy.typing import NDArray
 from dmtl.core.errors import RevokedError, TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
-from dmtl.runtime.links._clock import read_waiting_clock
+from dmtl.runtime.links._clock import pause_polling, read_waiting_clock
 from dmtl.runtime.links.failures import (
     DIED,
     FLOODS,
@@ -88,6 +88,12 @@ _HEARTBEAT_BYTES = 2
 
 POLLS = 100
 """The number of times that the requests are tested before the clock is first read."""
+_POLLS_PER_PAUSE = 3
+"""The number of tests between two sleeps of a long wait. A test may only fetch the message that the next one finds."""
+_COPIED_BYTES_PER_SECOND = 2e8
+"""A low estimate of the speed of shared memory. MPI moves a long message only while both ends poll, so no rank sleeps
+until the messages that have begun to arrive can have been copied.
+"""
 POLL_SECONDS = 0.02
 """The seconds between two checks of the neighbours during a wait."""
 CHECK_ROUNDS = 64
@@ -315,6 +321,8 @@ class Connections:
         """The time at which the last heartbeat of each neighbour was received."""
         # The remaining attributes describe the present wait.
         self._wait_start_time = 0.0
+        self._matched_bytes = 0
+        """The size of the message that was matched last."""
         self._next_poll = self._next_heartbeat = self._next_warning = 0.0
         self._chain_lengths: dict[int, int] = {}
         """The length of the chain of waiting ranks in the last heartbeat of each neighbour."""
@@ -396,16 +404,23 @@ class Connections:
         self._next_warning = now + self._stall_warning if self._stall_warning else float("inf")
         self._chain_lengths.clear()
         self._skip_times.clear()
+        idle_start_time = now
+        request_count = 0
         while True:
             try:
-                if self._match_arrivals(batch) and _test_all(batch.requests, batch.statuses):
-                    return
+                for _ in range(_POLLS_PER_PAUSE):
+                    if self._match_arrivals(batch) and _test_all(batch.requests, batch.statuses):
+                        return
             except MPI.Exception as error:
                 batch = self._drop_failed_edges(batch, error)
             now = read_waiting_clock()
             if now >= self._next_poll:
                 self._next_poll = now + POLL_SECONDS
                 batch = self._drop_faulty_neighbours(batch, now)
+            if len(batch.requests) != request_count:
+                request_count = len(batch.requests)
+                idle_start_time = now + request_count * self._matched_bytes / _COPIED_BYTES_PER_SECOND
+            pause_polling(now - idle_start_time)
 
     def _match_arrivals(self, batch: Batch) -> bool:
         """Begin to receive the long messages that have arrived, and return whether all have.
@@ -420,6 +435,7 @@ class Connections:
                 if status.Get_elements(MPI.BYTE) > self._mailbox.sent.nbytes:
                     self._give_up(source, TOO_LONG)
                 else:
+                    self._matched_bytes = self._mailbox.sent.nbytes
                     batch.add(source, message.Irecv(self._rows[source]))
         return not batch.unmatched
 

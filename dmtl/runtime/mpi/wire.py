@@ -62,6 +62,7 @@ class _Rooms(Connections):
                 if length > self.rooms[source].nbytes:
                     self.give_up(source, TOO_LONG)
                 else:
+                    self._matched_bytes = length
                     batch.add(source, message.Irecv([self.rooms[source], MPI.BYTE]))
         # Sends to a rank that was given up just now would never end.
         for index in reversed(range(len(batch.peers))) if self.lost else ():
