@@ -24,8 +24,8 @@ Each change to a released interface needs the following step.
 * If a key of JSON output gets another name, add a line to ``dmtl/legacy/keys.py``.
 * If a component gains a setting, put it last, with a default. If subclasses have settings after it, name it in their
   ``_inserted_settings``.
-* If a change leads to other models, add a setting that can select the former behaviour, and let ``dmtl/formats/``
-  select it for earlier formats.
+* If a correction leads to other models, add a row to ``CORRECTIONS`` of ``dmtl/results/earlier/corrections.py``.
+* If any other change does, add a setting for the former behaviour, which ``dmtl/formats/`` selects for earlier formats.
 """
 
 from __future__ import annotations

@@ -749,10 +749,6 @@ FORMER_NAMES = {
     "results.claim": {"claim": "claim_start", "last_start": "find_last_start_number"},
     "results.earlier.corrections": {
         "correction": "describe_correction",
-        "describe_stopped_fit": "describe_fit_correction",
-        "describe_stopped_personalising": "describe_personalising_correction",
-        "describe_stopped_screen": "describe_screen_correction",
-        "describe_stopped_wrapper": "describe_wrapper_correction",
         "frees_intercepts": "has_freed_intercepts",
         "starts_anew": "can_restart_from_models",
     },

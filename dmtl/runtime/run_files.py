@@ -29,17 +29,8 @@ from dmtl.results.checkpoints import (
     check_same_settings,
     choose_resume_round,
     find_ranks_out_of_step,
-    read_saved_settings,
 )
 from dmtl.results.claim import check_claim, claim_start, find_last_start_number
-from dmtl.results.earlier.corrections import (
-    describe_fit_correction,
-    describe_local_fit_correction,
-    describe_personalising_correction,
-    describe_screen_correction,
-    describe_vote_correction,
-    describe_wrapper_correction,
-)
 from dmtl.results.folder import (
     PRIVATE_MODE,
     check_folder_free,
@@ -235,15 +226,6 @@ class RunFiles(Observer):
             run.notify(f"{self.folder} is finished already: all {config.rounds} rounds are done{death_note}")
             return False
         run.notify(f"{self.folder} goes on from round {first_round}")
-        if note := (
-            describe_fit_correction(read_saved_settings(self.folder))
-            or describe_personalising_correction(self._plan)
-            or describe_local_fit_correction(self._plan)
-        ):
-            run.notify(note, warning=True, urgent=backend.first)
-        for describe in (describe_screen_correction, describe_wrapper_correction, describe_vote_correction):
-            if note := describe(self._plan):
-                run.notify(note)
         if own_start_rounds:
             start_list = join_first_items(
                 [f"rank {rank} from its own round {round}" for rank, round in own_start_rounds.items()], 8

@@ -237,7 +237,7 @@ class Runner:
 
     def _report_plan_notes(self) -> None:
         """Pass the plan's notes and warnings about the data and the settings to the observers."""
-        if self.backend.first and (correction_warning := describe_correction(self.plan, self.nodes[0])):
+        if self.backend.first and (correction_warning := describe_correction(self.plan)):
             self.notify(correction_warning, warning=True, urgent=True)
         graph_file_note = getattr(self.plan.topology.given, "graph", {}).get("as_read")
         for note in filter(None, [graph_file_note, *self.plan.pool.notes[:-1], describe_target(self.plan)]):
@@ -423,7 +423,7 @@ class Runner:
                 self.files.folder, plan.topology.size, plan.byzantine, plan.last_third, is_minimising_loss(plan)
             )
         elif is_minimising_loss(plan):
-            keys = ("stream", "start_from", "rounds", "personalise", "stop", "tune")
+            keys = ("algorithm", "stream", "start_from", "rounds", "personalise", "stop", "tune")
             settings = {key: getattr(plan.config, key) for key in keys} | {"byzantine": plan.byzantine}
             is_complete = outcome.round == plan.config.rounds
             losses = (self._first_losses, self._earlier_losses, self._last_losses)

@@ -17,6 +17,7 @@ from dmtl._inputs.kinds import Kind, find_kind
 from dmtl._inputs.text import escape_controls, escape_csv_cell
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FIRST_FORMAT_WITH_T_TESTS
+from dmtl.results.earlier.corrections import CORRECTED_RUN
 from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.study._comparison import Note, list_replacements
 from dmtl.study._figures import choose_width, write_table_figure
@@ -48,6 +49,7 @@ RESULTS_FILE = "results.csv"
 """The file with a line for each run and rank."""
 NOTES_FILE = "table-notes.txt"
 """The file with all notes on the table, and with the warnings of all runs."""
+_CORRECTED_STUDY = "New runs are corrected and stored ones are not, so repeat the study with another --out."
 _SHOWN_IN_TABLE = (Kind.FORCED, Kind.UNBOUNDED, Kind.VOID_BOUND, Kind.DEGENERATE)
 """The warnings for which the table has a mark or a note."""
 
@@ -103,7 +105,10 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
     check_layout(layout, grid.over, with_reference=bool(grid.references))
     layout = _complete_layout(grid, layout, bool(choose_metrics_by_data(results, layout)))
     table = summarise_results(results, grid.over, layout, format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS)
-    table = table._replace(notes=[*(Note(text, is_essential=False) for text in grid.notes), *table.notes])
+    notes = [Note(text, is_essential=False) for text in grid.notes]
+    if grid.corrections:
+        notes.append(Note(f"An earlier release began this study. {_CORRECTED_STUDY}"))
+    table = table._replace(notes=[*notes, *table.notes])
     return (
         restore_former_stars(table, results)
         if format_version < FIRST_FORMAT_WITH_T_TESTS and not table.parts
@@ -136,7 +141,10 @@ def list_warnings(grid: Grid, runs: Iterable[Done], format_version: int, is_comp
         for text in run.warnings
         if is_complete or not (find_kind(text) in _SHOWN_IN_TABLE or text in list_replacements(run.taken))
     ]
+    texts = [text for text in texts if not (grid.corrections and text.startswith(CORRECTED_RUN))]
     warnings = [f"in {count}{example}: {text}" for count, example, text in _group_similar_sentences(texts)]
+    if grid.corrections:
+        warnings.append(f"an earlier release began this study. {' '.join(grid.corrections)} {_CORRECTED_STUDY}")
     methods = [split_method_and_screen(value)[0] for value in grid.over.get("algorithm", ())]
     has_several_cells = len(set(methods)) < len(methods) or grid.over.keys() - {"algorithm", "data"}
     if has_several_cells and format_version < FIRST_FORMAT_WITH_MATCHED_CELLS:

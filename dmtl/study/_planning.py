@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -20,7 +21,8 @@ from dmtl.experiment._shorthands import SHORTHANDS
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import list_component_names, look_up_alias
-from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES, FIRST_FORMAT_WITH_MATCHED_CELLS
+from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES, FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
+from dmtl.results.earlier.corrections import list_corrections
 from dmtl.study._common_plans import has_common_reference, make_data_key
 from dmtl.study._comparison import Outline, drop_common_settings, outline_config
 from dmtl.study._references import (
@@ -178,8 +180,19 @@ def plan_study(
             linear_references[references[key]] = reference_config
     runs |= linear_references  # Parts take runs in turns, and none should get only these cheap ones.
     asked = drop_common_settings(requested_outlines)
-    grid = Grid(grid_values, labels_by_run, references, runs, asked, notes, hash_cells(study, read_options, mpi))
+    corrections = _collect_corrections(runs.values()) if format_version < FORMAT else []
+    cell_digests = hash_cells(study, read_options, mpi)
+    grid = Grid(grid_values, labels_by_run, references, runs, asked, notes, cell_digests, corrections)
     return StudyPlan(grid, inferences, refusals, unplanned_runs, max_ranks)
+
+
+def _collect_corrections(raw_configs: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the sentences of the corrections that affect these runs, of which only the first seed is planned."""
+    sentences = []
+    for config in map(parse_config, raw_configs):
+        with suppress(ConfigError):  # A refused run has no figures.
+            sentences += [] if config.seed else list_corrections(plan(config))
+    return [*dict.fromkeys(sentences)]
 
 
 def hash_cells(study: Study, read_options: Reader, mpi: bool) -> list[str]:

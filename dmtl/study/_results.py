@@ -104,6 +104,8 @@ class Grid(NamedTuple):
     """Sentences on the settings that the study itself has chosen for its runs."""
     cells: Sequence[str] = ()
     """A digest of the stated settings of each combination. Releases up to 0.11.0 did not store them."""
+    corrections: Sequence[str] = ()
+    """Sentences on those corrections since the study's format that affect any of its runs."""
 
     def relabel(self, labels: Mapping[str, str]) -> Grid:
         """Return the grid with each value of a varied setting replaced by its entry in ``labels``."""

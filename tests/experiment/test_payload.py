@@ -10,7 +10,7 @@ import dmtl
 from dmtl.core._needs import Payload
 from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment.registry import find_component, list_component_names
-from dmtl.results.earlier.corrections import describe_wrapper_correction
+from dmtl.results.earlier.corrections import describe_correction
 from dmtl.runtime.runner import Runner
 from dmtl.study.runs import run_once
 
@@ -122,4 +122,4 @@ def test_screened_gradients_have_no_guarantee_without_the_last_step(screen):
 def test_format_9_keeps_its_screen_and_names_a_corrected_last_step(algorithm, is_corrected):
     run = plan(algorithm, format=9)
     assert run.config.screen[-1]["name"] == "anchored-median"
-    assert ("not models" in describe_wrapper_correction(run)) == is_corrected
+    assert ("not models" in describe_correction(run)) == is_corrected

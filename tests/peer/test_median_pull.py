@@ -77,7 +77,7 @@ def test_a_state_whose_checks_took_votes_away_goes_on_with_the_corrected_rule_an
     for _, state in earlier:
         for group in state["models"].values():
             del group["keeps_votes"], group["probes"]["0.borrowed"], group["record"]["mean_scores"]
-    with pytest.warns(UserWarning, match="corrected rule"):
+    with pytest.warns(UserWarning, match="most of the votes"):
         resumed = train(rounds=range(2, 4), resumed=earlier)
     (group,) = resumed[0][1]["models"].values()
     assert group["probes"]["0.borrowed"].any()

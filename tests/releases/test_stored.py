@@ -140,19 +140,17 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
     enter(release, name)
     before = contents(name)
     said = [ran("run", "-q", "--config", f"{name}/config.toml", "--out", "again"), ran("run", "-q", "--resume", name)]
+    assert said[0] == said[1]
     if (release, name) in CORRECTED:
         assert all(len(text.splitlines()) == 1 and "format 1" in text for text in said)
     elif name in ("held-out", "trusting-network", "cautious-network") and release in WITH_LOST_VOTES:
-        assert all(len(text.splitlines()) == 1 and "corrected rule" in text for text in said)
+        assert all(len(text.splitlines()) == 1 and "most of the votes" in text for text in said)
         wanted = known(release)["runs"][name]
         assert np.linalg.norm(np.subtract(models(Path(name)), wanted)) < 0.25 * np.linalg.norm(wanted)
     else:
-        has_other_effects = (release, name) == ("0.4.0", "mixed")
         is_corrected = name == "mixed" and release in ("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
-        expected = [has_other_effects or None, is_corrected or None]
-        if release == "0.11.0" and name in ("learnt-strength", "personalised"):
-            expected = [True, True]
-        assert [("corrected estimator" in text) if text else None for text in said] == expected
+        assert ("extreme slopes" in said[0]) == is_corrected
+        assert not said[0] or "corrected estimator" in said[0]
         wanted = known(release)["runs"][name]
         if is_corrected:  # It must reach the models of a new run on the same rows, with the caution of its release.
             caution = "" if release in ("0.7.0", "0.8.0") else ":trust_majority=false"

@@ -91,12 +91,10 @@ def upgrade_state(
     state = _select_paths(initial_state, added_patterns) | {
         _rename_path(path, initial_state): array for path, array in stored_arrays.items()
     }
-    if not (plan and plan.config.format == 1 and can_restart_from_models(plan, node)):
+    if not (plan and plan.config.format == 1 and can_restart_from_models(plan)):
         return state
     if all(path in state and has_matching_layout(state[path], template) for path, template in initial_state.items()):
-        return state | _select_paths(
-            initial_state, _PENALTY_DEPENDENT_PATHS if has_freed_intercepts(plan, node) else ()
-        )
+        return state | _select_paths(initial_state, _PENALTY_DEPENDENT_PATHS if has_freed_intercepts(plan) else ())
     if "model.x" in state and has_matching_layout(state["model.x"], initial_state["model.x"]):
         return {**make_initial_state(state["model.x"]), "round": state.get("round")}
     return state

@@ -17,7 +17,7 @@ from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Quadratic
 from dmtl.data import Dataset
 from dmtl.results._advice import advise_if_worse_than_alone
-from dmtl.results.earlier.corrections import describe_personalising_correction
+from dmtl.results.earlier.corrections import describe_correction
 from dmtl.runtime.runner import Runner
 from dmtl.tasks import LeastSquares, Logistic, Poisson, Softmax
 from tests.support import commands
@@ -271,14 +271,14 @@ def test_a_run_of_format_8_with_two_classes_names_its_corrected_last_step(tmp_pa
     stored.write_text(stored.read_text().replace("format = 13", f"format = {number}"))
     resumed = commands.dmtl("run", "--resume", str(tmp_path / "run"), "--rounds", "3")
     assert resumed.code == 0, resumed.stderr
-    assert ("release 0.8.0 began this run" in resumed.stderr) == is_corrected
-    assert ("local classifiers weigh" in " ".join(resumed.stderr.split())) == (number == 9)
+    assert ("last step now personalises" in " ".join(resumed.stderr.split())) == is_corrected
+    assert ("local classifiers weigh" in " ".join(resumed.stderr.split())) == (loss == "logistic")
 
 
 def test_a_wide_run_of_format_8_names_its_corrected_last_step():
     settings = {"data": "digits", "ranks": 4, "algorithm": "diffusion", "personalise": True}
-    warnings = [describe_personalising_correction(dmtl.plan(dmtl.load(settings | {"format": n}))) for n in (8, 9)]
-    assert [*map(bool, warnings)] == [True, False]
+    warnings = [describe_correction(dmtl.plan(dmtl.load(settings | {"format": n}))) for n in (8, 9)]
+    assert ["last step now personalises" in warning for warning in warnings] == [True, False]
 
 
 def test_a_time_limit_ends_with_the_last_step(tmp_path):

@@ -16,7 +16,7 @@ from dmtl.algorithms import Diffusion
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core.types import Algorithm, Method
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.results.earlier.corrections import describe_wrapper_correction
+from dmtl.results.earlier.corrections import describe_correction
 from tests.contracts.test_observing import FAULTS, RUN, run, stack_models
 from tests.support.networks import quadratics
 
@@ -100,5 +100,5 @@ def test_a_method_ends_by_itself_despite_a_stopping_rule():
     ],
 )
 def test_a_stopped_run_of_an_earlier_release_says_that_it_is_corrected(settings, is_corrected):
-    assert bool(describe_wrapper_correction(plan_for_runner(load(RUN | settings | {"format": 9})))) == is_corrected
-    assert not describe_wrapper_correction(plan_for_runner(load(RUN | settings)))
+    assert bool(describe_correction(plan_for_runner(load(RUN | settings | {"format": 9})))) == is_corrected
+    assert not describe_correction(plan_for_runner(load(RUN | settings)))
