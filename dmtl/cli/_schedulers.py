@@ -9,7 +9,7 @@ import re
 import shlex
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from dmtl.core.errors import ConfigError
@@ -233,6 +233,18 @@ class Scheduler:
     """The variable that names the file of the job's nodes. It is set if many builds of Open MPI lack this scheduler."""
     prelude: str = ""
     """The shell lines that ``again`` needs. They may correct ``$limit``, the job's time limit in seconds."""
+    misread_times: Mapping[str, str] = field(default_factory=dict)
+    """The patterns of the times that this scheduler reads otherwise than Slurm, each with its reading."""
+
+    def describe_time(self, time: str) -> str:
+        """Return a sentence on how ``--time`` is read if this scheduler would read it otherwise, or an empty string."""
+        for pattern, reading in self.misread_times.items():
+            if re.fullmatch(pattern, time):
+                return (
+                    f"--time {time} is read as {parse_time_limit(time) / 60:g} minutes, as Slurm does, whereas "
+                    f"{self.name} would read {reading}. Write hours:minutes:seconds, as in 12:00:00."
+                )
+        return ""
 
     def format_user_directives(self, job: Job) -> list[str]:
         """Return the directives of the user; raise ConfigError for one that would break the script."""
@@ -345,11 +357,13 @@ SCHEDULERS = {
         *("PBS", "qsub", "PBS_ARRAY_INDEX", "submit_again", False, _format_pbs_directives, "#PBS"),
         reserved={"-J": "--array"},
         prelude=_PBS_PRELUDE,
+        misread_times={r"\d+": "seconds"},
     ),
     "lsf": Scheduler(
         *("LSF", "bsub <", "LSB_JOBINDEX", f"exit {_REQUEUE_EXIT_CODE}", False, _format_lsf_directives, "#BSUB"),
         reserved={"-J": "--job-name and --array", r"-W(?!e)": "--time", "-Q": "the other directives only"},
         hosts="LSB_DJOB_HOSTFILE",
+        misread_times={r"\d+:\d+": "hours:minutes"},
     ),
 }
 """The schedulers by the name of their dmtl command."""

@@ -132,6 +132,8 @@ def print_script(
     Raises ConfigError or CompatibilityError for settings that cannot run, ResultsError if a file cannot be written.
     """
     out = options.pop("out")
+    if warning := SCHEDULERS[name].describe_time(options["time"] or ""):
+        print_notice(warning, warning=True)
     for prefix in (["dmtl"], ["python", "-m", "dmtl"], ["python3", "-m", "dmtl"]):
         if any(list(arguments[: len(prefix) + 1]) == [*prefix, command_name] for command_name in commands):
             arguments = arguments[len(prefix) :]

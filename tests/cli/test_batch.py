@@ -561,3 +561,13 @@ def test_every_rank_has_a_place_and_no_node_is_idle(ranks, nodes, cores):
         assert job.ranks_per_node * (nodes - 1) < ranks <= job.ranks_per_node * nodes
         assert job.slots * job.threads <= (cores or job.ranks_per_node)
         assert job.slots == job.ranks_per_node or job.threads == 1
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "time", "minutes"),
+    [("lsf", "12:00", 12), ("pbs", "3600", 3600), ("lsf", "720", 0), ("pbs", "12:00", 0), ("slurm", "12:00", 0)],
+)
+def test_a_time_that_the_scheduler_would_read_otherwise_is_explained(scheduler, time, minutes):
+    done = dmtl(scheduler, "--ranks", "2", "--time", time, "--", "python", "-V")
+    assert done.code == 0
+    assert re.findall(r"read as (\d+) minutes", done.stderr) == [str(minutes)] * bool(minutes)

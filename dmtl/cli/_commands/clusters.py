@@ -92,6 +92,7 @@ def slurm(arguments: tuple[str, ...], **options: Any) -> None:
 def pbs(arguments: tuple[str, ...], **options: Any) -> None:
     """Write a batch script for PBS.
 
+    The script is for OpenPBS and PBS Professional, and not for Torque.
     The options have the meaning that 'dmtl slurm --help' explains.
     """
     _print_script("pbs", arguments, options)
