@@ -88,6 +88,8 @@ class Arrays(Data):
         layouts = own.ask("arrays", lambda _: own_layout, _Layout)
         _check_widths(layouts)
         if self._classify:
+            if own.collective.size > 1 and len(self.tasks) == 1:
+                Gate(MIN_COUNT).warn_of_rare_classes(self._y, f"rank {own.ranks[0]}")
             own_classes: list[_Label] = [*self.classes.tolist()]
             classes_by_rank = own.ask("targets", lambda _: own_classes, list[_Label])
             self.classes = np.unique([label for classes in classes_by_rank for label in classes])

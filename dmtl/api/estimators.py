@@ -28,6 +28,7 @@ from dmtl.data.tables.table import Text
 from dmtl.experiment._defence.budget import fill_budgets
 from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment._planner.rank_order import can_name_nodes
+from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.settings import apply_overrides, merge_options
@@ -655,4 +656,6 @@ def _describe_too_few_rounds(plan: Plan, outcome: Outcome) -> str:
     two_thirds_index = int(np.searchsorted(outcome.history["round"], 2 * config.rounds // 3, side="right")) - 1
     losses = zip(plan.held, outcome.history["loss"][[0, two_thirds_index, -1]].T.tolist(), strict=True)
     honest_losses = [curve for rank, curve in losses if rank not in plan.byzantine]
-    return describe_unconverged(config.rounds, honest_losses, bool(plan.byzantine), has_unbounded_attack(plan))
+    return describe_unconverged(
+        config.rounds, honest_losses, bool(plan.byzantine), has_unbounded_attack(plan), has_epsilon(config.algorithm)
+    )

@@ -36,7 +36,7 @@ class Method(Component, ABC):
     self_contained: ClassVar[bool] = False
     """Whether the method has its own screen and learns its own ridge, so that there is nothing to choose or tune."""
     _default_rounds: ClassVar[int] = 0
-    """The length of a run without ``rounds``, for a method that trains neural networks, whose loss keeps falling."""
+    """The length of a run without ``rounds``, for a method that cannot test convergence, as on neural networks."""
     _preferred_screen: ClassVar[str] = ""
     """The screen that ``--screen auto`` tries first where tasks differ, or 'average' if the method defends itself."""
     _screen_for_few_rows: ClassVar[str] = ""

@@ -17,6 +17,7 @@ The thresholds follow ``nfilter.tab`` and ``nfilter.glm`` of DataSHIELD.
 from __future__ import annotations
 
 import re
+import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple, TypeVar
@@ -70,6 +71,18 @@ class Gate(NamedTuple):
     def select_frequent(self, values: Sequence[T], counts: Sequence[int]) -> list[T]:
         """Return the values that are frequent enough to be disclosed, given the number of rows that have each."""
         return [value for value, count in zip(values, counts, strict=True) if count >= self.min_count]
+
+    def warn_of_rare_classes(self, labels: Vec, site: str) -> None:
+        """Warn a site that is about to send all its class ``labels`` (m,), if one has too few rows.
+
+        The warning quotes no label, because launchers pass it on.
+        """
+        if (np.unique(labels, return_counts=True)[1] < self.min_count).any():
+            warnings.warn(
+                f"{site} is about to send all sites a class label that fewer than {self.min_count} of its rows have. "
+                "To keep such labels at the site, merge rare classes or leave out their rows.",
+                stacklevel=2,
+            )
 
     def redact(self, note: str) -> str:
         """Return a file reader's note without the text from its first to its last quotation mark.

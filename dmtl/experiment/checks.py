@@ -127,7 +127,7 @@ def _check_method_on_graph(
     if Needs.UNDIRECTED in method.needs and topology.directed:
         raise CompatibilityError(
             f"{name!r} needs an undirected graph and {graph_name!r} is directed. "
-            f"Use {format_methods_without(Needs.UNDIRECTED)}, or make the links go both ways."
+            f"Use {_format_alternatives(method, Needs.UNDIRECTED)}, or make the links go both ways."
         )
     # Uniform weights are doubly stochastic on a regular graph, but not in the rounds of a changing one.
     has_uneven_weights = config.time_varying is not None and config.weights == "uniform"
@@ -147,6 +147,11 @@ def _check_method_on_graph(
         else:
             warnings += _raise_unless_forced(shortfalls, config)
     return [*warnings, *_check_stability(method, topology, config)]
+
+
+def _format_alternatives(method: Method, need: Needs) -> str:
+    """Return the methods that lack a requirement of this one, and say so if they also lack its privacy."""
+    return format_methods_without(need) + " (without privacy)" * (Needs.CLIPPING in method.needs)
 
 
 def _check_cnn(config: Config) -> list[str]:
@@ -416,7 +421,7 @@ def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: C
         if need in algorithm.needs and not isinstance(task, ability):
             raise CompatibilityError(
                 f"{name!r} {reason}, which rank {rank}'s {name_task(task)} does not support. "
-                f"Use the task {format_tasks_with(ability)}, or the algorithm {format_methods_without(need)}."
+                f"Use the task {format_tasks_with(ability)}, or the algorithm {_format_alternatives(method, need)}."
             )
     if Needs.DUAL in algorithm.needs and isinstance(task, LinearTask) and task.ridges is not None:
         raise CompatibilityError(

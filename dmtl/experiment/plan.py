@@ -45,6 +45,7 @@ from dmtl.experiment._planner.rounds import agree_on_rounds, decide_rounds
 from dmtl.experiment._planner.scales import decide_scales
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment._planner.strength import decide_strength
+from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.config import Config, Planning, get_true_format
 from dmtl.experiment.solvers import count_batches, decide_solver
@@ -154,6 +155,10 @@ def _make_plan(
     draft = Draft(log, rules, caller.has_runner, partial(_plan_method, facts))
     run = _run_method_planner(method, draft)
 
+    if has_epsilon(run.config.algorithm):
+        from dmtl.experiment._planner.privacy import check_privacy  # Other runs need not load it.
+
+        run = check_privacy(run)
     run = decide_exact_local(run, log, facts, draft.plan_method)
     run = agree_on_rounds(run, facts)
     run = decide_evaluations(run)

@@ -121,7 +121,11 @@ def count_steps_to_converge(task: Task, config: Config) -> int:
 
 
 def describe_unconverged(
-    rounds: int, losses: Sequence[Sequence[float]], is_attacked: bool = False, is_unbounded: bool = False
+    rounds: int,
+    losses: Sequence[Sequence[float]],
+    is_attacked: bool = False,
+    is_unbounded: bool = False,
+    is_private: bool = False,
 ) -> str:
     """Return a warning if the training losses still changed in the last third of a run, or an empty string.
 
@@ -131,7 +135,7 @@ def describe_unconverged(
     if abs(_average_change(losses, INITIAL_LOSS_SHARE, VOTE)) <= MAX_CONVERGED_CHANGE:
         return ""
     change = measure_change(losses)
-    advice = advise_on_rounds(change, is_attacked, f"Give more, as --rounds {3 * rounds}.", is_unbounded)
+    advice = advise_on_rounds(change, is_attacked, f"Give more, as --rounds {3 * rounds}.", is_unbounded, is_private)
     return (
         f"the models have {NOT_CONVERGED} after {rounds} rounds: the training losses {describe_change(change)} in the "
         f"last third. {advice}"
@@ -139,7 +143,11 @@ def describe_unconverged(
 
 
 def advise_on_rounds(
-    change: float, is_attacked: bool, usual_advice: str = "Try more --rounds.", is_unbounded: bool = False
+    change: float,
+    is_attacked: bool,
+    usual_advice: str = "Try more --rounds.",
+    is_unbounded: bool = False,
+    is_private: bool = False,
 ) -> str:
     """Return the advice for losses that still ``change``.
 
@@ -148,6 +156,8 @@ def advise_on_rounds(
     """
     if is_unbounded:
         return "The attack is not bounded, so more rounds can make the models worse."
+    if is_private:
+        usual_advice = "More updates would raise the total epsilon."
     return "Under attack, more rounds can add to the harm." if is_attacked and change > 0 else usual_advice
 
 

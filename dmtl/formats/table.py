@@ -126,6 +126,8 @@ FIRST_FORMAT_WITH_HEEDED_SETTINGS = 12
 """A stated ``l2`` keeps the strength fixed under ``--screen auto``, and ``--stop`` refuses an unknown metric."""
 FIRST_FORMAT_WITH_KEPT_VOTES = 12
 """Before this format, a neighbour that failed a check of 'median-pull' or 'empirical-bayes' lost its vote."""
+FIRST_FORMAT_WITH_CHECKED_PRIVACY = 13
+"""Before this format, a run with an epsilon accepted settings that void it. Such a run goes on with a warning."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

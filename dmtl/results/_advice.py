@@ -11,6 +11,7 @@ from dmtl.algorithms.wrappers.until import SETTLED
 from dmtl.core._needs import Sharing
 from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._planner.strength import ADAPTIVE_LOSSES
+from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment.config import Planning
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_screened_variant
 from dmtl.experiment.registry import BUILTIN, find_component
@@ -41,6 +42,9 @@ def advise_if_worse_than_alone(
     """
     if config.get("algorithm", {}).get("name") in ("mixed-model", "empirical-bayes"):
         return ""
+    if has_epsilon(config.get("algorithm", {})):
+        remedy = "--screen auto" if is_attacked and not is_screened else "another step_size, clip or strength"
+        return f"Learning alone needs no privacy noise. Try {remedy}; each run on these rows costs its epsilon again."
     is_undefended = is_attacked and not is_screened
     advice = advise_on_strength(config, is_undefended) or _advise_on_method(config, is_attacked, is_screened)
     if not is_attacked and (setting := _name_tunable_setting(config)):
@@ -112,14 +116,10 @@ def _can_learn_strength(config: Mapping[str, Any]) -> bool:
 
 
 def _can_use_empirical_bayes(config: Mapping[str, Any]) -> bool:
-    """Return whether the model is linear and the run has no sampled graph, privacy, stream or tuning."""
+    """Return whether the model is linear and the run has no sampled graph, private layers, stream or tuning."""
     is_linear = (config.get("task") or {}).get("name") in LINEAR_LOSSES
     is_sampled = (config.get("topology") or {}).get("name") in ("pull", "epidemic")
-    algorithm = config.get("algorithm", {})
-    is_private = config.get("private") or (
-        algorithm.get("name") == "private-coordinate-descent" and algorithm.get("epsilon")
-    )
-    return is_linear and not (is_sampled or is_private or config.get("stream") or config.get("tune"))
+    return is_linear and not (is_sampled or config.get("private") or config.get("stream") or config.get("tune"))
 
 
 def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened: bool) -> str:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
 from dmtl.experiment._planner.rank_order import has_former_order
+from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment.termination import (
     NOT_CONVERGED,
     advise_on_rounds,
@@ -261,9 +262,10 @@ def judge_losses(
         return Ending(risen=rise_warning)
     losses = _align_losses(first_losses, earlier_losses, last_losses)
     is_attacked = bool(config.get("byzantine"))
+    is_private = has_epsilon(config.get("algorithm", {}))
     should_warn = should_converge and not config.get("personalise")
     if should_warn and (
-        convergence_warning := describe_unconverged(config["rounds"], losses, is_attacked, is_unbounded)
+        convergence_warning := describe_unconverged(config["rounds"], losses, is_attacked, is_unbounded, is_private)
     ):
         return Ending(unconverged=convergence_warning)
     # A stopping criterion reports on convergence itself, and the losses of streams and of trials are not comparable.
@@ -273,7 +275,8 @@ def judge_losses(
     models = "before personalising, the models had" if config.get("personalise") else "the models have"
     change = measure_change(losses)
     finding = f"{models} {NOT_CONVERGED}: the losses {describe_change(change)} after round {earlier_round}."
-    return Ending(falling=f"{finding} {advise_on_rounds(change, is_attacked, is_unbounded=is_unbounded)}")
+    advice = advise_on_rounds(change, is_attacked, is_unbounded=is_unbounded, is_private=is_private)
+    return Ending(falling=f"{finding} {advice}")
 
 
 def _find_unfinished_ranks(folder: Path, ranks: int) -> set[int]:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from dmtl.core.errors import DivergedError, rename_diverged_method
+from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment.registry import BUILTIN
 
 __all__ = ["reword_divergence"]
@@ -26,4 +27,6 @@ def reword_divergence(error: DivergedError, method: Mapping[str, Any]) -> None:
     if step_size := method.get("step_size"):
         smaller_step = _FIRST_NUMBER.sub(lambda match: f"{float(match[0]) / 10:.3g}", str(step_size), 1)
         advice = f"Try '{name}:step_size={smaller_step}'."
+        if has_epsilon(method):
+            advice = f"Try step_size={smaller_step}; each run on these rows costs its epsilon again."
     rename_diverged_method(error, name, advice)

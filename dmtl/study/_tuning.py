@@ -84,6 +84,7 @@ def describe_unequal_tuning(results: Sequence[Result]) -> list[Note]:
     if not (default_runs and any(map(_learns_strength, runs))):
         return []
     can_tune = all(run.setup.keys().isdisjoint(OBSTACLES_TO_TUNING) for run in default_runs)
+    can_tune &= all(run.taken[""]["algorithm"] != "private-coordinate-descent" for run in default_runs)
     return [
         Note(
             f"For {name_cells(default_runs)}, the strength is an untuned default, whereas other cells learn theirs "

@@ -23,6 +23,8 @@ from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, V
 
 __all__ = ["PrivateCoordinateDescent", "State"]
 
+_PRIVATE_ROUNDS = 300
+
 
 class State(NamedTuple):
     """The model, the last messages of the neighbours, and the number of updates."""
@@ -60,8 +62,10 @@ class PrivateCoordinateDescent(Algorithm[State]):
     and (epsilon sqrt(2 u log(1 / s)) + u epsilon (e^epsilon - 1), u delta + s)-private for every s in (0, 1) by
     advanced composition; the neighbours' messages, malicious or not, do not weaken that. ``updates`` bounds u.
     The ridge depends on no row and is not clipped, mini-batches are not drawn, the step size must be given because L_k
-    depends on the rows, and m_k, ``full_rows`` and the start are taken as public. Not covered: the files of a run, the
-    hash and the scaling of the rows beforehand, ``--tune``, a screen that learns from local rows or judges on them, and
+    depends on the rows, and m_k, ``full_rows`` and the start are taken as public. A run has 300 rounds by default, or
+    updates / wake if that is more, and states its total by basic composition. It refuses ``--stop``, ``--tune``,
+    l2=auto, an estimated dispersion and screens that judge on local rows. Not covered: the files of a run, the hash and
+    the preprocessing of the rows, which the run names, your own code, nodes that you build without a plan, and
     the rounding of the noise. The noise comes from the site's ``DMTL_SITE_SECRET``, or else from the operating system.
     A simulation without that secret draws it from the seed, and warns that it is not private.
     With noise a constant step leaves the models moving around the minimiser of the clipped problem.
@@ -107,6 +111,11 @@ class PrivateCoordinateDescent(Algorithm[State]):
     def recovery(self) -> Recovery:
         """The reaction to a lost rank. A private run stops, because a restart would spend the privacy budget twice."""
         return Recovery.RESTARTS if self.epsilon is None else Recovery.STOPS
+
+    @property
+    def _default_rounds(self) -> int:  # type: ignore[override]
+        """The fixed length of a private run, because a test of convergence would send exact losses."""
+        return 0 if self.epsilon is None else max(_PRIVATE_ROUNDS, math.ceil(self.updates / self.wake))
 
     def _check_privacy(self, name: str, epsilon: float) -> None:
         """Raise ConfigError if ``epsilon``, ``delta`` or ``clip`` is out of range, or no step size is given."""

@@ -31,6 +31,7 @@ from dmtl.data.pool import Pool
 from dmtl.data.sparse import is_sparse
 from dmtl.experiment._checked_run import copy_plan
 from dmtl.experiment._folds import assign_folds
+from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment._row_subsets import list_test_weights, unscale_test_targets
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.saved_models import Model
@@ -160,6 +161,8 @@ class Fitter:
         """
         if not isinstance(self.backend, MpiBackend):
             return ""
+        if has_epsilon(plan.config.algorithm):
+            return "each fold would cost the total epsilon again"
         if is_fault_tolerant() or plan.config.on_failure == "continue" or plan.config.asynchronous:
             return "further runs need all ranks, and this job is one that goes on without some"
         attacks = [part for rank in plan.byzantine.values() if rank.attack for part in walk_attacks(rank.attack)]

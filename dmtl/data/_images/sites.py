@@ -93,6 +93,9 @@ class SiteImages(Data):
                 sites[rank] = {name: _read_site(file) for name, file in files[rank].items()}
 
         def describe(rank: int) -> dict[str, _Description]:
+            for name, images in sites[rank].items():
+                if images.y.dtype.kind != "U" and find_labels(images.y, self.loss) is not None:
+                    _GATE.warn_of_rare_classes(images.y, f"the site {name!r}")
             return {name: self._describe_images(images) for name, images in sites[rank].items()}
 
         answers = own.ask("images", describe, dict[str, _Description])

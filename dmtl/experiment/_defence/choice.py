@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
-from dmtl.core.types import Method
+from dmtl.core.types import Method, Needs
 from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_decision_log, get_tasks
 from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES, choose_neural_screen
 from dmtl.experiment._defence.auto_screen import (
@@ -52,7 +52,8 @@ def decide_screen(
         guarantee = assess_guarantee(plan)
         advice = _advise_on_neural_network(plan) or "For a neural network, --screen auto chooses by measured errors."
     else:
-        judging = Judging.SOUND if facts.can_hold_out else Judging.IMPOSSIBLE
+        can_judge = facts.can_hold_out and Needs.CLIPPING not in method.needs  # Exact losses are not private.
+        judging = Judging.SOUND if can_judge else Judging.IMPOSSIBLE
         screen, plan, guarantee = _try_candidates(log, method, facts, judging, complete_plan)
         parts = [screen]
         advice = _advise_on_neural_network(plan) or "No other screen has a bound here."

@@ -287,6 +287,7 @@ def _gather_resistance(plan: Plan) -> list[tuple[bool, bool]]:
         has_bounded_gradient = isinstance(task, LogisticTask | SoftmaxTask)
         is_determined = isinstance(task, Smooth) and task.smoothness <= MAX_CONDITION_NUMBER * task.strong_convexity
         is_determined &= not can_take_proximal_steps(plan.method, task)  # The limit was measured for gradient steps.
+        is_determined &= Needs.CLIPPING not in plan.method.needs  # The answer would not be private.
         return [np.array([has_bounded_gradient, is_determined], np.float64)]
 
     return [(bool(flags[0] == 1), bool(flags[1] == 1)) for (flags,) in tasks.allgather("resistance", assess_rank)]

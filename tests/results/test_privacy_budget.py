@@ -1,0 +1,103 @@
+"""A private run states its total epsilon, and no advice spends or ends its privacy in silence."""
+
+import json
+import re
+import warnings
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.data._images.sites import SiteImages
+from dmtl.data.collective import OwnRanks
+from dmtl.experiment._privacy_budget import describe_budget
+from tests.contracts.test_privacy import Mirror
+from tests.support import commands
+from tests.support.sites import draw_sites
+
+METHOD = "private-coordinate-descent:epsilon=0.1"
+RUN = ("run", "--data", "exam", "--tasks", "0-3", "--algorithm")
+
+
+@pytest.mark.parametrize(
+    ("setting", "options", "total"),
+    [
+        ("", {}, "is 30, from at most 300 updates"),
+        (",updates=20", {}, "is 2,"),
+        (",updates=500", {}, "is 50,"),
+        (",updates=20,delta=0.001", {"rounds": 5}, "is 0.5 with delta 0.005,"),
+        (",delta=0.01", {}, "guarantees nothing"),
+        ("", {"stream": 5}, "is 0.1,"),
+    ],
+)
+def test_the_plan_has_the_total(setting, options, total):
+    plan = dmtl.plan(dmtl.Config(algorithm=f"{METHOD},step_size=0.1{setting}", **options))
+    assert total in " ".join(plan.inferences)
+
+
+def test_stored_settings_with_a_leak_or_with_damage_have_no_total():
+    assert "not private" in describe_budget({"algorithm": {"epsilon": 1}, "rounds": 5, "stop": "settled=0.1%"})
+    assert "unknown" in describe_budget({"algorithm": {"epsilon": "x"}, "rounds": 5})
+
+
+def test_the_report_has_the_total_of_all_starts(tmp_path):
+    folder = str(tmp_path / "run")
+    assert "row is 1," in commands.dmtl(*RUN, f"{METHOD},step_size=0.1", "--rounds", "10", "--out", folder).stderr
+    assert "row is 2," in commands.dmtl("run", "--resume", folder, "--rounds", "20").stderr
+    report = commands.dmtl("report", folder)
+    assert "row is 2," in report.stdout
+    assert "raise the total epsilon" in report.stderr
+    assert "row is 2," in json.loads(commands.dmtl("report", folder, "--json").stdout)["runs"][0]["privacy"]
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ("step_size=0.1 --rounds 20", "raise the total epsilon"),
+        ("step_size=0.1,updates=2", "costs its epsilon again"),
+        ("step_size=50", "costs its epsilon again"),
+        ("step_size=0.1 --topology ring:directed=true", "(without privacy)"),
+        ("step_size=0.1 --loss mlp", "(without privacy)"),
+    ],
+)
+def test_advice_names_its_cost(options, advice, tmp_path):
+    text = commands.dmtl(*RUN, *f"{METHOD},{options}".split(), "--out", str(tmp_path / "run")).stderr
+    text = " ".join(text.split())
+    assert advice in text
+    assert not re.search("--algorithm auto|--tune|more --rounds|descent:step_size", text)
+
+
+def fit_privately():
+    with warnings.catch_warnings(action="ignore"):
+        model = dmtl.fit(draw_sites(2), target="dose", task="site", algorithm=f"{METHOD},step_size=0.1", rounds=3)
+    notes = " ".join(model.summary().notes)
+    assert "row is 0.3," in notes
+    assert "each fold would cost" in notes
+
+
+@pytest.mark.mpi
+def test_real_ranks_spend_no_epsilon_on_folds(shared_job):
+    shared_job(2, fit_privately)
+
+
+@pytest.mark.parametrize("source", ["arrays", "images"])
+def test_a_site_is_warned_before_it_sends_a_rare_label(source, tmp_path):
+    pytest.importorskip("sklearn")
+    from dmtl.api._arrays import Arrays
+    from dmtl.api._estimator_input import read_features
+
+    def load(labels, own_ranks):
+        if source == "arrays":
+            data = Arrays(read_features(np.eye(9), dmtl.MultiTaskClassifier()), labels, np.full(9, "site"), classify=True)
+        else:
+            np.savez(tmp_path / "0.npz", x=np.zeros((9, 5, 5), np.uint8), y=labels)
+            data = SiteImages(f"{tmp_path}/{{rank}}.npz")
+        with warnings.catch_warnings(action="error"):
+            data.load_ranks(own_ranks, list)
+
+    size = 2 if source == "arrays" else 1
+    load(np.arange(9) // 3, OwnRanks(Mirror(0, size)))
+    own_ranks = OwnRanks(Mirror(0, size))
+    with pytest.raises(UserWarning, match="fewer than 3"):
+        load(np.arange(9) // 7, own_ranks)
+    assert not any(map(own_ranks.has_answers, ("targets", "images")))
