@@ -30,6 +30,7 @@ from dmtl.results.report.formatting import (
     abbreviate_spec,
     compute_error_quartiles,
     describe_held_out_rows,
+    describe_left_out_ranks,
     describe_test_sets,
     format_number,
     format_significant,
@@ -38,7 +39,7 @@ from dmtl.results.report.formatting import (
 )
 from dmtl.results.report.grid import Grid, build_grid
 from dmtl.results.report.message_status import StatusShares, list_status_shares
-from dmtl.results.report.metrics import compare_runs
+from dmtl.results.report.metrics import compare_runs, score_same_ranks
 from dmtl.results.report.page import list_outcomes_by_task, write_page
 from dmtl.results.report.reader import PER_LINK_COLUMNS, Run, describe_tuning, read_run
 from dmtl.results.report.summary import Classes, Outcome, RunReport, average_known, judge_gain, subtract_if_known
@@ -71,7 +72,7 @@ def print_report(
     Without ``everything``, only the overview table and the conclusions in words are printed.
     Raises ResultsError for a folder without a run, and ConfigError if a package for figures is missing.
     """
-    runs = [read_run(folder) for folder in folders]
+    runs, _ = score_same_ranks([read_run(folder) for folder in folders])
     summaries, warnings = compare_runs(runs)
     error_grid = build_grid(summaries)
     fits = (
@@ -140,7 +141,7 @@ def _average_metric(run: Run, summary: RunReport, metric: str) -> float | None:
         return summary.auc
     if metric in ("log_loss", "calibration_error"):
         return getattr(summary.classes, metric, None)
-    return None if name in PER_LINK_COLUMNS else average_known(rank.get_last(name) for rank in run.honest)
+    return None if name in PER_LINK_COLUMNS else average_known(rank.get_last(name) for rank in run.scored)
 
 
 def _arrange_lines(runs: Sequence[Run], names: Sequence[str], request: Request) -> list[Source]:
@@ -179,7 +180,7 @@ def _print_tables(
             output.print(wrap_to_terminal(sentence, "  "), style="dim")
 
     run_test_sets = [summary.test_set for summary in summaries if summary.metric]
-    test_sets = describe_test_sets(run_test_sets) if run_test_sets else ""
+    test_sets = f"{describe_test_sets(run_test_sets)} {describe_left_out_ranks(summaries)}" if run_test_sets else ""
     main_grid = error_grid if len(summaries) > MANY_RUNS else None
     print_columns(_tabulate_grid(main_grid) if main_grid else _tabulate_overview(summaries))
     output.print()

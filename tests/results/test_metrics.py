@@ -90,6 +90,30 @@ def test_gains_are_over_ranks_that_are_honest_in_both_runs(tmp_path: Path) -> No
     assert (summary.improved, summary.worsened) == (1, 1)  # rank 1 is as before
 
 
+def test_runs_with_the_same_test_rows_are_scored_on_the_same_ranks(tmp_path: Path) -> None:
+    """The Byzantine rank has the hardest task, with the error 0.9."""
+    folders = [baseline_run(tmp_path / "alone"), attacked_run(tmp_path / "run"), baseline_run(tmp_path / "far", seed=1)]
+    (alone, attacked, other_seed), _ = compare([*map(read_run, folders)])
+    assert (alone.error, alone.series.error[-1], alone.worst) == pytest.approx((0.3, 0.3, 0.4))
+    assert alone.error - attacked.error == pytest.approx(attacked.gain)
+    assert [outcome.error for outcome in alone.outcomes if outcome.left_out] == [0.9]
+    assert other_seed.error == pytest.approx(0.45)
+
+
+def test_a_dead_rank_is_scored_in_no_run(tmp_path: Path) -> None:
+    folder = attacked_run(tmp_path / "run")
+    write_rank(folder, 0, [start(0, [1, 2, 3]), evaluation(5, 0.1, [1, 1, 1], [1.0] * 3)])
+    (alone, _), _ = compare([read_run(baseline_run(tmp_path / "alone")), read_run(folder)])
+    assert alone.error == pytest.approx(0.25)
+
+
+def test_runs_without_a_common_honest_rank_are_not_comparable(tmp_path: Path) -> None:
+    folders = [baseline_run(tmp_path / str(rank), byzantine=[{"ranks": [rank, rank + 1]}]) for rank in (0, 2)]
+    summaries, (warning,) = compare([*map(read_run, folders)])
+    assert "share no honest rank" in warning
+    assert [summary.error for summary in summaries] == pytest.approx([0.6, 0.3])
+
+
 def test_a_diverged_rank_is_the_worst(tmp_path: Path) -> None:
     folder = attacked_run(tmp_path / "run")
     write_rank(folder, 0, [start(0, [1, 2, 3]), evaluation(10, None, [1, 1, 1], [1.0] * 3), end()], [0.0, 0.0])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import csv
 import importlib.util
 import json
 import shutil
@@ -218,3 +219,22 @@ def test_numbers_quartiles_and_names_are_short() -> None:
     assert compute_error_quartiles(summary_of([float(value) for value in range(101)])) == [0, 25, 50, 75, 100]
     assert compute_error_quartiles(summary_of([None, None])) == [None] * 5
     assert (abbreviate_spec("nnm:f=1+trimmed-mean:b=0"), abbreviate_spec("")) == ("nnm+trimmed-mean", "-")
+
+
+def test_a_curve_ends_at_the_error_of_the_table(runs, tmp_path):
+    errors = {run["name"]: run["error"] for run in json.loads(report("--json", *runs).stdout)["runs"]}
+    printed = report(*runs, "--figure", str(tmp_path / "curves.svg")).stdout
+    assert "on the 4 of 5 ranks" in " ".join(printed.split())
+    points = csv.DictReader((tmp_path / "curves.csv").read_text().splitlines())
+    last_values = {point["line"]: float(point["mean"]) for point in points}
+    assert {name: last_values[name] for name in errors} == pytest.approx(errors)
+
+
+def test_a_page_names_its_data_and_graph_and_draws_the_errors_of_its_table(tmp_path):
+    options = ("--data", "digits", "--ranks", "3", "--rounds", "2", "--name", "short")
+    assert dmtl("run", *options, "--out", str(tmp_path)).code == 0
+    runs = [command.read_run(tmp_path)]
+    summaries, _ = command.compare_runs(runs)
+    page = pages.write_page(runs, summaries, None, [], tmp_path).read_text()
+    assert "<h1>short: data digits, graph ring</h1>" in page
+    assert f"Means: short {format_number(summaries[0].error)} " in page

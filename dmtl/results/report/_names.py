@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
+from pathlib import PurePath
 from typing import Any
 
 from dmtl._inputs.text import escape_controls
 from dmtl.experiment.families import format_method_name
 from dmtl.results.report.reader import Run, format_spec
 
-__all__ = ["name_by_settings"]
+__all__ = ["name_by_settings", "name_data_and_graph"]
 
 _GENERATED_FOLDER_NAME = re.compile(r"(run|fit)-[0-9a-f]{8}\b")
 _MAIN_SETTINGS = ("data", "algorithm", "screen", "attack", "topology", "compressor")
@@ -44,6 +45,16 @@ def name_by_settings(runs: Sequence[Run], names: Sequence[str]) -> list[str]:
         f"{label} ({old_name})" if counts[label] > 1 and label != old_name else label
         for label, old_name in zip(labels, names, strict=True)
     ]
+
+
+def name_data_and_graph(runs: Sequence[Run]) -> str:
+    """Return a text such as "data exam, graph ring or torus". Data and graphs from a file have the name of the file."""
+    parts = []
+    for noun, key in (("data", "data"), ("graph", "topology")):
+        specs = [run.config[key] for run in runs if run.config.get(key)]
+        if names := dict.fromkeys(PurePath(str(spec.get("path") or spec["name"])).name for spec in specs):
+            parts.append(f"{noun} {' or '.join(names)}")
+    return escape_controls(", ".join(parts))
 
 
 def _describe_settings(run: Run) -> dict[str, str]:

@@ -60,7 +60,7 @@ def advise_on_baselines(runs: Sequence[Run], summaries: Sequence[RunReport]) -> 
             fault = "is not the best that a rank can do alone" if is_linear else f"is not trained as {summary.name} is"
             if is_linear and configs[summary.baseline]["algorithm"].get("best"):
                 fault = "does not use all training rows on the common scale"
-            alone_error = average_known(rank.alone.get(summary.metric) for rank in run.honest)
+            alone_error = average_known(rank.alone.get(summary.metric) for rank in run.scored)
             recorded_note = (
                 f" That has the error {format_number(alone_error)}, and counts if you leave out {summary.baseline}."
             )
@@ -101,7 +101,7 @@ def _describe_auc(summary: RunReport) -> list[str]:
     )
     if summary.auc_gain is None:
         return [reason]
-    outcomes = tuple(replace(outcome, gain=outcome.auc_gain) for outcome in summary.outcomes)
+    outcomes = tuple(replace(outcome, gain=outcome.auc_gain) for outcome in summary.scored_outcomes)
     improved = sum((outcome.gain or 0) > 0 for outcome in outcomes)
     counts = _describe_gain_counts(replace(summary, outcomes=outcomes, improved=improved))
     return [reason, f"in AUC, {counts}; the mean gain is {format_number(summary.auc_gain, sign=True)}"]
@@ -117,7 +117,7 @@ def _describe_gains(summary: RunReport) -> str:
 
 def _describe_gain_counts(summary: RunReport) -> str:
     """Return a clause on how many ranks have a lower error than the baseline, and which have a higher one."""
-    outcomes = [outcome for outcome in summary.outcomes if outcome.gain is not None]
+    outcomes = [outcome for outcome in summary.scored_outcomes if outcome.gain is not None]
     if not outcomes:
         return ""
     noun = "ranks" if len(outcomes) > 1 else "rank"

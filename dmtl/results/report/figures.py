@@ -43,6 +43,8 @@ __all__ = [
 
 COLOURS = ("#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#d55e00", "#8c6d1f", "#777777")
 """The palette of Okabe and Ito for colour-blind readers. Black is reserved for the local baseline."""
+_RUN_COLOURS = (*COLOURS[:2], *COLOURS[3:], "#332288")
+"""No run is green, because green marks a gain on the same page."""
 STYLES = ("-", "--", "-.", ":")
 RED = "#c1121f"
 MAX_BARS = 24
@@ -96,7 +98,8 @@ def plot_learning_curves(summaries: Sequence[RunReport]) -> Figure:
 
 def get_run_colour(summaries: Sequence[RunReport], index: int) -> str:
     """Return the colour of a run in all figures."""
-    return "black" if _is_baseline(summaries, summaries[index]) else COLOURS[index % len(COLOURS)]
+    position = sum(not _is_baseline(summaries, summary) for summary in summaries[:index])
+    return "black" if _is_baseline(summaries, summaries[index]) else _RUN_COLOURS[position % len(_RUN_COLOURS)]
 
 
 def _get_line_style(summaries: Sequence[RunReport], index: int) -> dict[str, Any]:
@@ -157,16 +160,14 @@ def _list_recorded_baseline(summaries: Sequence[RunReport], run: RunReport) -> d
     """Return each rank's error of learning alone as the run has recorded it, or {} if another run is its baseline."""
     if any(summary.name == run.baseline for summary in summaries):
         return {}
-    gains = {outcome.rank: outcome.gain for outcome in run.outcomes if outcome.gain is not None}
+    gains = {outcome.rank: outcome.gain for outcome in run.scored_outcomes if outcome.gain is not None}
     return {rank: error + gains[rank] for rank, error in _select_drawable_errors(run.outcomes).items() if rank in gains}
 
 
 def _average_recorded_baseline(summaries: Sequence[RunReport], run: RunReport) -> float | None:
     """Return the mean error of learning alone, if the run has recorded it for every honest rank."""
     baseline_errors = _list_recorded_baseline(summaries, run)
-    has_all_ranks = len(baseline_errors) == sum(
-        outcome.error is not None and not outcome.byzantine for outcome in run.outcomes
-    )
+    has_all_ranks = len(baseline_errors) == sum(outcome.error is not None for outcome in run.scored_outcomes)
     return average_known(baseline_errors.values()) if has_all_ranks else None
 
 
@@ -200,9 +201,7 @@ def _draw_run_bars(axes: Axes, summary: RunReport, colour: str, width: float, x_
 def _draw_distribution(axes: Axes, summaries: Sequence[RunReport]) -> None:
     """Draw for each run the cumulative distribution of the honest ranks' errors."""
     for index, summary in enumerate(summaries):
-        honest_errors = list(
-            _select_drawable_errors([outcome for outcome in summary.outcomes if not outcome.byzantine]).values()
-        )
+        honest_errors = list(_select_drawable_errors(summary.scored_outcomes).values())
         if honest_errors:
             axes.ecdf(honest_errors, label=escape_label(summary.name), **_get_line_style(summaries, index))
         if baseline_errors := _list_recorded_baseline(summaries, summary):

@@ -22,6 +22,7 @@ __all__ = [
     "abbreviate_spec",
     "compute_error_quartiles",
     "describe_held_out_rows",
+    "describe_left_out_ranks",
     "describe_test_sets",
     "divide_columns",
     "format_number",
@@ -141,6 +142,13 @@ def describe_held_out_rows(summaries: Sequence[RunReport]) -> str:
     return f"training rows held out: {parts}. Test rows do not depend on that."
 
 
+def describe_left_out_ranks(summaries: Sequence[RunReport]) -> str:
+    """Return a sentence on the ranks that are scored, or an empty string if no honest rank is left out."""
+    narrowed_runs = [summary for summary in summaries if any(outcome.left_out for outcome in summary.outcomes)]
+    counts = " or ".join(dict.fromkeys(f"{len(run.scored_outcomes)} of {run.ranks}" for run in narrowed_runs))
+    return counts and f"Runs with the same test rows are scored on the {counts} ranks that are honest in all of them."
+
+
 def describe_test_sets(test_sets: Iterable[str]) -> str:
     """Return the sentence that says on which rows runs with these values of ``test_set`` are scored."""
     kinds = set(test_sets)
@@ -151,7 +159,7 @@ def describe_test_sets(test_sets: Iterable[str]) -> str:
 
 def compute_error_quartiles(summary: RunReport) -> list[float | None]:
     """Return the lowest, lower quartile, median, upper quartile and highest error of the honest ranks, or Nones."""
-    errors = [outcome.error for outcome in summary.outcomes if not outcome.byzantine and outcome.error is not None]
+    errors = [outcome.error for outcome in summary.scored_outcomes if outcome.error is not None]
     if not errors:
         return [None] * 5
     return [float(value) for value in np.quantile(errors, [0, 0.25, 0.5, 0.75, 1])]

@@ -50,6 +50,7 @@ __all__ = [
     "compute_series",
     "describe_loss_rise",
     "measure_late_loss_change",
+    "score_same_ranks",
     "summarise_run",
 ]
 
@@ -65,7 +66,8 @@ _READING_RULES = ("by_codes", "guessed", "labelled", "min_count", "min_groups", 
 
 def compare_runs(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunReport], list[str]]:
     """Return the results of all runs, each compared with the local baseline that fits it best, and all warnings."""
-    warnings = [warning for run in runs for warning in run.warnings]
+    runs, warnings = score_same_ranks(runs)
+    warnings += [warning for run in runs for warning in run.warnings]
     warnings += [f"{run.folder}: {sentence}" for run in runs for sentence in list_site_warnings(run.folder)]
     names = names or _name_runs(runs)
     baseline_indices = [
@@ -143,10 +145,34 @@ def compare_runs(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[R
     return summaries, warnings
 
 
+def score_same_ranks(runs: Sequence[Run]) -> tuple[list[Run], list[str]]:
+    """Return the runs, scored on the tasks that are honest in all runs with the same test rows, and warnings.
+
+    Tasks differ in how hard they are, so a run would otherwise seem to gain if its hardest task is Byzantine or dead.
+    """
+    groups: dict[int, dict[int, dict[str, int]]] = {}
+    for index, run in enumerate(runs):
+        if run.honest:
+            first_index = next((first for first in groups if not _find_test_differences(runs[first], run)), index)
+            tasks = identify_tasks({rank.rank: rank.label for rank in run.ranks})
+            groups.setdefault(first_index, {})[index] = {tasks[rank.rank]: rank.rank for rank in run.honest}
+    scored_runs = list(runs)
+    warnings = []
+    for group in groups.values():
+        if common_tasks := set.intersection(*map(set, group.values())):
+            for index, rank_by_task in group.items():
+                unscored = frozenset(rank for task, rank in rank_by_task.items() if task not in common_tasks)
+                scored_runs[index] = replace(runs[index], unscored=unscored)
+        else:
+            folders = join_names([str(runs[index].folder) for index in group])
+            warnings.append(f"{folders} share no honest rank, so their errors are not comparable. Compare their gains.")
+    return scored_runs, warnings
+
+
 def summarise_run(run: Run, baseline: Run | None = None) -> RunReport:
     """Return the results of one run. Gains are over the run ``baseline``, or else over the recorded baseline."""
     outcomes = _compute_outcomes(run, baseline)
-    honest_outcomes = [outcome for outcome in outcomes if not outcome.byzantine]
+    honest_outcomes = [outcome for outcome in outcomes if not (outcome.byzantine or outcome.left_out)]
     scored_outcomes = [outcome for outcome in honest_outcomes if outcome.error is not None]
     worst_outcome = max(scored_outcomes, key=_get_sortable_error, default=None)
     gains = [outcome.gain for outcome in honest_outcomes if outcome.gain is not None]
@@ -190,11 +216,11 @@ def summarise_run(run: Run, baseline: Run | None = None) -> RunReport:
         classes=_summarise_classes(run, honest_outcomes),
         defence=read_defence(run.folder),
         following=describe_following(rank.get_last for rank in run.honest)[0],
-        unpersonalised_error=average_known(rank.get_last(unpersonalised_metric) for rank in run.honest),
+        unpersonalised_error=average_known(rank.get_last(unpersonalised_metric) for rank in run.scored),
         auc=average_known(outcome.auc for outcome in honest_outcomes),
         auc_gain=average_known(outcome.auc_gain for outcome in honest_outcomes),
-        minority_share=compute_minority_share(rank.ranking.counts for rank in run.honest),
-        backdoor_success=average_known(rank.get_last("backdoor_success") for rank in run.honest),
+        minority_share=compute_minority_share(rank.ranking.counts for rank in run.scored),
+        backdoor_success=average_known(rank.get_last("backdoor_success") for rank in run.scored),
     )
 
 
@@ -387,6 +413,7 @@ def _compute_outcomes(run: Run, baseline: Run | None) -> tuple[Outcome, ...]:
             log_loss_gain=None if is_byzantine else subtract_if_known(baseline_log_losses.get(rank.rank), log_loss),
             auc=rank.ranking.auc,
             auc_gain=None if is_byzantine else subtract_if_known(rank.ranking.auc, baseline_aucs.get(rank.rank)),
+            left_out=rank.rank in run.unscored,
         )
 
     return tuple(make_outcome(rank) for rank in run.ranks)
@@ -404,7 +431,7 @@ def _summarise_classes(run: Run, honest_outcomes: Sequence[Outcome]) -> Classes 
     if log_loss is None:
         return None
     gains = [outcome.log_loss_gain for outcome in honest_outcomes if outcome.log_loss_gain is not None]
-    calibrations = [rank.class_scores.calibration for rank in run.honest if rank.class_scores]
+    calibrations = [rank.class_scores.calibration for rank in run.scored if rank.class_scores]
     calibration = pool_calibration(calibrations) if calibrations else None
     return Classes(
         log_loss=log_loss,
@@ -454,7 +481,8 @@ def compute_series(run: Run) -> Series:
     name = choose_metric(run)
     rounds = sorted({int(number) for rank in run.honest for number in rank.table.get("round", ())})
     squares = [_get_squared_distances(run, rank) for rank in run.honest]
-    columns = [_average_by_round(run, rounds, [rank.table.get(key) for rank in run.honest]) for key in ("loss", name)]
+    tables = [{} if rank.rank in run.unscored else rank.table for rank in run.honest]
+    columns = [_average_by_round(run, rounds, [table.get(key) for table in tables]) for key in ("loss", name)]
     disagreement = np.sqrt(_average_by_round(run, rounds, squares))
     loss, error, distance = (tuple(column.tolist()) for column in (*columns, disagreement))
     sizes = np.nan_to_num(_average_by_round(run, rounds, [rank.table.get(SAMPLED_ROWS) for rank in run.honest]))

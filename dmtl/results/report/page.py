@@ -17,6 +17,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.results.files import MAX_CONFIG_BYTES
 from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.results.report._fitted import Fitted
+from dmtl.results.report._names import name_data_and_graph
 from dmtl.results.report.answer import advise_on_baselines, describe_findings
 from dmtl.results.report.formatting import (
     MANY_RANKS,
@@ -24,6 +25,7 @@ from dmtl.results.report.formatting import (
     abbreviate_spec,
     compute_error_quartiles,
     describe_held_out_rows,
+    describe_left_out_ranks,
     describe_test_sets,
     format_number,
     format_significant,
@@ -133,6 +135,8 @@ def _render_page(
     detailed_runs = [] if is_grid_only else list(zip(runs, summaries, strict=True))
     return template.render(
         summaries=summaries,
+        subject=name_data_and_graph(runs),
+        left_out=describe_left_out_ranks(summaries),
         answers=[
             *(sentence for fit in fits for sentence in fit.describe()),
             *describe_findings(summaries),
@@ -293,7 +297,7 @@ def _make_tuning_pictures(runs: Sequence[Run], summaries: Sequence[RunReport]) -
 
 
 def _make_test_pictures(summaries: Sequence[RunReport]) -> Iterator[Picture]:
-    """Yield pictures of the errors by task, each run's gains and the calibration. Classifiers use their log loss."""
+    """Yield pictures of the errors by task, the gains and the calibration. A classifier's gains are in log loss."""
     from dmtl.results.report._score_figures import plot_calibration, plot_gains
     from dmtl.results.report.figures import MAX_BARS, get_run_colour, name_metric_for_axis, plot_errors, render_png
 
@@ -306,14 +310,8 @@ def _make_test_pictures(summaries: Sequence[RunReport]) -> Iterator[Picture]:
         )
         if any(summary.baseline for summary in reports):
             caption += " The black line is the local baseline, which learns without cooperation."
-        yield Picture(
-            "errors",
-            "errors.png",
-            render_png(plot_errors(reports)),
-            "Errors by task",
-            _make_errors_alt_text(reports),
-            caption,
-        )
+        content = render_png(plot_errors(summaries))
+        yield Picture("errors", "errors.png", content, "Errors by task", _make_errors_alt_text(summaries), caption)
     reports_with_gain = [(index, summary) for index, summary in enumerate(reports) if summary.gain is not None]
     for index, summary in reports_with_gain[:_MAX_DETAILED_RUNS]:
         gains = [(outcome.label, outcome.gain) for outcome in summary.outcomes if outcome.gain is not None]

@@ -142,10 +142,17 @@ class Run:
     warnings: tuple[str, ...]
     dead: frozenset[int] = frozenset()
     """The ranks that did not reach the end of a run which others have finished."""
+    unscored: frozenset[int] = frozenset()
+    """The honest ranks that a comparison leaves out, because their tasks are not honest in another run."""
+
+    @property
+    def scored(self) -> tuple[RankRun, ...]:
+        """The ranks over which errors and losses are averaged."""
+        return tuple(rank for rank in self.honest if rank.rank not in self.unscored)
 
     @property
     def honest(self) -> tuple[RankRun, ...]:
-        """The ranks that means are taken over: honest, not dead, and with readable files."""
+        """The ranks that are neither Byzantine nor dead, and have readable files."""
         return tuple(rank for rank in self.ranks if rank.rank not in self.byzantine and rank.rank not in self.dead)
 
     @property

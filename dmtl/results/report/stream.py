@@ -15,7 +15,7 @@ __all__ = ["summarise_stream"]
 
 def summarise_stream(run: Run) -> Online | None:
     """Return the results of the honest ranks on the rows of their streams, or None if no rank has drawn a row."""
-    rows = count_stream_rows(run.honest)
+    rows = count_stream_rows(run.scored)
     ranks = [rank for rank in run.honest if rank.rank in rows]
     if not ranks:
         return None

@@ -56,6 +56,8 @@ class Outcome:
     """The area under the ROC curve on the rank's test rows, or None if they have only one class."""
     auc_gain: float | None = None
     """``auc`` minus the baseline's AUC."""
+    left_out: bool = False
+    """Whether the means leave this honest rank out, because its task is not honest in another run of the report."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +150,7 @@ class Online:
 
 @dataclass(frozen=True, slots=True)
 class RunReport:
-    """The results of a run; means are over honest ranks."""
+    """The results of a run. Errors are means over the ranks that are honest in all runs with the same test rows."""
 
     name: str
     """The run's name, or its folder's name if two runs share a name."""
@@ -183,7 +185,7 @@ class RunReport:
     baseline: str | None
     """The name of the local baseline, which is the run without messages that gains refer to."""
     gain: float | None
-    """The mean of the baseline's error minus the run's, over the ranks that are honest in both runs."""
+    """The mean of the baseline's error minus the run's."""
     improved: int | None
     """The number of ranks with a lower error than the baseline."""
     worsened: int | None
@@ -228,6 +230,11 @@ class RunReport:
     """The mean of the run's AUC minus the baseline's."""
     minority_share: float | None = None
     """The share of the test rows outside the most frequent class, or None if the run has not counted classes."""
+
+    @property
+    def scored_outcomes(self) -> list[Outcome]:
+        """The outcomes that the means include."""
+        return [outcome for outcome in self.outcomes if not (outcome.byzantine or outcome.dead or outcome.left_out)]
 
     @property
     def is_judged_by_auc(self) -> bool:

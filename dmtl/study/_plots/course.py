@@ -103,7 +103,7 @@ def _get_course_path(study: Path, key: str) -> Path:
 
 def read_course(run: Run) -> Course:
     """Return the course of a run that has a folder. It has no members if the run has too many ranks to be drawn."""
-    tables = [{**rank.table, "rounds": rank.table["round"]} for rank in run.honest if rank.round >= 0]
+    tables = [{**rank.table, "rounds": rank.table["round"]} for rank in run.scored if rank.round >= 0]
     course = Course(_average_ranks(tables), topology=dict(run.config.get("topology", {})))
     if course.curves:
         course.curves["disagreement"] = [*compute_series(run).disagreement]

@@ -165,7 +165,7 @@ def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
         is_beyond_guarantee = any(rank.is_beyond_guarantee for rank in run.ranks)
         is_attack_powerless = any(rank.start.get("powerless") for rank in run.ranks)
         seed = run.config.get("seed", 0)
-        baseline_metrics = _average_test_metrics([rank.alone for rank in run.honest])
+        baseline_metrics = _average_test_metrics([rank.alone for rank in run.scored])
         is_variant = is_screened_variant(run.config.get("algorithm", {}))
         source = Source(
             "",
@@ -181,6 +181,7 @@ def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
             is_variant,
         )
         source.is_personalised = bool(run.config.get("personalise"))
+        source.notes = ["Only ranks that are honest in all runs are scored."] * bool(run.unscored)
         source.unconverged = bool(losses and not run.config.get("stop") and measure_late_loss_change(run))
         sources.append(source)
     return sources
