@@ -42,6 +42,7 @@ from dmtl.results._model.new_rows import encode_frame_rows, group_rows_by_task, 
 from dmtl.results._model.trained import Trained, compute_linear_form, get_model_choice
 from dmtl.results.recorder import has_unbounded_attack
 from dmtl.runtime.backend import AgreedError, Backend
+from dmtl.runtime.mpi.launchers import is_child_of_rank
 from dmtl.runtime.mpi.world import is_rank
 from dmtl.runtime.observers import Outcome, issue_warnings
 from dmtl.runtime.run_files import RunFiles
@@ -65,6 +66,11 @@ _DEFAULT_WARNING = (
     "algorithm was left to its default, 'laplacian', which pulls neighbouring tasks together with a fixed strength; "
     "you probably mean algorithm='auto' or dmtl.fit. Name 'laplacian' to keep it without this warning."
 )
+_WORKER_WARNING = (
+    "this fit runs in a worker process of an MPI rank, which has no neighbours, so its single task learns alone, and "
+    "its scores are not those of the given algorithm. Give n_jobs=1."
+)
+_SINGLE_TASK_NOTE = "the rows are those of a single task, which learns alone whatever the algorithm."
 
 
 class _MultiTask(BaseEstimator):  # type: ignore[misc]
@@ -193,6 +199,8 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         self.history_ = dict(outcome.history)
         # Plain strings, so that a pickle does not name the private class of texts with advice.
         self.notes_ = tuple(map(str, (*plan.pool.notes, *plan.notes)))
+        if plan.topology.size == 1:
+            self.notes_ += (_SINGLE_TASK_NOTE,)
         is_default = self.algorithm is _DEFAULT_ALGORITHM and "algorithm" not in merge_options(self.settings or {})
         if is_default and plan.several_tasks:
             issue_warnings([_DEFAULT_WARNING])
@@ -234,6 +242,8 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
             )  # Programs rely on this order of the rows of coef_.
         if len(data.tasks) > 1 or config.partition != NATURAL or self._is_rank():
             return config
+        if config.algorithm["name"] != "local" and is_child_of_rank():
+            issue_warnings([_WORKER_WARNING])
         # A single task learns alone. The components are still built, so that a wrong name raises an error now.
         make_from_spec("algorithm", config.algorithm)
         make_from_spec("topology", config.topology)
