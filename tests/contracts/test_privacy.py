@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl.algorithms import PrivateCoordinateDescent
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.node import Node
 from dmtl.data import Dataset
@@ -53,14 +54,19 @@ def compare(tmp_path, monkeypatch):
     monkeypatch.delenv("DMTL_SITE_SECRET", raising=False)
     monkeypatch.setenv("DMTL_BATCHING", "off")
     heard = []
-    step = Node.step
 
-    def record_step(node, state, inbox):
-        heard[-1] += np.ravel(inbox.messages).tolist()
-        return step(node, state, inbox)
+    def record(step):
+        def record_step(owner, state, inbox, *arguments):
+            if inbox.messages.dtype.kind == "f":  # Bytes differ by rounding, and count once they are decompressed.
+                heard[-1] += inbox.messages.ravel().tolist()
+            return step(owner, state, inbox, *arguments)
+
+        return record_step
 
     def run_both(settings, extreme="target", reading=""):
-        reading += {"target": ",target_kind=numbers", "weight": ",row_weights=w", "trials": ",trials=w"}.get(extreme, "")
+        reading += {"target": ",target_kind=numbers", "weight": ",row_weights=w", "trials": ",trials=w"}.get(
+            extreme, ""
+        )
         for size in (2**6, 2**10) if extreme == "target" else (2**10, 2**11):
             draw_table(size, extreme).to_csv(tmp_path / f"{size}.csv", index=False)
             plan = dmtl.plan(dmtl.load(SETTINGS | {"data": f"file:{tmp_path}/{size}.csv{reading}"} | settings))
@@ -71,7 +77,8 @@ def compare(tmp_path, monkeypatch):
         tolerance = 1e-6 if "dtype" in settings else 1e-11
         return len(first) == len(second) and np.allclose(first, second, 0, tolerance, True), " ".join(plan.warnings)
 
-    monkeypatch.setattr(Node, "step", record_step)
+    for receiver in (Node, PrivateCoordinateDescent):
+        monkeypatch.setattr(receiver, "step", record(receiver.step))
     return run_both
 
 

@@ -4,6 +4,7 @@ import json
 import re
 import warnings
 
+import networkx as nx
 import numpy as np
 import pytest
 
@@ -56,7 +57,6 @@ def test_the_report_has_the_total_of_all_starts(tmp_path):
         ("step_size=0.1 --rounds 20", "raise the total epsilon"),
         ("step_size=0.1,updates=2", "costs its epsilon again"),
         ("step_size=50", "costs its epsilon again"),
-        ("step_size=0.1 --topology ring:directed=true", "(without privacy)"),
         ("step_size=0.1 --loss mlp", "(without privacy)"),
     ],
 )
@@ -65,6 +65,11 @@ def test_advice_names_its_cost(options, advice, tmp_path):
     text = " ".join(text.split())
     assert advice in text
     assert not re.search("--algorithm auto|--tune|more --rounds|descent:step_size", text)
+
+
+def test_the_methods_for_a_directed_graph_are_said_to_lack_privacy():
+    with pytest.raises(dmtl.DmtlError, match="without privacy"):
+        dmtl.simulate(nx.cycle_graph(4, nx.DiGraph), data="synthetic", algorithm=f"{METHOD},step_size=0.1")
 
 
 def fit_privately():
@@ -88,7 +93,9 @@ def test_a_site_is_warned_before_it_sends_a_rare_label(source, tmp_path):
 
     def load(labels, own_ranks):
         if source == "arrays":
-            data = Arrays(read_features(np.eye(9), dmtl.MultiTaskClassifier()), labels, np.full(9, "site"), classify=True)
+            data = Arrays(
+                read_features(np.eye(9), dmtl.MultiTaskClassifier()), labels, np.full(9, "site"), classify=True
+            )
         else:
             np.savez(tmp_path / "0.npz", x=np.zeros((9, 5, 5), np.uint8), y=labels)
             data = SiteImages(f"{tmp_path}/{{rank}}.npz")

@@ -34,6 +34,13 @@ def mix_with_zero(x, y, layout=np.asarray, **fields):
     return mix_in_scaled_classifier(np.zeros(design.parameters), rows, design)[0].reshape(table.shape[1], -1)
 
 
+def test_cross_validation_finds_no_signal_in_noise():
+    """Scales from all rows would favour the features that happen to separate the held-out rows too."""
+    x = np.random.default_rng(0).normal(size=(30, 1000))
+    losses = scaled_classifier._cross_validate(x, np.eye(2)[np.arange(30) % 2])
+    assert losses.min() > 0.9 * 30 * np.log(2)
+
+
 @pytest.mark.parametrize(("features", "classes"), [(30, 2), (30, 5), (120, 5)])
 def test_the_baseline_gains_where_some_features_separate_the_classes(features, classes, monkeypatch):
     tasks = []
