@@ -71,7 +71,8 @@ class Request:
             "partition": "natural",
         }
         options = {key: value for key, value in self.options.items() if key not in FIT_TABLE_OPTIONS}
-        return merge_options({**options, **fit_settings, "test": float(self.calibration)})
+        settings = merge_options({**options, **fit_settings, "test": float(self.calibration)})
+        return settings | {"planning": {**settings.get("planning", {}), "needs_effects": True}}
 
     def configure(self, settings: Mapping[str, Any]) -> Config:
         """Return the configuration with these ``settings``.
