@@ -45,9 +45,8 @@ _MANY_ROUNDS = 1000
 def describe_method(plan: Plan) -> str:
     """Return the first line that a run prints, which names its method, graph and screen."""
     config = plan.config
-    return (
-        f"method {format_method_name(config.algorithm)}, graph {config.topology['name']}, screen {name_defence(plan)}"
-    )
+    graph = config.topology["generator" if config.topology["name"] == "networkx" else "name"]
+    return f"method {format_method_name(config.algorithm)}, graph {graph}, screen {name_defence(plan)}"
 
 
 class Console(Observer):

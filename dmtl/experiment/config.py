@@ -109,6 +109,8 @@ class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=
     """The round from which the losses should have converged in a run of ``chosen_rounds`` rounds."""
     can_personalise: bool = False
     """Whether the method and the tasks allow ``--personalise``."""
+    graph: tuple[str, ...] = ()
+    """For a named generator of networkx, the settings from which the graph was drawn, and its links."""
     needs_effects: bool = False
     """Whether the run is a fit, whose effects and intervals should rest on all tasks."""
 

@@ -267,6 +267,8 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
     """Return the plan with a configuration that also holds the decisions which its values do not show."""
     config = run.config
     planning = Planning(
+        graph=run.config.planning.graph,
+        needs_effects=request.planning.needs_effects,
         stated_defaults=request.planning.stated_defaults,
         auto_defence=name_method_and_screen(config) if has_auto_screen(request) else (),
         has_fixed_length=bool(config.tune and not config.stop),

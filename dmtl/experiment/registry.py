@@ -127,6 +127,13 @@ def _make_unknown_name_error(kind: str, name: str) -> ConfigError:
         if name != "auto" and (alias := find_alias(other_kind, name, BUILTIN[other_kind])):
             option = "loss" if other_kind == "task" else other_kind
             return ConfigError(f"unknown {kind} {name!r}. It belongs to another option: --{option} {alias.component}.")
+    if kind == "topology":
+        from difflib import get_close_matches
+
+        from dmtl.network.generators._networkx import suggest_generator
+
+        if not get_close_matches(name, BUILTIN[kind], cutoff=0.75) and (suggestion := suggest_generator(name)):
+            return ConfigError(f"unknown topology {name!r}. {suggestion} 'dmtl list topologies' names dmtl's own.")
     return make_unknown_name_error(kind, name, list_component_names(kind))
 
 

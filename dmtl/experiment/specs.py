@@ -101,6 +101,8 @@ def parse_spec(text: Any, setting_name: str) -> Spec:
     if not name:
         raise ConfigError(f"{setting_name} is empty. Write a name, or name:key=value.")
     spec: Spec = {"name": name}
+    if name == "networkx":  # Its lists may be written as in Python.
+        settings_text = settings_text.replace("[", "(").replace("]", ")")
     for part in _split_settings(settings_text) if settings_text else []:
         key, equals, value = part.partition("=")
         if not equals:
@@ -165,6 +167,10 @@ def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
     hints = get_setting_types(kind, name)
     values: dict[str, Any] = {}
     component = find_component(kind, name)
+    if getattr(component, "_has_open_keywords", False):
+        keywords = {key: str(value) for key, value in spec.items() if key not in ("name", "", *hints)}
+        spec = {key: value for key, value in spec.items() if key not in keywords}
+        values["keywords"] = tuple(keywords.items())
     for key, value in rename_keywords(spec, getattr(component, "_former_keywords", {}), f"{kind} {name!r}").items():
         if key == "name":
             continue
@@ -214,6 +220,8 @@ def describe_as_spec(kind: str, component: Any) -> Spec:
     name = get_component_name(kind, f"{type(component).__module__}:{type(component).__qualname__}")
     fields = dataclasses.fields(component) if dataclasses.is_dataclass(component) else ()
     values = {field.name: value for field in fields if (value := getattr(component, field.name)) is not None}
+    if getattr(component, "_has_open_keywords", False):
+        values.update(values.pop("keywords"))
     return {"name": name, **{key: _describe_value(value) for key, value in values.items()}}
 
 

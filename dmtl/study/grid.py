@@ -121,6 +121,8 @@ def _map_flags_to_settings() -> dict[str, str]:
 
 def _is_continuation(setting: str, value: str, part: str) -> bool:
     """Return whether the ``part`` after a comma is a further setting of the same ``value``."""
+    if value.startswith("networkx:") and sum(map(value.count, "([")) > sum(map(value.count, ")]")):
+        return True
     key, equals_sign, _ = part.strip().partition("=")
     if setting in ("stop", "assignments") or not equals_sign or ":" in key:
         return False

@@ -26,6 +26,7 @@ from dmtl.experiment.specs import (
     make_from_spec,
     make_optional,
 )
+from dmtl.experiment.stages._recorded_graph import read_recorded_graph, record_graph
 from dmtl.experiment.user_code import is_import_path
 from dmtl.formats.table import FIRST_FORMAT_WITH_COMPLEMENTS, FIRST_FORMAT_WITH_FILLED_PLACES
 from dmtl.network._cuts import find_worst_cut
@@ -116,6 +117,7 @@ def build_network_on_graph(graph: Graph, generator: GraphGenerator, config: Conf
         compressor=complete_spec("compressor", compressor),
         byzantine=groups,
     )
+    config = record_graph(config, topology.mixing.links)
     # Earlier releases did not fill the slots of missing messages, so an inactive link never counts as missing there.
     is_missing = config.inactive_links == "missing" and get_true_format(config) >= FIRST_FORMAT_WITH_FILLED_PLACES
     changing_graph = (
@@ -149,7 +151,7 @@ def draw_graph(generator: GraphGenerator, ranks: int, config: Config) -> nx.Grap
     """Return the generator's graph for a run, which may be disconnected. A stored run gets the graph that it had."""
     if type(generator) is RandomRegular and get_true_format(config) < FIRST_FORMAT_WITH_COMPLEMENTS:
         return draw_regular_graph(generator, ranks, config.seed, may_complement=False)
-    return generator.graph(ranks, config.seed)
+    return read_recorded_graph(config, ranks) or generator.graph(ranks, config.seed)
 
 
 def generate_graph(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
@@ -162,6 +164,9 @@ def generate_graph(generator: GraphGenerator, ranks: int, config: Config) -> Gra
         check_connected(graph, f"'file:{generator.graph_file}'", remedy)
     if isinstance(generator, GivenGraph):
         check_connected(graph, "the graph", "Add links between them.")
+    if config.topology["name"] == "networkx":
+        name = describe_as_spec("topology", generator)["generator"]
+        check_connected(graph, f"topology 'networkx:{name}'", "Give other keywords, or another generator.")
     check_connected(graph, f"topology {config.topology['name']!r}")
     return graph
 

@@ -20,6 +20,7 @@ COMPONENTS = {
         "grid": "lattices:Grid",
         "hypercube": "lattices:Hypercube",
         "near": "near:Near",
+        "networkx": "_networkx:Networkx",
         "octopus": "cliques:Octopus",
         "path": "lattices:Path",
         "pull": "changing:Pull",
@@ -34,6 +35,7 @@ COMPONENTS = {
 """The import path ``module:class`` of each component, by its kind and then by its name on the command line."""
 
 if TYPE_CHECKING:
+    from dmtl.network.generators._networkx import Networkx as Networkx
     from dmtl.network.generators.changing import BaseK as BaseK
     from dmtl.network.generators.changing import Epidemic as Epidemic
     from dmtl.network.generators.changing import Pull as Pull
