@@ -20,8 +20,9 @@ from dmtl.results._absent_ranks import COPY_ADVICE
 from dmtl.runtime._resources import count_cores, count_threads, limit_processes, measure_resident_memory
 from dmtl.runtime.mpi.watchdog import is_first_on_machine
 from dmtl.runtime.mpi.world import detect_launcher
+from dmtl.study._advice import advise_on_study
 from dmtl.study._figures import write_table_figure
-from dmtl.study._folder import PAGE_FILE, choose_folder, prepare_folder
+from dmtl.study._folder import PAGE_FILE, choose_folder, copy_run, find_runs_beside, prepare_folder
 from dmtl.study._outputs import (
     RESULTS_FILE,
     describe_failures,
@@ -127,11 +128,13 @@ def compute_study(
     pending_runs = {
         key: run_settings for key, run_settings in runs.items() if key in assigned_keys and key not in results
     }
+    found_runs = find_runs_beside(Path(folder), pending_runs, format_version) if may_move else {}
+    reused_runs = {key: pending_runs.pop(key) for key in found_runs}
     for run_settings in {
         id(run_settings): run_settings for key, run_settings in study_plan.unplanned.items() if key in pending_runs
     }.values():
         try_plan(run_settings, study_plan.inferences)
-    _print_unless_quiet(f"{len(runs)} runs, {len(results)} of them done", is_silent)
+    _print_unless_quiet(f"{len(runs)} runs, {len(results) + len(reused_runs)} of them done", is_silent)
     for sentence in dict.fromkeys(study_plan.inferences):
         _print_unless_quiet(sentence, is_silent)
     run = run_on_mpi if mpi else run_once
@@ -150,9 +153,11 @@ def compute_study(
     if may_move and was_free and is_study(str(path)):  # Another study may have begun while this one was planned.
         path = choose_folder(Path(folder), study, _read_options, mpi)
         results = read_finished_runs(path, runs)
-    for sentence in prepare_folder(path, grid, format_version, bool(pending_runs)):
+    for sentence in prepare_folder(path, grid, format_version, bool(pending_runs or reused_runs)):
         _print_unless_quiet(sentence, is_silent)
     file_name = f"runs-{part_index + 1}.jsonl" if part_count > 1 else RUNS_FILE
+    copies = compute_and_store_runs(reused_runs, path, 1, file_name, partial(copy_run, found_runs, path))
+    results |= {result.key: result for result in copies}
     results |= backfill_weaknesses(path, grid, results, assigned_keys, file_name)
     new_results = compute_and_store_runs(pending_runs, path, workers, file_name, partial(run, study=path))
     results |= {result.key: result for result in show_progress(new_results, len(pending_runs), is_silent)}
@@ -169,11 +174,11 @@ def compute_study(
     table, warnings = write_outputs(path, grid, results)
     if quiet:
         return
-    _print_run_notes(grid, results, warnings)
+    _print_run_notes(grid, results, [*warnings, *advise_on_study(grid.list_results(results))])
     print_notice(f"results are in {path / RESULTS_FILE}; see: dmtl report {path}")
     if table:
         print_notice(f"the table is in {path / 'table.csv'} and table.tex")
-        if table.layout.columns == "byzantine" and (path / "figure.pdf").exists():
+        if (path / "figure.pdf").exists():
             print_notice(f"its figure is in {path / 'figure.png'} and figure.pdf")
     if table:
         print(format_table(table, "text"), end="", flush=True)
@@ -279,6 +284,8 @@ def report_study(
         finished_runs,
         list_warnings(grid, finished_runs.values(), format_version, is_complete=not table.notes_file),
     )
+    for sentence in advise_on_study([*filter(layout.includes, results)]):
+        print_notice(sentence, warning=True)
     if figure:
         write_table_figure(table, Path(figure), width or 1, results)
 

@@ -16,6 +16,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES",
     "FIRST_FORMAT_WITH_BEST_ALONE",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
+    "FIRST_FORMAT_WITH_COMPETING_GRAPHS",
     "FIRST_FORMAT_WITH_COMPLEMENTS",
     "FIRST_FORMAT_WITH_EXACT_LOCAL",
     "FIRST_FORMAT_WITH_FILLED_PLACES",
@@ -126,6 +127,8 @@ FIRST_FORMAT_WITH_HEEDED_SETTINGS = 12
 """A stated ``l2`` keeps the strength fixed under ``--screen auto``, and ``--stop`` refuses an unknown metric."""
 FIRST_FORMAT_WITH_KEPT_VOTES = 12
 """Before this format, a neighbour that failed a check of 'median-pull' or 'empirical-bayes' lost its vote."""
+FIRST_FORMAT_WITH_COMPETING_GRAPHS = 13
+"""Before this format, each graph of a study had its own runs of learning alone, and its own stars."""
 FIRST_FORMAT_WITH_CHECKED_PRIVACY = 13
 """Before this format, a run with an epsilon accepted settings that void it. Such a run goes on with a warning."""
 

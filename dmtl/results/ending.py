@@ -47,7 +47,7 @@ MAX_SEARCHED_BYTES = 2**24
 """The number of bytes at either end of an event file that are searched for evaluations. It covers some 20,000 ranks."""
 MAX_FOLDERS = 100
 """The largest number of sibling folders that are searched for a run in which each rank learns alone."""
-_WORSE_THAN_ALONE_RATIO = 1.02
+WORSE_THAN_ALONE_RATIO = 1.02
 """A run counts as worse than learning alone if the ratio of their errors exceeds this."""
 
 Losses = Mapping[int, Any]
@@ -305,7 +305,7 @@ def _compare_aucs(first_evaluations: Mapping[int, Any], last_evaluations: Mappin
     baselines = {rank: read_baseline_metrics(first_evaluations.get(rank, {})) for rank in aucs}
     alone = [metrics[AUC] for metrics in baselines.values() if AUC in metrics]
     together = [aucs[rank] for rank, metrics in baselines.items() if AUC in metrics]
-    is_worse = len(alone) - sum(together) > _WORSE_THAN_ALONE_RATIO * (len(alone) - sum(alone))
+    is_worse = len(alone) - sum(together) > WORSE_THAN_ALONE_RATIO * (len(alone) - sum(alone))
     if alone:
         text += f"; {_Errors(AUC, alone)} alone"
         text += f" on {len(alone)} ranks, where this run has {_Errors(AUC, together)}" * (len(alone) < len(aucs))
@@ -336,7 +336,7 @@ def _compare_with_alone(
     text = f"learning alone: {baseline_errors}"
     if len(baselines) < len(_collect_errors(last_evaluations).values):
         text += f", on {len(baselines)} of these ranks, where this run has {run_errors}"
-    if sum(run_errors.values) <= _WORSE_THAN_ALONE_RATIO * sum(baseline_errors.values):
+    if sum(run_errors.values) <= WORSE_THAN_ALONE_RATIO * sum(baseline_errors.values):
         return text, False
     if has_rare_classes:
         run_loss = sum(last_evaluations[rank].get("test_loss") or inf for rank in baselines)
@@ -380,7 +380,7 @@ def _describe_mean_error(
         ) and has_ended(folder, last_evaluations):
             fairer_options = suggest_fairer_baseline(read_settings(folder), config)
             text += f"; each alone: {baseline_errors} ({folder})"
-            is_worse = sum(run_errors.values) > _WORSE_THAN_ALONE_RATIO * sum(baseline_errors.values)
+            is_worse = sum(run_errors.values) > WORSE_THAN_ALONE_RATIO * sum(baseline_errors.values)
             return f"{text}; a fairer baseline is {fairer_options}" if fairer_options else text, is_worse
     return text, False
 

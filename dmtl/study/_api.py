@@ -21,6 +21,7 @@ from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine_settings, normalise_specs
 from dmtl.results.report.reader import format_spec
 from dmtl.runtime.observers import issue_warnings
+from dmtl.study._advice import advise_on_study
 from dmtl.study._figures import choose_width, make_figure
 from dmtl.study._folder import prepare_folder
 from dmtl.study._outputs import describe_failures, make_table, write_outputs
@@ -259,7 +260,7 @@ def run_study(
         finished_runs |= {run.key: run for run in show_progress(new_runs, len(missing_runs))}
         _, run_warnings = write_outputs(folder, grid, finished_runs, has_paper=bool(out))
     warnings = (*describe_failures(run.why for run in finished_runs.values()), *run_warnings)
-    log_inferences(grid.describe_following(finished_runs))
+    log_inferences([*grid.describe_following(finished_runs), *advise_on_study(grid.list_results(finished_runs))])
     issue_warnings(warnings)
     result = StudyResult(warnings)
     # As text, the settings hold neither data nor the user's objects.

@@ -13,11 +13,11 @@ from dmtl.results.baseline import BEST_ALONE, choose_baseline
 __all__ = ["has_common_reference", "make_data_key"]
 
 
-_IRRELEVANT_SETTINGS = ("algorithm", "screen", "byzantine", "topology", "link", "compressor", "rounds", "tune")
+_IRRELEVANT_SETTINGS = ("algorithm", "screen", "byzantine", "link", "compressor", "rounds", "tune")
 
 
 def make_data_key(raw_config: Mapping[str, Any]) -> str:
-    """Return a text that is the same for runs which differ only in their method, their network and their attack."""
+    """Return a text that is the same for runs which differ only in their method, their links and their attack."""
     return repr({name: value for name, value in raw_config.items() if name not in _IRRELEVANT_SETTINGS})
 
 

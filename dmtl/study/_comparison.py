@@ -7,7 +7,7 @@ Theory of operation
 A run stores an *outline* of its plan: every setting as text, under the component that owns it. The study stores the
 same outline of the settings that the user requested, reduced to those that vary. A setting is reported if two runs with
 the same seed and the same owner have different values. The report leaves out the runs whose value the user has stated,
-because their label shows that value. Nothing here knows what a setting means, so one that the planner newly chooses is
+because their label shows that value. This needs no knowledge of a setting, so one that the planner newly chooses is
 named without new code. Settings of different methods cannot be compared by name, so the outline also has the training
 that they amount to. It also has the planner's decisions that overrule a stated value. These make a label false, so they
 are always reported.
@@ -66,6 +66,8 @@ _REPLACED = "replaced"
 _ABSENT = "none"
 _IGNORED_SETTINGS = ("name", "out", "seed", "format", "force", "eval_every", "curve_rows", "rank_order", "personalise")
 """The settings that are not compared, because they change no model, pair the runs, or have their own mark in a cell."""
+_CAPS = ("cap of pdmm", "cap of dadmm")
+_CAP_TEXT = "A screen switches on this cap, with which each rank keeps its own model."
 _MAX_LISTED_VALUES = 4
 """The largest number of numeric values that a note lists. If there are more, it gives the smallest and the largest."""
 _UNEQUAL_STEPS_RATIO = 2
@@ -191,9 +193,8 @@ def describe_differences(runs: Sequence[Planned]) -> list[Note]:
         if unstated_values:
             setting = f"{key} of {owner.partition(' ')[2]}" if owner else key
             stated_labels = [run.labels for run, _ in compress(values, explained)]
-            notes.append(
-                Note(f"Cells differ in {setting}: {_describe_values(unstated_values, stated_labels)}.", False, setting)
-            )
+            text = f"Cells differ in {setting}: {_describe_values(unstated_values, stated_labels)}."
+            notes.append(Note(f"{text} {_CAP_TEXT}") if setting in _CAPS else Note(text, False, setting))
     return [*notes, *_describe_training([run for run in runs if _TRAINING in run.taken])]
 
 

@@ -8,19 +8,22 @@ from __future__ import annotations
 
 import glob
 import hashlib
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 from dmtl.core.errors import ResultsError
 from dmtl.results.folder import translate_write_errors
 from dmtl.results.report._canvas import locate_caption
 from dmtl.study._outputs import NOTES_FILE, RESULTS_FILE
-from dmtl.study._planning import Reader, hash_cells, plan_study
+from dmtl.study._planning import Reader, hash_cells, plan_study, read_finished_runs
+from dmtl.study._plots.course import load_course
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study.grid import Study
+from dmtl.study.runs import Done
 
-__all__ = ["PAGE_FILE", "choose_folder", "prepare_folder"]
+__all__ = ["PAGE_FILE", "choose_folder", "copy_run", "find_runs_beside", "prepare_folder"]
 
 PAGE_FILE = "study.html"
 _FIGURES = ("figure", "convergence", "gap", "relations", "features", "trust")
@@ -31,8 +34,7 @@ def choose_folder(first_choice: Path, study: Study, read_options: Reader, mpi: b
 
     The new name follows from the settings, so that the parts of a study agree on it without communication.
     """
-    folders = [first_choice, *sorted(first_choice.parent.glob(f"{glob.escape(first_choice.name)}-{'[0-9a-f]' * 8}"))]
-    grids = {folder: grid for folder in folders if (grid := _read_grid_if_possible(folder))}
+    grids = {folder: grid for folder in _list_folders(first_choice) if (grid := _read_grid_if_possible(folder))}
     if not grids:
         return first_choice
     cells = hash_cells(study, read_options, mpi)
@@ -50,6 +52,29 @@ def choose_folder(first_choice: Path, study: Study, read_options: Reader, mpi: b
         digest = hashlib.sha256(repr((folder.name, cells, study.seeds)).encode()).hexdigest()
         folder = first_choice.with_name(f"{first_choice.name}-{digest[:8]}")
     return folder
+
+
+def _list_folders(first_choice: Path) -> list[Path]:
+    return [first_choice, *sorted(first_choice.parent.glob(f"{glob.escape(first_choice.name)}-{'[0-9a-f]' * 8}"))]
+
+
+def find_runs_beside(first_choice: Path, runs: Mapping[str, Any], format_version: int) -> dict[str, tuple[Path, Done]]:
+    """Return those ``runs`` that a study of the same format has finished in or beside a folder, with their folder."""
+    return {
+        key: (folder, run)
+        for folder in _list_folders(first_choice)
+        if (folder / GRID_FILE).is_file() and read_format(folder) == format_version
+        for key, run in read_finished_runs(folder, runs).items()
+        if not run.has_failed
+    }
+
+
+def copy_run(found_runs: Mapping[str, tuple[Path, Done]], study: Path, key: str, raw_config: Mapping[str, Any]) -> Done:
+    """Return one of the ``found_runs`` instead of computing it, and copy its curves into the folder ``study``."""
+    folder, run = found_runs[key]
+    if course := load_course(folder, key):
+        course.write(study, key)
+    return run
 
 
 def prepare_folder(folder: Path, grid: Grid, format_version: int, has_pending_runs: bool) -> list[str]:

@@ -16,7 +16,11 @@ from pathlib import Path
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl._inputs.text import escape_controls, escape_csv_cell
 from dmtl.core.errors import ConfigError, DmtlError
-from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FIRST_FORMAT_WITH_T_TESTS
+from dmtl.formats.table import (
+    FIRST_FORMAT_WITH_COMPETING_GRAPHS,
+    FIRST_FORMAT_WITH_MATCHED_CELLS,
+    FIRST_FORMAT_WITH_T_TESTS,
+)
 from dmtl.results.earlier.corrections import CORRECTED_RUN
 from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.study._comparison import Note, list_replacements
@@ -31,6 +35,7 @@ from dmtl.study.statistics import (
     Table,
     check_layout,
     choose_metrics_by_data,
+    is_alone,
     summarise_results,
 )
 from dmtl.study.tables import format_table, list_legend
@@ -59,8 +64,8 @@ def write_outputs(
 ) -> tuple[Table | None, list[str]]:
     """Write the files of a finished study, and return its table and the warnings for the user.
 
-    With ``has_paper``, the study also gets its table as CSV and LaTeX, and a figure if it varies the number
-    of Byzantine ranks. There is no table if the runs have no common metric. Raises DmtlError if no run has results.
+    With ``has_paper``, the study also gets its table as CSV, as LaTeX and as a figure. There is no table if the runs
+    have no common metric. Raises DmtlError if no run has results.
     """
     _write_results(folder / RESULTS_FILE, grid, finished_runs)
     format_version = read_format(folder)
@@ -80,7 +85,6 @@ def write_outputs(
     if has_paper:
         _write_text(folder / "table.csv", format_table(table, "csv"))
         _write_text(folder / "table.tex", format_table(table, "latex"))
-    if has_paper and grid.references and table.layout.columns == "byzantine":
         if find_spec("matplotlib") is None:
             return table, [
                 *warnings,
@@ -103,8 +107,11 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
             result._replace(ranks=_add_accuracy(result.ranks), alone=_add_accuracy(result.alone)) for result in results
         ]
     check_layout(layout, grid.over, with_reference=bool(grid.references))
+    may_join_graphs = not layout.rows and format_version >= FIRST_FORMAT_WITH_COMPETING_GRAPHS
     layout = _complete_layout(grid, layout, bool(choose_metrics_by_data(results, layout)))
     table = summarise_results(results, grid.over, layout, format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS)
+    if may_join_graphs:
+        table = _let_graphs_compete(table, layout, grid, results)
     notes = [Note(text, is_essential=False) for text in grid.notes]
     if grid.corrections:
         notes.append(Note(f"An earlier release began this study. {_CORRECTED_STUDY}"))
@@ -114,6 +121,22 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
         if format_version < FIRST_FORMAT_WITH_T_TESTS and not table.parts
         else table
     )
+
+
+def _let_graphs_compete(table: Table, layout: Layout, grid: Grid, results: Sequence[Result]) -> Table:
+    """Return a table with one row for each graph, if these have one method, one size and the same baseline."""
+    methods = {row[1:] for row in table.rows if not is_alone(row)}
+    sizes = {len(result.tasks) for result in results if result.tasks and layout.includes(result)}
+    if layout.get_group(layout.rows) != ("topology",) or len(methods) > 1 or len(sizes) > 1:
+        return table
+    joint_table = summarise_results(results, grid.over, layout._replace(rows=("topology",)))
+    if sum(map(is_alone, joint_table.rows)) > 1:
+        return table
+    cells = {
+        (row, column): cell._replace(best=False) if is_alone(row) else joint_table.cells[row[:1], column]
+        for (row, column), cell in table.cells.items()
+    }
+    return joint_table._replace(long_form=table._replace(cells=cells))
 
 
 def describe_failures(reasons: Iterable[str], failure: str = "failed") -> list[str]:

@@ -20,8 +20,12 @@ from dmtl.experiment.config import Config, get_true_format, parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import describe_screen, make_from_spec, make_screen
 from dmtl.experiment.stages.data import NATURAL
-from dmtl.experiment.stages.network import Network, Sites, build_network, build_network_on_graph
-from dmtl.formats.table import FIRST_FORMAT_WITH_BEST_ALONE, FIRST_FORMAT_WITH_ONE_BASELINE
+from dmtl.experiment.stages.network import Network, Sites, build_network, build_network_on_graph, find_fixed_size
+from dmtl.formats.table import (
+    FIRST_FORMAT_WITH_BEST_ALONE,
+    FIRST_FORMAT_WITH_COMPETING_GRAPHS,
+    FIRST_FORMAT_WITH_ONE_BASELINE,
+)
 from dmtl.network.weights import Graph
 from dmtl.results.baseline import BEST_ALONE, choose_baseline
 
@@ -50,6 +54,11 @@ def make_baseline_config(raw_config: Mapping[str, Any], planned_config: Config |
     has_free_scale = baseline == BEST_ALONE and not is_scale_part_of_model(config.task, config.features)
     if has_free_scale and get_true_format(config) >= FIRST_FORMAT_WITH_ONE_BASELINE:
         reference = {name: value for name, value in reference.items() if name not in ("standardise", "targets")}
+    if get_true_format(config) >= FIRST_FORMAT_WITH_COMPETING_GRAPHS and config.rank_order in ("auto", "tasks"):
+        # The graph only decides the number of ranks, which for a random graph can depend on the seed.
+        size = find_fixed_size(make_from_spec("topology", config.topology), raw_config.get("seed", 0))
+        reference = {name: value for name, value in reference.items() if name not in ("topology", "weights")}
+        reference["ranks"] = raw_config.get("ranks") or size or config.ranks
     return reference | baseline
 
 

@@ -76,6 +76,7 @@ class Result(NamedTuple):
     """The fields ``graph``, ``isolated`` and ``minority_share`` are described in ``Done``."""
     setup: Mapping[str, str] = {}
     """All its stated settings as text."""
+    advice: str = ""
 
     @property
     def is_personalised(self) -> bool:
@@ -169,6 +170,7 @@ class Grid(NamedTuple):
                     test_set=self.settings.get(run.key, {}).get("test_set", "own"),
                     warnings=run.warnings,
                     graph=run.graph,
+                    advice=run.advice,
                     isolated=run.isolated,
                     minority_share=run.minority_share,
                     setup=format_setup(self.settings.get(run.key, {})),

@@ -8,6 +8,8 @@ from pathlib import Path
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import msgspec
+
 from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.experiment.families import is_screened_variant
@@ -66,6 +68,8 @@ class Done(NamedTuple):
     """The number of its honest ranks that used no honest message in any logged round."""
     minority_share: float | None = None
     """The share of its test rows outside the most frequent class, or None if the targets are not classes."""
+    advice: str = ""
+    """What to try if it turns out to be worse than learning alone. Releases up to 0.12.0 did not record it."""
 
     @property
     def kinds(self) -> list[Kind]:
@@ -168,12 +172,15 @@ def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None)
 
 
 def add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], message_use: MessageUse) -> Done:
-    """Return the run with its graph's digest, its count of isolated ranks and its share of minority classes.
+    """Return the run with its graph's digest, its count of isolated ranks, its share of minority classes and advice.
 
     A warning is added if no valid message of an attacker reached an honest rank, unless all attackers are meant to be
     silent. A table uses all this to judge whether the run tested its settings.
     """
     from dmtl.attacks.silent import Silent
+    from dmtl.experiment._defence.safeguard import name_defence
+    from dmtl.results._advice import advise_if_worse_than_alone
+    from dmtl.results._defence_table import UNSCREENED
 
     warnings = [*run.warnings]
     is_silence_intended = all(isinstance(faults.attack, Silent) for faults in plan.byzantine.values())
@@ -181,8 +188,15 @@ def add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], message_use: Mess
         text = "the attack had no way to act: no valid message of it reached an honest rank in any logged round."
         warnings.append(tag_sentence(Kind.POWERLESS, text))
     minority_share = measure_minority_share(plan, nodes)
+    is_screened = name_defence(plan) not in UNSCREENED
+    config = msgspec.to_builtins(plan.config)
+    advice = advise_if_worse_than_alone(config, bool(plan.byzantine), is_screened, plan.topology.directed)
     return run._replace(
-        warnings=warnings, graph=hash_graph(plan), isolated=message_use.isolated, minority_share=minority_share
+        advice=advice,
+        warnings=warnings,
+        graph=hash_graph(plan),
+        isolated=message_use.isolated,
+        minority_share=minority_share,
     )
 
 

@@ -98,7 +98,7 @@ def compute_and_store_runs(
     """Compute the pending runs with ``run`` on ``jobs`` processes. Append each result to a file, and yield it."""
     with translate_write_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
-        is_truncated = (folder / file_name).exists() and not (folder / file_name).read_bytes().endswith(b"\n")
+        is_truncated = (folder / file_name).exists() and (folder / file_name).read_bytes()[-1:] not in (b"", b"\n")
         file = (folder / file_name).open("a", encoding="utf-8")
     with file:
         if is_truncated:

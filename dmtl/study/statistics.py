@@ -146,6 +146,8 @@ class Table(NamedTuple):
     """The file with the notes that are not essential, or an empty string if there is none."""
     parts: Mapping[str, Table] = MappingProxyType({})
     """The table of each data set, if these differ in their metric. ``layout.metric`` then lists all metrics."""
+    long_form: Table | None = None
+    """If only graphs compete, the table that programs read, which lists the method and the baseline for each graph."""
 
     def get_metric(self, row: Row, column: str) -> str:
         """Return the metric of a cell."""

@@ -116,6 +116,8 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
     if any(cell.best for cell in cells):
         group_settings = " and ".join(layout.get_group(layout.rows))
         rivals_text = f" with the same {group_settings}" if group_settings else ""
+        if set(METHOD_SETTINGS).isdisjoint(layout.rows) and any(map(is_alone, table.rows)):
+            rivals_text = f", not counting {ALONE}"
         test = "Wilcoxon's test over ranks" if table.has_former_stars else "paired t-test"
         caveat = " That test of an earlier release takes ranks as independent, and gives too many stars."
         entries.append(
@@ -427,11 +429,17 @@ def _format_latex(table: Table) -> str:
     for sign, text in [("", f"{metric[0].upper()}{metric[1:]}: {headline.partition(': ')[2]}"), *entries]:
         prefix = _LATEX_SIGNS.get(sign, "")
         entry_text = f"{sign}: {text}" if sign and not prefix else text
-        for line in wrap(entry_text, width, break_long_words=False, break_on_hyphens=False):
+        for line in _wrap_footnote(entry_text, width):
             footnote = f"{prefix} {texts.escape_latex(line)}".strip().replace("+-", r"$\pm$").replace("--", "-{}-")
             lines.append(rf"\multicolumn{{{column_count}}}{{@{{}}l@{{}}}}{{\footnotesize {footnote}}} \\")
             prefix = ""
     return "\n".join([*lines, r"\end{tabular}", ""])
+
+
+def _wrap_footnote(text: str, width: int) -> list[str]:
+    """Return the lines of a footnote. A spec that is wider than a line breaks at its commas where it can."""
+    words = [word.replace(",", ", ").strip() if len(word) > width else word for word in text.split()]
+    return wrap(" ".join(words), width, break_on_hyphens=False)
 
 
 def _drop_common_method(table: Table) -> Table:
@@ -473,6 +481,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
 
     Flags and counts of failed runs are included only if some cell of the table needs them.
     """
+    table = table.long_form or table
     layout = table.layout
     has_marks = any(cell.beyond for cell in table.cells.values())
     has_gaps = any(describe_shortfall(cell, table.seeds) for cell in table.cells.values())

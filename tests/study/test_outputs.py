@@ -13,6 +13,8 @@ import pytest
 
 from dmtl import run_study
 from dmtl.core.errors import ConfigError
+from dmtl.study import _api, _results
+from dmtl.study.runs import run_once
 from tests.support.commands import dmtl
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -164,3 +166,51 @@ def test_tuning_passes_over_methods_that_have_nothing_to_tune():
     assert "For auto and diffusion, --tune found nothing to tune." in tuned.notes
     with pytest.raises(ConfigError, match="strenght"):
         run_study(over, tune="strenght", **options)
+
+
+def test_a_narrowed_study_copies_its_runs_and_their_curves(monkeypatch):
+    study("--over algorithm=laplacian,diffusion,pdmm")
+    monkeypatch.setattr("dmtl.cli.study.run_once", lambda *_, **__: pytest.fail("a run was computed again"))
+    assert "3 runs, 3 of them done" in study("--over algorithm=laplacian,pdmm").stderr
+    (folder,) = Path("runs").glob("study-*")
+    assert len([*folder.glob("curves/*")]) == 3
+    assert "pdmm" in run(f"report {folder}").stdout
+    assert (folder / "figure.pdf").exists()
+
+
+def test_the_graphs_of_one_method_compete_and_programs_still_find_a_baseline_for_each():
+    over = {"topology": ["path", "complete"], "byzantine": [0, 1]}
+    result = run_study(over, data="synthetic:clusters=1,spread=0,rows=10", ranks=12, rounds=5, attack="silent")
+    assert [line.split()[0] for line in result.table().splitlines()[2:5]] == ["path", "complete", "alone"]
+    assert len(result.plot().axes) == 1
+    cells = result.summary("bytes").query("best == 1")
+    assert cells["topology"].tolist() == ["path", "path"]
+    assert result.summary().query("algorithm == 'alone'")["topology"].tolist() == ["path"] * 2 + ["complete"] * 2
+
+
+def test_graphs_of_one_size_share_the_baseline_that_each_would_have():
+    result = run_study({"topology": ["ring", "torus:2x4", "file:abilene"], "byzantine": [0]}, rounds=1, seeds=1)
+    assert len({*result._grid.references.values()}) == 2
+    assert len(result.plot().axes) == 3
+    for topology, rows in result.runs.groupby("topology"):
+        alone = run_once("", _api._read_options({"topology": topology, "algorithm": "local:best=true"}))
+        assert rows["alone_test_rmse"].tolist() == [row["test_rmse"] for row in alone.rows]
+
+
+def test_a_part_knows_the_baselines_of_graphs_of_different_sizes():
+    run("study --over topology=file:abilene,ring --rounds 1 --seeds 1 --jobs 1 --part 1/4 --out part")
+    grid = _results.read_grid(Path("part"))
+    assert [grid.settings[key]["ranks"] for key in grid.references.values()] == [11, 8]
+
+
+def test_a_study_that_loses_to_learning_alone_gives_the_advice_of_a_single_run():
+    advice = "'diffusion' fits one model to"
+    assert advice in " ".join(study("--over test=0.3 --rounds 40 --out lost").stderr.split())
+    assert advice in " ".join(run("report lost").stderr.split())
+    assert "is better" not in study("--over test=0.8 --data synthetic:clusters=1,spread=0 --rounds 40").stderr
+
+
+def test_a_long_spec_does_not_widen_the_latex_table():
+    data = "synthetic:shape=clustered,clusters=1,spread=0.4,rows=30,features=10,tasks=4"
+    lines = run_study({"test": [0.3]}, data=data, **SMALL).table(format="latex").splitlines()
+    assert max(len(line.partition("footnotesize")[2]) for line in lines) < len(data) - 10
