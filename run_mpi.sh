@@ -20,7 +20,7 @@ Run dmtl under MPI. Only Python 3.11 or later is required: everything else is in
   ./run_mpi.sh --setup [EXTRA]   install only, with that extra: data, report, mpi or dev
 
 Examples:
-  ./run_mpi.sh --topology complete --byzantine 2 --attack sign-flip --screen median
+  ./run_mpi.sh --algorithm laplacian:strength=auto --topology complete --byzantine 2 --attack sign-flip --screen median
   ./run_mpi.sh -n 10 --data digits --topology random-regular --rounds 300
   ./run_mpi.sh --data exam --tasks 0-9 --algorithm auto
 
@@ -189,6 +189,6 @@ fi
 [ "${launcher[1]:-}" != --with-ft ] || launcher=("${launcher[0]}")
 [ "$slots" -ge 10 ] || launcher+=("${oversubscribe[@]}")
 demonstration=("$bin/python" "$here/benchmarks/suites/demonstration.py" --seed "${SEED:-0}")
-say "ten people on ten ranks learn to recognise shoulder exercises; each step changes one thing"
+say "ten people on ten ranks learn to recognise shoulder exercises: alone, together, attacked and defended"
 "${launcher[@]}" -n 10 "${demonstration[@]}" run
 "${demonstration[@]}" report

@@ -1,4 +1,4 @@
-"""The demonstration of ./run_mpi.sh: five runs, each of which changes one thing.
+"""The demonstration of ./run_mpi.sh: five runs, from learning alone to two defences against an attack.
 
     mpirun -n 10 python benchmarks/suites/demonstration.py run      # without mpirun the ranks are simulated
     python benchmarks/suites/demonstration.py report
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from dmtl.results.report.summary import RunReport
 
 SETTINGS = Path(__file__).with_suffix(".toml")
+SUBJECT = "ten people's smart watch data, on a random regular graph of degree 6"
 
 
 class Step(NamedTuple):
@@ -47,12 +48,17 @@ class Step(NamedTuple):
 
 STEPS = (
     Step("1-alone", {"algorithm": "local:best=true"}, "Alone"),
-    # The strength is stated, because --screen auto would otherwise learn it, and step 4 would change two things.
+    # The strength is stated, because --screen auto would otherwise learn it, and step 4 would change the method.
     Step("2-gossip", {"algorithm": "laplacian:strength=1", "rounds": 100}, "With gossip", 1),
     Step(
         "3-attacked", {"byzantine": "2", "attack": "sign-flip:10"}, "With two Byzantine ranks that flip their models", 2
     ),
-    Step("4-screened", {"screen": "auto", "rounds": 500}, "Against that attack, with screened gossip", 3),
+    Step(
+        "4-screened",
+        {"screen": "auto", "rounds": 500},
+        "Against that attack, with screened gossip and five times the rounds",
+        3,
+    ),
     Step(
         "5-primal-dual",
         {"algorithm": "empirical-bayes", "task": "softmax", "rounds": 60},  # It learns its own ridge.
@@ -143,7 +149,8 @@ def print_report(out: Path) -> None:
     for sentence in warnings:
         print(f"demonstration: warning: {sentence}", file=sys.stderr)
     fitted = read_fit_summaries(runs, [summary.name for summary in summaries])
-    print(f"\nThe report, with the use of each message: {write_page(runs, summaries, None, warnings, out, fitted)}")
+    page = write_page(runs, summaries, None, warnings, out, fitted, subject=SUBJECT)
+    print(f"\nThe report, with the use of each message: {page}")
 
 
 def main() -> None:

@@ -128,7 +128,10 @@ FIRST_FORMAT_WITH_HEEDED_SETTINGS = 12
 FIRST_FORMAT_WITH_KEPT_VOTES = 12
 """Before this format, a neighbour that failed a check of 'median-pull' or 'empirical-bayes' lost its vote."""
 FIRST_FORMAT_WITH_COMPETING_GRAPHS = 13
-"""Before this format, each graph of a study had its own runs of learning alone, and its own stars."""
+"""Before this format, each graph of a study had its own runs of learning alone, and its own stars.
+
+The key of a run also left out its number of ranks.
+"""
 FIRST_FORMAT_WITH_CHECKED_PRIVACY = 13
 """Before this format, a run with an epsilon accepted settings that void it. Such a run goes on with a warning."""
 

@@ -168,6 +168,8 @@ def list_warnings(grid: Grid, runs: Iterable[Done], format_version: int, is_comp
     warnings = [f"in {count}{example}: {text}" for count, example, text in _group_similar_sentences(texts)]
     if grid.corrections:
         warnings.append(f"an earlier release began this study. {' '.join(grid.corrections)} {_CORRECTED_STUDY}")
+    if len(grid.over.get("ranks", ())) > 1 and format_version < FIRST_FORMAT_WITH_COMPETING_GRAPHS:
+        warnings.append("this study shows the same runs for all numbers of ranks. Repeat it with another --out.")
     methods = [split_method_and_screen(value)[0] for value in grid.over.get("algorithm", ())]
     has_several_cells = len(set(methods)) < len(methods) or grid.over.keys() - {"algorithm", "data"}
     if has_several_cells and format_version < FIRST_FORMAT_WITH_MATCHED_CELLS:

@@ -79,4 +79,5 @@ def _complete_setup(result: Result) -> dict[str, str]:
         setup["screen"] = "built-in" if result.is_variant else screen.replace("average", "none")
     if "data" in setup:  # The path of a data frame ends in a digest of its cells.
         setup["data"] = re.sub(r" [0-9a-f]{64}\b", "", setup["data"])
+        setup["data"] = setup["data"].replace("categories=onehot,missing=shrunk,", "")  # --target implies these.
     return setup

@@ -70,7 +70,8 @@ def test_a_page_replaces_no_figure_and_no_output_outlives_its_study():
     study("--over byzantine=0,1 --out s")
     assert read_files("s").keys() == {*before, "study.html"}
     assert "held another study" in study("--over test=0.3,0.5 --out s").stderr
-    assert read_files("s").keys() == {name for name in before if not name.startswith(("figure", "convergence"))}
+    assert read_files("s").keys() == {name for name in before if not name.startswith("convergence")}
+    assert read_files("s")["figure.png"] != before["figure.png"]
 
 
 def test_tables_and_captions_say_what_was_run():
@@ -214,3 +215,8 @@ def test_a_long_spec_does_not_widen_the_latex_table():
     data = "synthetic:shape=clustered,clusters=1,spread=0.4,rows=30,features=10,tasks=4"
     lines = run_study({"test": [0.3]}, data=data, **SMALL).table(format="latex").splitlines()
     assert max(len(line.partition("footnotesize")[2]) for line in lines) < len(data) - 10
+
+
+def test_each_number_of_ranks_has_its_own_runs():
+    rows = run_study({"ranks": [3, 5]}, rounds=1, seeds=1).runs
+    assert rows.groupby("ranks")["alone_test_rmse"].count().tolist() == [3, 5]

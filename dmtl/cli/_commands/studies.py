@@ -25,10 +25,10 @@ def study(**options: Any) -> int:
     """Compare all combinations of some settings.
 
     Any setting but the seed can be compared, such as the method, the screen or the graph. Each combination runs
-    with several seeds, and the study ends with its table.
+    with several seeds, and the study ends with its table and a figure.
 
-    A study over --byzantine also writes the figure of a paper: the error by the share of Byzantine ranks, with
-    a line for each method and screen, a panel for each topology, and learning alone as a reference.
+    A study over --byzantine draws the error by the share of Byzantine ranks, with a line for each method and screen,
+    and a panel for each topology. With one method, the topologies share a panel.
 
     \b
       dmtl study --data exam --tasks 0-9 --attack sign-flip:3 \\

@@ -79,17 +79,18 @@ def write_page(
     folder: Path,
     fitted: Sequence[Fitted] = (),
     extra_pictures: Sequence[Picture] = (),
+    subject: str = "",
 ) -> Path:
     """Write report.html and its figures into ``folder`` and return the path of the page.
 
     ``table`` is the result of ``build_grid`` for the summaries, and ``fitted`` are the runs with a summary of their
     models. ``extra_pictures`` are further pictures, whose files have been written already. Raises ConfigError if
-    matplotlib or jinja2 is not installed.
+    matplotlib or jinja2 is not installed. A ``subject`` replaces the names of the data and the graph in the title.
     """
     if not (find_spec("matplotlib") and find_spec("jinja2")):
         raise ConfigError("report figures need matplotlib and jinja2: pip install 'dmtl[report]'.")
     pictures = [*_make_model_pictures(fitted[:_MAX_DETAILED_RUNS]), *_make_run_pictures(runs, summaries, table)]
-    html = _render_page(runs, summaries, table, warnings, [*pictures, *extra_pictures], fitted)
+    html = _render_page(runs, summaries, table, warnings, [*pictures, *extra_pictures], fitted, subject)
     with translate_write_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
         for name, content in (
@@ -118,6 +119,7 @@ def _render_page(
     warnings: Sequence[str],
     pictures: Sequence[Picture],
     fits: Sequence[Fitted],
+    subject: str,
 ) -> str:
     """Return the HTML of the report, from the template ``page.html.j2``."""
     from jinja2 import Environment, PackageLoader, StrictUndefined
@@ -135,7 +137,7 @@ def _render_page(
     detailed_runs = [] if is_grid_only else list(zip(runs, summaries, strict=True))
     return template.render(
         summaries=summaries,
-        subject=name_data_and_graph(runs),
+        subject=subject or name_data_and_graph(runs),
         left_out=describe_left_out_ranks(summaries),
         answers=[
             *(sentence for fit in fits for sentence in fit.describe()),
