@@ -7,8 +7,9 @@ it still moves the model, and a rejected message can still shift a median. The t
 screen.
 
 Each process runs the twins of its own ranks, over a separate exchange. A round of the twin follows each round of
-the run and is compared with it, so an attack counts even if its effect has faded by the end. The mixed model's rounds
-depend on the number of processes, so its twin runs after the attacked run, and only the final models are compared.
+the run and is compared with it, so an attack counts even if its effect has faded by the end. On MPI the twin sends
+before the run does, so that the messages of both travel at the same time. The mixed model's rounds depend on the
+number of processes, so its twin runs after the attacked run, and only the final models are compared.
 
 The twin never ends the run. A process whose twin fails leaves the twin's exchange, its neighbours notice that in their
 next round and leave too, and the verdict is unknown.
@@ -16,7 +17,7 @@ next round and leave too, and the verdict is unknown.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -53,6 +54,8 @@ class SilentTwin:
         self._plan = backend.plan
         self._runs_in_step = self._plan.method._sharing is not Sharing.SEALED_SUMMARIES
         self._is_running = True
+        self._finish_round: Callable[[], Sequence[NodeState]] | None = None
+        """The rest of a round whose messages have been sent."""
         is_resuming = self._runs_in_step and round > 0
         with self._leave_on_failure(is_common=True):
             with backend.open_collective() as collective:
@@ -103,11 +106,21 @@ class SilentTwin:
         if self._is_running:
             self._backend.connect_twin(self._group)
             self._backend.watch = self._follow_run if self._runs_in_step else None
+            self._backend.before_round = self._begin_round if self._runs_in_step else None
+
+    def _begin_round(self) -> None:
+        """Send the messages of the twin's next round."""
+        if self._is_running:
+            with self._leave_on_failure():
+                self._finish_round = self._group.begin_round(self._states, self._backend.twin_exchange)
 
     def _follow_run(self, attacked_states: Sequence[NodeState]) -> None:
         """Advance the twin to the round of the attacked run, and compare their models."""
         if self._is_running:
             with self._leave_on_failure():
+                if self._finish_round:
+                    self._states = self._finish_round()
+                    self._finish_round = None
                 if exchange := self._backend.twin_exchange:
                     exchange.has_run_ended = has_method_terminated(self._backend.nodes, attacked_states)
                 self._run_until(get_round(attacked_states))

@@ -151,6 +151,8 @@ class Backend(ABC):
     twin_exchange: TwinExchange | None = None
     watch: Callable[[States], None] | None = None
     """A callback that receives the states after every synchronous round."""
+    before_round: Callable[[], None] | None = None
+    """A callback that a backend with a ``watch`` may call before each round, if its messages take time to travel."""
 
     def open(self, plan: Plan) -> None:
         """Adopt a plan whose features this backend supports, and prepare its stop and the handling of signals.

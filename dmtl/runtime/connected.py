@@ -11,6 +11,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, nullcontext
 from dataclasses import replace
+from functools import partial
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -252,17 +253,20 @@ class Connected(Backend):
         """Run rounds, and return the states after them. A single node uses the loop for one state."""
         unit = self.unit
         config = self.plan.config
+        before_round = partial(self._call_twin, self.before_round)
+        watch = partial(self._call_twin, self.watch)
         if isinstance(unit, Group):
             return unit.run(
-                self.exchange, config.rounds, self._evaluate, config.every, states, self.stop, self._call_watch
+                self.exchange, config.rounds, self._evaluate, config.every, states, self.stop, watch, before_round
             )
 
         def evaluate_state(state: Any) -> None:
             self._evaluate([state])
 
         def run_and_watch_round(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
+            before_round()
             state = (run_rushing_round if node.rushing else run_round)(node, exchange, state)
-            self._call_watch([state])
+            watch([state])
             return state
 
         round_function = run_and_watch_round if self.watch else None
@@ -270,12 +274,12 @@ class Connected(Backend):
             run(unit, self.exchange, config.rounds, evaluate_state, config.every, states[0], self.stop, round_function)
         ]
 
-    def _call_watch(self, states: States) -> None:
-        """Pass the states to the ``watch`` callback, and exclude its time from the pacing."""
-        if self.watch:
+    def _call_twin(self, callback: Callable[..., None] | None, *arguments: States) -> None:
+        """Call a callback of the twin, if there is one, and exclude its time from the pacing."""
+        if callback:
             start_time = monotonic()
             with self._timing.measure_span("twin") if self._timing else nullcontext():
-                self.watch(states)
+                callback(*arguments)
             if self._pacing:  # A slowed rank would otherwise multiply the waiting time of its twin.
                 self._pacing.exclude_time(monotonic() - start_time)
 

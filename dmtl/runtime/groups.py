@@ -18,13 +18,14 @@ round: first those of honest ranks, then those of rushing ones.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from math import prod
 from typing import Any, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.loop import Stop, run, run_round
+from dmtl.core.loop import Stop, run
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Exchange, Outbox, View
@@ -203,6 +204,7 @@ class Group:
         states: States,
         stop: Stop | None,
         watch: Record | None = None,
+        before_round: Callable[[], None] = lambda: None,
     ) -> States:
         """Run rounds like ``loop.run``, and return the states of all nodes after them.
 
@@ -210,6 +212,7 @@ class Group:
         """
 
         def run_group_round(_: object, exchange: Exchange, state: GroupState) -> GroupState:
+            before_round()
             new_states = self.run_round(state.nodes, exchange)
             if watch:
                 watch(new_states)
@@ -224,12 +227,16 @@ class Group:
 
     def run_round(self, states: States, exchange: Exchange | None) -> States:
         """Return the states after one round. A process that has all ranks needs no ``exchange``."""
+        return self.begin_round(states, exchange)()
+
+    def begin_round(self, states: States, exchange: Exchange | None) -> Callable[[], States]:
+        """Send the messages of a round, and return a function that finishes it. Joint rounds send only then."""
         if self._joint_nodes:
-            return self._joint_nodes.run_round(states, exchange)
+            return partial(self._joint_nodes.run_round, states, exchange)
         if self._local_round is None:
             border = _Border(self, exchange) if exchange and (self.incoming_slots or self.outgoing_slots) else None
             self._local_round = LocalRound(self.nodes, dict(zip(self.nodes, states, strict=True)), border)
-        return self._local_round.run_round(states)
+        return partial(self._local_round.finish_round, self._local_round.begin_round(states), get_round(states))
 
 
 class SingleRank(Group):
@@ -243,10 +250,12 @@ class SingleRank(Group):
         """Return the buffers of the node."""
         return self._node.mailbox()
 
-    def run_round(self, states: States, exchange: Exchange | None) -> States:
-        """Return the state after one round."""
+    def begin_round(self, states: States, exchange: Exchange | None) -> Callable[[], States]:
+        """Send the messages of a round, and return a function that finishes it."""
         assert exchange is not None
-        return [run_round(self._node, exchange, states[0])]
+        outbox, state = self._node.send(states[0])
+        exchange.send(outbox)
+        return lambda: [self._node.step(state, exchange.receive())]
 
 
 class _Border:
@@ -273,11 +282,8 @@ class _Border:
         """Return a link that carries the message of a slot. A method may broadcast equal messages link by link."""
         return source, self._group.nodes[source].view.targets[0] if target == ALL else target
 
-    def swap(self, board: Board) -> None:
-        """Send each neighbouring process its slots from the ``board``, and copy the received slots onto the board.
-
-        The slots of a process whose message is missing are marked as missing.
-        """
+    def send(self, board: Board) -> None:
+        """Send each neighbouring process its slots from the ``board``."""
         outgoing_slots = self._group.outgoing_slots.values()
         self._readers = self._readers or [
             Reader(board, [self._find_link(*slot) for slot in slots]) for slots in outgoing_slots
@@ -287,6 +293,9 @@ class _Border:
         ):
             reader.read(content[: len(slots)])
         self._exchange.send(Outbox((), self._send_buffer))
+
+    def receive(self, board: Board) -> None:
+        """Copy the received slots onto the ``board``, and mark those of a missing message as missing."""
         inbox = self._exchange.receive()
         start = 0
         contents = self._view_slots(inbox.messages)

@@ -99,12 +99,15 @@ class Border(Protocol):
     """Carries the messages between the ranks of this process and those of others."""
 
     rushing: frozenset[int]
-    """The rushing ranks of all processes. If there are any, ``swap`` is called twice in a round."""
+    """The rushing ranks of all processes. If there are any, messages are sent and received twice in a round."""
     incoming: list[Link]
     """The links whose messages come from other processes."""
 
-    def swap(self, board: Board) -> None:
-        """Send the board's latest messages to the other processes, and write their messages into its remote rows."""
+    def send(self, board: Board) -> None:
+        """Start to send the board's latest messages to the other processes."""
+
+    def receive(self, board: Board) -> None:
+        """Write the messages of the other processes into the board's remote rows."""
 
 
 class _Port:
@@ -192,9 +195,17 @@ class LocalRound:
 
         The call is fastest if ``states`` is the result of the previous call.
         """
+        return self.finish_round(self.begin_round(states), get_round(states))
+
+    def begin_round(self, states: Sequence[NodeState]) -> list[Any]:
+        """Send the messages of a round, and return the states from which the ports step."""
         if any(batch.needs_one_degree for batch in self.batches):
             self._divide_by_degree()
-        states_after_send = self._exchange_messages(self._divide_states(states))
+        return self._send_messages(self._divide_states(states))
+
+    def finish_round(self, states_after_send: list[Any], round: int) -> States:
+        """Receive the messages of the ``round`` that has begun, and return the states after it."""
+        self._deliver_messages(to_rushing=False)
         try:
             new_states = [
                 port.sender.step(state, port.inbox) for port, state in zip(self._ports, states_after_send, strict=True)
@@ -202,7 +213,7 @@ class LocalRound:
         except DivergedError:
             self._raise_first_divergence(states_after_send)
             raise
-        return self._join_states(new_states, get_round(states) + 1)
+        return self._join_states(new_states, round + 1)
 
     def _divide_by_degree(self) -> None:
         """Split each batch whose method needs equal numbers of neighbours into batches of one degree."""
@@ -233,21 +244,26 @@ class LocalRound:
         single_states = dict(zip(self._single_ranks, states, strict=False))
         return States(self._indices, single_states, states[len(single_states) :], round)
 
-    def _exchange_messages(self, states: list[Any]) -> list[Any]:
-        """Let all ports send and receive, and return the states from which they step."""
+    def _send_messages(self, states: list[Any]) -> list[Any]:
+        """Let all ports send, and return the states from which they step."""
         ports = self._ports
         states = [state if port.rushes else port.send(state) for port, state in zip(ports, states, strict=True)]
         if self._rushing:
             # The board now has the new messages of the others, and the last round's messages of the rushing ranks.
+            self._send_across_border()
             self._deliver_messages(to_rushing=True)
             states = [port.send(state) if port.rushes else state for port, state in zip(ports, states, strict=True)]
-        self._deliver_messages(to_rushing=False)
+        self._send_across_border()
         return states
 
-    def _deliver_messages(self, to_rushing: bool) -> None:
-        """Swap messages with the other processes, and fill the inboxes of the rushing ports or else of the others."""
+    def _send_across_border(self) -> None:
         if self._border:
-            self._border.swap(next(iter(self._boards.values())))
+            self._border.send(next(iter(self._boards.values())))
+
+    def _deliver_messages(self, to_rushing: bool) -> None:
+        """Receive from the other processes, and fill the inboxes of the rushing ports or else of the others."""
+        if self._border:
+            self._border.receive(next(iter(self._boards.values())))
         for port in self._ports:
             if port.rushes == to_rushing:
                 port.receive()

@@ -2,9 +2,9 @@
 
 The silent twin is a copy of an attacked run in which the attackers send nothing.
 
-A round begins with one status byte to each neighbour, and models follow only on edges whose two ends have sent the same
-byte. So a process can leave at any time by sending another byte, without waiting, and no long message stays without a
-receiver.
+In a round a process sends one status byte to each neighbour, and then its messages, without waiting in between. It
+leaves by sending another byte, which no message follows. A long message is complete only once it is received, so a
+process waits for its own sends only if all neighbours have its status. ``close`` receives what is left over.
 """
 
 from __future__ import annotations
@@ -48,25 +48,11 @@ class MpiTwinExchange(TwinExchange):
         self._status_bytes = {process: np.zeros(1, np.uint8) for process in (*self._view.sources, *self._view.targets)}
 
     def send(self, outbox: Outbox) -> None:
-        """Send and receive the messages of a round.
-
-        Raises TransportError if the run or its twin has lost a neighbour, or if a neighbour's status byte differs.
-        """
-        self._wait_start_time = read_waiting_clock()
-        if not self._run_connections.lost:
-            self._wire.run_round(lambda: self._swap_messages(outbox))
-        if self._run_connections.lost or self._wire.lost or not all(map(self._has_same_status, self._status_bytes)):
-            raise TransportError("the silent twin has lost a neighbour.")
-
-    def _swap_messages(self, outbox: Outbox) -> None:
-        """Swap status bytes with all neighbours, and then messages with each neighbour whose status is the same."""
+        """Start to send the status byte and the messages of a round."""
+        messages = self._list_messages(outbox)
         self._wire.post([*self._status_bytes], np.array([self.has_run_ended], np.uint8))
-        self._wire.collect(self._status_bytes, flush=False)
-        for target, message in zip(self._view.targets, self._list_messages(outbox), strict=True):
-            if self._has_same_status(target):
-                self._wire.post([target], message)
-        buffers = zip(self._view.sources, self._mailbox.received, strict=True)
-        self._wire.collect({source: buffer for source, buffer in buffers if self._has_same_status(source)})
+        for target, message in zip(self._view.targets, messages, strict=True):
+            self._wire.post([target], message)
 
     def _list_messages(self, outbox: Outbox) -> Sequence[Block]:
         """Return the message for each target."""
@@ -74,15 +60,35 @@ class MpiTwinExchange(TwinExchange):
             assert outbox.edges is not None
             return [*map(trim_message, outbox.edges)]
         per_edge = self._mailbox.post(outbox)
-        self._mailbox.clear()
         return [*self._mailbox.edges] if per_edge else [self._mailbox.sent] * len(self._view.targets)
 
-    def _has_same_status(self, process: int) -> bool:
-        return bool(self._status_bytes[process][0] == self.has_run_ended)
-
     def receive(self) -> Inbox:
-        """Return the messages that have been swapped."""
+        """Wait for the messages of a round, and return them.
+
+        Raises TransportError if the run or its twin has lost a neighbour, or if a neighbour's status byte differs.
+        """
+        self._wait_start_time = read_waiting_clock()
+        if not self._is_framed:
+            self._mailbox.clear()
+        self._wire.run_round(self._receive_round)
         return self._mailbox.open()
+
+    def _receive_round(self) -> None:
+        """Receive from all neighbours, even after a loss, because the others wait until their messages are received."""
+        self._receive_next()
+        has_other_status = any(byte[0] != self.has_run_ended for byte in self._status_bytes.values())
+        if self._run_connections.lost or self._wire.lost or has_other_status:
+            raise TransportError("the silent twin has lost a neighbour.")
+
+    def _receive_next(self) -> None:
+        """Receive the next status byte of each neighbour that has not left, and the message that follows it, if any."""
+        status_bytes = {process: byte for process, byte in self._status_bytes.items() if not self._has_left(process)}
+        self._wire.collect(status_bytes, flush=False)
+        rows = zip(self._view.sources, self._mailbox.received, strict=True)
+        self._wire.collect({source: row for source, row in rows if not self._has_left(source)}, flush=False)
+
+    def _has_left(self, process: int) -> bool:
+        return bool(self._status_bytes[process][0] == _LEAVES)
 
     def _poll(self) -> None:
         """Keep the real run alive during a wait, so that its neighbours do not take this process for one that hangs."""
@@ -98,14 +104,13 @@ class MpiTwinExchange(TwinExchange):
         self._wire.post([*self._status_bytes], np.array([_LEAVES], np.uint8), with_lost=True)
 
     def close(self) -> None:
-        """Receive the last status bytes, and free the communicator unless a neighbour is lost.
+        """Receive what the neighbours sent before they left, and free the communicator unless a neighbour is lost.
 
         All processes must have called ``leave``.
         """
         self._wait_start_time = read_waiting_clock()
-        while not self._wire.lost:
-            pending_buffers = {process: byte for process, byte in self._status_bytes.items() if byte[0] != _LEAVES}
-            self._wire.collect(pending_buffers)
-            if not pending_buffers:
-                self._wire.close()
-                return
+        while not (self._wire.lost or all(map(self._has_left, self._status_bytes))):
+            self._receive_next()
+        if not self._wire.lost:
+            self._wire.collect({})
+            self._wire.close()
