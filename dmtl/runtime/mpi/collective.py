@@ -12,11 +12,16 @@ takes part in one more query, to signal its failure. For all other ranks, ``clos
 The answers follow in a second call, at their true lengths, once all ranks have checked the claimed lengths against
 ``MAX_TOTAL_BYTES``. The record has the same size in every release, so that ranks of different releases can tell each
 other apart.
+
+An all-gather passes on what it receives in several steps, and between distant hosts each step takes a message's flight.
+So once the first records have shown that all ranks follow this protocol, the ranks of a small job send their records
+straight to each other, with the answer attached if it is short. A query then takes one flight.
 """
 
 from __future__ import annotations
 
 import hashlib
+import struct
 from collections.abc import Sequence
 from itertools import accumulate
 from math import ceil
@@ -38,9 +43,13 @@ _LARGEST_COPY = 2**13
 """Answers of more bytes than this are views of one buffer, because copies would double the memory that a large job
 needs.
 """
-_PROTOCOL = "true lengths"
+_PROTOCOL = "attached answers"
 """A part of each digest. Change it whenever the MPI calls after a record change, as other releases would not match."""
 _FAILED = -1
+_RECORD = struct.Struct("<qq")
+_MAX_DIRECT_RANKS = 32
+"""In a larger job, a connection between each pair of ranks costs too much."""
+_MAX_ATTACHED_BYTES = 2**13
 
 
 class ElsewhereError(DmtlError):
@@ -57,6 +66,7 @@ class MpiCollective(Collective):
         super().__init__(comm.rank, comm.size)
         self._comm = comm
         self._is_open = True
+        self._is_direct = False
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
         """Send the bytes ``fact`` to all ranks, and return the bytes that each rank has sent for this ``topic``.
@@ -66,7 +76,30 @@ class MpiCollective(Collective):
         """
         assert self._is_open, f"{topic} is asked after the ranks have agreed"
         digest = int.from_bytes(hashlib.sha256(f"{topic} {_PROTOCOL}".encode()).digest()[:7], "little")
-        digests, lengths = gather_records(self._comm, digest, len(fact))
+        if not self._is_direct:
+            digests, lengths = gather_records(self._comm, digest, len(fact))
+            self._check_records(topic, digest, digests, lengths)
+            self._is_direct = self.size <= _MAX_DIRECT_RANKS
+        if self._is_direct:
+            digests, lengths, attached_answers = self._swap_records(digest, len(fact), fact)
+            self._check_records(topic, digest, digests, lengths)
+            if max(lengths) <= _MAX_ATTACHED_BYTES:
+                return attached_answers
+        answers = gather_contents(self._comm, fact, lengths)
+        return cast("list[bytes]", answers) if min(lengths) > _LARGEST_COPY else [*map(bytes, answers)]
+
+    def _swap_records(self, digest: int, length: int, fact: bytes = b"") -> tuple[list[int], list[int], list[bytes]]:
+        """Return the digest, the length and the attached answer of each rank. A malformed record has the digest 0."""
+        from dmtl.runtime.mpi._all_to_all import gather_directly
+
+        own_message = _RECORD.pack(digest, length) + (fact if length <= _MAX_ATTACHED_BYTES else b"")
+        messages = gather_directly(self._comm, own_message, _RECORD.size + _MAX_ATTACHED_BYTES)
+        records = [_RECORD.unpack_from(message) if len(message) >= _RECORD.size else (0, 0) for message in messages]
+        digests, lengths = zip(*records, strict=True)
+        return [*digests], [*lengths], [message[_RECORD.size :] for message in messages]
+
+    def _check_records(self, topic: str, digest: int, digests: Sequence[int], lengths: Sequence[int]) -> None:
+        """Close the collective and raise the errors of ``exchange``, unless the records let all ranks go on."""
         if min(lengths) < 0:
             self._is_open = False
             raise ElsewhereError("another rank has failed")
@@ -83,8 +116,6 @@ class MpiCollective(Collective):
                 f"{topic.partition(',')[0]!r}, and the limit is {MAX_TOTAL_BYTES // 2**20} MiB. Lower the number of "
                 f"features, classes or tasks, or run without mpirun, in one process."
             )
-        answers = gather_contents(self._comm, fact, lengths)
-        return cast("list[bytes]", answers) if min(lengths) > _LARGEST_COPY else [*map(bytes, answers)]
 
     def deliver(self, topic: str, messages: Sequence[bytes]) -> Sequence[bytes | bytearray]:
         """Send ``messages[k]`` to rank k, and return each rank's message for this one.
@@ -100,7 +131,10 @@ class MpiCollective(Collective):
         """Make the last query. With ``failed``, notify the other ranks that they must not wait for this one."""
         if self._is_open and failed:
             self._is_open = False
-            gather_records(self._comm, 0, _FAILED)
+            if self._is_direct:
+                self._swap_records(0, _FAILED)
+            else:
+                gather_records(self._comm, 0, _FAILED)
         elif self._is_open:
             self.compare_and_close(b"")
 
