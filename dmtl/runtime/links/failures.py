@@ -19,12 +19,14 @@ __all__ = [
     "FLOODS",
     "TOO_LONG",
     "OnLoss",
+    "advise_on_interfaces",
     "describe_silence",
     "format_ranks",
     "get_pid_namespace",
     "is_fault_tolerant",
     "list_failed_ranks",
     "log_stall",
+    "spans_hosts",
 ]
 
 DIED = tag_sentence(Kind.DIED, "died")
@@ -44,6 +46,19 @@ def describe_silence(seconds: float) -> str:
 def is_fault_tolerant(environment: Mapping[str, str] = os.environ) -> bool:
     """Return whether this job was started so that it survives the death of a rank (``mpirun --with-ft ulfm``)."""
     return environment.get("OMPI_MCA_mpi_ft_enable", "0").lower() in ("1", "true", "yes")
+
+
+def spans_hosts(environment: Mapping[str, str] = os.environ) -> bool:
+    """Return whether Open MPI's mpirun, or else srun, has started this job on several hosts."""
+    if size := environment.get("OMPI_COMM_WORLD_SIZE"):
+        return environment.get("OMPI_COMM_WORLD_LOCAL_SIZE") != size
+    return environment.get("SLURM_STEP_NUM_NODES", "1") != "1"
+
+
+def advise_on_interfaces() -> str:
+    """Return a sentence to append to a message about silence at the start of a job, or nothing on a single host."""
+    advice = " If the hosts have several networks, name one that joins them all: --interface DEVICE."
+    return advice if spans_hosts() else ""
 
 
 def list_failed_ranks(comm: MPI.Intracomm) -> list[int]:
@@ -83,6 +98,7 @@ def format_ranks(ranks: Iterable[int]) -> str:
 def log_stall(rank: int, seconds: float, late_ranks: Sequence[int], round: int) -> None:
     """Log the ranks that this one waits for, so that the user can see which rank hangs."""
     awaited_text = format_ranks(late_ranks) if late_ranks else "its messages to be received"
+    advice = "" if round else advise_on_interfaces()
     logging.getLogger("dmtl").warning(
-        "dmtl: rank %d has waited %.0f s for %s in round %d.", rank, seconds, awaited_text, round
+        "dmtl: rank %d has waited %.0f s for %s in round %d.%s", rank, seconds, awaited_text, round, advice
     )

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from dmtl._inputs.variables import read_start_limit
 from dmtl.core.errors import TransportError
 from dmtl.runtime.links._clock import read_waiting_clock
-from dmtl.runtime.links.failures import format_ranks
+from dmtl.runtime.links.failures import advise_on_interfaces, format_ranks
 from dmtl.runtime.mpi import watchdog
 from dmtl.runtime.mpi.launchers import detect_launcher, get_local_rank
 
@@ -127,11 +127,12 @@ def _watch_wait(end_event: Event, timeout: float, is_mpi_init: bool) -> None:
         if has_timed_out and (awaited_text or elapsed_seconds > 2 * timeout):
             advice = "DMTL_START_LIMIT=SECONDS" if is_mpi_init else "a larger --patience"
             _end_job(
-                f"{text}, and the job ends. If nothing hangs, give {advice}.", not is_mpi_init and is_thread_safe()
+                f"{text}, and the job ends. If nothing hangs, give {advice}.{advise_on_interfaces()}",
+                not is_mpi_init and is_thread_safe(),
             )
         # Without a roll call two ranks per machine warn, because one of them may be the missing rank.
         if awaited_text and (roll_call or get_local_rank() < 2):
-            logging.getLogger("dmtl").warning("dmtl: %s.", text)
+            logging.getLogger("dmtl").warning("dmtl: %s.%s", text, advise_on_interfaces())
         warning_seconds *= 2
 
 

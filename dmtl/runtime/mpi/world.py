@@ -16,8 +16,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from dmtl.core.errors import DmtlError, RevokedError, TransportError
-from dmtl.runtime.links.failures import is_fault_tolerant
+from dmtl.core.errors import ConfigError, DmtlError, RevokedError, TransportError
+from dmtl.runtime.links.addresses import ALL, AUTO, choose_listen_address, list_interfaces
+from dmtl.runtime.links.failures import is_fault_tolerant, spans_hosts
 from dmtl.runtime.mpi import stalls, watchdog
 from dmtl.runtime.mpi.launchers import Launch, detect_launcher, get_local_rank, is_child_of_rank, mark_rank
 
@@ -94,6 +95,36 @@ def disable_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, st
     return {"OMPI_MCA_btl": "^ofi,openib,tcp,uct,usnic"}
 
 
+def _choose_collectives(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return the variables that save Open MPI's collectives round trips between hosts, unless the user has chosen.
+
+    The component 'han' takes dozens to set itself up. A new communicator takes three non-blocking reductions, whose
+    default algorithm has twice the steps of recursive doubling.
+    """
+    settings = {"han": ("priority", "0"), "libnbc": ("iallreduce_algorithm", "recursive_doubling")}
+    return {
+        f"OMPI_MCA_coll_{component}_{key}": value
+        for component, (key, value) in settings.items()
+        if spans_hosts(environment)
+        and not any(name == "OMPI_MCA_coll" or name.startswith(f"OMPI_MCA_coll_{component}_") for name in environment)
+    }
+
+
+def _select_interface(interface: str, environment: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return the variable that limits Open MPI's TCP to the setting ``interface``, unless the user has set one."""
+    is_set_by_user = any(name.startswith("OMPI_MCA_btl_tcp_if_") for name in environment)
+    if is_set_by_user or interface in (AUTO, ALL) or not spans_hosts(environment):
+        return {}
+    try:
+        address = choose_listen_address(interface, is_single_machine=False)
+    except ConfigError as error:
+        if watchdog.is_first_on_machine("interface"):
+            logging.getLogger("dmtl").warning("dmtl: warning: MPI uses all interfaces, because %s", error)
+        return {}
+    device = next(name for name, candidate in list_interfaces() if candidate == address)
+    return {} if ":" in address else {"OMPI_MCA_btl_tcp_if_include": device}  # Most builds of Open MPI lack IPv6.
+
+
 def _relocate_segments(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the variable that moves Open MPI's shared memory into the job's temporary folder, if /dev/shm is small.
 
@@ -127,7 +158,7 @@ def find_mpirun() -> str:
     return shutil.which("mpirun") or shutil.which("mpirun", path=str(Path(sys.executable).parent)) or ""
 
 
-def start_mpi(finalize: bool = True) -> MPI.Intracomm:
+def start_mpi(finalize: bool = True, interface: str = AUTO) -> MPI.Intracomm:
     """Start MPI if necessary, and return the communicator of all ranks. An uncaught exception then ends the job.
 
     With ``finalize``, MPI is finalised at the end of the process, which is never needed with fault tolerance.
@@ -141,7 +172,7 @@ def start_mpi(finalize: bool = True) -> MPI.Intracomm:
         )
     watchdog.arm()
     try:
-        _load_mpi(finalize)
+        _load_mpi(finalize, interface)
     except (ImportError, RuntimeError) as error:
         raise TransportError(
             f"MPI cannot be loaded: {str(error).splitlines()[0]}. "
@@ -158,7 +189,7 @@ def start_mpi(finalize: bool = True) -> MPI.Intracomm:
     return comm
 
 
-def _load_mpi(finalize: bool) -> None:
+def _load_mpi(finalize: bool, interface: str) -> None:
     """Load and initialise MPI, unless that has been done, without blocking the other threads of this process."""
     import mpi4py
 
@@ -170,6 +201,7 @@ def _load_mpi(finalize: bool) -> None:
     from mpi4py import MPI
 
     if not MPI.Is_initialized():
+        os.environ.update(_choose_collectives() | _select_interface(interface))
         library = ctypes.CDLL(MPI.__file__)
         level = getattr(MPI, f"THREAD_{_choose_thread_level(mpi4py.rc).upper()}")
         with stalls.watch_for_stall(is_mpi_init=True):
