@@ -37,7 +37,8 @@ class DelayedSource:
     def __init__(self, source: Source, delay: Callable[[int], float]) -> None:
         self._source = source
         self._delay = delay
-        self._count = 0
+        self.count = 0
+        """The number of messages that have been put in flight or lost."""
         self._in_flight: deque[tuple[float, Mat]] = deque()
         """The (arrival time, message) pairs in order of arrival. Messages that a newer one overtakes are dropped."""
 
@@ -55,9 +56,9 @@ class DelayedSource:
         message = out.copy()  # ``out`` must not change until the message arrives.
         if self._source.read(message):
             # The last message is never lost. This models a sender that repeats it until it arrives.
-            seconds = self._delay(self._count)
+            seconds = self._delay(self.count)
             arrival_time = now + (0.0 if self._source.finished and seconds == float("inf") else seconds)
-            self._count += 1
+            self.count += 1
             if arrival_time < float("inf"):
                 # Of two messages only the newer one counts, even if the older one arrives last.
                 while self._in_flight and self._in_flight[-1][0] >= arrival_time:
@@ -115,7 +116,7 @@ class PacedExchange(ExchangeWrapper):
         self._conditions = conditions
         self._stop = stop
         self._slowdown = conditions.slow.get(view.rank, 1.0)
-        self._deadline = monotonic() + seconds if seconds else float("inf")
+        self.deadline = monotonic() + seconds if seconds else float("inf")
         self._round = 0
         self._round_start_time = monotonic()
 
@@ -142,6 +143,6 @@ class PacedExchange(ExchangeWrapper):
         self._round += 1
         self._round_start_time = monotonic()
         # Asynchronous ranks stop at different rounds, and synchronous runs cannot have a time limit.
-        if self._round_start_time > self._deadline:
+        if self._round_start_time > self.deadline:
             self._stop.round = 0
         return inbox

@@ -10,16 +10,17 @@ import math
 import sys
 from collections import deque
 from collections.abc import Callable, Sequence
-from heapq import heapify, heappop, heappush
+from heapq import heappop, heappush
 from typing import NamedTuple, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.loop import Stop, is_record_due, run
+from dmtl.core.loop import Stop, is_record_due, run_rushing_round
 from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, Inbox, Mat, Outbox, View
+from dmtl.runtime.links._news import News
 
 __all__ = ["RecordAt", "Timing", "compute_synchronous_times", "simulate_async"]
 
@@ -47,16 +48,20 @@ def simulate_async(
     every: int = 1,
     until: float = math.inf,
     stop: Stop | None = None,
+    news_delay: Callable[[int, int, int], float] | None = None,
 ) -> list[NodeState]:
     """Run all ranks asynchronously for ``rounds`` rounds or until virtual time ``until``, and return their states.
 
-    At the end of each of its rounds a rank sends, receives what has arrived, and steps; it never waits. Of each
+    At the end of each of its rounds a rank sends, receives what has arrived, and steps. Of each
     neighbour it receives the newest message that has arrived; an older one that arrives later is dropped. The age of a
     message counts the rank's own rounds since it was first received. A new message has age 0, and one older than
     ``max_age`` is missing and has age -1. A ``max_age`` of 0 means no limit. The last message of a rank that has done
     all its rounds stays at age 0. Simultaneous events happen in the order of the ranks. ``record`` is called at time 0,
     after every ``every`` rounds of a rank and after its last. A ``stop`` round of 0 stops all ranks at once. Raises
     DivergedError as ``loop.run`` does.
+
+    A rank waits before its step only if ``news_delay`` is given, which is ``timing.delay`` without the loss of
+    messages. It then follows the rule of ``News``.
     """
     links = {(node.view.rank, target): _Link() for node in nodes for target in node.view.targets}
     exchanges = [_VirtualExchange(node, links, timing, rounds - 1, max_age) for node in nodes]
@@ -65,22 +70,63 @@ def simulate_async(
         for rank, state in enumerate(states):
             record(rank, state, 0.0)
     time_limit = min(until, sys.float_info.max)  # An event at infinity never happens.
-    events = [
-        (end_time, rank) for rank in range(len(nodes)) if rounds and (end_time := timing.cost(rank, 0)) <= time_limit
+    end_times = [
+        timing.cost(rank, 0) if rounds and not node.algorithm.done(states[rank].model) else math.inf
+        for rank, node in enumerate(nodes)
     ]
-    heapify(events)
+    events = sorted((end_time, rank) for rank, end_time in enumerate(end_times))
+    news = [News(len(node.view.sources), node.rushing) for node in nodes]
+    waiting_states: dict[int, NodeState] = {}
+    unrecorded_times: dict[int, float] = {}
+
+    def wake_targets(rank: int, now: float, has_sent: bool) -> None:
+        """Let the targets of a rank that has sent or ended check whether they may step."""
+        if news_delay:
+            for target in nodes[rank].view.targets:
+                if has_sent:
+                    row = nodes[target].view.sources.index(rank)
+                    news[target].announce(row, now + news_delay(exchanges[rank].round, rank, target))
+                if target in waiting_states:
+                    heappush(events, (now, target))
+
     stop = stop or Stop(rounds)
-    while events and stop.round:
+    while events and stop.round and events[0][0] <= time_limit:
         now, rank = heappop(events)
-        completed_rounds = states[rank].view.round + 1
-        exchanges[rank].now = now
-        exchanges[rank].round = completed_rounds - 1
-        # One round at a time, so that ranks take turns in the order of virtual time.
-        states[rank] = run(nodes[rank], exchanges[rank], completed_rounds, state=states[rank])
-        end_time = now + timing.cost(rank, completed_rounds) if completed_rounds < rounds else math.inf
-        if end_time <= time_limit:
-            heappush(events, (end_time, rank))
-        if record and (end_time > time_limit or is_record_due(completed_rounds, every, rounds)):
+        if now < end_times[rank]:  # The wait to which this event belongs is over.
+            continue
+        node = nodes[rank]
+        exchange = exchanges[rank]
+        exchange.now = now
+        exchange.round = states[rank].view.round
+        state = waiting_states.pop(rank, None)
+        if state is None and not node.rushing:
+            outbox, state = node.send(states[rank])
+            exchange.send(outbox)
+            wake_targets(rank, now, has_sent=True)
+        state = state or states[rank]
+        if news_delay:
+            step_time = news[rank].find_step_time([end_times[source] == math.inf for source in node.view.sources])
+            if step_time > now:
+                waiting_states[rank] = state
+                if step_time < math.inf:
+                    heappush(events, (step_time, rank))
+                continue
+            news[rank].record_step(now)
+        if node.rushing:
+            states[rank] = run_rushing_round(node, exchange, state)
+        else:
+            states[rank] = node.step(node.meanwhile(state), exchange.receive())
+        completed_rounds = exchange.round + 1
+        has_ended = completed_rounds == rounds or node.algorithm.done(states[rank].model)
+        end_times[rank] = math.inf if has_ended else now + timing.cost(rank, completed_rounds)
+        heappush(events, (end_times[rank], rank))
+        if node.rushing or end_times[rank] == math.inf:
+            wake_targets(rank, now, has_sent=node.rushing)
+        unrecorded_times[rank] = now
+        if record and (end_times[rank] > time_limit or is_record_due(completed_rounds, every, rounds)):
+            record(rank, states[rank], unrecorded_times.pop(rank))
+    if record and stop.round:  # These ranks were waiting at the time limit.
+        for rank, now in unrecorded_times.items():
             record(rank, states[rank], now)
     return states
 

@@ -6,13 +6,15 @@ Theory of operation
 synchronous rounds. Ranks that share memory read each other's segments (``seqlock``), all others send messages
 (``remote``). To this module both are a ``Source`` per in-neighbour.
 
+*Methods with a schedule* are the exception: their ``receive`` waits for news, by the rule of ``links._news``.
+
 *Age.* The mailbox has one row per in-neighbour. The age of a row counts this rank's own rounds since the row last
 received a message. A row that is too old, or whose sender is lost, is marked as silent, because a plain average does
 not look at ages.
 
 *Termination.* A rank that has done all its rounds repeats its last message and marks it as the last. That message stays
-at age 0, so a rank that finishes early neither holds up the others nor is mistaken for a dead one. ``leave`` is the
-only method that waits: until all neighbours have finished too and have received the last message. It gives up a
+at age 0, so a rank that finishes early neither holds up the others nor is mistaken for a dead one. ``leave``
+waits until all neighbours have finished too and have received the last message. It gives up a
 neighbour after ``patience`` seconds without progress; with a patience of 0 it waits until that neighbour finishes or
 dies.
 
@@ -31,7 +33,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from os import sched_yield
-from time import sleep
+from time import monotonic, sleep
 from typing import NamedTuple
 
 import numpy as np
@@ -39,19 +41,31 @@ from mpi4py import MPI
 
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange, Inbox, LostEdge, Outbox
-from dmtl.runtime.links._clock import read_waiting_clock
+from dmtl.runtime.links._clock import pause_polling, read_waiting_clock
+from dmtl.runtime.links._news import News
 from dmtl.runtime.links.failures import FLOODS, OnLoss, describe_silence
 from dmtl.runtime.links.pacing import Delay, DelayedSource, Source
 from dmtl.runtime.mpi.remote import Incoming, Outgoing
-from dmtl.runtime.mpi.requests import CHECK_ROUNDS, Discard
+from dmtl.runtime.mpi.requests import CHECK_ROUNDS, POLL_SECONDS, Discard
 from dmtl.runtime.mpi.seqlock import Reader, SharedMemory, Writer, compute_segment_size
 from dmtl.runtime.mpi.shutdown import guard_collective_calls, register_revocable
 from dmtl.runtime.mpi.world import install_abort_hook
 
-__all__ = ["AsynchronousExchange", "connect_async"]
+__all__ = ["AsynchronousExchange", "Waiting", "connect_async"]
 
 _PAUSE = 1e-3
 """The seconds between two polls by a rank that has finished and waits for its neighbours."""
+_TIME_OUT_SHARE = 0.05
+"""The longest wait for news, as a share of the patience. It costs no edge, so it can be short."""
+
+
+class Waiting(NamedTuple):
+    """What a rank needs in order to wait for news."""
+
+    delay: Delay
+    """The emulated delay of a message, even of a lost one."""
+    must_stop: Callable[[], bool]
+    """Returns whether a signal or the time limit ends the run."""
 
 
 class Endpoints(NamedTuple):
@@ -77,6 +91,7 @@ def connect_async(
     on_loss: OnLoss | None = None,
     patience: float = 0.0,
     poll: Callable[[], None] | None = None,
+    waiting: Waiting | None = None,
 ) -> AsynchronousExchange:
     """Open the asynchronous exchange of one rank. The call is collective over ``comm``, which is duplicated.
 
@@ -85,23 +100,25 @@ def connect_async(
     ``on_loss`` is called for each neighbour that is given up. At the end of the run, a neighbour that sends nothing new
     for ``patience`` seconds is given up, and 0 means no limit. ``poll`` is called every 64 rounds, and repeatedly at
     the end. Raises TransportError if the ranks of one machine cannot allocate enough shared memory.
+
+    Ranks wait for news if they give ``waiting``, which all or none must do.
     """
     install_abort_hook()
     with guard_collective_calls(comm):
         private_comm = comm.Dup()
         private_comm.Set_errhandler(MPI.ERRORS_RETURN)  # Otherwise the death of a neighbour would end this rank too.
         f, d = node.message_format[0]
-        endpoints = _open_endpoints(private_comm, node, network) if f * d else Endpoints()
+        endpoints = _open_endpoints(private_comm, node, network, 2 if waiting else 1) if f * d else Endpoints()
     register_revocable(private_comm)
     sources = endpoints.sources
     if delay and sources:  # A method without messages has no sources.
         sources = tuple(
             DelayedSource(source, partial(delay, rank)) for rank, source in zip(node.view.sources, sources, strict=True)
         )
-    return AsynchronousExchange(private_comm, node, endpoints, sources, max_age, on_loss, patience, poll)
+    return AsynchronousExchange(private_comm, node, endpoints, sources, max_age, on_loss, patience, poll, waiting)
 
 
-def _open_endpoints(comm: MPI.Intracomm, node: Node, network: bool) -> Endpoints:
+def _open_endpoints(comm: MPI.Intracomm, node: Node, network: bool, lanes: int) -> Endpoints:
     """Return this rank's endpoints, which use shared memory on this machine unless ``network`` is true."""
     sources = node.view.sources
     targets = node.view.targets
@@ -123,7 +140,9 @@ def _open_endpoints(comm: MPI.Intracomm, node: Node, network: bool) -> Endpoints
                 local_readers[rank] = Reader(
                     memory.view_segment(rank), int(indices[rank]), *message_format, memory.fence
                 )
-    remote_sources = {rank: Incoming(comm, rank, *message_format) for rank in sources if rank not in local_readers}
+    remote_sources = {
+        rank: Incoming(comm, rank, *message_format, lanes) for rank in sources if rank not in local_readers
+    }
     remote_targets = (
         (index, rank) for index, rank in enumerate(targets) if memory is None or rank not in memory.local_rank
     )
@@ -132,7 +151,7 @@ def _open_endpoints(comm: MPI.Intracomm, node: Node, network: bool) -> Endpoints
         writer,
         tuple(local_readers.get(rank) or remote_sources[rank] for rank in sources),
         frozenset(remote_sources),
-        tuple((index, Outgoing(comm, rank, *message_format)) for index, rank in remote_targets),
+        tuple((index, Outgoing(comm, rank, *message_format, lanes)) for index, rank in remote_targets),
     )
 
 
@@ -160,6 +179,7 @@ class AsynchronousExchange(Exchange):
         on_loss: OnLoss | None,
         patience: float,
         poll: Callable[[], None] | None,
+        waiting: Waiting | None = None,
     ) -> None:
         self.mailbox = node.mailbox()
         self.mailbox.clear()
@@ -179,6 +199,8 @@ class AsynchronousExchange(Exchange):
         self._age = [-1] * len(sources)
         self._discard = Discard(comm)
         self._has_left = False
+        self._waiting = waiting
+        self._news = News(len(sources), node.rushing)
 
     def send(self, outbox: Outbox) -> None:
         """Publish this round's messages in place of the last round's."""
@@ -190,12 +212,15 @@ class AsynchronousExchange(Exchange):
             target.send(mailbox.edges[index] if per_edge else mailbox.sent)
 
     def receive(self) -> Inbox:
-        """Return the newest message of each in-neighbour with its age, without waiting."""
+        """Return the newest message of each in-neighbour with its age."""
+        renewed_rows = self._wait_for_news(self._waiting) if self._waiting else None
         age = self._age
         # Messages are read straight into the mailbox, so a row without a new message keeps its old one.
         for row, source in enumerate(self._sources):
             if self._source_ranks[row] not in self.lost:
-                has_new_message = source.read(self.mailbox.received[row])
+                has_new_message = (
+                    source.read(self.mailbox.received[row]) if renewed_rows is None else row in renewed_rows
+                )
                 age[row] = 0 if has_new_message or source.finished else self._advance_age(row, source)
         for _, target in self._endpoints.outgoing:  # A message that had to wait may leave now.
             target.progress()
@@ -205,6 +230,43 @@ class AsynchronousExchange(Exchange):
         if self.lost or self.round % CHECK_ROUNDS == 0:
             self.drain()
         return self.mailbox.open(np.array(age)) if any(age) else self.mailbox.open()
+
+    def _wait_for_news(self, waiting: Waiting) -> set[int]:
+        """Read messages until the rank may step, must stop or has timed out, and return the rows that got one."""
+        renewed_rows = set[int]()
+        start_time = poll_time = read_waiting_clock()
+        while True:
+            read_time = monotonic()  # It precedes the reading, so that no news count before their message is read.
+            rows = [row for row in range(len(self._sources)) if self._source_ranks[row] not in self.lost]
+            renewed_rows.update(row for row in rows if self._read_news(row, waiting.delay))
+            has_ended = [
+                row not in rows or source.finished or bool(source.describe_failure())
+                for row, source in enumerate(self._sources)
+            ]
+            now = read_waiting_clock()
+            has_timed_out = now - start_time > _TIME_OUT_SHARE * self._patience
+            if self._news.find_step_time(has_ended) <= read_time or has_timed_out or waiting.must_stop():
+                self._news.record_step(read_time)
+                return renewed_rows
+            for _, target in self._endpoints.outgoing:
+                target.progress()
+            if now - poll_time > POLL_SECONDS:
+                poll_time = now
+                self.drain()
+            sched_yield()
+            pause_polling(now - start_time)
+
+    def _read_news(self, row: int, delay: Delay) -> bool:
+        """Read a source into its row, announce what its sender has sent, and return whether a message has arrived."""
+        source = self._sources[row]
+        count = source.count if isinstance(source, DelayedSource) else 0
+        has_new_message = source.read(self.mailbox.received[row])
+        if not isinstance(source, DelayedSource):
+            if has_new_message:
+                self._news.announce(row, 0.0)
+        elif source.count > count:
+            self._news.announce(row, monotonic() + delay(self._source_ranks[row], count))
+        return has_new_message
 
     def give_up(self, rank: int, why: str) -> None:
         """Give up the edge from ``rank``, if it is an in-neighbour that is not lost already."""

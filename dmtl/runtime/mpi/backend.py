@@ -41,7 +41,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
-from dmtl._inputs.kinds import Kind, tag_sentence
+from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
 from dmtl.attacks.omniscient import walk_attacks
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.core.node import Node
@@ -54,7 +54,7 @@ from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, Unsupported
 from dmtl.runtime.backend import AgreedError, Run, States
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.groups import Group, SingleRank, place_ranks
-from dmtl.runtime.links.failures import DIED, FLOODS, is_fault_tolerant
+from dmtl.runtime.links.failures import DIED, FLOODS, advise_on_interfaces, is_fault_tolerant
 from dmtl.runtime.mpi import departure, stalls, watchdog
 from dmtl.runtime.mpi._guest import get_private_comm
 from dmtl.runtime.mpi.collective import ElsewhereError, MpiCollective
@@ -98,7 +98,7 @@ class MpiBackend(Connected):
         stalls.set_roll_call_comm(None)
         if comm is not None:
             watchdog.disarm()  # Processes outside it may end at any time.
-        world_comm = start_mpi(owns_job or not is_fault_tolerant())
+        world_comm = start_mpi(owns_job or not is_fault_tolerant(), str((settings or {}).get("interface", "auto")))
         self.comm = world_comm if owns_job else get_private_comm(comm or world_comm)
         stalls.set_roll_call_comm(self.comm)
         super().__init__(MpiCollective(self.comm), get_local_rank())
@@ -229,11 +229,19 @@ class MpiBackend(Connected):
         conditions = self.plan.conditions
         node = cast(Node, self.unit)
         if config.asynchronous:
-            from dmtl.runtime.mpi.asynchronous import connect_async
+            from dmtl.runtime.links._news import needs_news
+            from dmtl.runtime.mpi.asynchronous import Waiting, connect_async
 
             has_delays = bool(conditions.link.delay or conditions.link.jitter or conditions.link.drop)
             delay = (lambda source, count: conditions.delay(count, source, self.comm.rank)) if has_delays else None
-            return connect_async(comm, node, config.max_age, False, delay, self._on_loss, config.patience, self._poll)
+            waiting = Waiting(
+                lambda source, count: conditions.wait(count, source, self.comm.rank),
+                lambda: bool(self.signals.number or (self._pacing and monotonic() > self._pacing.deadline)),
+            )
+            return connect_async(
+                *(comm, node, config.max_age, False, delay, self._on_loss, config.patience, self._poll),
+                waiting=waiting if needs_news(config) else None,
+            )
         exchange = connect(
             *(comm, node, states[0], config.patience, self._on_loss),
             stall_warning=config.stall_warn,
@@ -552,4 +560,7 @@ class MpiBackend(Connected):
         if loss.why != DIED and not self.run.is_halted:
             prefix = f"{self._describe_process(self.comm.rank)} goes on without {self._describe_process(neighbour)}"
             text = f"{prefix} from round {loss.round} on: it {loss.why}."
+            is_from_start = loss.round == self.start_round or self.plan.config.asynchronous  # These notice at the end.
+            if is_from_start and find_kind(loss.why) == Kind.SILENCE:
+                text += advise_on_interfaces()
             self.run.notify(text, warning=True, urgent=True)

@@ -6,16 +6,20 @@ At most one message is in flight per edge. It is sent in synchronous mode, so it
 receiver has begun to receive it; only then does the next one leave, with the newest content of that moment. Therefore a
 slow receiver costs its sender neither memory nor time, and messages that were overtaken are never transmitted.
 
+That makes one message in each round trip. Ranks that wait for news need one in each flight, so their edges have two
+*lanes*, which are used in turn. Each has its own tag and at most one message in flight.
+
 No method blocks or raises. Each method may be called in any round, and a call does whatever is possible now:
 ``Outgoing.progress`` and ``Incoming.read`` move the messages.
 
-A neighbour with two messages in flight, or one of another size, violates the protocol, and its edge is given up.
+A neighbour with two messages in one lane, or one of another size, violates the protocol, and its edge is given up.
 
 *Why not MPI_Put.* Over TCP it completes only when the target calls MPI too, and one towards a dead rank never does.
 """
 
 from __future__ import annotations
 
+from itertools import cycle
 from typing import cast
 
 from mpi4py import MPI
@@ -35,13 +39,18 @@ MAX_READS = 4
 class Outgoing:
     """The sending end of an asynchronous edge to a rank on another machine."""
 
-    def __init__(self, comm: MPI.Intracomm, target: int, shape: tuple[int, int], dtype: DTypeLike) -> None:
-        self._frame = Frame(shape, dtype)
-        self._frame.payload[-1, -1] = make_silence_marker(dtype)  # ``finish`` repeats this if nothing was ever sent.
-        self._newest_message: Mat = self._frame.payload
+    def __init__(
+        self, comm: MPI.Intracomm, target: int, shape: tuple[int, int], dtype: DTypeLike, lanes: int = 1
+    ) -> None:
+        self._frames = [Frame(shape, dtype) for _ in range(lanes)]
+        self._newest_message: Mat = self._frames[0].payload
+        self._newest_message[-1, -1] = make_silence_marker(dtype)  # ``finish`` repeats this if nothing was ever sent.
         # A standard send may complete as soon as MPI has buffered the message, which reveals nothing about the
         # receiver.
-        self._request = cast(MPI.Prequest, comm.Ssend_init(self._frame.buffer, target))
+        self._requests = [
+            cast(MPI.Prequest, comm.Ssend_init(frame.buffer, target, lane)) for lane, frame in enumerate(self._frames)
+        ]
+        self._lane = 0
         self._count = self._sent_count = 0
         self._is_finishing = False
         self.is_done = False
@@ -60,19 +69,23 @@ class Outgoing:
         self.progress()
 
     def progress(self) -> bool:
-        """Send the newest message if the previous one has been received.
+        """Send the newest message if the previous one of its lane has been received.
 
         Returns False if a message is still in flight or if the edge was already done, and otherwise True.
         """
         try:
-            if self.is_done or not self._request.Test():
+            has_unsent_message = self._sent_count < self._count
+            requests = [self._requests[self._lane]] if has_unsent_message else self._requests
+            if self.is_done or not all(map(MPI.Request.Test, requests)):
                 return False
-            if self._sent_count < self._count:
+            if has_unsent_message:
                 self._sent_count = self._count
                 # The message is copied, so that the caller may change its message while this one is in flight.
-                self._frame.payload[...] = self._newest_message
-                self._frame.seal(self._count, self._is_finishing)
-                self._request.Start()
+                frame = self._frames[self._lane]
+                frame.payload[...] = self._newest_message
+                frame.seal(self._count, self._is_finishing)
+                requests[0].Start()
+                self._lane = (self._lane + 1) % len(self._frames)
             else:
                 self.is_done = self._is_finishing
         except MPI.Exception:  # The receiver is dead.
@@ -80,15 +93,19 @@ class Outgoing:
         return True
 
     def close(self) -> None:
-        """Free the request."""
-        self._request.Free()
+        """Free the requests."""
+        for request in self._requests:
+            request.Free()
 
 
 class Incoming:
     """The receiving end of an asynchronous edge from a rank on another machine. It implements ``Source``."""
 
-    def __init__(self, comm: MPI.Intracomm, source: int, shape: tuple[int, int], dtype: DTypeLike) -> None:
+    def __init__(
+        self, comm: MPI.Intracomm, source: int, shape: tuple[int, int], dtype: DTypeLike, lanes: int = 1
+    ) -> None:
         self._comm = comm
+        self._tags = cycle(range(lanes))
         self._source = source
         self._frame = Frame(shape, dtype)
         self._last_counter = 0
@@ -140,9 +157,9 @@ class Incoming:
         message = self._comm.Improbe(self._source, MPI.ANY_TAG, status)
         if message is None:
             return None
-        if self._comm.Iprobe(self._source):  # A second one came before the first was received.
+        if self._comm.Iprobe(self._source, status.Get_tag()):  # A second one came before the first was received.
             self._violation = FLOODS
-        elif status.Get_tag() or status.Get_elements(MPI.BYTE) != self._frame.buffer.nbytes:
+        elif status.Get_tag() != next(self._tags) or status.Get_elements(MPI.BYTE) != self._frame.buffer.nbytes:
             self._violation = "sent a message of another size or kind"
         else:
             return message.Irecv(self._frame.buffer)
