@@ -6,7 +6,7 @@ If the noise is unknown, S is replaced by log(S) times the degrees of freedom.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import numpy as np
 
@@ -42,7 +42,7 @@ class PosteriorGrid(NamedTuple):
     def squares(self) -> Vec:
         """(..., g) The ``penalties`` plus the residual squares along the spanned axes."""
         gradients = self.values * self.prior_means - self.products
-        return np.asarray(np.vecdot(gradients**2 / np.where(self.values, self.values, np.inf), self.prior_shares))
+        return cast(Vec, np.vecdot(gradients**2 / np.where(self.values, self.values, np.inf), self.prior_shares))
 
 
 def compute_posteriors(values: Vec, products: Vec, variances: Vec, prior_means: Mat | float = 0.0) -> PosteriorGrid:

@@ -16,10 +16,11 @@ the rows gets no weight. An attacker who knows the rows can forge evidence, so t
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from math import ceil, exp, isfinite, log
-from typing import ClassVar, NamedTuple, cast
+from math import ceil, exp, log
+from operator import call, getitem
+from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
@@ -27,8 +28,18 @@ from dmtl._linear.numerics import compute_median
 from dmtl.algorithms._alone import LocalFits, fit_alone, fit_alone_with_cache
 from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.algorithms.coupled._feature_scales import estimate_scales_from_centre, estimate_scales_from_spread
-from dmtl.algorithms.coupled._posteriors import FIRST_VOTE, SHARING_TASKS, OwnPosterior, count_features, make_posterior
-from dmtl.core._batched.values import each
+from dmtl.algorithms.coupled._posteriors import (
+    FIRST_VOTE,
+    MAX_BATCHED_FEATURES,
+    SHARING_TASKS,
+    Conditioned,
+    OwnPosterior,
+    count_features,
+    make_posterior,
+)
+from dmtl.core._batched.groups import call_by_branch
+from dmtl.core._batched.ragged import apply_by_length, select_entries
+from dmtl.core._batched.values import collect_objects, each, either, number
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Task, Vec, View
 
@@ -108,7 +119,7 @@ class AdaptiveGossip(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Screen the proposals, and update the rank with the resulting centre."""
         apply_edge_weights(mix, inbox, view)
-        return each(self.update, state, mix(0), inbox.messages, inbox.valid, task)
+        return call_by_branch(self.update, state, mix(0), inbox.messages, inbox.valid, task)
 
     @np.errstate(all="ignore")  # A false centre may overflow, and then has no evidence.
     def update(self, state: State, centre: Vec, messages: Block, is_valid: Mask, task: Task) -> State:
@@ -118,48 +129,78 @@ class AdaptiveGossip(Algorithm[State]):
         no finite evidence. Later a median may return the rank's own proposal, which then holds earlier messages.
         """
         is_own_proposal = np.linalg.norm(centre - state.proposal) <= _ROUNDING * np.linalg.norm(state.proposal)
-        if not is_valid.any() or (is_own_proposal and not state.updates):
+        if not is_valid.any() or (not state.updates and is_own_proposal):
             return state
-        proposals = messages[is_valid, 0]
-        echo = _estimate_own_share(centre, state.proposal, proposals) * state.echo
+        echo = _estimate_own_share(centre, state.proposal, messages[:, 0], is_valid) * state.echo
         if state.is_settled and state.updates % _SETTLED_PERIOD:
             return _propose(state, centre, echo, task)
 
-        vote = compute_median(np.concatenate((_read_votes(state.ballot[None]), _read_votes(messages[:, 1:])[is_valid])))
-        posterior = self.get_posterior(task, state.scales)
-        if posterior.task.has_noise:
-            if state.updates in (0, *_RENEWALS):
-                posterior = _choose_scales(posterior, state, centre - echo, vote, proposals)
+        votes = select_entries(_read_votes(messages[:, 1:]), is_valid, first=_read_votes(state.ballot[None])[0])
+        vote = apply_by_length(compute_median, votes)
+        is_regression = cast(Likelihood, task).has_noise
+        scales = state.scales
+        apply: Callable[..., Any] = call if is_regression and len(scales) <= MAX_BATCHED_FEATURES else each
+        if is_regression and state.updates in (0, *_RENEWALS):
+            proposals = select_entries(messages[:, 0], is_valid)
+            scales = apply(self._choose_scales, state, centre - echo, vote, proposals, task)
         elif state.updates in _RENEWALS:
-            scales = estimate_scales_from_centre(posterior.get_slopes(centre)).astype(state.scales.dtype)
-            # The rounds could not remove the noise that the centre has collected where the variance now falls.
-            factors = np.minimum(scales / state.scales, 1)
-            centre = posterior.multiply_slopes(centre, factors)
-            echo = posterior.multiply_slopes(echo, factors)
-            posterior = posterior.rescale(scales)
-        self.posteriors[id(task)] = posterior
-        mode, own_vote, log_evidence = posterior.condition(posterior.stretch(centre - echo), vote, state.mode)
-        if not isfinite(log_evidence):
+            scales, centre, echo = each(self._renew_classifier, scales, centre, echo, task)
+        conditioned, model, has_settled = apply(self._condition, task, scales, centre - echo, vote, state.mode)
+        mode, own_vote, log_evidence = conditioned
+        if not np.isfinite(log_evidence):
             return state
 
         ballot = _fill_ballot(own_vote, state.x)
-        is_settled = bool(abs(ballot - state.ballot).max() < _SETTLED_VOTE) and posterior.has_settled(mode, state.mode)
-        repeats = _SETTLED_PERIOD - state.updates % _SETTLED_PERIOD if is_settled else 1
+        is_settled = has_settled & (number(abs(ballot - state.ballot).max()) < _SETTLED_VOTE)
+        repeats = either(is_settled, _SETTLED_PERIOD - state.updates % _SETTLED_PERIOD, 1)
         updates = state.updates + 1
         prior_odds = repeats * _COOPERATION_ODDS * 2 * _TIME_SCALE * updates / (updates + _TIME_SCALE) ** 3
-        log_weight = log_evidence + log(prior_odds)
-        log_total = float(np.logaddexp(state.log_weight, log_weight))
-        model = mode if posterior.task.has_noise else mode + _LOCAL_SHARE * (posterior.local.model - mode)
+        log_weight = log_evidence + each(log, prior_odds)
+        log_total = number(np.logaddexp(state.log_weight, log_weight))
         dtype = state.x.dtype
         state = state._replace(
-            x=(state.x + exp(log_weight - log_total) * (model - state.x)).astype(dtype, copy=False),
+            x=(state.x + each(exp, log_weight - log_total) * (model - state.x)).astype(dtype, copy=False),
             ballot=ballot,
             mode=mode.astype(dtype, copy=False),
-            scales=posterior.scales.astype(dtype, copy=False),
+            scales=scales,
             log_weight=log_total,
             is_settled=is_settled,
         )
         return _propose(state, centre, echo, task)
+
+    def _condition(
+        self, task: Task, scales: Vec, centre: Vec, vote: Vec, last_mode: Vec
+    ) -> tuple[Conditioned, Vec, bool]:
+        """Return the posterior around the ``centre`` (d,), the round's model (d,), and whether the mode has settled."""
+        posterior = collect_objects(self.get_posterior, task, scales)
+        conditioned = posterior.condition(posterior.stretch(centre), vote, last_mode)
+        mode = conditioned.mode
+        model = mode if cast(Likelihood, task).has_noise else mode + _LOCAL_SHARE * (posterior.local.model - mode)
+        return conditioned, model, posterior.has_settled(mode, last_mode)
+
+    def _renew_classifier(self, old_scales: Vec, centre: Vec, echo: Vec, task: Task) -> tuple[Vec, Vec, Vec]:
+        """Return a classifier's new scales (p,), and the ``centre`` and ``echo`` (d,), shrunk where the scales fall.
+
+        The rounds could not remove the noise that the centre has collected there.
+        """
+        posterior = self.get_posterior(task, old_scales)
+        scales = estimate_scales_from_centre(posterior.get_slopes(centre)).astype(old_scales.dtype)
+        factors = np.minimum(scales / old_scales, 1)
+        return scales, posterior.multiply_slopes(centre, factors), posterior.multiply_slopes(echo, factors)
+
+    def _choose_scales(self, state: State, centre: Vec, vote: Vec, proposals: Mat, task: Task) -> Vec:
+        """Return the scales (p,) that the rows of a regression prefer, and cache their posterior."""
+        posterior = collect_objects(self.get_posterior, task, state.scales)
+        candidate_scales = each(_list_candidate_scales, state, centre, proposals).astype(state.scales.dtype)
+        candidates = [collect_objects(OwnPosterior.rescale, posterior, scales) for scales in candidate_scales]
+        log_weights = np.stack([candidate.condition(centre, vote, state.mode).log_evidence for candidate in candidates])
+        log_weights[0] += _LOG_ODDS_OF_KEEPING
+        best = log_weights.argmax()
+        each(self._cache_posterior, task, collect_objects(getitem, candidates, best))
+        return cast(Vec, candidate_scales[best])
+
+    def _cache_posterior(self, task: Task, posterior: OwnPosterior) -> None:
+        self.posteriors[id(task)] = posterior
 
     def _prepare(self, tasks: Sequence[Task]) -> None:
         """Fit and cache the models that the tasks without held-out rows learn alone, all at once."""
@@ -187,8 +228,8 @@ def _propose(state: State, centre: Vec, echo: Vec, task: Task) -> State:
     return state._replace(proposal=proposal, echo=(echo + step).astype(state.x.dtype), updates=state.updates + 1)
 
 
-def _choose_scales(posterior: OwnPosterior, state: State, centre: Vec, vote: Vec, proposals: Mat) -> OwnPosterior:
-    """Return the posterior of a regression with the scales that its rows prefer.
+def _list_candidate_scales(state: State, centre: Vec, proposals: Mat) -> Mat:
+    """Return the scales (g, p) among which a regression chooses, beginning with those that it prefers.
 
     The first ``proposals`` (k, d) are local models, whose spread shows best in which slopes the tasks differ. But they
     may be compressed, few or false, so the evidence may replace their scales.
@@ -197,26 +238,23 @@ def _choose_scales(posterior: OwnPosterior, state: State, centre: Vec, vote: Vec
     spread_scales = estimate_scales_from_spread(state.proposal[:features], proposals[:, :features])
     candidates = [spread_scales, np.ones(features)]
     if state.updates:
-        candidates = [state.scales, *candidates, estimate_scales_from_centre(posterior.get_slopes(centre))]
+        candidates = [state.scales, *candidates, estimate_scales_from_centre(centre[:features, None])]
     elif 2 * np.count_nonzero(proposals) < len(proposals) * np.count_nonzero(state.proposal):
-        return posterior  # A compressor has not yet sent most slopes, and their zeros would pass for agreement.
-    posteriors = [posterior.rescale(scales.astype(state.scales.dtype)) for scales in candidates]
-    log_weights = np.array([candidate.condition(centre, vote, state.mode).log_evidence for candidate in posteriors])
-    log_weights[0] += _LOG_ODDS_OF_KEEPING
-    return posteriors[log_weights.argmax()]
+        candidates = [state.scales]  # A compressor has not yet sent most slopes, whose zeros would pass for agreement.
+    return np.array(candidates)
 
 
-def _estimate_own_share(centre: Vec, proposal: Vec, other_proposals: Mat) -> float:
+def _estimate_own_share(centre: Vec, proposal: Vec, other_proposals: Mat, is_valid: Mask) -> float:
     """Return the weight, from 0 to 1, that the screen seems to have given to the rank's own proposal.
 
     A screen that mostly returns the rank's own proposal would otherwise let the rank fit its own rows again in every
     round.
     """
     sample = slice(None, None, ceil(len(centre) / _SAMPLED_PARAMETERS))
-    neighbour_median = compute_median(other_proposals[:, sample])
+    neighbour_median = apply_by_length(compute_median, select_entries(other_proposals[:, sample], is_valid))
     difference = proposal[sample] - neighbour_median
-    share = float((centre[sample] - neighbour_median) @ difference / (difference @ difference))
-    return min(share, 1.0) if share > 0 else 0.0
+    share = number((centre[sample] - neighbour_median) @ difference / (difference @ difference))
+    return either(share > 0, either(share < 1, share, 1.0), 0.0)
 
 
 def _compute_shrinkage(centre: Vec, model: Vec, intercepts: int) -> Vec:
@@ -227,7 +265,7 @@ def _compute_shrinkage(centre: Vec, model: Vec, intercepts: int) -> Vec:
     """
     slopes = slice(len(centre) - intercepts)
     deviation = model[slopes] - centre[slopes]
-    shrinkage = np.zeros(len(centre))
+    shrinkage = np.zeros_like(centre, np.float64)
     if spread := deviation @ deviation:
         shrinkage[slopes] = centre[slopes] * (spread / (spread + SHARING_TASKS * centre[slopes] @ centre[slopes]))
     return shrinkage
@@ -235,11 +273,10 @@ def _compute_shrinkage(centre: Vec, model: Vec, intercepts: int) -> Vec:
 
 def _fill_ballot(vote: Vec, model: Vec) -> Mat:
     """Return the ``vote`` (2,), padded with zeros to a whole number of rows as long as the ``model``."""
-    ballot = np.zeros((ceil(len(vote) / len(model)), len(model)), model.dtype)
-    ballot.flat[: len(vote)] = vote
-    return ballot
+    padding = np.zeros(-len(vote) % len(model))
+    return np.concatenate((vote, padding)).astype(model.dtype).reshape(-1, len(model))
 
 
 def _read_votes(ballots: Block) -> Mat:
     """Return the votes (k, 2) that the ``ballots`` (k, f - 1, d) contain, without their padding."""
-    return ballots.reshape(len(ballots), -1)[:, : len(FIRST_VOTE)]
+    return ballots[:, 0, : len(FIRST_VOTE)] if ballots.shape[1] == 1 else ballots[:, :, 0]

@@ -23,17 +23,28 @@ from dmtl._linear.posterior import PosteriorGrid, compute_posteriors
 from dmtl._linear.ridge_prior import compute_log_prior
 from dmtl._linear.spectrum import CentredRows, Spectrum
 from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS, RIDGE_CHOICE_GAIN, LocalFit
+from dmtl.core._batched.values import number
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Block, Mat, Vec
 from dmtl.data.sparse import to_dense
 
-__all__ = ["FIRST_VOTE", "SHARING_TASKS", "OwnPosterior", "count_features", "make_posterior"]
+__all__ = [
+    "FIRST_VOTE",
+    "MAX_BATCHED_FEATURES",
+    "SHARING_TASKS",
+    "Conditioned",
+    "OwnPosterior",
+    "count_features",
+    "make_posterior",
+]
 
 FIRST_VOTE = np.array([1.0, 1.0])
 """The initial vote on the log variances of the slopes and of the level."""
 SHARING_TASKS = 10
 """The assumed number of tasks that share the centre. Each rank applies one share of its zero-mean normal prior."""
+MAX_BATCHED_FEATURES = 64
+"""Regressions with up to this many features are conditioned in batches. Copying more axes would cost what it saves."""
 
 _SLOPE_GRID = np.log(np.geomspace(1e-3, 1e5, 17))
 _LEVEL_GRID = np.log(np.geomspace(1e-2, 1e8, 11))
@@ -115,7 +126,7 @@ class OwnPosterior(ABC):
 
     def rescale(self, scales: Vec) -> Self:
         """Return the posterior of the same rows, for slopes with these relative prior standard deviations (p,)."""
-        if np.array_equal(scales, self.scales):
+        if scales.astype(np.float64, copy=False).tobytes() == self.scales.tobytes():  # Faster than np.array_equal.
             return self
         posterior = copy(self)
         posterior._set_scales(scales.astype(np.float64))
@@ -175,7 +186,7 @@ class OwnPosterior(ABC):
 
     def _to_coordinates(self, model: Vec) -> tuple[Mat, Vec]:
         """Return the coordinates (r, c) of the slopes of a ``model`` (d,), and its level (c,)."""
-        matrix = model.reshape(self._rows.x.shape[1], -1)
+        matrix = model.reshape(self._features + self._has_level, -1)
         slopes = matrix[: self._features]
         return self._axes @ (slopes / self.scales[:, None]), self._has_level * matrix[-1] + self._mean_row @ slopes
 
@@ -187,14 +198,19 @@ class _OfNumbers(OwnPosterior):
         self._count = len(self._weights)
         self._unexplained = spectrum.unexplained + CANCELLATION_TOLERANCE * self._weights @ self._rows.y**2 + _TINY
         variances = np.exp(_SLOPE_GRID) / max(self._features, 1)
-        self._grid = compute_posteriors(spectrum.values, spectrum.products, variances)
+        # Zero axes change no posterior, and give all tasks the same shapes. Single ranks need them for equal bits.
+        zeros = np.zeros(self._features - len(self._axes) if self._features <= MAX_BATCHED_FEATURES else 0)
+        self._axes = np.concatenate((self._axes, np.zeros((len(zeros), self._features))))
+        self._grid = compute_posteriors(
+            np.append(spectrum.values, zeros), np.append(spectrum.products, zeros), variances
+        )
         self._level_variances = np.exp(_LEVEL_GRID) + 1 / self._count
 
     def _compute_log_evidence(self, grid: PosteriorGrid, level_residual: float) -> Mat:
         """Return the log evidence (g, l) for the variances of the slopes and of the level."""
         squares = grid.squares[:, None] + (self._unexplained + level_residual**2 / self._level_variances)
         log_determinants = grid.log_determinants[:, None] + np.log(self._level_variances)
-        return np.asarray((self._count * np.log(squares) + log_determinants) / -2)
+        return cast(Mat, (self._count * np.log(squares) + log_determinants) / -2)
 
     def _compute_ridge_evidence(self) -> float:
         """Return the log evidence of a ridge around zero, with the prior of ``l2=auto`` on its strength."""
@@ -218,8 +234,8 @@ class _OfNumbers(OwnPosterior):
         move = slope_weights @ grid.means - coordinates[:, 0]
         level_move = level_residual * (1 - level_weights @ (1 / self._level_variances) / self._count)
         model = centre + self._to_model(move[:, None], level_move)
-        own_vote = np.array([slope_weights @ _SLOPE_GRID, level_weights @ _LEVEL_GRID])
-        return Conditioned(model, own_vote, float(max_log_evidence + np.log(total)))
+        own_vote = np.array([slope_weights @ _SLOPE_GRID, level_weights @ _LEVEL_GRID], like=weights)
+        return Conditioned(model, own_vote, number(max_log_evidence + np.log(total)))
 
 
 def _compute_grid_prior(grid: Vec, vote: float) -> Vec:

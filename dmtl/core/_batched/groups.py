@@ -7,7 +7,7 @@ dicts, whose other values are its leaves.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
 
@@ -18,6 +18,7 @@ from dmtl.core._batched.values import (
     Indices,
     PerNode,
     SplitError,
+    count_nodes,
     from_batch,
     join_batches,
     list_children,
@@ -31,12 +32,15 @@ __all__ = [
     "MIN_BATCH_NODES",
     "Piece",
     "Unjoined",
+    "call_by_branch",
     "call_in_groups",
     "call_singly",
     "join_pieces",
     "make_pieces",
     "split_after_error",
 ]
+
+T = TypeVar("T")
 
 MIN_BATCH_NODES = 8
 """The smallest number of nodes for which a batch is faster than single nodes."""
@@ -117,6 +121,12 @@ def call_in_groups(
         report(failure)
     del failure  # Its traceback refers to this frame, and the cycle would keep the arrays of a round alive.
     return pieces + call_singly(function, arguments, single_nodes) if len(single_nodes) else pieces
+
+
+def call_by_branch(function: Callable[..., T], *arguments: Any) -> T:
+    """Return ``function(*arguments)``. Nodes that take different branches repeat only this pure function in groups."""
+    nodes = count_nodes(arguments)
+    return join_pieces(call_in_groups(function, arguments, nodes, lambda _: None)) if nodes else function(*arguments)
 
 
 def join_pieces(pieces: Sequence[Piece], select: Callable[[Any], Any] = lambda value: value) -> Any:

@@ -41,6 +41,7 @@ __all__ = [
     "find_layout",
     "make_layout",
     "make_rank_array",
+    "select_entries",
 ]
 
 _NODES_PER_LENGTH = 4
@@ -305,6 +306,21 @@ def collect_ragged(function: Callable[..., NDArray[Any]], *arguments: Any) -> An
         return function(*arguments)
     arrays = [function(*node_arguments) for node_arguments in from_batch(arguments, nodes)]
     return make_layout(list(map(len, arrays))).unflatten(np.concatenate(arrays))
+
+
+def select_entries(array: Any, mask: Any, first: Any = None) -> Any:
+    """Return ``array[mask]`` for each node, after the entry ``first`` if it is given. The lengths may differ."""
+    nodes = count_nodes((array, mask, first))
+    if not nodes:
+        return array[mask] if first is None else np.concatenate((first[None], array[mask]))
+    layout = find_layout(mask, nodes)
+    is_selected = layout.flatten(mask)
+    entries = layout.flatten(array)[is_selected]
+    selection = make_layout(np.bincount(layout.owners[is_selected], minlength=nodes))
+    if first is None:
+        return selection.unflatten(entries)
+    entries = np.insert(entries, selection.starts, get_node_rows(first, nodes), axis=0)
+    return make_layout(selection.lengths + 1).unflatten(entries)
 
 
 def apply_by_length(function: Callable[..., Any], *arrays: Any) -> Any:

@@ -24,10 +24,10 @@ import operator
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import is_dataclass
 from functools import cached_property, partial
-from itertools import pairwise, repeat
+from itertools import pairwise, repeat, starmap
 from math import prod
 from types import FunctionType, MethodType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -46,6 +46,7 @@ __all__ = [
     "align_operands",
     "apply_batched_if_exact",
     "choose_array",
+    "collect_objects",
     "count_nodes",
     "each",
     "either",
@@ -171,6 +172,12 @@ def each(function: Callable[..., T], *arguments: Any) -> T:
         return function(*arguments)
     result: T = to_batch([function(*node_arguments) for node_arguments in from_batch(arguments, nodes)])
     return result
+
+
+def collect_objects(function: Callable[..., T], *arguments: Any) -> T:
+    """Return ``each(function, *arguments)`` for a function whose objects have methods that can run as a batch."""
+    nodes = count_nodes(arguments)
+    return cast(T, Alike([*starmap(function, from_batch(arguments, nodes))])) if nodes else function(*arguments)
 
 
 def either(condition: Any, first: float, second: float) -> float:

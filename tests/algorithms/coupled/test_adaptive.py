@@ -20,6 +20,7 @@ from dmtl.data import Dataset
 from dmtl.screens.average import Average
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support import commands
+from tests.support.node_batches import compare, linear_tasks
 from tests.support.runs import check_equal, final
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
@@ -322,6 +323,38 @@ def test_a_resumed_run_and_one_without_batches_have_the_same_bits(data, tmp_path
     assert final(tmp_path / "whole", 0)["model.inner.updates"] > 4
     check_equal(tmp_path / "whole", tmp_path / "parts", 10)
     check_equal(tmp_path / "whole", tmp_path / "single", 10)
+
+
+def make_nodes(tasks, **settings):
+    settings = {"algorithm": METHOD, "screen": "median", "topology": "barabasi-albert"} | settings
+    plan = dmtl.plan(dmtl.load(settings), tasks=tasks)
+    return [plan.node(rank) for rank in range(len(tasks))]
+
+
+@pytest.mark.parametrize(
+    ("rows", "settings"),
+    [
+        ({"p": 9}, {"link": "drop=0.2"}),
+        ({"p": 9}, {"compressor": "top-k"}),
+        ({"p": 9, "dtype": np.float32}, {"dtype": "float32"}),
+        ({"p": 1, "settings": LeastSquares(bias=False)}, {}),
+        ({"p": 70}, {}),
+        ({"classes": 2, "settings": Logistic()}, {}),
+    ],
+    ids=["lossy", "compressed", "float32", "one parameter", "wide", "classes"],
+)
+def test_batches_of_unequal_tasks_and_degrees_have_the_bits_of_single_nodes(rows, settings):
+    (batch,) = compare(make_nodes(linear_tasks(16, rows=lambda rank: 2 + rank, **rows), **settings), 10)
+    assert batch.rounds == 10
+
+
+def test_regressions_with_unequal_rows_are_conditioned_together(monkeypatch):
+    condition = _posteriors._OfNumbers._condition
+    calls = []
+    monkeypatch.setattr(_posteriors._OfNumbers, "_condition", lambda *given: calls.append(1) or condition(*given))
+    tasks = linear_tasks(30, rows=lambda rank: 2 + rank, p=20)
+    dmtl.simulate("barabasi-albert", tasks, METHOD, screen="median", rounds=20, every=20)
+    assert 20 <= len(calls) < 2 * 30  # Single nodes need 30 calls each.
 
 
 @pytest.mark.mpi

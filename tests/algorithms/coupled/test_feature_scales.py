@@ -89,7 +89,7 @@ def test_faulty_links_leave_a_regression_the_gain_of_equal_scales(links, monkeyp
         return result.history["test_rmse"][-1].mean()
 
     error = measure_error()
-    monkeypatch.setattr(_adaptive, "_choose_scales", lambda posterior, *_: posterior)
+    monkeypatch.setattr(_adaptive, "_list_candidate_scales", lambda state, *_: state.scales[None])
     assert error < 1.1 * measure_error()
 
 
