@@ -326,7 +326,7 @@ def test_a_resumed_run_and_one_without_batches_have_the_same_bits(data, tmp_path
 
 
 def make_nodes(tasks, **settings):
-    settings = {"algorithm": METHOD, "screen": "median", "topology": "barabasi-albert"} | settings
+    settings = {"algorithm": METHOD, "screen": "median", "topology": "grid"} | settings
     plan = dmtl.plan(dmtl.load(settings), tasks=tasks)
     return [plan.node(rank) for rank in range(len(tasks))]
 

@@ -55,6 +55,13 @@ def test_classes_gain_by_the_scales_even_if_a_minority_aims_at_them(monkeypatch)
     np.testing.assert_array_less(scaled, 0.9 * equal)
 
 
+def test_classes_gain_if_new_scales_shrink_the_centre(monkeypatch):
+    log_loss = measure_log_loss(FEW_FEATURES)
+    renew = AdaptiveGossip._renew_classifier
+    monkeypatch.setattr(AdaptiveGossip, "_renew_classifier", lambda *given: (renew(*given)[0], *given[2:4]))
+    assert log_loss < 0.97 * measure_log_loss(FEW_FEATURES)
+
+
 @pytest.mark.parametrize("features", [20, 150])
 def test_labels_without_signal_get_no_confident_model(features):
     assert measure_log_loss(np.zeros((features, 2)), rows=30, rounds=60) < 1.08 * np.log(2)
