@@ -47,7 +47,7 @@ _RELEASED_PATTERNS = {
     Kind.DIVERGED: "diverged: ",
     Kind.FORCED: "forced: ",
     Kind.UNBOUNDED: "beyond the guarantee: ",
-    Kind.VOID_BOUND: "the bound of ",
+    Kind.VOID_BOUND: "the bound of |this run has no guarantee, ",
     Kind.POWERLESS: "the attack has no way to act",
     Kind.UNASKED: "the screen had no effect",
     Kind.NEEDS_FORCE: r".* To run it anyway, add --force\.$",

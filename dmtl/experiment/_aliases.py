@@ -55,7 +55,12 @@ ALIASES = (
         "self-centred-clipping",
     ),
     Alias("algorithm", "ADMM", "dadmm", "This is the decentralised form, for one common model."),
-    Alias("algorithm", "primal-dual", "pdmm", "Other primal-dual methods are 'network-lasso', 'dadmm' and 'mocha'."),
+    Alias(
+        "algorithm",
+        "primal-dual",
+        "pdmm",
+        "The recommended primal-dual method is 'empirical-bayes'. Others are 'network-lasso', 'dadmm' and 'mocha'.",
+    ),
     Alias("algorithm", "FedAvg", "fedavg-gossip", _NO_SERVER_NOTE),
     Alias("algorithm", "FedProx", "fedprox-gossip", _NO_SERVER_NOTE),
     Alias("algorithm", "FedNova", "fednova-gossip", _NO_SERVER_NOTE),

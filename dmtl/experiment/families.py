@@ -21,6 +21,7 @@ __all__ = [
     "format_method_name",
     "format_screen_name",
     "get_family_name",
+    "is_capped",
     "is_recommended",
     "is_screened_variant",
     "list_families",
@@ -156,6 +157,11 @@ _SELF_SCREENING = ("auto", "mixed-model", "empirical-bayes")
 def is_recommended(kind: str, name: str) -> bool:
     """Return whether a component is one of the methods to try first."""
     return kind == "algorithm" and name in RECOMMENDED
+
+
+def is_capped(algorithm: Mapping[str, Any]) -> bool:
+    """Return whether a method's settings limit the pull of each neighbour, so that the ranks need not agree."""
+    return algorithm.get("cap") not in (None, float("inf"))
 
 
 def is_screened_variant(method: Mapping[str, Any]) -> bool:

@@ -13,7 +13,7 @@ from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._planner.strength import ADAPTIVE_LOSSES
 from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment.config import Planning
-from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_screened_variant
+from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_capped, is_screened_variant
 from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.experiment.termination import SCORES, STEADY, is_gap_criterion
 from dmtl.formats.settings import detect_format
@@ -82,12 +82,16 @@ def advise_on_neural_network(config: Mapping[str, Any]) -> str:
 def advise_on_one_model(config: Mapping[str, Any], is_directed: bool) -> str:
     """Return a note that the method gives all tasks the same model, or an empty string if their models can differ."""
     method = config["algorithm"]["name"]
-    if method not in _ONE_MODEL_METHODS or config.get("personalise") or config.get("private"):
+    if not _trains_one_model(config["algorithm"]) or config.get("personalise") or config.get("private"):
         return ""
     note = f"{method!r} trains one model for all tasks"
     if is_directed or not _can_use_empirical_bayes(config):
         return f"{note}, even if they differ."
     return f"{note}; if they differ, try --algorithm auto."
+
+
+def _trains_one_model(algorithm: Mapping[str, Any]) -> bool:
+    return algorithm.get("name") in _ONE_MODEL_METHODS and not is_capped(algorithm)
 
 
 def _name_tunable_setting(config: Mapping[str, Any]) -> str:
@@ -137,7 +141,7 @@ def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened:
         lacks_variant = is_screened_variant({"name": method, "screened": True}) and not can_add_personalising
         is_screen_futile = lacks_variant or planning.auto_defence
         return "Try --algorithm laplacian --screen auto." if is_screen_futile else "Try --screen auto."
-    reason = f"{_describe_common_model(method, config.get('data', {}))}. " if method in _ONE_MODEL_METHODS else ""
+    reason = f"{_describe_common_model(method, config.get('data', {}))}. " if _trains_one_model(algorithm) else ""
     if is_attacked and should_personalise:
         return f"{reason}Try --personalise."
     if is_attacked:  # Most attacks cannot affect 'auto', so a run of it would not test the user's attack.

@@ -223,7 +223,9 @@ def test_a_run_whose_bound_is_void_is_marked_as_in_a_study():
     settings = (
         "--data produc --tasks 0-5 --test 0.7 --algorithm network-lasso:strength=5 --topology complete --rounds 5"
     )
-    assert "void" in call(f"run {settings} --byzantine 1 --attack sign-flip --screen cs-plus --out run")
+    assert "this run has no guarantee" in call(
+        f"run {settings} --byzantine 1 --attack sign-flip --screen cs-plus --out run"
+    )
     assert plot("run --plot convergence").query("line == 'run'")["beyond_guarantee"].all()
 
 

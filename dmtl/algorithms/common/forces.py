@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Self, cast
 import numpy as np
 
 from dmtl.core._claim import ForceLimit
-from dmtl.core._decision import Decision, MethodFacts, list_changes
+from dmtl.core._decision import METHOD_PREFIX, Decision, MethodFacts, Notice, list_changes
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs, Task, Vec, View
 
@@ -59,10 +59,8 @@ class BoundedForce(Method):
     def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         """Return the inherited decisions, and the defaults that ``defended`` gives for the screen and the attackers."""
         reason = f"{run.name!r} limits its neighbours as the screen and the known attackers require."
-        return [
-            *super()._decide_settings(run),
-            *list_changes(self, self.defended(run.has_screen, run.attackers), reason),
-        ]
+        changes = list_changes(self, self.defended(run.has_screen, run.attackers), reason)
+        return [*super()._decide_settings(run), *(_announce_cap(change, run.name) for change in changes)]
 
 
 class Capped(BoundedForce):
@@ -103,6 +101,14 @@ class Capped(BoundedForce):
     def force(self, couplings: Vec) -> float:
         """Return the cap times the sum of the edge weights (k,), or infinity without a cap."""
         return inf if self.largest == inf else self.largest * float(couplings.sum())
+
+
+def _announce_cap(decision: Decision, name: str) -> Decision:
+    """Return the decision, as a note if it sets a cap, because that changes the problem which the method solves."""
+    if decision.setting != METHOD_PREFIX + "cap":
+        return decision
+    reason = f"with a screen, {name!r} limits each pull to cap={decision.value}, and keeps a model for each rank."
+    return decision._replace(reason=reason, notice=Notice.LOG)
 
 
 def compute_radii(cap: float, trust: Vec, view: View) -> Vec:

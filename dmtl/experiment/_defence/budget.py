@@ -8,7 +8,7 @@ The budget becomes the largest number of Byzantine neighbours of an honest rank,
 screen could not work with that budget on some rank's neighbours; the run is then beyond the screen's guarantee.
 
 Most screens declare the default 1. This default is kept if it suffices, under ``--force``, and with a method that
-bounds each edge by itself or does not use a screen. A study sets the budget in these cases too.
+does not use a screen. A study sets the budget in these cases too.
 """
 
 from __future__ import annotations
@@ -97,10 +97,10 @@ def decide_budgets(log: DecisionLog, method: Method, network: Network, info: Gra
             default_screen.capacity(len(network.topology.sources(rank))) >= attacker_counts[rank]
             for rank in attacker_counts
         )
-        needs = find_screened_needs(method, info)
-        if is_sufficient or is_auto or Needs.UNSCREENED in needs:
+        is_sufficient &= max_attackers <= 1 or not any(budget_names[:-1])  # A capacity may ignore the pre-screens.
+        if is_sufficient or is_auto or Needs.UNSCREENED in find_screened_needs(method, info):
             return log
-        if log.config.force or Needs.EDGEWISE in needs:
+        if log.config.force:
             sentence = (
                 f"the screen keeps its default, {format_budgets(describe_screen(default_screen))}, although {threat}."
             )

@@ -47,6 +47,7 @@ from dmtl.experiment._defence.bounds import (
 from dmtl.experiment._defence.payload import has_unknown_payload
 from dmtl.experiment._defence.safeguard import bind_method, has_built_in_screen
 from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
+from dmtl.experiment._planner.decisions import has_auto_screen
 from dmtl.network._cuts import find_connected_parts
 from dmtl.screens.piped import Piped
 from dmtl.tasks.logistic import LogisticTask
@@ -180,20 +181,10 @@ def _assess_force(plan: Plan, limit: ForceLimit, attacker_counts: Mapping[int, i
             f"trained one"
         )
         return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; assumes that the run converges", Evidence.PROVED).describe())
-    remedy = "Use"
-    if widest_ball.relative_radius < inf:
-        value = getattr(plan.method, limit.setting)
-        remedy = (
-            f"The method's setting {limit.setting}, now {value:.3g}, limits the pull of each neighbour. "
-            f"A bound needs it below {value / widest_ball.relative_radius:.2g}, which also weakens honest neighbours. "
-            "Lower it, raise the loss's l2, or use"
-        )
-    name = plan.config.algorithm["name"]
-    warning = (
-        f"the bound of {name!r} is void on these data for {sum(ball.relative_radius >= 1 for ball in balls)} of "
-        f"{len(balls)} neighbours of Byzantine ranks: {_describe_vacuous_ball(widest_ball)}. {remedy} --algorithm auto."
-    )
-    return Guarantee(weakness=_describe_vacuous_ball(widest_ball), warning=tag_sentence(Kind.VOID_BOUND, warning))
+    weakness = _describe_vacuous_ball(widest_ball)
+    setting = "algorithm" if has_auto_screen(plan.request or plan.config) else "screen"
+    warning = f"this run has no guarantee, because {weakness}; try --{setting} auto."
+    return Guarantee(weakness=weakness, warning=tag_sentence(Kind.VOID_BOUND, warning))
 
 
 def _describe_vacuous_ball(ball: Ball) -> str:

@@ -53,9 +53,8 @@ def test_a_budget_is_no_larger_than_the_graph_allows():
     assert "this graph allows no more, although an honest rank has up to 3" in run.inferences[-1]
 
 
-@pytest.mark.parametrize("settings", [{"force": True}, {"algorithm": "network-lasso"}])
-def test_the_declared_default_stays_where_it_is_accepted(settings):
-    run = plan(**ATTACKED, screen="cs-plus", **settings)
+def test_the_declared_default_stays_under_force():
+    run = plan(**ATTACKED, screen="cs-plus", force=True)
     assert run.screen.b == 1
     assert "keeps its default, cs-plus:b=1" in run.inferences[0]
 
