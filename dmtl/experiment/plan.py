@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any, NamedTuple, cast
 
 from dmtl.core._decision import Notice, list_changes
-from dmtl.core._needs import Sharing
+from dmtl.core._needs import Needs, Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task, as_task
@@ -45,7 +45,6 @@ from dmtl.experiment._planner.rounds import agree_on_rounds, decide_rounds
 from dmtl.experiment._planner.scales import decide_scales
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment._planner.strength import decide_strength
-from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.config import Config, Planning, get_true_format
 from dmtl.experiment.solvers import count_batches, decide_solver
@@ -155,7 +154,7 @@ def _make_plan(
     draft = Draft(log, rules, caller.has_runner, partial(_plan_method, facts))
     run = _run_method_planner(method, draft)
 
-    if has_epsilon(run.config.algorithm):
+    if Needs.CLIPPING in run.method.needs and run.config.algorithm.get("epsilon"):
         from dmtl.experiment._planner.privacy import check_privacy  # Other runs need not load it.
 
         run = check_privacy(run)

@@ -78,6 +78,7 @@ def _list_findings(summary: RunReport) -> list[str]:
         summary.following,
         *_split_verdict(summary.defence),
         backdoor,
+        summary.privacy,
     ]
 
 

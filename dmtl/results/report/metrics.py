@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 from dmtl._inputs.text import escape_controls
 from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.experiment._planner.rank_order import has_former_order
+from dmtl.experiment._privacy_budget import describe_budget, has_epsilon
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.experiment.termination import advise_on_rounds, describe_change, find_trend, has_active_attack, measure_change
@@ -126,7 +127,10 @@ def compare_runs(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[R
         change = loss_changes[least_converged]
         run = runs_by_name[least_converged]
         is_unbounded = has_active_attack(run.config) and any(rank.is_beyond_guarantee for rank in run.ranks)
-        advice = advise_on_rounds(change, bool(run.config.get("byzantine")), is_unbounded=is_unbounded)
+        is_private = any(has_epsilon(runs_by_name[name].config.get("algorithm", {})) for name in loss_changes)
+        advice = advise_on_rounds(
+            change, bool(run.config.get("byzantine")), is_unbounded=is_unbounded, is_private=is_private
+        )
         warnings.append(
             f"{join_names(list(loss_changes))} had not converged{stage}: {losses} "
             f"{describe_change(change)} in the last third. {advice}"
@@ -220,6 +224,7 @@ def summarise_run(run: Run, baseline: Run | None = None) -> RunReport:
         auc=average_known(outcome.auc for outcome in honest_outcomes),
         auc_gain=average_known(outcome.auc_gain for outcome in honest_outcomes),
         minority_share=compute_minority_share(rank.ranking.counts for rank in run.scored),
+        privacy=_describe_privacy(run),
         backdoor_success=average_known(rank.get_last("backdoor_success") for rank in run.scored),
     )
 
@@ -245,6 +250,14 @@ def describe_loss_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, 
         f"the mean training loss rose from {first_loss:.3g} to {last_loss:.3g}, so the models are worse than "
         f"untrained ones. Lower the step size, the momentum or the strength; against an attack give a --screen."
     )
+
+
+def _describe_privacy(run: Run) -> str:
+    """Return a clause on the total epsilon and its limits, or an empty string for a run without an epsilon."""
+    if not has_epsilon(run.config.get("algorithm", {})):
+        return ""
+    limits = "epsilon covers neither preprocessing, nor this report, nor a simulation without DMTL_SITE_SECRET"
+    return f"{describe_budget(run.config)}; {limits}"
 
 
 def _has_failed(run: Run) -> bool:

@@ -230,6 +230,8 @@ class RunReport:
     """The mean of the run's AUC minus the baseline's."""
     minority_share: float | None = None
     """The share of the test rows outside the most frequent class, or None if the run has not counted classes."""
+    privacy: str = ""
+    """A clause on the total epsilon of a run with differential privacy."""
 
     @property
     def scored_outcomes(self) -> list[Outcome]:
