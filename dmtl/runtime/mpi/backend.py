@@ -84,6 +84,7 @@ class MpiBackend(Connected):
 
     command = "mpirun -n {size} dmtl run"
     collective: MpiCollective
+    _may_wait_for_news = True
 
     def __init__(
         self, owns_job: bool = False, settings: Mapping[str, Any] | None = None, comm: Intracomm | None = None
@@ -240,7 +241,7 @@ class MpiBackend(Connected):
             )
             return connect_async(
                 *(comm, node, config.max_age, False, delay, self._on_loss, config.patience, self._poll),
-                waiting=waiting if needs_news(config) else None,
+                waiting=waiting if self._may_wait_for_news and needs_news(config) else None,
             )
         exchange = connect(
             *(comm, node, states[0], config.patience, self._on_loss),

@@ -27,6 +27,7 @@ class LoopBackend(MpiBackend):
     """
 
     wire: MpiWire
+    _may_wait_for_news = False  # Here the name 'empirical-bayes' stands for a method without a schedule.
 
     def open(self, plan: Plan) -> None:
         """Adopt the plan. No rank can rejoin a user's loop."""
