@@ -11,6 +11,9 @@ when its socket to this program closes, however this program ended.
 If the variable RULES names a folder, empty files in it change the network while they exist: ``cut-NAME`` drops all
 packets from and to a host, and ``guarded-NAME`` those that open a TCP connection to it, as a firewall does.
 ``fragile-NAME`` cuts a host off once the network has carried 300 packets.
+
+With the variable SPARE, each host has a second device, which carries nothing. If TRAFFIC names a file, it gets the time
+and the bytes of each TCP packet that has data or opens a connection.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ import subprocess
 import sys
 from pathlib import Path
 from threading import Thread
-from time import monotonic
+from time import monotonic, time
 
 ADDRESSES = {"anna": "10.0.0.1", "bert": "10.0.0.2", "carl": "10.0.0.3"}
 PLACES = ("--host", ",".join(f"{name}:2" for name in ADDRESSES), "--bind-to", "none")
@@ -47,19 +50,23 @@ def across(delay: float = 0.0, loss: float = 0.0) -> tuple[str, ...]:
     return ("unshare", "--user", "--map-root-user", sys.executable, __file__, str(delay), str(loss))
 
 
+def open_device(name: str, address: str) -> int:
+    device = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(device, _OPEN_TUN, struct.pack("16sH22x", name.encode(), _PLAIN_TUN))
+    for command in (f"ip addr add {address}/24 dev {name}", f"ip link set {name} txqueuelen 10000 up"):
+        subprocess.run(command.split(), stdin=subprocess.DEVNULL, check=True)
+    return device
+
+
 def hold(name: str, address: str) -> None:
     """Be a host: send its network device through the socket, and stay until the socket closes."""
     keeper = socket.socket(fileno=0)
     socket.sethostname(name)
-    device = os.open("/dev/net/tun", os.O_RDWR)
-    fcntl.ioctl(device, _OPEN_TUN, struct.pack("16sH22x", b"eth0", _PLAIN_TUN))
-    for command in (
-        "mount -t tmpfs tmpfs /dev/shm",
-        "ip link set lo up",
-        f"ip addr add {address}/24 dev eth0",
-        "ip link set eth0 up",
-    ):
+    for command in ("mount -t tmpfs tmpfs /dev/shm", "ip link set lo up"):
         subprocess.run(command.split(), stdin=subprocess.DEVNULL, check=True)
+    if "SPARE" in os.environ:
+        open_device("eth1", address.replace("10.0.", "10.9.", 1))
+    device = open_device("eth0", address)
     socket.send_fds(keeper, [b"up"], [device])
     os.close(device)
     keeper.recv(1)
@@ -105,6 +112,19 @@ def is_blocked(packet: bytes, carried: int) -> bool:
     )
 
 
+def log_traffic(size: int) -> None:
+    with open(os.environ["TRAFFIC"], "a") as file:
+        print(time(), size, file=file)
+
+
+def log_packet(packet: bytes) -> None:
+    if "TRAFFIC" in os.environ and packet[9] == socket.IPPROTO_TCP:
+        segment = packet[4 * (packet[0] & 15) :]
+        size = len(segment) - 4 * (segment[12] >> 4)
+        if size or segment[13] & _SYN:
+            log_traffic(size)
+
+
 def forward(devices: dict[bytes, int], delay: float, loss: float, until: int) -> None:
     """Forward packets between devices, by IPv4 address, until the descriptor ``until`` can be read."""
     draw, number, lost = random.Random(0), 0, 0
@@ -121,6 +141,7 @@ def forward(devices: dict[bytes, int], delay: float, loss: float, until: int) ->
             if target is None or is_blocked(packet, number):  # None: IPv6 looks for routers
                 continue
             number += 1
+            log_packet(packet)
             if draw.random() < loss:
                 lost += 1
             else:

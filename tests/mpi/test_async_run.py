@@ -85,3 +85,20 @@ def test_survivors_of_a_killed_rank_finish_and_one_of_them_names_it(mpirun, ulfm
     assert [log[-1] for log in logs] == ["end"] * 3
     assert [log.count("lost") for log in logs] == [0, 1, 1]
     assert len(re.findall(r"dmtl: warning: rank 2 died( in round \d+)?; the others went on", printed)) == 1, printed
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["dead", "frozen"])
+def test_ranks_that_wait_for_news_finish_without_a_neighbour(number, mpirun, ulfm, gate, tmp_path):
+    gate.close(20)
+    flags = ("--algorithm", "empirical-bayes", "--patience", "0" if number == signal.SIGKILL else "20")
+    process = mpirun(3, *ASYNC, *BAD, *flags, "--eval-every", "1", "--out", str(tmp_path), launcher=ulfm, wait=False)
+    wait_for_round(process, tmp_path, range(3), 2)
+    send(tmp_path, number, 2)
+    gate.open()
+    try:
+        wait_until(lambda: all(has_event(tmp_path, rank, "end") for rank in (0, 1)), process)
+    finally:
+        if number == signal.SIGSTOP:
+            send(tmp_path, signal.SIGCONT, 2)
+    _, printed = process.communicate(timeout=TIMEOUT)
+    assert process.returncode == 0, printed

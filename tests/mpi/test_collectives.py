@@ -19,7 +19,7 @@ from mpi4py import MPI
 
 def note(call, content):
     with open(os.path.join(os.environ["SENT"], f"sent-{everybody.rank}"), "a") as file:
-        print(call, content.nbytes, file=file)
+        print(call, memoryview(content).nbytes, file=file)
 
 class Counting(MPI.Intracomm):
     def Allgather(self, content, table):
@@ -29,6 +29,11 @@ class Counting(MPI.Intracomm):
     def Allgatherv(self, content, table):
         note("content", content)
         super().Allgatherv(content, table)
+
+    def Isend(self, content, target, tag):
+        if (target, tag) == (0, 7003):
+            note("direct", content)
+        return super().Isend(content, target, tag)
 
 MPI.COMM_WORLD = Counting(everybody)
 main()
@@ -50,5 +55,6 @@ def test_a_rank_sends_all_others_little_more_than_its_means_and_variances(mpirun
     assert done.returncode == 0, done.stderr
     calls = [line.split() for line in (tmp_path / "sent-3").read_text().splitlines()]
     assert {size for call, size in calls if call == "record"} == {"16"}
+    assert sum(call != "direct" for call, _ in calls) <= 8, calls  # Each of these takes several flights.
     statistics_bytes = 2 * features * 8
     assert statistics_bytes < sum(int(size) for _, size in calls) < statistics_bytes + 512

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 from itertools import pairwise
 
@@ -79,8 +80,40 @@ def test_a_job_has_the_verdict_of_the_simulator(processes, ranks, options, share
     assert read_influences(tmp_path / "job") == read_influences(tmp_path / "one")
 
 
-def test_a_twin_that_fails_in_one_process_leaves_the_job_as_it_is(mpirun, tmp_path):
-    options = [*SMALL, *FRAGILE, "--ranks", "4", "--patience", "0"]
+def list_sends_and_waits(options):
+    """Run a command as one process of a job, and return a letter for each send of the twin and each wait."""
+    from dmtl.runtime.mpi.requests import Connections
+    from dmtl.runtime.mpi.wire import MpiWire
+
+    letters = []
+    post = MpiWire.post
+    wait = Connections.wait
+
+    def note_post(*arguments, **keywords):
+        letters.append("s")
+        post(*arguments, **keywords)
+
+    def note_wait(connections, batch):
+        letters.append("R" if type(connections) is Connections else "T")
+        wait(connections, batch)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(MpiWire, "post", note_post)
+        patch.setattr(Connections, "wait", note_wait)
+        assert dmtl("run", *options).code == 0
+    return "".join(letters)
+
+
+@pytest.mark.parametrize("ranks", ["3", "12"])
+def test_the_twin_sends_everything_before_the_run_waits(ranks, shared_job, tmp_path):
+    options = [*FLIPPED, "--ranks", ranks, "--rounds", "5", "--out", str(tmp_path)]
+    for letters in shared_job(3, list_sends_and_waits, options):
+        assert re.fullmatch("(s+R+T+){5}sT+", letters)
+
+
+@pytest.mark.parametrize("features", [4, 9000], ids=["short", "long"])
+def test_a_twin_that_fails_in_one_process_leaves_the_job_as_it_is(features, mpirun, tmp_path):
+    options = [*SMALL, *FRAGILE, "--data", f"synthetic:rows=10,features={features}", "--ranks", "4", "--patience", "0"]
     done = mpirun(4, *RUN, *options, "--out", str(tmp_path / "job"))
     assert (done.returncode, done.stderr.count("failed: a neighbour is missing")) == (0, 1), done.stderr
     assert dmtl("run", *options, "--no-twin", "--out", str(tmp_path / "one")).code == 0

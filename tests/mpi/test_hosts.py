@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from dmtl.runtime.links._news import MAX_STEPS
 from tests.mpi import hosts
 from tests.mpi.hosts import ADDRESSES, PLACES, across
 from tests.mpi.jobs import events, has_event, wait_for_round
@@ -59,6 +60,19 @@ def test_three_hosts_end_in_the_simulators_bits_over_any_network(mpirun, tmp_pat
         assert "x" in " ".join(ours)
     starts = [events(tmp_path / "mpi", rank)[0]["host"] for rank in RANKS]
     assert starts == [host for host in HOSTS for _ in range(2)]
+
+
+def test_asynchronous_ranks_on_the_named_interface_use_each_message_a_few_times(mpirun, tmp_path, monkeypatch):
+    monkeypatch.setenv("SPARE", "1")
+    flags = ("--interface", "10.0.0.0/24", "--transport", "async", "--algorithm", "laplacian:strength=auto")
+    launcher = ("--host", ",".join(HOSTS), "--bind-to", "none", "--prtemca", "prte_if_include", "eth0")
+    done = mpirun(3, *COMMON, *flags, "--out", str(tmp_path), launcher=launcher, before=across(0.02))
+    assert done.returncode == 0, done.stderr
+    for rank in range(3):
+        assert not has_event(tmp_path, rank, "lost")
+        ages = [line["age"] for line in events(tmp_path, rank) if line["event"] == "round"][1:]
+        assert {min(pair) for pair in ages} == {0}
+        assert max(map(max, ages)) < MAX_STEPS
 
 
 def test_when_a_whole_host_dies_the_other_hosts_ranks_finish_and_each_dead_rank_is_named_once(mpirun, gate, tmp_path):

@@ -1,0 +1,84 @@
+"""What a job does for distant hosts: the settings of Open MPI, its advice, sleep, and two messages in flight."""
+
+from __future__ import annotations
+
+import networkx as nx
+import numpy as np
+import pytest
+
+from dmtl.core.mailbox import Mailbox
+from dmtl.network.topology import Topology
+from dmtl.network.weights import metropolis
+from dmtl.runtime.links.failures import log_stall
+from dmtl.runtime.mpi import world
+
+TWO_HOSTS = {"OMPI_COMM_WORLD_SIZE": "4", "OMPI_COMM_WORLD_LOCAL_SIZE": "2"}
+HAN = "OMPI_MCA_coll_han_priority"
+
+
+def test_the_settings_of_the_user_come_first():
+    assert world._choose_collectives(TWO_HOSTS)[HAN] == "0"
+    assert HAN not in world._choose_collectives(TWO_HOSTS | {HAN: "50"})
+    assert not world._choose_collectives(TWO_HOSTS | {"OMPI_MCA_coll": "^ucc"})
+    assert not world._select_interface("eth0", TWO_HOSTS | {"OMPI_MCA_btl_tcp_if_exclude": "lo"})
+
+
+def test_an_unknown_interface_gets_a_warning(caplog):
+    assert not world._select_interface("nowhere0", TWO_HOSTS)
+    assert "MPI uses all interfaces, because --interface is 'nowhere0'" in caplog.text
+
+
+def test_only_silence_in_round_0_on_several_hosts_points_to_the_interfaces(caplog, monkeypatch):
+    log_stall(0, 60, [1], 0)
+    for name, value in TWO_HOSTS.items():
+        monkeypatch.setenv(name, value)
+    log_stall(0, 60, [1], 0)
+    log_stall(0, 60, [1], 1)
+    assert ["--interface" in message for message in caplog.messages] == [False, True, False]
+
+
+def send_once_the_receiver_sleeps():
+    from dmtl.runtime.mpi.requests import Connections
+
+    comm = world.start_mpi()
+    graph = nx.complete_graph(3)
+    view = Topology(graph, metropolis(graph)).view(comm.rank)
+    connections = Connections(comm.Dup(), view, Mailbox(view, (1, 2)))
+    barriers = []
+    if comm.rank:
+        comm.Ibarrier().Wait()
+        barriers.append(None)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dmtl.runtime.links._clock.sleep", lambda _: barriers or barriers.append(comm.Ibarrier()))
+        connections.wait(connections.start(view.sources, view.targets, False))
+    if not comm.rank:
+        barriers[0].Wait()
+    connections.close()
+
+
+@pytest.mark.mpi
+def test_a_long_wait_sleeps(shared_job):
+    shared_job(3, send_once_the_receiver_sleeps)
+
+
+def read_after_three_sends():
+    from mpi4py import MPI
+
+    from dmtl.runtime.mpi.remote import Incoming, Outgoing
+
+    comm = MPI.COMM_SELF.Dup()
+    sender = Outgoing(comm, 0, (1, 1), float, lanes=2)
+    receiver = Incoming(comm, 0, (1, 1), float, lanes=2)
+    for number in (1.0, 2.0, 3.0):
+        sender.send(np.array([[number]]))
+    message = np.zeros((1, 1))
+    receiver.read(message)
+    sender.progress()
+    first_number = message.item()
+    receiver.read(message)
+    return first_number, message.item(), receiver.describe_failure()
+
+
+@pytest.mark.mpi
+def test_two_lanes_carry_two_messages_at_a_time(shared_job):
+    assert shared_job(3, read_after_three_sends)[0] == (2.0, 3.0, "")

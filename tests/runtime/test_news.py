@@ -1,0 +1,80 @@
+"""Asynchronous ranks of a method with a schedule wait for news, but neither for all neighbours nor for ever."""
+
+from __future__ import annotations
+
+from math import inf
+
+import networkx as nx
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.experiment.plan import plan_for_runner
+from dmtl.runtime.links._news import MAX_STEPS, News
+from dmtl.runtime.local.simulated_async import simulate_async
+from dmtl.runtime.runner import Runner
+from tests.runtime.test_simulated_async import By, stamps
+
+SETTINGS = {"data": "synthetic:clusters=1,rows=12,features=4", "ranks": 4, "topology": "complete"}
+
+
+def run(**settings):
+    return Runner(plan_for_runner(dmtl.load(SETTINGS | settings))).run().states
+
+
+def list_steps(timing, every=1, **options):
+    """Return the round, the time and the ages of the messages for each recorded step of rank 0."""
+    steps = []
+
+    def record(rank, state, now):
+        if rank == 0 and state.view.round:
+            steps.append((state.view.round, now, state.inbox.age.tolist()))
+
+    simulate_async(stamps(nx.complete_graph(5)), 40, timing, 0, record, every, news_delay=timing.delay, **options)
+    return steps
+
+
+@pytest.mark.parametrize("algorithm", ["auto:summaries=false", "empirical-bayes", "laplacian:strength=auto"])
+def test_equal_delays_give_the_models_of_synchronous_rounds(algorithm):
+    synchronous = run(algorithm=algorithm)
+    delayed = run(algorithm=algorithm, transport="simulated-async", link="delay=0.04")
+    np.testing.assert_array_equal([state.x for state in delayed], [state.x for state in synchronous])
+
+
+@pytest.mark.parametrize("attack", ["mute", "alie"])
+def test_neither_attackers_nor_lost_messages_halt_a_run(attack):
+    faults = {"byzantine": [{"ranks": [1, 2], "attack": attack}], "link": "jitter=0.04,drop=0.5"}
+    states = run(algorithm="empirical-bayes", transport="simulated-async", rounds=12, **faults)
+    assert [state.view.round for state in states] == [12] * 4
+
+
+def test_a_slow_rank_is_heard_throughout_and_costs_under_half_of_the_synchronous_time():
+    steps = list_steps(By(cost=lambda rank, round: 10.0 if rank == 4 else 1.0))
+    assert {ages[-1] for _, _, ages in steps} == set(range(MAX_STEPS))
+    assert len(steps) == 40
+    assert steps[-1][1] < 40 * 10 / 2
+
+
+def test_a_distant_rank_is_heard_throughout():
+    steps = list_steps(By(delay=lambda round, source, target: 100.0 * (4 in (source, target))))
+    assert {ages[-1] for _, _, ages in steps} == set(range(MAX_STEPS))
+
+
+def test_nobody_waits_for_the_dead():
+    assert len(list_steps(By(cost=lambda rank, round: inf if rank and round >= 3 * (rank - 1) else 1.0))) == 40
+
+
+def test_a_rank_that_waits_at_the_time_limit_records_its_last_state():
+    steps = list_steps(By(delay=lambda round, source, target: 9.0), every=100, until=35.0)
+    assert [step[:2] for step in steps] == [(3, 30.0)]
+
+
+def test_a_neighbour_is_not_awaited_after_two_time_outs_until_it_sends_again():
+    news = News(1, is_rushing=False)
+    for _ in range(2):
+        assert news.find_step_time([False]) == inf
+        news.record_step(0.0)
+    assert news.find_step_time([False]) == -inf
+    news.announce(0, 1.0)
+    news.record_step(1.0)
+    assert news.find_step_time([False]) == inf
