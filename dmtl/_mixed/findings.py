@@ -20,7 +20,7 @@ from dmtl._mixed import screen
 from dmtl._mixed.effects import Effects, Regression
 from dmtl._mixed.fit import WIDTHS, Fit
 from dmtl._mixed.flags import SIGNIFICANCE, flag_tasks
-from dmtl._mixed.marginal import eigendecompose_in_batches
+from dmtl._mixed.marginal import eigendecompose_in_batches, list_batches
 from dmtl._mixed.population import estimate_population
 from dmtl.core.arrays import Mask, Mat
 
@@ -95,18 +95,23 @@ class Findings:
         Each task gets the factor (width) of the prior's covariance that suits it best, so that an outlier is shown
         where it lies.
         """
+        batches = list_batches(self.fit.tasks.ranks, self.fit.tasks.x.shape[1])
+        models, errors = zip(*(self._estimate_batch_effects(tasks, expansion) for tasks, _ in batches), strict=True)
+        return np.concatenate(models), np.concatenate(errors)
+
+    def _estimate_batch_effects(self, tasks: slice, expansion: Mat) -> tuple[Mat, Mat]:
         fit = self.fit
         estimate = fit.estimate
         regression = self.regression
-        x = fit.tasks.x
+        x = fit.tasks.x[tasks]
         mean = regression.basis @ regression.coefficients
         between_covariance = estimate.covariance()
         eigenvalues, eigenvectors = eigendecompose_in_batches(
-            fit.tasks.ranks, x.shape[1], lambda batch: x[batch] @ between_covariance @ x[batch].mT
+            fit.tasks.ranks[tasks], x.shape[1], lambda batch: x[batch] @ between_covariance @ x[batch].mT
         )
         rotated_x = eigenvectors.mT @ x
-        residuals = np.vecdot(eigenvectors.mT, fit.tasks.y[:, None, :]) - rotated_x @ mean
-        noises = fit.expand_to_all_tasks(estimate.noises, estimate.noise)
+        residuals = np.vecdot(eigenvectors.mT, fit.tasks.y[tasks, None, :]) - rotated_x @ mean
+        noises = fit.expand_to_all_tasks(estimate.noises, estimate.noise)[tasks]
         variances = WIDTHS[:, None, None] * np.maximum(eigenvalues, 0.0) + noises[:, None]
         log_shares = np.log(fit.width_shares + screen.TINY)[:, None] - 1e300 * (fit.width_shares == 0)[:, None]
         best_widths = (log_shares - (np.log(variances) + residuals**2 / variances).sum(axis=2) / 2).argmax(axis=0)

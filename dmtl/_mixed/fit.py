@@ -119,8 +119,9 @@ class Fit:
         x = raw_tasks.x @ self.to_model
         self.origin = _fit_median_intercept(raw_tasks._replace(x=x), design)
         self.tasks = raw_tasks._replace(x=x, y=raw_tasks.y - x @ self.origin)
+        del raw_tasks, x  # Each is as large as all summaries.
         self.units = find_other_units(self.tasks, design)
-        self.used: Mask = ~self.units.rejected if design.robust else np.ones(len(x), np.bool_)
+        self.used: Mask = ~self.units.rejected if design.robust else np.ones(len(summaries), np.bool_)
         """(n,) The tasks that enter the iteration."""
         self._change_coordinates(_make_rescaling_map(self.tasks, self.units, design))
         self._change_coordinates(_make_decorrelating_map(self.tasks.select(self.used), design))

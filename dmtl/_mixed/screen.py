@@ -140,6 +140,8 @@ def cap_information(tasks: Tasks, design: Design) -> Tasks:
     """
     sizes = describe_columns(tasks, design).information
     cap = INFORMATION_CAP * float(compute_upper_quartile(sizes)) + TINY
+    if sizes.max() <= cap:
+        return tasks
     factors = np.sqrt(cap / np.maximum(sizes, cap))[:, None]
     return tasks._replace(x=tasks.x * factors[:, :, None], y=tasks.y * factors)
 

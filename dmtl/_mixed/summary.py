@@ -71,6 +71,8 @@ class Design(NamedTuple):
     """For each effect, the fewest tasks that can change its meaning. It is 0, or the tuple empty, if none can."""
     trust_majority: bool = True
     """Whether a prior that has a majority may move a task's model without the limits of ``limits``."""
+    excused_share: float = 0.0
+    """The share of a sample that may be missing, beyond a fifth, just because it has drawn many silent ranks."""
 
     @property
     def dispersion_numbers(self) -> int:
@@ -134,7 +136,9 @@ class Tasks(NamedTuple):
     """(n,) The number of pseudo-rows of each task without the padding."""
 
     def select(self, is_selected: Mask) -> Tasks:
-        """Return the tasks that a boolean mask (n,) selects."""
+        """Return the tasks that a boolean mask (n,) selects. If these are all tasks, nothing is copied."""
+        if is_selected.all():
+            return self
         return Tasks(
             self.x[is_selected],
             self.y[is_selected],

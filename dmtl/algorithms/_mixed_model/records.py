@@ -37,15 +37,18 @@ def _index_upper_triangle(size: int) -> tuple[Any, ...]:
 class Record(Envelope):
     """The authentic summaries of one task in one pass."""
 
-    summary: Summary
-    """The summary of all rows, or that of another subset in a record that ``select_subset`` has returned."""
+    contents: tuple[bytes, ...]
+    """The encoded summary of each subset, which is parsed only while it is needed."""
     design: Design
-    further: tuple[bytes, ...] = ()
-    """The encoded summaries of the other subsets, which are parsed only while they are fitted."""
+
+    @property
+    def summary(self) -> Summary:
+        """The summary of all rows, or that of another subset in a record that ``select_subset`` has returned."""
+        return _parse_summary(self.contents[0], self.design)
 
     def select_subset(self, index: int) -> Record:
         """Return the record with the summary of the subset at ``index``."""
-        return replace(self, summary=_parse_summary(self.further[index - 1], self.design)) if index else self
+        return replace(self, contents=(self.contents[index],)) if index else self
 
     @cached_property
     def pseudo_rows(self) -> PseudoRows | None:
@@ -109,8 +112,5 @@ class Codec(LetterCodec[Record]):
 
     def _make_record(self, letter: Letter, header: bytes, words: Vec) -> Record:
         size = self._summary_bytes
-        first_summary, *further_summaries = (
-            letter.payload[start : start + size] for start in range(0, len(letter.payload), size)
-        )
-        summary = _parse_summary(first_summary, self.design)
-        return Record(letter.origin, letter.pass_number, header, words, summary, self.design, (*further_summaries,))
+        contents = tuple(letter.payload[start : start + size] for start in range(0, len(letter.payload), size))
+        return Record(letter.origin, letter.pass_number, header, words, contents, self.design)

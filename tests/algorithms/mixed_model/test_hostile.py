@@ -8,7 +8,7 @@ import pytest
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed_model.conclusions import Conclusions
-from dmtl.algorithms._mixed_model.records import Record
+from dmtl.algorithms._mixed_model.records import Record, encode_summaries
 from dmtl.core._summary import Summary
 from tests.support.mixed import build, draw_rows, measure_error, measure_error_alone
 
@@ -35,7 +35,10 @@ def test_extreme_summaries(loss, honest, hostile):
     for seed in range(8):
         rng = np.random.default_rng(seed)
         summaries = [own.first_summary for own in own_tasks] + [draw_extreme_summary(rng, 4) for _ in range(hostile)]
-        records = [Record(rank, 0, b"", np.zeros(0), summary, design) for rank, summary in enumerate(summaries)]
+        records = [
+            Record(rank, 0, b"", np.zeros(0), (encode_summaries([summary]),), design)
+            for rank, summary in enumerate(summaries)
+        ]
         with np.errstate(all="ignore"):  # as in a run
             conclusions = Conclusions(records, range(len(records)), design)
             if conclusions.fit is None:

@@ -18,7 +18,7 @@ from dmtl._mixed.likelihoods import compute_negative_log_likelihood
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
 from dmtl._mixed.summary import Design, factorise_all
 from dmtl.algorithms._mixed_model.conclusions import Conclusions
-from dmtl.algorithms._mixed_model.records import Record
+from dmtl.algorithms._mixed_model.records import Record, encode_summaries
 from dmtl.core._inference import Flag
 from dmtl.core._observations import Observations
 from dmtl.data import Dataset
@@ -119,7 +119,10 @@ def test_without_a_majority_later_summaries_cannot_change_a_model():
 
     def find_prior(later):
         versions = [(rank, number, one[rank]) for number, one in enumerate((sealed, later)) for rank in range(6)]
-        records = [Record(rank, number, b"", np.zeros(0), summary, design) for rank, number, summary in versions]
+        records = [
+            Record(rank, number, b"", np.zeros(0), (encode_summaries([summary]),), design)
+            for rank, number, summary in versions
+        ]
         return Conclusions(records, range(12), design).safe_conclusions.compute_prior(0).mean
 
     assert np.array_equal(find_prior([sealed[0]] * 6), find_prior(sealed))
