@@ -15,13 +15,15 @@ complete.*            the same arrays, estimated from the rows without missing v
 
 The metadata ``dmtl`` is ``Facts`` as JSON, ``dmtl.format`` the number of the format, and ``dmtl.tasks`` the names of
 the tasks in the population. The population is a rank's estimate of the models of all tasks, and the format is the
-version of a run's stored files.
+version of a run's stored files. If ``dmtl.population`` names a file, that holds the populations and ``dmtl.tasks``;
+see ``formats._population_file``.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
+from functools import cache, partial
 from math import prod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
@@ -37,7 +39,8 @@ from dmtl.data.tables.schema import Schema
 from dmtl.experiment._stored_code import admit_stored_code, is_own_code, list_import_paths
 from dmtl.experiment._stored_inference import OwnPosterior, Population, read_population, read_posterior
 from dmtl.experiment.specs import make_from_spec
-from dmtl.formats._reading import skip_if_absent
+from dmtl.formats._population_file import read_population_file
+from dmtl.formats._reading import UnreadableError, skip_if_absent
 from dmtl.formats._run_files import ChosenFiles, choose_files
 from dmtl.formats.host_files import Place
 from dmtl.formats.numbers import NewerFormatError, check_format_number
@@ -60,6 +63,8 @@ __all__ = [
 
 MODELS_OF_FORMAT_1 = "dmtl.legacy.models:rebuild_model_files"
 """The import path of the function that rebuilds the models of format 1. It needs the planner, so it loads lazily."""
+_Populations = tuple[Population | None, Population | None]
+"""The population of all rows, and that of the complete rows."""
 
 
 class Facts(msgspec.Struct, frozen=True):
@@ -203,8 +208,11 @@ def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None
     """
     root = folder.expanduser()
     files = files or choose_files(root)
+    read_common = cache(partial(_read_common_populations, root))
     models = {
-        model_rank: read_model(location) for model_rank, location in files.models.items() if rank in (None, model_rank)
+        model_rank: read_model(location, read_common)
+        for model_rank, location in files.models.items()
+        if rank in (None, model_rank)
     }
     if not models:
         from pkgutil import resolve_name
@@ -227,10 +235,10 @@ def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None
     return models_by_task
 
 
-def read_model(location: Place) -> Model:
+def read_model(location: Place, read_common: Callable[[str, int], _Populations] | None = None) -> Model:
     """Read one model file; raise ResultsError if it is damaged or holds no model."""
     with skip_if_absent(location.path):
-        return unpack_model(location.read(), location)
+        return unpack_model(location.read(), location, read_common)
     raise ResultsError(f"{location} holds no model of dmtl: it is missing, too large or no regular file.")
 
 
@@ -240,27 +248,57 @@ def fill_model_defaults(model: Model, format_version: int) -> Model:
     return model._replace(facts=msgspec.structs.replace(model.facts, task=specs["task"], mapping=specs["features"]))
 
 
-def unpack_model(content: bytes, source: object) -> Model:
-    """Return the model in the bytes of a file; raise ResultsError if they are damaged or hold no model."""
+def unpack_model(
+    content: bytes, source: object, read_common: Callable[[str, int], _Populations] | None = None
+) -> Model:
+    """Return the model in the bytes of a file; raise ResultsError if they are damaged or hold no model.
+
+    ``read_common`` takes the name of a file of populations and the number of parameters.
+    """
     from safetensors.numpy import load
 
     try:
-        header_length = int.from_bytes(content[:8], "little")
-        # The library returns the metadata for files only, and would open a pipe.
-        metadata = msgspec.json.decode(content[8 : 8 + header_length])["__metadata__"]
+        metadata = _read_metadata(content)
         format_version = check_format_number(int(metadata.get("dmtl.format", 2)), source)
         facts = msgspec.json.decode(metadata["dmtl"], type=Facts)
-        task_names = msgspec.json.decode(metadata.get("dmtl.tasks", "[]"), type=list[str])
-        return fill_model_defaults(_assemble_model(facts, load(content), task_names), format_version)
-    except NewerFormatError:
+        arrays = load(content)
+        model = fill_model_defaults(_assemble_model(facts, arrays), format_version)
+        if read_common and "dmtl.population" in metadata:
+            population, complete_population = read_common(metadata["dmtl.population"], model.models.shape[1])
+        else:
+            population, complete_population = _read_populations(arrays, metadata, model.models.shape[1])
+        return model._replace(population=population, complete_population=complete_population)
+    except (NewerFormatError, UnreadableError):
         raise
     except Exception as error:  # A damaged file may raise nearly anything.
         reason = " ".join(str(error).split()) or type(error).__name__
         raise ResultsError(f"{source} holds no model of dmtl, or a damaged one: {reason}.") from error
 
 
-def _assemble_model(facts: Facts, arrays: Mapping[str, Any], task_names: Sequence[str]) -> Model:
-    """Assemble a model from the arrays of its file; raise ValueError if they do not fit together."""
+def _read_metadata(content: bytes) -> Any:
+    """Return the metadata in a file's bytes. The library reads them from paths only, and would open a pipe."""
+    return msgspec.json.decode(content[8 : 8 + int.from_bytes(content[:8], "little")])["__metadata__"]
+
+
+def _read_common_populations(folder: Path, name: str, size: int) -> _Populations:
+    """Return the populations in a file of their own, or none if it is lost, since models predict without them."""
+    from safetensors.numpy import load
+
+    content = read_population_file(folder, name)
+    return _read_populations(load(content), _read_metadata(content), size) if content else (None, None)
+
+
+def _read_populations(arrays: Mapping[str, Any], metadata: Mapping[str, str], size: int) -> _Populations:
+    task_names = msgspec.json.decode(metadata.get("dmtl.tasks", "[]"), type=list[str])
+    return read_population(arrays, size, task_names), read_population(_select_complete(arrays), size, task_names)
+
+
+def _select_complete(arrays: Mapping[str, Any]) -> dict[str, Any]:
+    return {key.removeprefix("complete."): array for key, array in arrays.items() if key.startswith("complete.")}
+
+
+def _assemble_model(facts: Facts, arrays: Mapping[str, Any]) -> Model:
+    """Assemble a model without populations from its arrays; raise ValueError if they do not fit together."""
     suffixes = [f".{layer}" for layer in facts.layers] or [""]
     models = np.array(
         [np.concatenate([arrays[f"model.{index}{key}"] for key in suffixes]) for index in range(len(arrays["shares"]))]
@@ -282,15 +320,10 @@ def _assemble_model(facts: Facts, arrays: Mapping[str, Any], task_names: Sequenc
     if limits is not None and (limits.shape not in shapes or not np.isfinite(limits).all()):
         raise ValueError("its limits on counts do not fit its features")
     model = model._replace(training_moments=moments, count_limits=limits)
-    posterior = read_posterior(arrays, size)
-    population = read_population(arrays, size, task_names)
-    model = model._replace(own=posterior, population=population, marginals=_read_marginals(facts, arrays))
-    complete_arrays = {
-        key.removeprefix("complete."): array for key, array in arrays.items() if key.startswith("complete.")
-    }
     return model._replace(
-        complete_own=read_posterior(complete_arrays, size),
-        complete_population=read_population(complete_arrays, size, task_names),
+        own=read_posterior(arrays, size),
+        complete_own=read_posterior(_select_complete(arrays), size),
+        marginals=_read_marginals(facts, arrays),
     )
 
 

@@ -53,6 +53,7 @@ from dmtl.formats._archives import (
     list_members,
     parse_file_name,
 )
+from dmtl.formats._population_file import list_population_files
 from dmtl.formats._run_files import choose_files
 from dmtl.formats.durable import sync_descriptor, sync_path
 
@@ -283,6 +284,7 @@ def remove_old_runs(folder: Path, run: int) -> None:
     if not run:
         return
     old_files = [path for path in list_folder(folder) if (name := parse_file_name(path.name)) and name.run < run]
+    old_files += list_population_files(folder)
     fit_records = [path for path in folder.glob("fit-*.json") if re.fullmatch(r"fit-\d{4,5}", path.stem)]
     for path in (*old_files, *folder.glob("rank-*"), *folder.glob(".rank-*"), *fit_records):
         path.unlink(missing_ok=True)

@@ -39,5 +39,5 @@ def pack_final_files(
             continue
         final_checkpoint = make_checkpoint(state)._replace(model=final_state)
         yield f"rank-{rank:04d}.npz", pack_state(final_checkpoint, Origin(plan.run_identity, state.view.rank))
-        if model_bytes := pack_model(plan, node, state, models.get(plan.label(rank)) if models else None):
+        if model_bytes := pack_model(plan, node, state, models.get(plan.label(rank)) if models else None, folder):
             yield f"rank-{rank:04d}.safetensors", model_bytes

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from dmtl.core.errors import ResultsError
+from dmtl.formats._population_file import list_population_files, read_population_file
 from dmtl.results.files import open_run, read_logs
 from dmtl.results.folder import translate_write_errors
 
@@ -34,4 +35,8 @@ def unpack(folder: Path, out: Path, ranks: Collection[int] = ()) -> list[Path]:
             if name.partition(".")[0] in ranks_by_stem:
                 paths.append(out / name)
                 paths[-1].write_bytes(member.read())
+        for path in list_population_files(folder):
+            if content := read_population_file(folder, path.name):
+                paths.append(out / path.name)
+                paths[-1].write_bytes(content)
     return paths

@@ -8,11 +8,13 @@ rank's own model and of the *population*, the distribution of all tasks' paramet
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
 
 import msgspec
 import numpy as np
 
-from dmtl.core._inference import Caution, Inference
+from dmtl.core._inference import MAX_POPULATION_BYTES, Caution, Inference
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
@@ -30,9 +32,11 @@ from dmtl.experiment._stored_inference import (
 from dmtl.experiment.config import get_true_format
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
+from dmtl.formats._population_file import name_population_file, read_population_file
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
 from dmtl.results._model._tensors import pack_tensors
 from dmtl.results._model.model_choice import is_single_model_method
+from dmtl.results.folder import PRIVATE_MODE, open_atomically
 
 __all__ = ["extract_model", "pack_arrays", "pack_model", "pack_predictors"]
 
@@ -49,13 +53,37 @@ def extract_model(plan: Plan, node: Node, state: NodeState) -> Model | None:
     return _assemble_model(plan, node, models, shares, inference, node.algorithm._get_caution(state.model))
 
 
-def pack_model(plan: Plan, node: Node, state: NodeState, extracted_model: Model | None = None) -> bytes:
+def pack_model(
+    plan: Plan, node: Node, state: NodeState, extracted_model: Model | None = None, folder: Path | None = None
+) -> bytes:
     """Return the content of a rank's model file, or empty bytes if the rank has no model.
 
-    ``extracted_model`` is the result of ``extract_model``, if the caller has it already.
+    ``extracted_model`` is the result of ``extract_model``, if the caller has it already. In an MPI job, a large
+    population is written into a file of its own in the ``folder``, if that is given.
     """
     model = extracted_model or extract_model(plan, node, state)
-    return _pack_with_layers(model, node) if model else b""
+    if not model:
+        return b""
+    return _pack_with_layers(model, node, _write_common_population(plan, model, folder) if folder else "")
+
+
+def _write_common_population(plan: Plan, model: Model, folder: Path) -> str:
+    """Make sure that the folder has the file of the model's population, and return its name.
+
+    The result is empty if the population stays in the model's file, because it is small or no other process has it.
+    """
+    rank_count = plan.topology.size
+    is_shared = plan.seat and plan.seat.delivers and not 0 < plan.config.algorithm.get("nearest", 0) < rank_count
+    if not (model.population and is_shared):
+        return ""
+    content = pack_tensors(*_list_population_arrays(model))
+    if rank_count * len(content) <= MAX_POPULATION_BYTES:
+        return ""
+    name = name_population_file(content)
+    if not read_population_file(folder, name):
+        with open_atomically(folder / name, PRIVATE_MODE if plan.pool.min_count > 1 else 0o666) as file:
+            file.write(content)
+    return name
 
 
 def pack_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None = None) -> bytes:
@@ -156,13 +184,16 @@ def _split_inference(
     )
 
 
-def _pack_with_layers(model: Model, node: Node) -> bytes:
+def _pack_with_layers(model: Model, node: Node, population_file: str = "") -> bytes:
     """Return the content of a model's file, with its parameters divided into the layers of the node's task."""
-    return pack_arrays(model, {name: node.task.layers[name].where for name in model.facts.layers})
+    return pack_arrays(model, {name: node.task.layers[name].where for name in model.facts.layers}, population_file)
 
 
-def pack_arrays(model: Model, layer_slices: Mapping[str, slice]) -> bytes:
-    """Return the content of a model's file. ``layer_slices`` locates each named layer among the parameters."""
+def pack_arrays(model: Model, layer_slices: Mapping[str, slice], population_file: str = "") -> bytes:
+    """Return the content of a model's file. ``layer_slices`` locates each named layer among the parameters.
+
+    The name of a ``population_file`` takes the place of the population.
+    """
     arrays = {"shares": model.shares, "mean": model.mean, "deviation": model.deviation}
     metadata = {"dmtl": msgspec.json.encode(model.facts).decode(), "dmtl.format": str(FORMAT)}
     if model.filling is not None:
@@ -180,11 +211,19 @@ def pack_arrays(model: Model, layer_slices: Mapping[str, slice]) -> bytes:
             arrays[f"statistics.{model_index}"] = model.statistics[model_index]
     if model.own:
         arrays |= pack_posterior(model.own)
-    if model.population:
-        arrays |= pack_population(model.population)
-        metadata["dmtl.tasks"] = msgspec.json.encode(model.population.names).decode()
-    complete_arrays = pack_posterior(model.complete_own) if model.complete_own else {}
+    if model.complete_own:
+        arrays |= {f"complete.{name}": array for name, array in pack_posterior(model.complete_own).items()}
+    if population_file:
+        return pack_tensors(arrays, metadata | {"dmtl.population": population_file})
+    population_arrays, population_metadata = _list_population_arrays(model)
+    return pack_tensors(arrays | population_arrays, metadata | population_metadata)
+
+
+def _list_population_arrays(model: Model) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the arrays and the metadata that store a model's populations."""
+    if not model.population:
+        return {}, {}
+    arrays = pack_population(model.population)
     if model.complete_population:
-        complete_arrays |= pack_population(model.complete_population)
-    arrays |= {f"complete.{name}": array for name, array in complete_arrays.items()}
-    return pack_tensors(arrays, metadata)
+        arrays |= {f"complete.{name}": array for name, array in pack_population(model.complete_population).items()}
+    return arrays, {"dmtl.tasks": msgspec.json.encode(model.population.names).decode()}

@@ -5,6 +5,7 @@ The *population* is the distribution of the tasks' parameters that a mixed model
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 
 import numpy as np
@@ -20,10 +21,19 @@ _MAX_DOF = 1e6
 
 
 def find_largest_population(models: Mapping[str, Model]) -> tuple[Model, Population] | None:
-    """Return the honest model whose population rests on the most tasks, and that population, or None without any."""
+    """Return the honest model whose population rests on the most tasks, and that population, or None without any.
+
+    Models that name the same file share one population. If most models do, no other one counts, whatever it claims.
+    """
     candidates = [(model, model.population) for model in models.values() if model.population]
     honest_candidates = [pair for pair in candidates if not pair[0].facts.byzantine]
-    return max(honest_candidates, key=lambda pair: np.count_nonzero(pair[1].rows), default=None)
+    votes = Counter(id(population) for _, population in honest_candidates)
+    majority = [pair for pair in honest_candidates if 2 * votes[id(pair[1])] > len(models)]
+    return max(
+        majority or honest_candidates,
+        key=lambda pair: (np.count_nonzero(pair[1].rows), votes[id(pair[1])]),
+        default=None,
+    )
 
 
 def build_population_model(model: Model, population: Population) -> Model:

@@ -208,7 +208,10 @@ def _add_task_estimates(summary: FitSummary, models: Mapping[str, Model]) -> Fit
             effects = tuple(map(Effect, names, estimates.tolist()))
         tasks.append(TaskSummary(name, effects=effects))
     if any(model.own for model in models.values()):
-        note = "These models lack the population, which the first honest ranks of each process store."
+        note = (
+            "These models lack the population, which the first honest ranks of each process store. In an MPI job, it "
+            "may be in a file population-*.safetensors that is missing or damaged."
+        )
     else:
         method = f"The method {summary.method}" if summary.method else "The method of this run"
         note = (
@@ -254,6 +257,7 @@ def _add_population(
     notes = []
     if len(population.names) < model.facts.ranks and model.facts.has_sample:
         summary = replace(summary, sampled_tasks=len(population.names))
+        notes.append("Only the tasks of the sample were compared with the others, so no other task can be flagged.")
     elif len(population.names) < model.facts.ranks:
         notes.append(
             f"The population figures rest on the {len(population.names):,} tasks nearest to {model.facts.label!r}, of "
