@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import fields
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import numpy as np
 
+from dmtl.algorithms._mixed_model.gossip import Gossip
 from dmtl.cli._console import Line, format_bytes, format_count, format_range
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset, Pool
@@ -26,12 +27,18 @@ __all__ = [
     "describe_rank_sizes",
     "describe_start_up",
     "describe_traffic",
+    "estimate_fit_bytes",
+    "estimate_process_bytes",
     "measure_all_ranks",
     "measure_rank",
 ]
 
 MPI_START_FACTOR = 1.3
 """The ratio of the processor time that a rank needs to start with MPI to the time without MPI."""
+LIBRARY_BYTES = 2**27
+"""The memory of Python, the libraries and MPI in one process."""
+TASK_COPIES = 6
+"""The memory of a process's own task of the mixed model, in multiples of its rows and its curvature matrix."""
 
 
 class Share(NamedTuple):
@@ -143,7 +150,25 @@ def describe_host_traffic(plan: Plan, shares: Sequence[Share], hosts: int) -> li
     return lines
 
 
-def describe_memory(pool: Pool, shares: Sequence[Share]) -> list[Line]:
+def estimate_fit_bytes(plan: Plan) -> int:
+    """Return the memory in which each process fits the population of the mixed model, or 0 for another method."""
+    if not isinstance(plan.algorithm, Gossip):
+        return 0
+    return plan.algorithm.session.estimate_bytes(max(len(plan.dataset(rank).y) for rank in range(plan.topology.size)))
+
+
+def estimate_process_bytes(plan: Plan, processes: int) -> int:
+    """Return the memory of one of the ``processes`` of a job, or 0 unless it fits a large population."""
+    fit_bytes = estimate_fit_bytes(plan)
+    if fit_bytes < LIBRARY_BYTES:
+        return 0
+    pool_bytes = _count_bytes(plan.pool)
+    session = cast(Gossip, plan.algorithm).session
+    task_bytes = plan.topology.size * len(session.subsets) * 8 * session.design.parameters**2 + pool_bytes
+    return LIBRARY_BYTES + fit_bytes + pool_bytes + TASK_COPIES * task_bytes // processes
+
+
+def describe_memory(pool: Pool, shares: Sequence[Share], fit_bytes: int = 0) -> list[Line]:
     """Return the section of ``dmtl check`` about memory. Every rank reads the whole data set and takes its rows."""
     pool_bytes = _count_bytes(pool)
     state_sizes = [(share, share.state) for share in shares if share.state is not None]
@@ -152,8 +177,13 @@ def describe_memory(pool: Pool, shares: Sequence[Share]) -> list[Line]:
         _describe_size_range("state", [state for _, state in state_sizes]),
         _describe_size_range("local_data", [share.data for share in shares]),
         Line("whole_data_set", pool_bytes, format_bytes(pool_bytes)),
+        *(
+            [Line("fit_of_the_population", fit_bytes, f"{format_bytes(fit_bytes)} in each process")]
+            if fit_bytes
+            else ()
+        ),
         _describe_size_range(
-            "total", [share.mailbox + state + share.data + pool_bytes for share, state in state_sizes]
+            "total", [share.mailbox + state + share.data + pool_bytes + fit_bytes for share, state in state_sizes]
         ),
     ]
 

@@ -18,6 +18,7 @@ import os
 import shlex
 import shutil
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ import click
 
 from dmtl._inputs.advice import use_entry_point
 from dmtl.cli._console import format_count, print_notice
+from dmtl.cli._costs import estimate_process_bytes
 from dmtl.cli._schedulers import SCHEDULERS, Job, Scheduler, parse_time_limit
 from dmtl.cli._time_limit import RANK_WRAPPER, format_supervised_run
 from dmtl.cli.options import make_settings_reader
@@ -33,7 +35,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.partition import MoreTasksError
 from dmtl.experiment._stored_code import has_import_path
 from dmtl.experiment.config import Config, parse_config, to_toml
-from dmtl.experiment.plan import plan
+from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.conditions import ANY_TIME
 from dmtl.results._submission import EXPERIMENT_VARIABLE, check_experiment, hash_experiment
 from dmtl.results.folder import locate_run_folder, translate_write_errors
@@ -162,12 +164,13 @@ def _build_run_script(
     settings = make_settings_reader(
         {key: value for key, value in flags.items() if key not in ("quiet", "print_config")}
     )()
-    config, ranks = _resolve_config(settings, options["ranks"] or 0)
+    run_plan, ranks = _plan_job(settings, options["ranks"] or 0)
+    config = run_plan.config
     if "out" not in settings:
         arguments = [*arguments, "--out", str(locate_run_folder(config))]
     if "checkpoint_every" not in settings:
         arguments = [*arguments, "--checkpoint-every", str(max(1, config.rounds // DEFAULT_CHECKPOINTS))]
-    return _build_resuming_script(scheduler, Job(**{**options, "ranks": ranks}), config, "run", arguments)
+    return _build_resuming_script(scheduler, Job(**{**options, "ranks": ranks}), run_plan, "run", arguments)
 
 
 @use_entry_point("fit")
@@ -208,16 +211,18 @@ def _build_fit_script(
         print_notice(
             f"a fit by {config.algorithm['name']} that is queued again has no cross-validated error.", warning=True
         )
-    return _build_resuming_script(scheduler, Job(**{**options, "ranks": processes}), config, "fit", arguments)
+    return _build_resuming_script(scheduler, Job(**{**options, "ranks": processes}), fit_plan, "fit", arguments)
 
 
 def _build_resuming_script(
-    scheduler: Scheduler, job: Job, config: Config, command: str, arguments: Sequence[str]
+    scheduler: Scheduler, job: Job, run_plan: Plan, command: str, arguments: Sequence[str]
 ) -> str:
     """Return the script that starts a run with the dmtl ``command``, or resumes the run if its folder has one."""
     if job.array:
         raise ConfigError("--array divides a study, and this is one run. Write 'study' after the --, or leave it out.")
     _check_time_limit(scheduler, job)
+    job = _request_memory(job, run_plan)
+    config = run_plan.config
     comments = [
         f"# {format_count(job.ranks, 'rank')} on {format_count(job.nodes, 'node')}. At its time limit or if a node is "
         f"lost, the job",
@@ -238,6 +243,20 @@ def _build_resuming_script(
         again=scheduler.again,
     )
     return "\n".join([*_build_header(scheduler, job, comments, resumes=True), body])
+
+
+def _request_memory(job: Job, run_plan: Plan) -> Job:
+    """Return the job with twice the memory that a large fit should need, or warn if the user asks for too little."""
+    megabytes = job.ranks_per_node * estimate_process_bytes(run_plan, job.ranks) // 2**20
+    if not megabytes or any("mem" in directive for directive in job.directives):
+        return job
+    need = f"the ranks of a node need about {megabytes}M of memory"
+    if not job.memory:
+        print_notice(f"{need}, and the job asks for twice that; --memory sets another size.")
+        return replace(job, memory=f"{2 * megabytes}M")
+    if int(job.memory[:-1]) * 1024 ** "MGT".index(job.memory[-1]) < megabytes:
+        print_notice(f"--memory is {job.memory}, and {need}. Raise it, or give fewer --ranks.", warning=True)
+    return job
 
 
 def _build_command_script(scheduler: Scheduler, options: dict[str, Any], command: Sequence[str]) -> str:
@@ -339,8 +358,8 @@ def _build_study_script(
     )
 
 
-def _resolve_config(settings: Mapping[str, Any], processes: int) -> tuple[Config, int]:
-    """Return the effective configuration and the number of processes, or raise an error if no job can run or resume it.
+def _plan_job(settings: Mapping[str, Any], processes: int) -> tuple[Plan, int]:
+    """Return the plan of a run and the number of processes, or raise an error if no job can run or resume it.
 
     If ``processes`` is 0, there is one process for each task.
     """
@@ -348,15 +367,15 @@ def _resolve_config(settings: Mapping[str, Any], processes: int) -> tuple[Config
     joiners = config.join.count(ANY_TIME)
     _check_resumable(config, processes)
     try:  # The processes will plan in the same way.
-        run_plan = plan(config, config.ranks or (processes and processes + joiners))
+        run_plan = plan_for_runner(config, config.ranks or (processes and processes + joiners))
     except MoreTasksError as error:
         if config.ranks:
             raise
-        run_plan = plan(config, error.tasks)
+        run_plan = plan_for_runner(config, error.tasks)
     tasks = run_plan.topology.size - joiners
     check_features(run_plan, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
     _check_folder(run_plan.config)
-    return run_plan.config, processes or tasks
+    return run_plan, processes or tasks
 
 
 def _check_resumable(config: Config, processes: int) -> None:

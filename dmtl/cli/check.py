@@ -27,6 +27,7 @@ from dmtl.cli._costs import (
     describe_rank_sizes,
     describe_start_up,
     describe_traffic,
+    estimate_fit_bytes,
     measure_all_ranks,
 )
 from dmtl.cli._diagnosis import check_fault_tolerance
@@ -134,7 +135,9 @@ def build_check_sections(plan: Plan, b: int | None = None, hosts: int = 1) -> di
             *describe_traffic(plan, shares),
             *(describe_host_traffic(plan, shares, hosts) if hosts > 1 else ()),
         ],
-        "memory per rank (estimate, without Python and its libraries)": describe_memory(plan.pool, shares),
+        "memory per rank (estimate, without Python and its libraries)": describe_memory(
+            plan.pool, shares, estimate_fit_bytes(plan)
+        ),
         "links and ranks": describe_conditions(plan),
         "batches of tasks in one process": describe_batches(
             plan, sum(share.training * share.parameters for share in shares)

@@ -15,6 +15,7 @@ __all__ = [
     "ARRAYS",
     "FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES",
     "FIRST_FORMAT_WITH_BEST_ALONE",
+    "FIRST_FORMAT_WITH_BOUNDED_FITS",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
     "FIRST_FORMAT_WITH_COMPETING_GRAPHS",
     "FIRST_FORMAT_WITH_COMPLEMENTS",
@@ -134,6 +135,8 @@ The key of a run also left out its number of ranks.
 """
 FIRST_FORMAT_WITH_CHECKED_PRIVACY = 13
 """Before this format, a run with an epsilon accepted settings that void it. Such a run goes on with a warning."""
+FIRST_FORMAT_WITH_BOUNDED_FITS = 13
+"""Before this format, only memory limited the mixed model's sample, whose summaries are part of a checkpoint."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

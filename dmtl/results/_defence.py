@@ -273,6 +273,8 @@ def _assess_defence(
         summary_weight = task.weight if task and not start.powerless else None
         weight = mean_weights.get(rank, summary_weight)
         reason = start.powerless or (task.reason if task else "")
+        if weight is None and summary and summary.sampled_tasks:
+            reason = reason or "it is not in the sample of tasks"
         reason = reason or _explain_weight(weight, typical_weight, tallies[rank].reasons, weighs_summaries)
         if start.cut_off:
             reason = "cut off: it reaches the largest group only through Byzantine ranks"

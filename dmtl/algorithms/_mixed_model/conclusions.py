@@ -57,8 +57,8 @@ class Conclusions:
 
     @property
     def arrived_share(self) -> float:
-        """The share of the announced summaries that have arrived and are valid."""
-        return len(self._chosen) / self._expected
+        """The share of the announced summaries that have arrived and are valid, plus the excused share."""
+        return len(self._chosen) / self._expected + self._design.excused_share
 
     def compute_prior(self, rank: int) -> Prior:
         """Return the prior of a rank's model, which is estimated from the other tasks."""

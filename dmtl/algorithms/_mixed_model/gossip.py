@@ -187,8 +187,12 @@ class Gossip(Algorithm[State]):
         return (subset.compute_first_summary(rank),)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """Return the weight of each neighbour's summary, and the probability that the task is like the others."""
-        return {"trust": state.trust, "cooperation": state.cooperation}
+        """Return the weight of each neighbour's summary, and the probability that the task is like the others.
+
+        A neighbour outside the sample has no weight, since nobody has judged it.
+        """
+        is_judged = [source in self.session.selection.senders for source in view.sources]
+        return {"trust": np.where(is_judged, state.trust, np.nan), "cooperation": state.cooperation}
 
     def _inference(self, state: State, task: Task) -> Inference | None:
         """Return the rank's inference, including any from the complete rows, or None if it has none."""

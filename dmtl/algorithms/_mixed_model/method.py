@@ -29,6 +29,10 @@ class MixedModel(Method):
     of tasks, rejections or a cut in the graph make the majority unreliable. S is a variance for each column plus the
     principal axes of the tasks' deviations.
 
+    Of many tasks, all ranks fit one random sample: at least 120 tasks, a million numbers of summaries, and 240 rows for
+    each parameter, or 80 for classes. 'dmtl fit', a formula, random and certify take a sample only beyond 128 MB of
+    summaries, which no sample exceeds.
+
     With random=COLUMNS and robust=false it is the classical model of lme4, with an unstructured S.
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial'; their l2 and batch have no effect.
     The number of rounds follows from the graph. It gives effects, standard errors and the tasks that do not fit: see
@@ -51,7 +55,7 @@ class MixedModel(Method):
     robust: bool = True
     """whether summaries are screened"""
     nearest: int = 0
-    """tasks that a rank keeps, by their distance; 0: all, or beyond 128 MB of summaries a common random sample"""
+    """tasks that a rank keeps, by their distance; 0: all, or a common random sample if they are many"""
     flooding: Literal["auto", "ranks", "processes"] = "auto"
     """who relays; 'processes' needs reliable links and one round a pass, and is the choice of auto above 32 ranks"""
     certify: int = 0

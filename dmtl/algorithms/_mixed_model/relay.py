@@ -9,7 +9,8 @@ A *bundle* is the set of records from one process, as far as a given process hol
 its neighbours the hashes of the bundles that have grown. A neighbour whose own bundle has another hash fetches it from
 one of those that offer it. If the hashes still differ, it fetches the bundle from all others, in the same hop. So after
 a hop a process holds all records that its honest neighbours held before the hop, as if they had sent everything. A
-relay that offers records and withholds them causes traffic, but no delay.
+relay that offers records and withholds them causes traffic, but no delay. Neighbours with equal stores make each other
+no offers, which on a dense graph would outweigh the records.
 
 The number of exchanges follows from the graph, and no message of a neighbour changes it. Most messages are empty.
 """
@@ -64,10 +65,10 @@ class Relay:
         senders = session.selection.senders
         largest_share = int(np.bincount(process_of_rank[list(senders)]).max())
         self._origins_on_a_link = largest_share if links.size == 2 else len(senders)
-        max_records = max_bytes // session.codec.record_bytes
+        max_records = max_bytes // session.codec.compact_bytes
         self._slots = max(min(max(largest_share, ceil(len(senders) / TURNS)), max_records), 1)
         self._offer_bytes = links.size * _OFFER.size
-        self.message_bytes = max(self._slots * session.codec.record_bytes, self._offer_bytes)
+        self.message_bytes = max(self._slots * session.codec.compact_bytes, self._offer_bytes)
         self.passes = range(0)
         """The passes whose records were spread last."""
         self._bundles = defaultdict[int, list[Record]](list)
@@ -102,7 +103,9 @@ class Relay:
         own_offers = b"".join(_OFFER.pack(bundle, self._hashes[bundle]) for bundle in sorted(self._grown))
         self._grown.clear()
         offers = defaultdict[int, dict[int, bytes]](dict)
-        for neighbour, message in enumerate(swap([own_offers] * self._neighbours)):
+        own_hash = hash_records(self.store.records)
+        messages = [b"" if store_hash == own_hash else own_offers for store_hash in swap([own_hash] * self._neighbours)]
+        for neighbour, message in enumerate(swap(messages)):
             for bundle, digest in _unpack_entries(_OFFER, message[: self._offer_bytes]):
                 offers[bundle][neighbour] = digest
         return offers
@@ -133,14 +136,14 @@ class Relay:
         max_versions = sum(2 if pass_number else 1 for pass_number in self.passes)
         for start in range(0, max_versions * self._origins_on_a_link, self._slots):
             parts = [queue[start : start + self._slots] for queue in queues]
-            for message in swap([b"".join(record.words.data for record in part) for part in parts]):
+            for message in swap([*map(self._session.codec.pack_compactly, parts)]):
                 self._read_records(message)
 
     def _read_records(self, message: bytes) -> None:
         """Store the new authentic records of a ``message``."""
         session = self._session
-        if count := len(message) // session.codec.record_bytes:
-            slots = np.frombuffer(message, session.codec.dtype, count * session.codec.record_words).reshape(count, -1)
+        if len(message) >= session.codec.compact_bytes:
+            slots = session.codec.unpack_compactly(message)
             self._store_records(
                 session.codec.read_new(slots, session.selection.senders, self.passes, self.store.headers)
             )

@@ -30,6 +30,7 @@ from dmtl.algorithms._mixed_model.subsets import Subset
 from dmtl.algorithms._relay.schedule import Schedule
 from dmtl.algorithms._relay.seal import Author
 from dmtl.algorithms._relay.selection import Selection
+from dmtl.core._inference import MAX_POPULATION_BYTES
 from dmtl.core._summary import Summary
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
@@ -38,8 +39,8 @@ from dmtl.core.types import Inbox, Task
 __all__ = ["Session"]
 
 MAX_CACHED_FITS = 3
-MAX_POPULATION_BYTES = 2**20
-"""Every rank keeps the inference on all tasks as long as the copies of all ranks together stay below this size."""
+FIT_COPIES = 13
+"""The measured peak of a fit's memory, in multiples of the pseudo-rows of its tasks."""
 
 
 class Session:
@@ -75,6 +76,15 @@ class Session:
     def own_tasks(self) -> dict[int, OwnTask]:
         """The local task of each rank of this process, which is computed from all its rows."""
         return self.subsets[0].own_tasks
+
+    def estimate_bytes(self, max_rows: int) -> int:
+        """Return the peak memory of a process's records and of their fit, if no task has more than ``max_rows``."""
+        size = self.design.parameters
+        passes = self.schedule.passes
+        row_bytes = 8 * size * min(max_rows * self.design.scores, size)
+        record_bytes = self.codec.record_bytes + self.codec.compact_bytes + row_bytes
+        cached_fits = 0 if self.schedule.is_joint else min(passes, MAX_CACHED_FITS) * len(self.subsets) - 1
+        return self.selection.count * (passes * record_bytes + (FIT_COPIES + 4 * cached_fits) * row_bytes)
 
     def prepare_tasks(
         self, tasks: Mapping[int, Task], site_secret: bytes = b"", has_exact_secrets: bool = False

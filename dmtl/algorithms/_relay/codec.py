@@ -51,6 +51,8 @@ class LetterCodec(ABC, Generic[R]):
         self.header_words = 2 + -(-HASH_BYTES // self._word_bytes)
         self.record_words = self.header_words + -(-(self._content_bytes + SIGNATURE_BYTES) // self._word_bytes)
         self.record_bytes = self.record_words * self.dtype.itemsize
+        self.compact_bytes = self.record_words * self._word_bytes
+        """The size of a record in a message of plain bytes, which needs no floating-point numbers."""
         self._checked: dict[bytes, R] = {}
 
     @abstractmethod
@@ -100,6 +102,15 @@ class LetterCodec(ABC, Generic[R]):
         count, vectors, width = inbox.messages.shape
         words = inbox.messages.reshape(count, vectors * width)[:, : slots * self.record_words]
         return words[inbox.age >= 0].reshape(-1, self.record_words)
+
+    def pack_compactly(self, records: Sequence[R]) -> bytes:
+        """Return a message of plain bytes with these ``records``."""
+        return b"".join(self._decode(record.words) or b"" for record in records)
+
+    def unpack_compactly(self, message: bytes) -> Mat:
+        """Return the slots (count, words) of a message of plain bytes, without an incomplete last one."""
+        words: Mat = self._encode(message[: len(message) - len(message) % self.compact_bytes]).astype(self.dtype)
+        return words.reshape(-1, self.record_words)
 
     def read_new(
         self, slots: Mat, origins: Collection[int], passes: range, known_headers: Collection[bytes]

@@ -1,21 +1,55 @@
-"""The choice of the tasks whose summaries a rank keeps: all of them if they fit into memory, or else the nearest."""
+"""The choice of the tasks whose summaries a rank keeps: all of them, a common random sample, or the nearest."""
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable
+from math import ceil
+
+import numpy as np
 
 from dmtl._mixed.summary import Design
+from dmtl.core._observations import Observations
 from dmtl.network.weights import Links
 
-__all__ = ["Selection", "count_affordable", "count_former_nearest", "find_nearest", "make_tie_breaker"]
+__all__ = [
+    "FEWEST_SAMPLED",
+    "Selection",
+    "count_affordable",
+    "count_former_nearest",
+    "count_least_sample",
+    "count_sufficient",
+    "find_nearest",
+    "make_tie_breaker",
+]
 
 SUMMARY_BYTES = 2**27
-"""The maximum bytes of summaries in a process. The fit temporarily needs about ten times as many."""
+"""The maximum bytes of summaries in a process."""
 REFERENCE_BYTES = 128
 """The bytes that a rank with its own store needs to refer to a record that its process holds."""
 FEWEST_KEPT = 16
 """The minimum number of tasks for estimating a population, however large their summaries are."""
+SAMPLE_ENTRIES = 2**20
+"""Up to this number of entries in all curvature matrices, the fit takes a few seconds, and no sample is drawn."""
+FEWEST_SAMPLED = 120
+"""The smallest sample. A Byzantine fifth of a large network is over a third of it in 3 of 10,000 draws."""
+SAMPLED_ROWS = {"gaussian": 240, "poisson": 240, "bernoulli": 80, "categorical": 80}
+"""The sample's rows for each parameter. Each vector of d parameters that is learnt from m rows adds about d / 2m to the
+relative test error. A mean and three axes thus cost below 1 % for numbers, and below 3 % for classes."""
+
+
+def count_least_sample(design: Design) -> int:
+    """Return the size of the sample of tasks if each of them has many rows."""
+    return max(SAMPLE_ENTRIES // design.parameters**2, FEWEST_SAMPLED)
+
+
+def count_sufficient(rows: Observations, design: Design) -> int:
+    """Return how many tasks with such ``rows`` determine the population well enough for predictions.
+
+    Rows with the most frequent target do not count, since the information on rare events lies in the others.
+    """
+    informative_rows = len(rows.y) - int(np.unique(rows.y, return_counts=True)[1].max(initial=0))
+    return ceil(SAMPLED_ROWS[design.family] * design.parameters * rows.repeats / max(informative_rows, 1e-3))
 
 
 def count_affordable(ranks: int, design: Design, has_own_stores: bool) -> int:

@@ -12,6 +12,8 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from math import sqrt
+from statistics import median_high
 from typing import TypeVar, cast
 
 import numpy as np
@@ -26,9 +28,17 @@ from dmtl.algorithms._mixed_model.method import MixedModel
 from dmtl.algorithms._mixed_model.records import Codec
 from dmtl.algorithms._mixed_model.session import Session
 from dmtl.algorithms._relay.schedule import Schedule, count_passes, plan_schedule
-from dmtl.algorithms._relay.selection import Selection, count_affordable, count_former_nearest, make_tie_breaker
+from dmtl.algorithms._relay.selection import (
+    FEWEST_SAMPLED,
+    Selection,
+    count_affordable,
+    count_former_nearest,
+    count_least_sample,
+    count_sufficient,
+    make_tie_breaker,
+)
 from dmtl.attacks.silent import Silent
-from dmtl.core._decision import Decision
+from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core._summary import Conduct, Forgery, Summary
 from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
 from dmtl.core.likelihood import Likelihood
@@ -41,7 +51,7 @@ from dmtl.experiment._row_subsets import fit_pooled_models, make_subsets
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.stages.data import GivenTasks
-from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES
+from dmtl.formats.table import FIRST_FORMAT_WITH_BOUNDED_FITS, FIRST_FORMAT_WITH_SAMPLES
 
 __all__ = ["SITE_SECRET", "gather_facts", "plan_mixed_model", "renew_gossip", "try_mixed_model"]
 
@@ -85,7 +95,8 @@ def renew_gossip(plan: Plan) -> Plan:
         method = replace(method, flooding="processes", validation_folds=0)
     else:
         method = replace(method, flooding="ranks")
-    return _add_gossip(plan, method, plan.config.rounds, has_runner=True)[0]
+    sample_size = cast(Gossip, plan.algorithm).session.selection.count  # Without poison, the votes might differ.
+    return _add_gossip(plan, method, plan.config.rounds, has_runner=True, sample_size=sample_size)[0]
 
 
 def _drop_disputed_scales(plan: Plan, draft: Draft) -> Plan:
@@ -165,8 +176,13 @@ def _gather_sharing_flags(plan: Plan, design: Design) -> Sequence[tuple[bool, bo
     return gather_facts(plan, "shares a summary", get_flags, tuple[bool, bool])
 
 
-def _add_gossip(plan: Plan, method: MixedModel, requested_rounds: int, has_runner: bool) -> tuple[Plan, int]:
-    """Return the plan with the honest ranks' relay algorithm, and the number of rounds that it needs on the graph."""
+def _add_gossip(
+    plan: Plan, method: MixedModel, requested_rounds: int, has_runner: bool, sample_size: int = 0
+) -> tuple[Plan, int]:
+    """Return the plan with the honest ranks' relay algorithm, and the number of rounds that it needs on the graph.
+
+    A ``sample_size`` of 0 is chosen here.
+    """
     config = plan.config
     design = _build_design(plan, method)
     is_joint = _is_relayed_by_processes(plan, method, design, has_runner)
@@ -175,8 +191,9 @@ def _add_gossip(plan: Plan, method: MixedModel, requested_rounds: int, has_runne
     if is_former_format:
         selection = Selection(links, min(method.nearest, links.size) or count_former_nearest(links.size, design))
     else:
-        record_count = min(method.nearest, links.size) or count_affordable(
-            links.size, design, has_own_stores=not is_joint
+        record_count = min(method.nearest, links.size) or min(
+            sample_size or _choose_sample_size(plan, method, design),
+            count_affordable(links.size, design, has_own_stores=not is_joint),
         )
         tie_breaker = make_tie_breaker(config.seed, links.size) if record_count < links.size else None
         selection = Selection(links, record_count, not method.nearest, tie_breaker)
@@ -186,6 +203,9 @@ def _add_gossip(plan: Plan, method: MixedModel, requested_rounds: int, has_runne
         has_filled_gaps=any(has_gaps for _, has_gaps in _gather_sharing_flags(plan, design)),
         deciding_tasks=_list_deciding_tasks(plan, design),
     )
+    if selection.count >= FEWEST_SAMPLED and get_true_format(config) >= FIRST_FORMAT_WITH_BOUNDED_FITS:
+        # This is two standard deviations of the share that a fifth of all ranks has in the sample.
+        design = design._replace(excused_share=2 * sqrt(0.2 * 0.8 * (1 - design.sampled_share) / selection.count))
     # With a feature map, the results are curves and not effects, so no fit on complete rows is needed.
     has_complete_subset = method.complete_rows and design.has_filled_gaps and not config.features
     codec = Codec(design, config.dtype, 1 + has_complete_subset + method.validation_folds)
@@ -200,9 +220,34 @@ def _add_gossip(plan: Plan, method: MixedModel, requested_rounds: int, has_runne
     spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks", "complete_rows": has_complete_subset}
     plan = decide_relay_rounds(plan, requested_rounds, schedule.rounds)
     log = get_decision_log(plan).set_without_record(algorithm=spec)
+    if selection.is_sample and not sample_size:
+        reason = f"the population is fitted to a random sample of {selection.count:,} of the {links.size:,} tasks"
+        reason += advise("algorithm", f"auto:nearest={links.size}", " ({} takes all)") + "."
+        log = log.decide(METHOD_PREFIX + "nearest", 0, reason, Notice.NOTE)
     algorithm = Gossip(Session(codec, schedule, selection))
     setup = partial(_summarise_and_seal, has_complete_subset=has_complete_subset, folds=method.validation_folds)
     return apply_decisions(plan, log, algorithm=algorithm, setup=setup), schedule.rounds
+
+
+def _choose_sample_size(plan: Plan, method: MixedModel, design: Design) -> int:
+    """Return the number of tasks that are worth fitting: all for effects, and the median vote for predictions.
+
+    The call is collective.
+    """
+    rank_count = plan.topology.size
+    least_count = count_least_sample(design)
+    has_formula = plan.pool.schema and plan.pool.schema.formula
+    needs_effects = plan.config.planning.needs_effects or has_formula or method.random or method.certify
+    if rank_count <= least_count or needs_effects or get_true_format(plan.config) < FIRST_FORMAT_WITH_BOUNDED_FITS:
+        return rank_count
+
+    def vote(rank: int) -> int:
+        task = get_tasks(plan).get(rank)
+        rows = task._get_observations() if isinstance(task, Likelihood) else None
+        count = count_sufficient(rows, design) if rows and _can_share_summary(plan, rank, design) else rank_count
+        return min(max(count, least_count), rank_count)
+
+    return max(median_high(gather_facts(plan, "vote for the size of the sample", vote, int)), least_count)
 
 
 def _is_relayed_by_processes(plan: Plan, method: MixedModel, design: Design, has_runner: bool) -> bool:
@@ -215,13 +260,14 @@ def _is_relayed_by_processes(plan: Plan, method: MixedModel, design: Design, has
         raise CompatibilityError(f"'mixed-model' has flooding=processes, and {obstacle}. Give flooding=ranks.")
     if method.flooding != "auto":
         return method.flooding == "processes"
-    # If each rank has its own process, a process stores and checks each record only once anyway.
     rank_count = plan.topology.size
-    shares_processes = rank_count > (plan.seat.size if plan.seat else 1)
-    if plan.seat and plan.seat.delivers:  # Under MPI, one process per task must not mean fewer summaries.
-        shares_processes |= count_affordable(rank_count, design, True) < count_affordable(rank_count, design, False)
+    is_preferred = rank_count > (plan.seat.size if plan.seat else 1)
+    if plan.seat and plan.seat.delivers:
+        # Only a rank that relays for itself can rejoin an MPI job, but that must not mean fewer summaries.
+        is_preferred |= plan.config.on_failure == "abort" or not plan.config.returns
+        is_preferred |= count_affordable(rank_count, design, True) < count_affordable(rank_count, design, False)
     is_large = rank_count > MAX_SEPARATE_RANKS or rank_count * design.parameters**2 > MAX_SEPARATE_ENTRIES
-    return has_runner and shares_processes and is_large and not obstacle
+    return has_runner and is_preferred and is_large and not obstacle
 
 
 def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
@@ -273,6 +319,8 @@ def _summarise_and_seal(plan: Plan, has_complete_subset: bool, folds: int) -> Ma
         for rank, summaries in forged_summaries.items():
             forgery, summaries[index] = subset_forgeries.get(rank, (None, summaries[index]))
             forgeries[rank].append(forgery)
+    if get_true_format(plan.config) >= FIRST_FORMAT_WITH_BOUNDED_FITS:  # Attackers outside the sample still relay.
+        forgeries |= {rank: [None] for rank in (tasks.keys() & conducts) - session.selection.senders}
 
     def announce(rank: int) -> bytes:
         return session.seal_first_summaries(rank, forged_summaries.get(rank)) if rank in senders else b""

@@ -291,6 +291,11 @@ class Rejoining(_Tcp):
             raise CompatibilityError(
                 f"the run in {folder} has --no-returns, so its ranks take nobody in. Resume the run as a whole."
             )
+        if config.algorithm.get("flooding") == "processes":
+            raise CompatibilityError(
+                f"no rank can return to the run in {folder}, whose processes relay all summaries in one round. Resume "
+                "it as a whole, or start it again with --on-failure continue."
+            )
         answers = read_answers(folder)
         self.plan = plan = self.take(make_plan(config, seat=Recalled(answers, rank) if answers else None))
         self.unit = node = plan.node(rank)

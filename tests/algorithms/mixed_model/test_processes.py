@@ -42,7 +42,7 @@ class Job:
         self.received = Counter()
 
     def holds_records(self, message):
-        return bool(message) and len(message) % self.codec.record_bytes == 0
+        return bool(message) and len(message) % self.codec.compact_bytes == 0
 
     def run(self, alter=lambda sender, receiver, message: message):
         """Return the state of each rank, and count the bytes of records that each process has received."""
@@ -83,7 +83,15 @@ class Job:
 def test_each_process_receives_each_record_once(sizes, make_graph):
     job = Job(make_graph(24), sizes)
     job.check_bits(job.run())
-    assert job.received == {number: (24 - size) * job.codec.record_bytes for number, size in enumerate(sizes)}
+    assert job.received == {number: (24 - size) * job.codec.compact_bytes for number, size in enumerate(sizes)}
+
+
+@pytest.mark.parametrize("graph", [nx.complete_graph(16), nx.random_regular_graph(6, 16, seed=0)])
+def test_a_process_with_one_task_sends_little_more_than_all_summaries_once(graph):
+    job = Job(graph, [1] * 16, data="synthetic:rows=8,features=20")
+    sizes = []
+    job.check_bits(job.run(lambda sender, receiver, message: sizes.append(len(message)) or message))
+    assert sum(sizes) / 16 < 1.2 * 16 * 8 * (21 * 24 // 2 + 2)
 
 
 @pytest.mark.parametrize("fault", ["rubbish", "silence", "empty offers"])
@@ -108,7 +116,7 @@ def test_one_honest_relay_is_enough_among_those_that_offer_records_and_drop_them
     def drop(sender, _, message):
         if sender in (0, 1, honest_relay) or not job.holds_records(message):
             return message
-        records = np.frombuffer(message).reshape(-1, job.codec.record_words)
+        records = np.frombuffer(message, np.uint8).reshape(-1, job.codec.compact_bytes)
         return records[records[:, 0] == sender + 1].tobytes()
 
     job.check_bits(job.run(drop))
@@ -117,11 +125,11 @@ def test_one_honest_relay_is_enough_among_those_that_offer_records_and_drop_them
 def test_a_process_that_signs_two_summaries_is_exposed_to_all():
     job = Job(nx.cycle_graph(6), [1] * 6, classes=2)
     session = job.sessions[0]
-    (other_version,) = session.issue_record(0, session.first_summaries[0], 2)
+    other_version = job.codec.pack_compactly(session.issue_record(0, session.first_summaries[0], 2))
 
     def equivocate(sender, receiver, message):
-        is_last_summary = message[:16] == other_version.header[:16]
-        return other_version.words.tobytes() if (sender, receiver) == (0, 1) and is_last_summary else message
+        is_last_summary = message[:12] == other_version[:12]
+        return other_version if (sender, receiver) == (0, 1) and is_last_summary else message
 
     assert all(state.inference.flags[0] == Flag.EQUIVOCATING for state in job.run(equivocate)[1:])
 
@@ -163,7 +171,7 @@ def test_a_process_fits_a_fold_itself_if_the_priors_of_its_neighbour_are_unusabl
 def test_processes_that_hold_different_records_share_no_fit():
     def run(has_whole_table):
         job = Job(nx.cycle_graph(12), (6, 6), folds=FOLDS, has_whole_table=has_whole_table)
-        size = job.codec.record_bytes
+        size = job.codec.compact_bytes
         states = job.run(lambda sender, _, message: message[size:] if sender and len(message) == 6 * size else message)
         assert not states[0].inference.rows.all()
         return [state.fold_models for state in states]

@@ -67,6 +67,13 @@ def test_beyond_the_limit_on_bytes_all_ranks_fit_one_sample_that_the_seed_choose
     assert np.array_equal(results[0].models[list(sample)], only_the_sample.models)
 
 
+def test_an_attacker_outside_the_sample_relays_as_its_attack_says(monkeypatch):
+    monkeypatch.setattr(selection, "SUMMARY_BYTES", 1)
+    outsiders = sorted(range(20), key=selection.make_tie_breaker(0, 20))[16:]
+    result = run(build(draw_rows(20, features=1)), "ring", byzantine=dict.fromkeys(outsiders, "forge:relay=honest"))
+    assert all(inference_of(result, rank).rows.all() for rank in range(20))
+
+
 def test_the_nearest_tasks_of_a_complete_graph_are_not_the_lowest_ranks():
     result = run(build(draw_rows(30, features=1)), "complete", "mixed-model:nearest=10")
     assert np.mean(inference_of(result, 29).ranks) > 10
