@@ -1,4 +1,4 @@
-"""The blocks of the documentation run: commands for three rounds each, and the parts of a loop on eight ranks.
+"""The examples of the documentation and of help texts run, and none loses to learning alone.
 
 Tutorials are followed to the letter in ``test_tutorials``, and whole examples run in ``test_examples``. Here the files
 and functions that a block only names are made up, and commands for mpirun are simulated, which gives the same models.
@@ -16,6 +16,9 @@ import pandas as pd
 import pytest
 
 import dmtl as package
+from dmtl.cli._commands.runs import run
+from dmtl.cli._commands.studies import study
+from dmtl.cli.main import cli
 from dmtl.data import Dataset
 from dmtl.tasks import LeastSquares
 from tests.support.commands import dmtl
@@ -23,7 +26,7 @@ from tests.support.pages import ROOT, TUTORIALS, blocks
 
 TEXTS = {
     path.relative_to(ROOT).as_posix(): path.read_text("utf-8")
-    for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"))
+    for path in (ROOT / "README.md", ROOT / "topologies/README.md", *ROOT.glob("docs/*.md"))
     if path not in TUTORIALS
 }
 ELSEWHERE = {
@@ -41,10 +44,11 @@ ELSEWHERE = {
 }
 """part of a command -> why it is not run here, or where it is"""
 SHORT = {
-    "run": ["--rounds", "3", "--trust-code", "--overwrite"],
-    "study": ["--rounds", "3", "--seeds", "1", "--jobs", "1"],
+    "run": ["--trust-code", "--overwrite"],
+    "study": ["--seeds", "1", "--jobs", "1"],
 }
-"""command -> options that end it early"""
+"""command -> options that it gets here"""
+FEW_ROUNDS = ["--rounds", "3"]
 
 
 def lines(text: str) -> list[str]:
@@ -57,6 +61,16 @@ def lines(text: str) -> list[str]:
 
 
 PAGES = {page: [line for block in blocks(text) for line in lines(block.text)] for page, text in TEXTS.items()}
+HELP_TEXTS = {
+    "dmtl --help": cli.help,
+    "dmtl run --help": run.help,
+    "dmtl study --help": study.help,
+    "run_mpi.sh --help": (ROOT / "run_mpi.sh").read_text("utf-8").replace("./run_mpi.sh -n ", "./run_mpi.sh --ranks "),
+}
+for title, help_text in HELP_TEXTS.items():
+    examples = re.sub(r"(?m)^ +", "", re.sub(r"\./run_mpi.sh (?=--(?!setup))", "dmtl run ", help_text))
+    PAGES[title] = [line for line in lines(examples) if "COLUMN" not in line]
+    assert PAGES[title]
 
 
 def block(page: str, part: str) -> str:
@@ -76,8 +90,9 @@ def folder(tmp_path, monkeypatch):
             age, weight = rng.normal(size=2)
             rows.append([f"clinic {row % 8}", age, weight, *[age - weight + rng.normal() for _ in targets]])
         (tmp_path / name).write_text("\n".join(",".join(map(str, row)) for row in rows))
-    (tmp_path / "experiment.toml").write_text('data = "synthetic:rows=20"\nranks = 8\n')
+    (tmp_path / "experiment.toml").write_text('data = "synthetic:rows=20"\nranks = 8\nalgorithm = "auto"\n')
     (tmp_path / "dmtl.sif").touch()
+    (tmp_path / "topologies").symlink_to(ROOT / "topologies")
     (tmp_path / "clinics.edges").write_text(block("docs/graphs.md", "north south"))
     (tmp_path / "own.py").write_text(block("docs/python.md", "class Halfway"))
     (tmp_path / "compare.toml").write_text(block("docs/experiments.md", "[over]"))
@@ -93,14 +108,19 @@ def test_the_commands_of_a_page_run(page, folder):
         if program == "python":  # a line that makes a file
             exec(arguments[0], {})
             continue
-        done = dmtl(name, *arguments, *SHORT.get(name, []))
+        done = dmtl(name, *arguments, *SHORT.get(name, []), *FEW_ROUNDS * ("mlp" in arguments))
         assert done.code == 0, f"{command}\n{done.stderr}"
+        printed = " ".join(done.stderr.split())
+        assert "learning alone is better" not in printed, command
+        if name == "run" and not {"mlp", "local:best=true", "--resume"} & {*arguments}:
+            errors = re.search(r"mean test [^:]*: (\d+\.\d+).*?learning alone: (\d+\.\d+)", printed)
+            assert float(errors[1]) < float(errors[2]), command
 
 
 def test_files_of_settings_are_read(folder):
     (folder / "settings.toml").write_text(block("docs/experiments.md", "[[byzantine]]"))
-    assert dmtl("run", "--config", "settings.toml", *SHORT["run"]).code == 0
-    assert dmtl("study", "compare.toml", *SHORT["study"]).code == 0
+    assert dmtl("run", "--config", "settings.toml", *SHORT["run"], *FEW_ROUNDS).code == 0
+    assert dmtl("study", "compare.toml", *SHORT["study"], *FEW_ROUNDS).code == 0
 
 
 def test_commands_that_are_not_run_here_exist():

@@ -73,6 +73,14 @@ def test_documented_commands_run_and_every_rank_learns(example, fewer, tmp_path)
         assert any(key.startswith("test_") for key in last)
 
 
+def test_the_example_of_a_loss_beats_learning_alone(tmp_path):
+    for name, options in (("together", []), ("alone", ["--algorithm", "local:step_size=0.2"])):
+        assert not cli.main(
+            [*command("huber.py"), *options, "--out", str(tmp_path / name), "-q"], standalone_mode=False
+        )
+    assert summarise_run(read_run(tmp_path / "together"), read_run(tmp_path / "alone")).gain > 0
+
+
 @pytest.mark.parametrize("page", [pytest.param("README.md", marks=pytest.mark.mpi), "docs/fit.md"])
 def test_the_output_that_a_page_quotes_is_printed_by_the_block_before_it(page, tmp_path):
     """A line of three dots stands for lines that the page leaves out."""
@@ -115,6 +123,7 @@ def test_the_documented_attacks_act_and_lose_weight(attack, tmp_path):
     assert not cli.main(arguments, standalone_mode=False)
     summary = summarise_run(read_run(tmp_path))
     assert summary.trust_byzantine < summary.trust_honest
+    assert summary.gain > 0
 
 
 @pytest.mark.parametrize("width", [0.3, 1e6])

@@ -31,9 +31,9 @@ def study(**options: Any) -> int:
     and a panel for each topology. With one method, the topologies share a panel.
 
     \b
-      dmtl study --data exam --tasks 0-9 --attack sign-flip:3 \\
-          --over byzantine=0,10%,20% --over algorithm=laplacian,auto \\
-          --over topology=ring,complete
+      dmtl study --data exam --tasks 0-9 --test 0.8 --attack sign-flip:3 \\
+          --algorithm laplacian:strength=auto --screen median \\
+          --over byzantine=0,10%,20% --over topology=ring,complete
 
     A study that was stopped goes on where it was, and one with a further value computes only what is new. Without
     --out the first study goes to runs/study, and any other study to a new folder beside it.
