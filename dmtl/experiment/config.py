@@ -238,7 +238,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         How screens sum distances. ``"auto"`` uses compiled loops for long vectors if numba is installed.
     interface : str, default="auto"
         Where ranks listen for TCP: ``"ib0"``, ``"10.1.0.0/16"`` or ``"all"``. ``"auto"`` means loopback on one machine,
-        and ``"all"`` otherwise.
+        and ``"all"`` otherwise. Open MPI follows it too, unless the program has already started MPI.
     returns : bool, default=True
         Whether failed ranks may rejoin the job, for which the others keep a port open.
     preprocessing : {"robust", "plain"}, default="robust"

@@ -305,7 +305,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option(
             "--interface",
             metavar="DEVICE|NETWORK",
-            help="Where ranks listen for those that return, and under 'dmtl launch': ib0, 10.1.0.0/16 or all. "
+            help="The network of Open MPI's TCP, 'dmtl launch' and ranks that return: ib0, 10.1.0.0/16 or all. "
             "Default: loopback on one machine, otherwise all.",
         ),
         click.option(

@@ -14,6 +14,7 @@ from typing import Any
 __all__ = [
     "ARRAYS",
     "FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES",
+    "FIRST_FORMAT_WITH_AWAITED_NEWS",
     "FIRST_FORMAT_WITH_BEST_ALONE",
     "FIRST_FORMAT_WITH_BOUNDED_FITS",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
@@ -135,6 +136,8 @@ The key of a run also left out its number of ranks.
 """
 FIRST_FORMAT_WITH_CHECKED_PRIVACY = 13
 """Before this format, a run with an epsilon accepted settings that void it. Such a run goes on with a warning."""
+FIRST_FORMAT_WITH_AWAITED_NEWS = 13
+"""Before this format, asynchronous ranks never waited, even if their method had a schedule."""
 FIRST_FORMAT_WITH_BOUNDED_FITS = 13
 """Before this format, only memory limited the mixed model's sample, whose summaries are part of a checkpoint."""
 

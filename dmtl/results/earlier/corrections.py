@@ -23,6 +23,7 @@ from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
 from dmtl.experiment.config import get_true_format
 from dmtl.experiment.plan import Plan
 from dmtl.formats.table import (
+    FIRST_FORMAT_WITH_AWAITED_NEWS,
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
     FIRST_FORMAT_WITH_FILLED_PLACES,
     FIRST_FORMAT_WITH_FULL_FORWARDING,
@@ -244,5 +245,12 @@ CORRECTIONS = (
         FIRST_FORMAT_WITH_RENEWED_SCALES,
         lambda plan: _has_loss(plan, "logistic", "softmax") and _has_local_fits(plan),
         "The local classifiers weigh their features now, so a gain over a stored baseline may be too large.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_AWAITED_NEWS,
+        lambda plan: (
+            plan.config.asynchronous and (_has_method(plan, "empirical-bayes") or has_learnt_strength(plan.config))
+        ),
+        "Asynchronous ranks could spend their rounds on a few old messages, and now wait for new ones.",
     ),
 )
