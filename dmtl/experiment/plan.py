@@ -151,7 +151,7 @@ def _make_plan(
     log = decide_attack(log, method)
     log, facts = prepare_data_and_network(log, method, rules, ranks, collective, tasks, caller.choose_topology)
 
-    draft = Draft(log, rules, caller.has_runner, partial(_plan_method, facts))
+    draft = Draft(log, rules, caller.has_runner, partial(_plan_method, facts), facts)
     run = _run_method_planner(method, draft)
 
     if Needs.CLIPPING in run.method.needs and run.config.algorithm.get("epsilon"):
@@ -180,7 +180,8 @@ def _run_method_planner(method: Method, draft: Draft) -> Plan:
         return plan_screened(cast(Any, method), draft)
     if is_instance_of(method, "dmtl.algorithms._mixed_model.method:Auto"):  # It is a subclass of EmpiricalBayes.
         # Before assembling, it chooses the method, and may leave out the compressor. Afterwards it overrides the same
-        # as the next two planners, or for 'median-pull' standardise, targets and algorithm.step_size.
+        # as the next two planners, or for 'median-pull' standardise, targets and algorithm.step_size. On a directed
+        # graph it asks for --screen auto in the user's place, and may turn on personalising.
         from dmtl.experiment._auto.choice import plan_auto
 
         return plan_auto(cast(Any, method), draft)
@@ -211,6 +212,8 @@ def _plan_method(facts: RunFacts, log: DecisionLog, method: Method) -> Plan:
     """
     if not log.config.compressor:  # The method's planner may have removed the compressor.
         facts = facts._replace(network=facts.network._replace(compressor=None))
+    if facts.rules.is_blind and has_auto_screen(log.request):  # That planner may also have asked for this screen.
+        facts = facts._replace(hides_attackers=True)
     log = decide_personalising(log, method, facts)
     log, method = decide_strength(log, method, facts)
     if method is not facts.requested_method:
@@ -269,7 +272,7 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
         graph=run.config.planning.graph,
         needs_effects=request.planning.needs_effects,
         stated_defaults=request.planning.stated_defaults,
-        auto_defence=name_method_and_screen(config) if has_auto_screen(request) else (),
+        auto_defence=name_method_and_screen(config) if has_auto_screen(run.request or request) else (),
         has_fixed_length=bool(config.tune and not config.stop),
         chosen_rounds=config.rounds if run.last_third else 0,
         last_third=run.last_third,

@@ -21,6 +21,7 @@ from dmtl.experiment._auto._step_size import choose_step_size
 from dmtl.experiment._auto.mixed_setup import try_mixed_model
 from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, has_sparse_models, plan_empirical_bayes
 from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_datasets, get_decision_log, get_tasks
+from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.registry import find_component
@@ -46,6 +47,8 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
     """
     if draft.config.task and find_component("task", draft.config.task["name"]) in (CNN, MLP, Torch):
         return _plan_median_pull(auto, draft, has_rows=True)
+    if draft.facts.network.topology.directed:
+        return _plan_directed(auto, draft)
     obstacle = _find_obstacle_in_settings(auto, draft.config)
     if not obstacle:
         mixed_settings = {
@@ -80,6 +83,20 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
     return _record_choice(plan, _describe_choice(obstacle))
 
 
+def _plan_directed(auto: Auto, draft: Draft) -> Plan:
+    """Return the plan for a directed graph: screened gossip where the tasks allow it, and otherwise 'median-pull'."""
+    from dmtl.experiment._auto.directed import plan_directed_gossip  # Other runs need not load its methods.
+
+    if plan := plan_directed_gossip(auto, draft):
+        name = "'laplacian:strength=auto'" if has_learnt_strength(plan.config) else "personalised 'diffusion'"
+        return _record_choice(plan, f"'auto' chose {name} with a screen, because the graph is directed.")
+    plan = draft.assemble(MedianPull())
+    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
+    return _plan_median_pull(
+        auto, draft, isinstance(task, NetworkTask), "its method for such tasks on a directed graph"
+    )
+
+
 def _record_choice(plan: Plan, reason: str) -> Plan:
     """Return the plan with a decision that records its method as the choice of ``auto``."""
     return apply_decisions(plan, get_decision_log(plan).decide("algorithm", plan.config.algorithm, reason, Notice.NOTE))
@@ -91,7 +108,7 @@ def _has_requested_effects(auto: Auto, plan: Plan) -> bool:
     return bool(has_settings or plan.config.features or (plan.pool.schema and plan.pool.schema.formula))
 
 
-def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
+def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool, role: str = "its method for neural networks") -> Plan:
     """Return the plan of 'median-pull'. ``has_rows`` says whether the tasks are neural networks whose rows dmtl holds.
 
     With ``has_rows``, the ranks may also get their own scales, and vote on a step size that the user has left unset.
@@ -101,7 +118,7 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
     if replace(auto, summaries=True, validation_folds=0, trust_majority=True, step_size=None) != Auto():
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
     check_schedule(auto.step_size, "'auto' step_size")
-    note = "'auto' chose 'median-pull', its method for neural networks."
+    note = f"'auto' chose 'median-pull', {role}."
     method = MedianPull(strength=1.0, checks=True, hold_out=0.2) if has_rows else MedianPull(checks=True)
     method = replace(method, lasting=get_true_format(draft.config) >= FIRST_FORMAT_WITH_LASTING_PULL)
     if auto.trust_majority and has_rows:

@@ -9,6 +9,7 @@ from dmtl.core.types import Method
 from dmtl.experiment._checked_run import Plan
 from dmtl.experiment._defence.auto_screen import DefenceRules
 from dmtl.experiment._planner.decisions import DecisionLog
+from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config
 
 __all__ = ["Draft"]
@@ -22,6 +23,7 @@ class Draft(NamedTuple):
     has_runner: bool
     """Whether dmtl drives all nodes of a process together. A caller of ``plan`` may drive each node separately."""
     plan_method: Callable[[DecisionLog, Method], Plan]
+    facts: RunFacts
 
     @property
     def config(self) -> Config:

@@ -19,7 +19,7 @@ from dmtl.experiment.termination import MIN_FIXED_ROUNDS, describe_unreliability
 from dmtl.formats.table import FIRST_FORMAT_WITH_HEEDED_SETTINGS, FIRST_FORMAT_WITH_LEARNT_STRENGTH
 from dmtl.tasks.linear import LinearTask
 
-__all__ = ["ADAPTIVE_LOSSES", "decide_strength", "warn_of_ignored_ridge"]
+__all__ = ["ADAPTIVE_LOSSES", "decide_strength", "find_obstacle_to_learning", "warn_of_ignored_ridge"]
 
 ADAPTIVE_LOSSES = ("least-squares", "logistic", "softmax")
 """The losses with which the strength can be learnt. On count data, learning has not beaten a fixed strength."""
@@ -37,7 +37,7 @@ def decide_strength(log: DecisionLog, method: Method, facts: RunFacts) -> tuple[
     if not isinstance(method, Laplacian):
         return log, method
     if has_auto_strength(method):
-        if obstacle := _find_obstacle(log.config, facts):
+        if obstacle := find_obstacle_to_learning(log.config, facts):
             reason = f"'laplacian' takes strength=1 in place of auto, which {obstacle}."
             return log.change_method(method, [Decision(_STRENGTH_SETTING, 1.0, reason, Notice.WARNING)])
     elif _is_left_to_auto(log, method, facts):
@@ -95,10 +95,10 @@ def _is_left_to_auto(log: DecisionLog, method: Laplacian, facts: RunFacts) -> bo
     topology = facts.network.topology
     if all(len(topology.sources(rank)) <= 2 for rank in range(topology.size)):
         return False  # The median of only three models is a poor centre, and a fixed strength does better on a ring.
-    return not (has_batches(config, facts.tasks) or _find_obstacle(config, facts))
+    return not (has_batches(config, facts.tasks) or find_obstacle_to_learning(config, facts))
 
 
-def _find_obstacle(config: Config, facts: RunFacts) -> str:
+def find_obstacle_to_learning(config: Config, facts: RunFacts) -> str:
     """Return a clause that says why a run cannot learn its strength, or an empty string."""
     is_loss_supported = (config.task or {}).get("name") in ADAPTIVE_LOSSES
     feature_count = facts.features

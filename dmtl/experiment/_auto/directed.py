@@ -1,0 +1,45 @@
+"""The choice of ``auto`` for linear models on a directed graph, where its usual methods cannot run."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import msgspec
+
+from dmtl.algorithms._mixed_model.method import Auto
+from dmtl.algorithms.coupled.laplacian import Laplacian
+from dmtl.algorithms.one_model.diffusion import Diffusion
+from dmtl.core._decision import Notice
+from dmtl.core.errors import CompatibilityError
+from dmtl.experiment._checked_run import Plan
+from dmtl.experiment._planner.draft import Draft
+from dmtl.experiment._planner.personalising import can_personalise
+from dmtl.experiment._planner.strength import find_obstacle_to_learning
+
+__all__ = ["plan_directed_gossip"]
+
+
+def plan_directed_gossip(auto: Auto, draft: Draft) -> Plan | None:
+    """Return the plan of screened gossip, or None if the tasks can neither learn a strength nor be personalised.
+
+    Raises CompatibilityError if ``auto`` has settings of its other methods.
+    """
+    log = draft.settings
+    has_fixed_strength = bool(find_obstacle_to_learning(log.config, draft.facts))
+    method = Diffusion() if has_fixed_strength else Laplacian(strength="auto")
+    if has_fixed_strength and (log.config.personalise is False or not can_personalise(log.config, method, draft.facts)):
+        return None
+    if replace(auto, summaries=True, validation_folds=0, trust_majority=True) != Auto():
+        raise CompatibilityError(
+            f"'auto' has settings that gossip lacks, which is its method on the directed graph "
+            f"{log.config.topology['name']!r}. Leave them out, or make the links go both ways."
+        )
+    if not auto.trust_majority:
+        reason = "on a directed graph 'auto' gossips, which follows the majority of a rank's neighbours."
+        log = log.decide("algorithm.trust_majority", True, reason, Notice.WARNING)
+    if log.config.screen == [{"name": "average"}]:  # The method 'auto' always asks for a defence.
+        screen = [{"name": "auto"}]
+        log = log._replace(request=msgspec.structs.replace(log.request, screen=screen)).set_without_record(
+            screen=screen
+        )
+    return draft.plan_method(log.set_without_record(personalise=True) if has_fixed_strength else log, method)
