@@ -317,7 +317,7 @@ def describe_run_mismatch(digests: Sequence[str], shapes: Sequence[tuple[int, in
     return describe_shape_mismatch(shapes) or (
         f"{subject} about to run something else than rank 0: other settings, graph, data or version of dmtl, or "
         f"numba on some ranks only (then give --sums numpy). Start all ranks with the same command, files and "
-        f"environment."
+        f"environment. If each rank chose its settings in a search such as GridSearchCV, use tune= instead."
     )
 
 
