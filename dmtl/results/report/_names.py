@@ -52,7 +52,8 @@ def name_data_and_graph(runs: Sequence[Run]) -> str:
     parts = []
     for noun, key in (("data", "data"), ("graph", "topology")):
         specs = [run.config[key] for run in runs if run.config.get(key)]
-        if names := dict.fromkeys(PurePath(str(spec.get("path") or spec["name"])).name for spec in specs):
+        sources = (spec.get("path") or spec.get("generator") or spec["name"] for spec in specs)
+        if names := dict.fromkeys(PurePath(str(source)).name for source in sources):
             parts.append(f"{noun} {' or '.join(names)}")
     return escape_controls(", ".join(parts))
 
