@@ -160,8 +160,8 @@ def is_recommended(kind: str, name: str) -> bool:
 
 
 def is_capped(algorithm: Mapping[str, Any]) -> bool:
-    """Return whether a method's settings limit the pull of each neighbour, so that the ranks need not agree."""
-    return algorithm.get("cap") not in (None, float("inf"))
+    """Return whether a primal-dual method for one model has a cap on its duals, so that the ranks need not agree."""
+    return algorithm.get("name") in ("dadmm", "pdmm") and algorithm.get("cap") not in (None, float("inf"))
 
 
 def is_screened_variant(method: Mapping[str, Any]) -> bool:

@@ -13,6 +13,7 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Needs
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
+from dmtl.experiment.saved_models import read_models
 from dmtl.formats.settings import fill_format_defaults
 from dmtl.runtime.simulated import run_nodes
 from tests.algorithms.test_bounded_duals import ALONE, GRAPH, TASKS
@@ -46,6 +47,7 @@ def test_a_screen_brings_a_cap_and_a_stored_run_keeps_its_unbounded_duals(name):
 def test_a_run_with_a_cap_claims_no_common_model(options, has_one_model, announces_cap, tmp_path):
     said = commands.dmtl(*f"run --ranks 4 --rounds 2 --out {tmp_path / 'run'} --algorithm {options}".split()).stderr
     assert ("one model" in said) == has_one_model
+    assert {model.facts.one_model for model in read_models(tmp_path / "run").values()} == {has_one_model}
     assert ("each pull to cap=0.1" in said) == announces_cap
 
 

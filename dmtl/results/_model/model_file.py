@@ -30,6 +30,7 @@ from dmtl.experiment._stored_inference import (
     read_population,
 )
 from dmtl.experiment.config import get_true_format
+from dmtl.experiment.families import is_capped
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats._population_file import name_population_file, read_population_file
@@ -122,7 +123,7 @@ def _assemble_model(
         chosen=bool(config.tasks) or config.data.get("least", 1) > 1,
         method=config.algorithm["name"],
         ranks=plan.topology.size,
-        one_model=is_single_model_method(config.algorithm["name"], config.private),
+        one_model=is_single_model_method(config.algorithm["name"], config.private) and not is_capped(config.algorithm),
         has_sample=config.algorithm.get("nearest") == 0 and get_true_format(config) >= FIRST_FORMAT_WITH_SAMPLES,
         has_gaps=not data.is_complete,
         has_complete_rows=bool(config.algorithm.get("complete_rows")),
