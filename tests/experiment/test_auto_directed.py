@@ -22,6 +22,9 @@ def plan(**settings):
     [
         ({}, "laplacian", "anchored-median"),
         ({"data": CLASSES, "byzantine": [{"ranks": [1, 2]}]}, "laplacian", "anchored-median"),
+        ({"data": "digits"}, "laplacian", "anchored-median"),
+        ({"personalise": False}, "laplacian", "median"),
+        ({"stream": 2, "algorithm": "auto:step_size=0.01"}, "median-pull", "average"),
         ({"screen": "median"}, "laplacian", "median"),
         ({"data": CLASSES, "task": "svm"}, "median-pull", "average"),
         ({"task": "mlp", "algorithm": "auto:step_size=0.01"}, "median-pull", "average"),
@@ -55,7 +58,7 @@ def test_counts_gain_although_their_levels_differ():
 
 
 def test_settings_of_the_other_methods_are_not_ignored_in_silence():
-    with pytest.raises(dmtl.ConfigError, match="'auto' has settings that gossip lacks"):
+    with pytest.raises(dmtl.ConfigError, match="'auto' gossips on the directed graph"):
         plan(algorithm="auto:certify=1")
     assert "trust_majority=false is replaced" in plan(algorithm="auto:trust_majority=false").warnings[0]
 

@@ -88,9 +88,10 @@ def _plan_directed(auto: Auto, draft: Draft) -> Plan:
     from dmtl.experiment._auto.directed import plan_directed_gossip  # Other runs need not load its methods.
 
     if plan := plan_directed_gossip(auto, draft):
-        name = "'laplacian:strength=auto'" if has_learnt_strength(plan.config) else "personalised 'diffusion'"
-        return _record_choice(plan, f"'auto' chose {name} with a screen, because the graph is directed.")
-    plan = draft.assemble(MedianPull())
+        name = "'laplacian:strength=auto'" if has_learnt_strength(plan.config) else "'diffusion'"
+        defence = "a screen and personalising" if plan.config.personalise else "a screen"
+        return _record_choice(plan, f"'auto' chose {name} with {defence}, because the graph is directed.")
+    plan = draft.assemble(MedianPull(step_size=1.0))  # This plan only shows the kind of task.
     task = get_tasks(plan).get(get_datasets(plan).ranks[0])
     return _plan_median_pull(
         auto, draft, isinstance(task, NetworkTask), "its method for such tasks on a directed graph"

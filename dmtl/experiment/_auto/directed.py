@@ -27,19 +27,22 @@ def plan_directed_gossip(auto: Auto, draft: Draft) -> Plan | None:
     log = draft.settings
     has_fixed_strength = bool(find_obstacle_to_learning(log.config, draft.facts))
     method = Diffusion() if has_fixed_strength else Laplacian(strength="auto")
-    if has_fixed_strength and (log.config.personalise is False or not can_personalise(log.config, method, draft.facts)):
+    if log.config.personalise is not False and can_personalise(log.config, method, draft.facts):
+        log = log.set_without_record(personalise=True)
+    elif has_fixed_strength:
         return None
     if replace(auto, summaries=True, validation_folds=0, trust_majority=True) != Auto():
         raise CompatibilityError(
-            f"'auto' has settings that gossip lacks, which is its method on the directed graph "
-            f"{log.config.topology['name']!r}. Leave them out, or make the links go both ways."
+            f"'auto' gossips on the directed graph {log.config.topology['name']!r}, so it takes no random effects and "
+            f"no settings of its other methods. Leave them out, or make the links go both ways."
         )
     if not auto.trust_majority:
         reason = "on a directed graph 'auto' gossips, which follows the majority of a rank's neighbours."
         log = log.decide("algorithm.trust_majority", True, reason, Notice.WARNING)
     if log.config.screen == [{"name": "average"}]:  # The method 'auto' always asks for a defence.
-        screen = [{"name": "auto"}]
+        # Without personalising, --screen auto would hold out rows, which can cost the whole gain.
+        screen = [{"name": "auto" if log.config.personalise else "median"}]
         log = log._replace(request=msgspec.structs.replace(log.request, screen=screen)).set_without_record(
             screen=screen
         )
-    return draft.plan_method(log.set_without_record(personalise=True) if has_fixed_strength else log, method)
+    return draft.plan_method(log, method)
