@@ -12,12 +12,13 @@ alone.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import cast
 
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.own_task import MIN_ARRIVED_SHARE, OwnTask, make_class_map, make_own_tasks
+from dmtl._mixed.summary import split_into_batches
 from dmtl.algorithms._mixed_model.conclusions import Conclusions
 from dmtl.algorithms._mixed_model.records import (
     Codec,
@@ -198,14 +199,16 @@ class Session:
 
     def fit_posteriors(
         self, subset: Subset, conclusions: Conclusions, ranks: Sequence[int], passes: int
-    ) -> Sequence[tuple[Prior, OwnModel] | None]:
-        """Return the prior and the posterior of each of these ranks, or None for each if the population has no fit."""
+    ) -> Iterator[tuple[Prior, OwnModel] | None]:
+        """Yield the prior and the posterior of each of these ranks, or None for each if the population has no fit."""
         if conclusions.fit is None:
-            return [None] * len(ranks)
+            yield from [None] * len(ranks)
+            return
         is_last = passes == self.schedule.passes
-        priors = self.list_priors(conclusions, ranks, is_last)
-        posteriors = subset.fit_posteriors(ranks, priors, conclusions.arrived_share, is_last)
-        return [(posterior.prior, posterior) for posterior in posteriors]
+        for batch in split_into_batches(ranks, self.design.parameters**2):  # A prior is twice as large as a summary.
+            priors = self.list_priors(conclusions, batch, is_last)
+            for posterior in subset.fit_posteriors(batch, priors, conclusions.arrived_share, is_last):
+                yield posterior.prior, posterior
 
     def list_priors(self, conclusions: Conclusions, ranks: Sequence[int], is_last: bool) -> list[Prior]:
         """Return the prior of each of these ranks, which may be those of another process."""
