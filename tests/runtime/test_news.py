@@ -15,7 +15,7 @@ from dmtl.runtime.local.simulated_async import simulate_async
 from dmtl.runtime.runner import Runner
 from tests.runtime.test_simulated_async import By, stamps
 
-SETTINGS = {"data": "synthetic:clusters=1,rows=12,features=4", "ranks": 4, "rounds": 60, "topology": "complete"}
+SETTINGS = {"data": "synthetic:clusters=1,rows=12,features=4", "ranks": 4, "topology": "complete"}
 
 
 def run(**settings):

@@ -15,7 +15,7 @@ from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.solvers import has_batches
 from dmtl.experiment.specs import describe_as_spec
-from dmtl.experiment.termination import MIN_FIXED_ROUNDS, describe_unreliability
+from dmtl.experiment.termination import MIN_FIXED_ROUNDS
 from dmtl.formats.table import FIRST_FORMAT_WITH_HEEDED_SETTINGS, FIRST_FORMAT_WITH_LEARNT_STRENGTH
 from dmtl.tasks.linear import LinearTask
 
@@ -50,9 +50,7 @@ def decide_strength(log: DecisionLog, method: Method, facts: RunFacts) -> tuple[
     config = log.config
     if config.tune:
         log = log.decide("tune", "", "strength=auto learns both the strength and the ridge.")
-    if not (config.rounds or config.stop) and (
-        config.asynchronous or describe_unreliability(facts.network.conditions, config)
-    ):
+    if not (config.rounds or config.stop) and (config.time_varying or facts.network.conditions.incomplete):
         log = log.decide("rounds", MIN_FIXED_ROUNDS, "ranks need more rounds if some messages do not arrive.")
     return log, method
 
