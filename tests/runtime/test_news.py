@@ -60,6 +60,11 @@ def test_a_distant_rank_is_heard_throughout():
     assert {ages[-1] for _, _, ages in steps} == set(range(MAX_STEPS))
 
 
+def test_each_step_has_news_from_two_thirds_of_the_neighbours():
+    steps = list_steps(By(delay=lambda round, source, target: 10.0 * (1 + source)))
+    assert min(ages.count(0) for _, _, ages in steps) == 3
+
+
 def test_nobody_waits_for_the_dead():
     assert len(list_steps(By(cost=lambda rank, round: inf if rank and round >= 3 * (rank - 1) else 1.0))) == 40
 

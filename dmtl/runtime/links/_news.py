@@ -3,10 +3,10 @@
 Theory of operation
 -------------------
 ``empirical-bayes`` and ``laplacian:strength=auto`` do different things in different rounds, and have few of them. A
-rank that never waited would spend them all while its first messages travel. So it steps once half of its neighbours
-have sent news, which follows the typical link. It also takes only ``MAX_STEPS`` steps on one message, so that slow or
-distant neighbours take part before the run is over. It waits for the first message of each, or a quick Byzantine
-minority could decide the first vote.
+rank that never waited would spend them all while its first messages travel. So it steps once two thirds of its
+neighbours have sent news, or one of two. With only half, links of varying delay would let it take ever more steps in
+one flight. It also takes only ``MAX_STEPS`` steps on one message, so that slow or distant neighbours take part before
+the run is over. It waits for the first message of each, or a quick Byzantine minority could decide the first vote.
 
 Ranks cannot wait in a circle: each sends after every step, so the one whose last step is the oldest gets news from all.
 For that, a message which an emulated link loses counts as news too, as it ends the wait of a synchronous round.
@@ -60,8 +60,8 @@ class News:
         )
         if not (awaited_news and self._may_wait):
             return -inf
-        median_time = awaited_news[(len(awaited_news) - 1) // 2][0]
-        return max([median_time, *(time for time, steps in awaited_news if steps >= MAX_STEPS)])
+        quorum_time = awaited_news[round(2 * len(awaited_news) / 3) - 1][0]
+        return max([quorum_time, *(time for time, steps in awaited_news if steps >= MAX_STEPS)])
 
     def record_step(self, now: float) -> None:
         """Use up the news that have arrived by ``now``."""
