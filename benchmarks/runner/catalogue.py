@@ -27,6 +27,7 @@ PAGES = {
     "speed": {
         "growth": "speed/growth.py",
         "lean-ranks": "speed/lean_ranks.py --parts job",
+        "distant-hosts": "speed/distant_hosts.py",
         "costs": 'speed/costs.py --rounds 400 --graphs torus --blocks "joint sparsity" Laplacian',
     },
     "accuracy": {
