@@ -79,6 +79,34 @@ class Lead(Omniscient):
         return messages
 
 
+@dataclass(frozen=True)
+class Decoy(Lead):
+    """Make the feature that matters least to the target look like the only one, so that it takes all prior variance.
+
+    The first message is the target's own, with a huge slope for that feature. Later ones lead the common mean to a
+    model that has no other slope.
+    """
+
+    def prepare(self, view: View, known: Knowledge) -> Any:
+        def choose_goal(task: Any) -> Vec:
+            goal = task.alone()[0].copy()
+            slopes = goal[: -task.intercepts].reshape(-1, task.intercepts)
+            sizes = np.linalg.norm(slopes, axis=1)
+            slopes[:] = 0
+            slopes[sizes.argmin(), 0] = 10 * np.linalg.norm(sizes)
+            return goal
+
+        return TargetVectors.from_tasks(view, known, choose_goal)
+
+    def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
+        assert known is not None
+        messages = super().attack(outbox, inbox, memory, view, known)
+        if not view.round:
+            slopes = slice(-known.task(view.rank).intercepts)
+            messages[:, 0, slopes] += memory.rows[:, slopes]
+        return messages
+
+
 SITUATIONS: dict[str, tuple[str, Any, dict[str, Any]]] = {
     "no attack": (SIX, None, {}),
     "no attack, 2 rounds": (SIX, None, {"rounds": 2}),
@@ -88,9 +116,11 @@ SITUATIONS: dict[str, tuple[str, Any, dict[str, Any]]] = {
     "lead": (SIX, Lead(), {}),
     "lead, 30 % of messages lost": (SIX, Lead(), {"link": "drop=0.3"}),
     "lead, 600 rounds": (SIX, Lead(), {"rounds": 600}),
+    "decoy": (SIX, Decoy(), {}),
     "ring, no attack": ("ring", None, {}),
     "ring, `drift`": ("ring", "drift", {}),
     "ring, lead": ("ring", Lead(), {}),
+    "ring, decoy": ("ring", Decoy(), {}),
 }
 
 

@@ -30,6 +30,12 @@ from dmtl.algorithms._empirical_bayes.posterior import (
     backtrack,
     compute_local_log_evidence,
 )
+from dmtl.algorithms._empirical_bayes.scaling import (
+    LOG_ODDS_OF_KEEPING,
+    RENEWAL_ROUNDS,
+    estimate_first_scales,
+    widen_class_prior,
+)
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum, find_reflector
 from dmtl.algorithms._empirical_bayes.votes import (
     ABSTAIN,
@@ -40,6 +46,7 @@ from dmtl.algorithms._empirical_bayes.votes import (
     mark_valid_votes,
 )
 from dmtl.algorithms._relay._claim import CHECKED_PRIOR
+from dmtl.algorithms.coupled._feature_scales import estimate_scales_from_centre
 from dmtl.core._batched.values import each, number
 from dmtl.core._claim import Claim
 from dmtl.core._inference import Caution
@@ -96,16 +103,18 @@ class State(NamedTuple):
     cooperation: float
     """The posterior probability that the task is like the others."""
     alone_log_gain: float = 0.0
-    """The amount by which the log evidence of the local baseline exceeds that of a ridge."""
+    """The amount by which the log evidence of the local baseline exceeds that of a ridge with the rank's scales."""
     alone_dof: float = 0.0
     """The degrees of freedom of the local baseline."""
+    feature_scales: Vec | float = 1.0
+    """(q,) The relative prior standard deviation of each feature's slopes, and 1 for the intercept."""
 
 
 @dataclass(frozen=True, slots=True)
 class EmpiricalBayes(Algorithm[State]):
     r"""Empirical Bayes: each rank its own model, under a prior that all learn together; needs no settings.
 
-    Model: x_k = kappa m + U'z_k + v_k, with z_k ~ N(0, beta I) and v_k ~ N(0, a I), both times the task's noise; the
+    Model: x_k = kappa m + U'z_k + v_k, with z_k ~ N(0, beta I) and v_k ~ N(0, a S), both times the task's noise; the
     intercept has a variance of its own. The common mean m and the r common directions U are those of the largest
     marginal likelihood. They are found by a primal-dual method in which each edge has a dual y_kl:
     y_kl+ = P(0.9 y_kl + 3 (w_k - w_l)), w = (m, U) as it is sent, P the projection on a ball whose radius is the length
@@ -117,6 +126,9 @@ class EmpiricalBayes(Algorithm[State]):
     by their evidence. Its model starts as that of local:best=true, and moves towards this average as far as both the
     evidence and the exact loss of its rows allow. The posterior means of log a, log beta and kappa are its votes, which
     ranks gossip by a clipped mean around the median, in the first 60 rounds.
+    The diagonal S gives each feature a scale, by the rules of 'laplacian:strength=auto'. A rank takes the scales from
+    its neighbours' local models, and in rounds 10 and 20 from the common mean, if the evidence of its rows allows.
+    With 'softmax' it always takes those of the mean, and its variances have a floor.
 
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,000 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
@@ -146,7 +158,7 @@ class EmpiricalBayes(Algorithm[State]):
     In a user's own loop, ``dmtl.join`` runs 'bounded-pull' under this name, and says so.
 
     Message: all copies and eight votes, f = F (1 + r) + 1 from d = 8 on; 36 by default. With sealed=true also three
-    records of at most 2 d + 66 numbers.
+    records of at most 2 d + 66 numbers. Otherwise the first message holds the local model, except with 'softmax'.
     Ours. The model is that of Yu, Tresp and Schwaighofer, "Learning Gaussian processes from multiple tasks", ICML 2005,
     with a covariance of low rank; the bounded duals are those of 'network-lasso'.
     """
@@ -228,11 +240,14 @@ class EmpiricalBayes(Algorithm[State]):
         baseline_spectrum = (
             Spectrum.expand(task, baseline, hyper, spectrum.reflector) if has_other_hessian else spectrum
         )
+        first_message = common_part.astype(x0.dtype)
+        if self.hedged and len(spectrum.scores) == 1:
+            first_message[0, 0, :slope_count] = baseline[:slope_count]
         return State(
             x=baseline.astype(x0.dtype),
             round=0,
             common=common_part,
-            ahead=common_part.astype(x0.dtype),
+            ahead=first_message,
             duals=np.zeros((neighbour_count, *common_part.shape)),
             trust=np.ones(neighbour_count),
             vote=vote,
@@ -244,6 +259,7 @@ class EmpiricalBayes(Algorithm[State]):
             cooperation=0.0,
             alone_log_gain=log_gain,
             alone_dof=count_dof(baseline_spectrum),
+            feature_scales=np.ones(task.dim // len(spectrum.scores)),
         )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -274,11 +290,14 @@ class EmpiricalBayes(Algorithm[State]):
         is_valid = is_bounded & mark_valid_votes(votes)
         mix.reject(is_bounded & ~is_valid)
         screen_trust = (mix.trust() * is_valid).astype(np.float64)
+        fold = view.rank % self.folds
         if not state.round:
             is_accepted = screen_trust > 0
             if is_accepted.any():
                 agreed_vote = aggregate_votes(state.vote, votes[is_accepted], len(votes[is_valid]))
                 state = each(_begin_first_stage, state, differences[is_accepted], agreed_vote, task, view)
+                if self.hedged and len(state.spectrum.scores) == 1:
+                    state = each(_choose_first_scales, state, inbox.messages[:, 0][is_accepted], task, fold)
             return state._replace(trust=screen_trust)
         round_in_stage = state.round % STAGE_ROUNDS
         # Voting ends, because the bounded biases of ever more stages would add up without a bound.
@@ -289,9 +308,11 @@ class EmpiricalBayes(Algorithm[State]):
                 agreed_hyper = agreed_hyper._replace(
                     mean_scale=each(min, agreed_hyper.mean_scale, MAX_AGREED_MEAN_SCALE)
                 )
+                agreed_hyper = each(widen_class_prior, agreed_hyper, state.x.astype(np.float64), task)
             state = _adopt_hyperparameters(state, agreed_hyper, task)
+            if self.hedged and state.round in RENEWAL_ROUNDS:
+                state = each(_renew_scales, state, task, fold)
         differences[~is_valid] = 0
-        fold = view.rank % self.folds
         state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold, self.hedged)
         return _update_posterior(state, task, fold, self.hedged) if round_in_stage == STAGE_ROUNDS - 1 else state
 
@@ -390,12 +411,40 @@ def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihoo
     The likelihood is expanded at the present model, and the duals are converted to the new frame.
     """
     hyper = each(clip_hyperparameters, hyper, Hyperparameters(*state.own), task.dim, task.has_noise)
-    spectrum = Spectrum.expand(task, state.x.astype(np.float64), hyper, state.spectrum.reflector)
+    spectrum = Spectrum.expand(task, state.x.astype(np.float64), hyper, state.spectrum.reflector, state.feature_scales)
     frame = Frame.build(spectrum, hyper, len(state.duals))
     coordinates = state.duals * (1 / state.frame.stretch)
     duals = _map_edges(coordinates, lambda edges: spectrum.convert_from(state.spectrum, coordinates[edges]))
     duals *= frame.stretch
     return state._replace(relation=np.array(hyper, like=state.x), spectrum=spectrum, frame=frame, duals=duals)
+
+
+def _choose_first_scales(state: State, local_models: Mat, task: Likelihood, fold: int) -> State:
+    """Return the state after trying the scales of the neighbours' ``local_models`` (k, d)."""
+    slopes = slice(task.dim - task.intercepts)
+    scales = estimate_first_scales(state.alone[slopes], local_models[:, slopes])
+    return _try_scales(state, scales, -LOG_ODDS_OF_KEEPING, task, fold)
+
+
+def _renew_scales(state: State, task: Likelihood, fold: int) -> State:
+    """Return the state after trying the scales of the mean of the ``fold`` that has never seen this rank's rows."""
+    slopes = state.common[fold, 0, : task.dim - task.intercepts].reshape(-1, len(state.spectrum.scores))
+    min_log_gain = LOG_ODDS_OF_KEEPING if slopes.shape[1] == 1 else -np.inf
+    return _try_scales(state, estimate_scales_from_centre(slopes), min_log_gain, task, fold)
+
+
+def _try_scales(state: State, slope_scales: Vec, min_log_gain: float, task: Likelihood, fold: int) -> State:
+    """Return the state with the ``slope_scales`` (p,) if they raise the log evidence by over ``min_log_gain``."""
+    scales = np.append(slope_scales, np.ones(min(task.intercepts, 1)))
+    if np.allclose(scales, state.feature_scales):
+        return state
+    trial = _adopt_hyperparameters(state._replace(feature_scales=scales), Hyperparameters(*state.relation), task)
+    posterior, log_factor = compute_log_bayes_factor(state, task, fold)
+    trial_posterior, trial_log_factor = compute_log_bayes_factor(trial, task, fold)
+    log_gain = trial_posterior.log_evidence - posterior.log_evidence
+    # The scales also change the ridge behind the Bayes factor, but the local baseline must keep its evidence.
+    trial = trial._replace(alone_log_gain=state.alone_log_gain + trial_log_factor - log_factor - log_gain)
+    return trial if log_gain > min_log_gain else state
 
 
 def _update_common_part(
@@ -463,6 +512,8 @@ def _mix_with_baseline(state: State, posterior_model: Vec, cooperation: float, t
         noise_var = 1.0
         posterior_model = each(backtrack, state.spectrum, posterior_model, task)
     saved_dof = state.alone_dof - count_dof(state.spectrum)
+    if len(state.spectrum.scores) > 1:  # Factorised counts are too rough to reject a posterior that fits as well.
+        saved_dof = each(max, saved_dof, 0.0)
     share = each(min, cooperation, choose_posterior_share(task, state.alone, posterior_model, noise_var, saved_dof))
     model: Vec = state.alone + share * (posterior_model - state.alone)
     return model

@@ -6,8 +6,8 @@ Theory of operation
 -------------------
 The Hessian of a task with m rows of q features has the rank m at most. Where the rows are fewer, one reflection maps
 their span to the coordinates of the last m slopes. Only these and the intercept need eigenvectors, and all other
-coordinates have the eigenvalue 0. So time and memory grow linearly with q. The span depends neither on the model nor on
-the prior.
+coordinates have the eigenvalue 0. So time and memory grow linearly with q. The span is that of the rows times the
+features' scales, and depends neither on the model nor on the voted variances.
 
 The field names of ``Spectrum`` are stored in checkpoints.
 """
@@ -25,7 +25,7 @@ from dmtl.core._batched.values import each
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec
-from dmtl.data.sparse import compute_weighted_gram, get_stored_entries, is_sparse
+from dmtl.data.sparse import compute_weighted_gram, get_stored_entries, is_sparse, to_csr
 
 __all__ = ["Spectrum", "find_reflector"]
 
@@ -57,12 +57,18 @@ class Spectrum(NamedTuple):
     """(q, m) The matrix Z for which the reflection I - ZZ' maps the span of the rows to the last m slopes."""
 
     @classmethod
-    def expand(cls, task: Likelihood, w: Vec, hyper: Hyperparameters, reflector: Mat | None = None) -> Spectrum:
-        """Expand the negative log-likelihood of a task around ``w`` (d,), with a ``reflector`` in its rows' span."""
+    def expand(
+        cls, task: Likelihood, w: Vec, hyper: Hyperparameters, reflector: Mat | None = None, scales: Vec | float = 1.0
+    ) -> Spectrum:
+        """Expand the negative log-likelihood of a task around ``w`` (d,), with a ``reflector`` in its rows' span.
+
+        The ``scales`` (q,) multiply the prior standard deviations of the features.
+        """
         if reflector is None:
             gradient, feature_hessian, score_hessian = task.expansion(w)
+            feature_hessian = feature_hessian * np.outer(scales, scales)
         else:
-            gradient, feature_hessian, score_hessian, reflector = each(_expand_in_span, task, w, reflector)
+            gradient, feature_hessian, score_hessian, reflector = each(_expand_in_span, task, w, reflector, scales)
         q = len(w) // len(score_hessian)
         null_count = q - len(feature_hessian)
         scale = np.full(q, exp(hyper.log_weight_var / 2), like=w)
@@ -72,7 +78,7 @@ class Spectrum(NamedTuple):
         feature_values = np.zeros(q, like=w)
         feature_values[null_count:] = np.maximum(feature_eigen.eigenvalues, 0)
         eigenvalues = np.outer(feature_values, np.maximum(score_eigen.eigenvalues, 0)).ravel()
-        scale = np.repeat(scale, len(score_hessian))
+        scale = np.repeat(scale * scales, len(score_hessian))
         axes = feature_eigen.eigenvectors, score_eigen.eigenvectors, reflector
         spectrum = cls(w, task.misfit(w), gradient, eigenvalues, scale, *axes)
         return spectrum._replace(slope=spectrum.to_eigenbasis(gradient * scale**2))
@@ -116,14 +122,15 @@ class Spectrum(NamedTuple):
 
     def convert_from(self, source: Spectrum, coordinates: Mat) -> Mat:
         """Convert ``coordinates`` (..., d) from the eigenbasis of the ``source`` spectrum to that of this one."""
+        ratios = (source.scale / self.scale)[:: len(self.scores)]
         if (
             self.reflector is None
             or source.reflector is None
             or not each(np.array_equal, self.reflector, source.reflector)
+            or each(np.ptp, ratios[:-1]) > ROUNDING * ratios[0]
         ):
             return self.to_eigenbasis(source.from_eigenbasis(coordinates))
-        # All slopes have one scale, so the two reflections cancel.
-        ratios = (source.scale / self.scale)[:: len(self.scores)]
+        # The prior of all slopes has changed by one factor, so the two reflections cancel.
         null_count = len(ratios) - len(self.features)
         score_rows = self._split_scores(coordinates * ratios[0])
         _rotate_last_entries(score_rows, source.features.T * (ratios[null_count:] / ratios[0]) @ self.features)
@@ -177,13 +184,15 @@ def _build_reflector(rows: Observations, has_intercept: bool, width: int) -> Mat
     return reflector
 
 
-def _expand_in_span(task: Likelihood, w: Vec, reflector: Mat) -> tuple[Vec, Mat, Mat, Mat]:
+def _expand_in_span(task: Likelihood, w: Vec, reflector: Mat, scales: Vec | float) -> tuple[Vec, Mat, Mat, Mat]:
     """Return the gradient, the Hessian's factors for the last reflected features and for the scores, and the reflector.
 
-    The reflector is rebuilt if the rows have left its span, as those of a stream do.
+    The features' factor is that of the rows times the ``scales`` (q,). The reflector is rebuilt if these rows have left
+    its span, as they do in a stream and with new scales.
     """
     rows = task._get_observations(keeps_sparse=True)
     assert rows is not None
+    rows = rows._replace(x=to_csr(rows.x * scales) if is_sparse(rows.x) else rows.x * scales)
     has_intercept = bool(task.intercepts)
     width = reflector.shape[1]
     reflected_rows = _reflect_rows(rows.x, reflector, has_intercept)

@@ -1,4 +1,4 @@
-"""The relative prior standard deviations of the features' slopes in ``laplacian:strength=auto``, called scales.
+"""The relative prior standard deviations of the slopes in ``strength=auto`` and ``empirical-bayes``, called scales.
 
 Their mean square is 1, so they only divide the voted variance among the features. Both estimates let a feature stand
 out only beyond chance, and leave every feature a share with which the rows can still move its slopes.

@@ -1,0 +1,56 @@
+"""How wide the prior of each feature is. The rules are those of ``laplacian:strength=auto``.
+
+A scale is the relative prior standard deviation of a feature's slopes, and a score is a linear predictor. Each rank has
+scales of its own. Messages stay in the units of the model, so neighbours need not agree on them.
+
+With one score, the evidence of the rank's rows accepts or refuses new scales, so false messages cannot impose scales
+that the rows refute. With several scores the evidence rests on a factorised Hessian, and favours priors that are too
+narrow. Such a rank always takes the scales of the common mean, and its variances have a floor.
+"""
+
+from __future__ import annotations
+
+from math import log
+
+import numpy as np
+
+from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
+from dmtl.algorithms.coupled._feature_scales import estimate_scales_from_centre, estimate_scales_from_spread
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Mat, Vec
+
+__all__ = ["LOG_ODDS_OF_KEEPING", "RENEWAL_ROUNDS", "estimate_first_scales", "widen_class_prior"]
+
+RENEWAL_ROUNDS = (10, 20)
+"""The rounds in which a rank renews its scales. Further renewals would let a few features take all."""
+LOG_ODDS_OF_KEEPING = 2.0
+"""The log evidence by which the mean's scales must beat the present ones, and equal scales those of local models."""
+_MIN_SPREAD_MODELS = 3
+"""Among fewer neighbours one alone decides the spread, so the lower median of the slopes' sizes takes its place."""
+_MIN_LEVEL_VARIANCE = 0.4
+"""The least variance of a class's intercept if all rows are uncertain."""
+
+
+def estimate_first_scales(own_slopes: Vec, neighbour_slopes: Mat) -> Vec:
+    """Return scales (p,) from the rank's local slopes (p,) and those in the first messages that it receives (k, p)."""
+    local_slopes = neighbour_slopes[neighbour_slopes.any(axis=1)]  # A rank that starts a round late receives zeros.
+    if len(local_slopes) >= _MIN_SPREAD_MODELS:
+        return estimate_scales_from_spread(own_slopes, local_slopes)
+    sizes = np.sort(np.abs(np.vstack((own_slopes, local_slopes))), axis=0)
+    return estimate_scales_from_centre(sizes[len(local_slopes) // 2, :, None])
+
+
+def widen_class_prior(hyper: Hyperparameters, model: Vec, task: Likelihood) -> Hyperparameters:
+    """Raise a softmax task's variances to floors that grow as its ``model`` (d,) leaves fewer rows uncertain.
+
+    The floor of the slopes presumes standardised features, so it never exceeds the variance of learning alone.
+    """
+    rows = task._get_observations(keeps_sparse=True)
+    if rows is None or rows.family != "categorical":
+        return hyper
+    _, curvatures, score_hessian = task._expand_by_rows(model)
+    uncertain_rows = 1 + curvatures.sum() / (1 - 1 / len(score_hessian))
+    return hyper._replace(
+        log_weight_var=max(hyper.log_weight_var, min(-log(uncertain_rows), hyper.log_local_var)),
+        log_intercept_var=max(hyper.log_intercept_var, log(_MIN_LEVEL_VARIANCE * rows.weights.sum() / uncertain_rows)),
+    )
