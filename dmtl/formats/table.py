@@ -265,6 +265,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
         "*.record.initial_losses",
         "*.record.learnt_rows",
     ),
-    13: (),
+    13: ("*.feature_scales",),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""

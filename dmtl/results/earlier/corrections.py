@@ -253,4 +253,13 @@ CORRECTIONS = (
         ),
         "Asynchronous ranks could spend their rounds on a few old messages, and now wait for new ones.",
     ),
+    Correction(
+        13,
+        lambda plan: (
+            _has_method(plan, "empirical-bayes")
+            and plan.config.algorithm.get("hedged", True)
+            and not plan.config.algorithm.get("sealed")
+        ),
+        "The prior now learns in its first rounds which features matter, and is wider for classes.",
+    ),
 )
