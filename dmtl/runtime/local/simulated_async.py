@@ -98,12 +98,12 @@ def simulate_async(
         exchange = exchanges[rank]
         exchange.now = now
         exchange.round = states[rank].view.round
-        state = waiting_states.pop(rank, None)
-        if state is None and not node.rushing:
-            outbox, state = node.send(states[rank])
+        must_send = rank not in waiting_states and not node.rushing
+        state = waiting_states.pop(rank, states[rank])
+        if must_send:
+            outbox, state = node.send(state)
             exchange.send(outbox)
             wake_targets(rank, now, has_sent=True)
-        state = state or states[rank]
         if news_delay:
             step_time = news[rank].find_step_time([end_times[source] == math.inf for source in node.view.sources])
             if step_time > now:
