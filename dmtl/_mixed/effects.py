@@ -116,6 +116,7 @@ class Regression:
         if not self.design.is_classical:
             leverages = self.x @ self.x.mT * self.weights[:, None, None]
             covariance = self.scores.T @ self.scores + np.tensordot(self.x, leverages @ self.x, ((0, 1), (0, 1)))
+            del leverages  # They are as large as all summaries, and ``measure`` is the peak of a rank's memory.
         basis = to_model @ self.basis
         undetermined_basis = to_model @ self._undetermined
         covariance = (
