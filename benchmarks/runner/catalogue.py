@@ -26,6 +26,8 @@ PAGES = {
     },
     "speed": {
         "growth": "speed/growth.py",
+        "many-tasks": "speed/many_tasks.py",
+        "sampled-tasks": "accuracy/sampled_tasks.py",
         "lean-ranks": "speed/lean_ranks.py --parts job",
         "distant-hosts": "speed/distant_hosts.py",
         "costs": 'speed/costs.py --rounds 400 --graphs torus --blocks "joint sparsity" Laplacian',
