@@ -1,7 +1,7 @@
 """Test errors on five benchmarks of multi-task learning, with all their tasks, without and with a Byzantine fifth.
 
     dmtl fetch school computer-survey landmine parkinsons wisdm
-    python benchmarks/robustness/five_sets.py [--sets school wisdm] [--seeds 701 702]
+    python benchmarks/robustness/five_sets.py [--sets school wisdm] [--seeds 801 802]
 
 The script prints a row for each run. benchmarks/defence.md describes the runs and has their summaries. Finished runs
 are kept in .cache/ until the table is printed, so the same command goes on after an interruption. The seconds that the
@@ -34,7 +34,7 @@ from dmtl.data import Dataset
 
 TEST_SHARES = {"school": 0.8, "computer-survey": 0.6, "landmine": 0.9, "parkinsons": 0.9, "wisdm": 0.8}
 CLASS_SETS = ("landmine", "wisdm")
-SEEDS = (701, 702, 703, 704, 705)
+SEEDS = (801, 802, 803, 804, 805)
 TOPOLOGY = "random-regular:d=6"
 ALONE = "local:best=true"
 ATTACKS = {
