@@ -22,7 +22,7 @@ from mpi4py import MPI
 from dmtl.core.errors import ConfigError, DivergedError, DmtlError, TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.runtime.mpi import collective, requests
-from dmtl.runtime.mpi._all_to_all import gather_directly
+from dmtl.runtime.mpi.collective import gather_directly
 from dmtl.runtime.mpi.handshake import compare_ranks, gather_rounds
 from dmtl.runtime.mpi.notices import Notice, Notices, Status
 from dmtl.runtime.mpi.requests import LONG_MESSAGE_BYTES, Connections, Discard, make_bounded_receive

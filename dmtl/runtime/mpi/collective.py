@@ -31,11 +31,12 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.data.collective import Collective
+from dmtl.runtime.links._clock import pause_polling, read_waiting_clock
 
 if TYPE_CHECKING:
     from mpi4py import MPI
 
-__all__ = ["ElsewhereError", "MpiCollective", "gather_contents", "gather_records"]
+__all__ = ["ElsewhereError", "MpiCollective", "gather_contents", "gather_directly", "gather_records"]
 
 MAX_TOTAL_BYTES = 2**28
 """The maximum total size in bytes of the answers of all ranks to one query."""
@@ -46,6 +47,7 @@ needs.
 _PROTOCOL = "attached answers"
 """A part of each digest. Change it whenever the MPI calls after a record change, as other releases would not match."""
 _FAILED = -1
+_GATHER_TAG = 7003
 _RECORD = struct.Struct("<qq")
 _MAX_DIRECT_RANKS = 32
 """In a larger job, a connection between each pair of ranks costs too much."""
@@ -90,8 +92,6 @@ class MpiCollective(Collective):
 
     def _swap_records(self, digest: int, length: int, fact: bytes = b"") -> tuple[list[int], list[int], list[bytes]]:
         """Return the digest, the length and the attached answer of each rank. A malformed record has the digest 0."""
-        from dmtl.runtime.mpi._all_to_all import gather_directly
-
         own_message = _RECORD.pack(digest, length) + (fact if length <= _MAX_ATTACHED_BYTES else b"")
         messages = gather_directly(self._comm, own_message, _RECORD.size + _MAX_ATTACHED_BYTES)
         records = [_RECORD.unpack_from(message) if len(message) >= _RECORD.size else (0, 0) for message in messages]
@@ -156,6 +156,32 @@ def gather_records(comm: MPI.Intracomm, first: int, second: int) -> tuple[list[i
     with guard_collective_calls(comm):
         comm.Allgather(np.array([first, second], np.int64), table)
     return table[:, 0].tolist(), table[:, 1].tolist()
+
+
+def gather_directly(comm: MPI.Intracomm, message: bytes, max_bytes: int) -> list[bytes]:
+    """Send ``message`` to all processes at once, and return that of each. The call is collective.
+
+    A message of more than ``max_bytes`` is not received, and counts as empty.
+    """
+    from mpi4py import MPI
+
+    from dmtl.runtime.mpi.shutdown import guard_collective_calls
+
+    buffers = {comm.rank: bytearray(message)}
+    status = MPI.Status()
+    start_time = read_waiting_clock()
+    with guard_collective_calls(comm):
+        requests = [comm.Isend(message, target, _GATHER_TAG) for target in range(comm.size) if target != comm.rank]
+        while len(buffers) < comm.size:
+            pause_polling(read_waiting_clock() - start_time)
+            for source in range(comm.size):
+                if source not in buffers and (match := comm.Improbe(source, _GATHER_TAG, status)) is not None:
+                    length = status.Get_elements(MPI.BYTE)
+                    buffers[source] = bytearray(length if length <= max_bytes else 0)
+                    if length <= max_bytes:
+                        requests.append(match.Irecv(buffers[source]))
+        MPI.Request.Waitall(requests)
+    return [bytes(buffers[source]) for source in range(comm.size)]
 
 
 def gather_contents(comm: MPI.Intracomm, content: bytes, lengths: Sequence[int]) -> list[memoryview]:
