@@ -27,17 +27,28 @@ LOG_ODDS_OF_KEEPING = 2.0
 """The log evidence by which the mean's scales must beat the present ones, and equal scales those of local models."""
 _MIN_SPREAD_MODELS = 3
 """Among fewer neighbours one alone decides the spread, so the lower median of the slopes' sizes takes its place."""
+_ZERO_SHARE = 1e-9
+"""The share of the rank's largest slope below which a slope is a rounding error."""
 _MIN_LEVEL_VARIANCE = 0.4
 """The least variance of a class's intercept if all rows are uncertain."""
 
 
 def estimate_first_scales(own_slopes: Vec, neighbour_slopes: Mat) -> Vec:
-    """Return scales (p,) from the rank's local slopes (p,) and those in the first messages that it receives (k, p)."""
-    local_slopes = neighbour_slopes[neighbour_slopes.any(axis=1)]  # A rank that starts a round late receives zeros.
-    if len(local_slopes) >= _MIN_SPREAD_MODELS:
-        return estimate_scales_from_spread(own_slopes, local_slopes)
-    sizes = np.sort(np.abs(np.vstack((own_slopes, local_slopes))), axis=0)
-    return estimate_scales_from_centre(sizes[len(local_slopes) // 2, :, None])
+    """Return scales (p,) from the rank's local slopes (p,) and those in the first messages that it receives (k, p).
+
+    Constant columns, compressors and a late start give zeros, which must not pass for agreement. So a feature keeps the
+    scale 1 unless most neighbours have a slope for it.
+    """
+    has_slope = np.abs(neighbour_slopes) > _ZERO_SHARE * np.abs(own_slopes).max(initial=0)
+    is_known = 2 * has_slope.sum(axis=0) > len(has_slope)
+    slopes = np.vstack((own_slopes, neighbour_slopes))[:, is_known]
+    scales = np.ones(len(own_slopes))
+    if len(neighbour_slopes) >= _MIN_SPREAD_MODELS:
+        scales[is_known] = estimate_scales_from_spread(slopes[0], slopes[1:])
+    else:
+        sizes = np.sort(np.abs(slopes), axis=0)[len(neighbour_slopes) // 2]
+        scales[is_known] = estimate_scales_from_centre(sizes[:, None])
+    return scales
 
 
 def widen_class_prior(hyper: Hyperparameters, model: Vec, task: Likelihood) -> Hyperparameters:
