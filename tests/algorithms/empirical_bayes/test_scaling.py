@@ -68,8 +68,9 @@ def test_slopes_that_most_neighbours_lack_keep_their_scale():
 
 
 def test_a_softmax_prior_has_floors_but_its_slopes_get_no_more_variance_than_alone():
-    task, state = run_with_one_useful_feature(16, classes=3)
-    assert Hyperparameters(*state.relation).log_intercept_var > 0
+    task, state = run_with_one_useful_feature(41, classes=3)
+    agreed = Hyperparameters(*state.relation)
+    assert widen_class_prior(agreed, state.x, task) == pytest.approx(agreed)
     narrow = HYPER._replace(log_weight_var=-20.0, log_intercept_var=-20.0, log_local_var=0.0)
     widened = widen_class_prior(narrow, np.zeros(task.dim), task)
     np.testing.assert_allclose(np.exp(widened[:2]), [1 / 26, 0.4 * 25 / 26], rtol=0.01)
