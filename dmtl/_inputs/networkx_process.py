@@ -89,8 +89,8 @@ def _print_graph(name: str, arguments: dict[str, Any], wanted_size: int, max_siz
 
     function = list_generators()[name]
     positional_arguments = arguments.pop("subset_sizes", ())  # complete_multipartite_graph takes no keywords.
-    if arguments.get("create_using") in ("Graph", "DiGraph"):
-        arguments["create_using"] = getattr(nx, arguments["create_using"])
+    if (class_name := str(arguments.get("create_using")).removeprefix("nx.")) in ("Graph", "DiGraph"):
+        arguments["create_using"] = getattr(nx, class_name)
     if wanted_size:
         arguments["n"] = _choose_n(lambda n: function(**arguments, n=n), wanted_size)
     graph = function(*positional_arguments, **arguments)

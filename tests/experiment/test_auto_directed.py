@@ -1,5 +1,6 @@
 """``auto`` on directed graphs."""
 
+import networkx as nx
 import numpy as np
 import pytest
 
@@ -26,7 +27,6 @@ def plan(**settings):
         ({"personalise": False}, "laplacian", "median"),
         ({"stream": 2, "algorithm": "auto:step_size=0.01"}, "median-pull", "average"),
         ({"screen": "median"}, "laplacian", "median"),
-        ({"data": CLASSES, "task": "svm"}, "median-pull", "average"),
         ({"task": "mlp", "algorithm": "auto:step_size=0.01"}, "median-pull", "average"),
     ],
     ids=str,
@@ -40,6 +40,17 @@ def test_auto_names_its_choice_and_the_stored_settings_plan_the_same_run(setting
 
 def test_the_run_is_that_of_gossip_with_screen_auto():
     assert plan().config == plan(algorithm="laplacian:strength=auto", screen="auto").config
+
+
+def test_ranks_with_a_single_source_gain():
+    cycle = nx.cycle_graph(8, nx.DiGraph)
+    ranks = dmtl.simulate(cycle, data="synthetic:clusters=1,rows=30", algorithm="auto", every=10**6).summary()
+    assert ranks["test_rmse"].mean() < 0.8 * ranks["alone"].mean()
+
+
+def test_the_hinge_loss_is_refused_as_on_other_graphs():
+    with pytest.raises(dmtl.ConfigError, match="'auto' needs a likelihood"):
+        plan(data=CLASSES, task="svm")
 
 
 def test_counts_gain_although_their_levels_differ():

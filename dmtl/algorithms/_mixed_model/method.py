@@ -104,7 +104,7 @@ class Auto(EmpiricalBayes):
     'empirical-bayes' gets sealed=true wherever it can have that. Neural networks, your own loops, and
     your own losses without a likelihood get 'median-pull'.
 
-    On a directed graph linear models get 'laplacian:strength=auto', and counts 'diffusion', both with --screen auto
+    On a directed graph linear models get 'laplacian:strength=auto', and counts 'diffusion', both with a screen
     and --personalise. These give no effects or intervals. Tasks that allow neither get 'median-pull'.
 
     For a neural network, up to 25 ranks try the step sizes 0.001, 0.003, 0.007 and 0.015 in short trials. Their median

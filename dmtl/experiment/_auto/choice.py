@@ -93,6 +93,8 @@ def _plan_directed(auto: Auto, draft: Draft) -> Plan:
         return _record_choice(plan, f"'auto' chose {name} with {defence}, because the graph is directed.")
     plan = draft.assemble(MedianPull(step_size=1.0))  # This plan only shows the kind of task.
     task = get_tasks(plan).get(get_datasets(plan).ranks[0])
+    if isinstance(task, LinearTask) and not isinstance(task, Likelihood):
+        raise CompatibilityError("'auto' needs a likelihood, which this linear loss lacks. Use the loss 'logistic'.")
     return _plan_median_pull(
         auto, draft, isinstance(task, NetworkTask), "its method for such tasks on a directed graph"
     )

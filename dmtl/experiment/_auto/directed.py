@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from statistics import median_low
 
 import msgspec
 
@@ -40,8 +41,10 @@ def plan_directed_gossip(auto: Auto, draft: Draft) -> Plan | None:
         reason = "on a directed graph 'auto' gossips, which follows the majority of a rank's neighbours."
         log = log.decide("algorithm.trust_majority", True, reason, Notice.WARNING)
     if log.config.screen == [{"name": "average"}]:  # The method 'auto' always asks for a defence.
-        # Without personalising, --screen auto would hold out rows, which can cost the whole gain.
-        screen = [{"name": "auto" if log.config.personalise else "median"}]
+        # --screen auto can cost the whole gain: it ignores a sole neighbour, and without personalising holds out rows.
+        topology = draft.facts.network.topology
+        has_several_sources = median_low(len(topology.sources(rank)) for rank in range(topology.size)) > 1
+        screen = [{"name": "auto" if log.config.personalise and has_several_sources else "median"}]
         log = log._replace(request=msgspec.structs.replace(log.request, screen=screen)).set_without_record(
             screen=screen
         )

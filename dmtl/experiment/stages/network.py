@@ -166,7 +166,8 @@ def generate_graph(generator: GraphGenerator, ranks: int, config: Config) -> Gra
         check_connected(graph, "the graph", "Add links between them.")
     if config.topology["name"] == "networkx":
         name = describe_as_spec("topology", generator)["generator"]
-        check_connected(graph, f"topology 'networkx:{name}'", "Give other keywords, or another generator.")
+        remedy = "Give another generator, other keywords, or for a random graph another draw, as in seed=1."
+        check_connected(graph, f"topology 'networkx:{name}'", remedy)
     check_connected(graph, f"topology {config.topology['name']!r}")
     return graph
 

@@ -218,6 +218,8 @@ def _add_task_estimates(summary: FitSummary, models: Mapping[str, Model]) -> Fit
             f"{method} gave no population effects, standard errors or deviation between tasks, and cannot tell which "
             f"tasks do not fit. The method mixed-model does, which 'dmtl fit' chooses where it can."
         )
+        if summary.method == "private-coordinate-descent":
+            note += " It sends exact summaries, and has no differential privacy."
     notes = [note]
     first_model = next(iter(models.values()))
     median_model = build_median_model(models) if first_model.dictionary else None
