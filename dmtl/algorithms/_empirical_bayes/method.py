@@ -30,12 +30,7 @@ from dmtl.algorithms._empirical_bayes.posterior import (
     backtrack,
     compute_local_log_evidence,
 )
-from dmtl.algorithms._empirical_bayes.scaling import (
-    LOG_ODDS_OF_KEEPING,
-    RENEWAL_ROUNDS,
-    estimate_first_scales,
-    widen_class_prior,
-)
+from dmtl.algorithms._empirical_bayes.scaling import RENEWAL_ROUNDS, estimate_first_scales, widen_class_prior
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum, find_reflector
 from dmtl.algorithms._empirical_bayes.votes import (
     ABSTAIN,
@@ -46,7 +41,7 @@ from dmtl.algorithms._empirical_bayes.votes import (
     mark_valid_votes,
 )
 from dmtl.algorithms._relay._claim import CHECKED_PRIOR
-from dmtl.algorithms.coupled._feature_scales import estimate_scales_from_centre
+from dmtl.algorithms.coupled._feature_scales import LOG_ODDS_OF_KEEPING, estimate_scales_from_centre
 from dmtl.core._batched.values import each, number
 from dmtl.core._claim import Claim
 from dmtl.core._inference import Caution

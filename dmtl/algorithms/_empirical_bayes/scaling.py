@@ -15,22 +15,22 @@ from math import log
 import numpy as np
 
 from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
-from dmtl.algorithms.coupled._feature_scales import estimate_scales_from_centre, estimate_scales_from_spread
+from dmtl.algorithms.coupled._feature_scales import (
+    MIN_LEVEL_VARIANCE,
+    estimate_scales_from_centre,
+    estimate_scales_from_spread,
+)
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["LOG_ODDS_OF_KEEPING", "RENEWAL_ROUNDS", "estimate_first_scales", "widen_class_prior"]
+__all__ = ["RENEWAL_ROUNDS", "estimate_first_scales", "widen_class_prior"]
 
 RENEWAL_ROUNDS = (10, 20)
 """The rounds in which a rank renews its scales. Further renewals would let a few features take all."""
-LOG_ODDS_OF_KEEPING = 2.0
-"""The log evidence by which the mean's scales must beat the present ones, and equal scales those of local models."""
 _MIN_SPREAD_MODELS = 3
 """Among fewer neighbours one alone decides the spread, so the lower median of the slopes' sizes takes its place."""
 _ZERO_SHARE = 1e-9
 """The share of the rank's largest slope below which a slope is a rounding error."""
-_MIN_LEVEL_VARIANCE = 0.4
-"""The least variance of a class's intercept if all rows are uncertain."""
 
 
 def estimate_first_scales(own_slopes: Vec, neighbour_slopes: Mat) -> Vec:
@@ -63,5 +63,5 @@ def widen_class_prior(hyper: Hyperparameters, model: Vec, task: Likelihood) -> H
     uncertain_rows = 1 + curvatures.sum() / (1 - 1 / len(score_hessian))
     return hyper._replace(
         log_weight_var=max(hyper.log_weight_var, min(-log(uncertain_rows), hyper.log_local_var)),
-        log_intercept_var=max(hyper.log_intercept_var, log(_MIN_LEVEL_VARIANCE * rows.weights.sum() / uncertain_rows)),
+        log_intercept_var=max(hyper.log_intercept_var, log(MIN_LEVEL_VARIANCE * rows.weights.sum() / uncertain_rows)),
     )

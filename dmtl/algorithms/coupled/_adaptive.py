@@ -27,7 +27,11 @@ import numpy as np
 from dmtl._linear.numerics import compute_median
 from dmtl.algorithms._alone import LocalFits, fit_alone, fit_alone_with_cache
 from dmtl.algorithms.coupled._couplings import apply_edge_weights
-from dmtl.algorithms.coupled._feature_scales import estimate_scales_from_centre, estimate_scales_from_spread
+from dmtl.algorithms.coupled._feature_scales import (
+    LOG_ODDS_OF_KEEPING,
+    estimate_scales_from_centre,
+    estimate_scales_from_spread,
+)
 from dmtl.algorithms.coupled._posteriors import (
     FIRST_VOTE,
     MAX_BATCHED_FEATURES,
@@ -57,8 +61,6 @@ _SAMPLED_PARAMETERS = 100
 """The number of parameters that suffice to estimate the weight of a rank's own proposal in the centre."""
 _RENEWALS = (6, 12)
 """The numbers of updates after which a rank renews its scales. Further renewals would let a few features take all."""
-_LOG_ODDS_OF_KEEPING = 2.0
-"""The log evidence by which other scales must beat the present ones of a regression."""
 _SETTLED_VOTE = 0.1
 """The change of a vote below which it has settled."""
 _SETTLED_PERIOD = 12
@@ -194,7 +196,7 @@ class AdaptiveGossip(Algorithm[State]):
         candidate_scales = each(_list_candidate_scales, state, centre, proposals).astype(state.scales.dtype)
         candidates = [collect_objects(OwnPosterior.rescale, posterior, scales) for scales in candidate_scales]
         log_weights = np.stack([candidate.condition(centre, vote, state.mode).log_evidence for candidate in candidates])
-        log_weights[0] += _LOG_ODDS_OF_KEEPING
+        log_weights[0] += LOG_ODDS_OF_KEEPING
         best = log_weights.argmax()
         each(self._cache_posterior, task, collect_objects(getitem, candidates, best))
         return cast(Vec, candidate_scales[best])

@@ -23,6 +23,7 @@ from dmtl._linear.posterior import PosteriorGrid, compute_posteriors
 from dmtl._linear.ridge_prior import compute_log_prior
 from dmtl._linear.spectrum import CentredRows, Spectrum
 from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS, RIDGE_CHOICE_GAIN, LocalFit
+from dmtl.algorithms.coupled._feature_scales import MIN_LEVEL_VARIANCE
 from dmtl.core._batched.values import number
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
@@ -63,8 +64,6 @@ Classification tries only these multiples of the voted variances, because each n
 """
 _ALONE_VARIANCES = np.geomspace(0.1, 300, 6)
 """The prior variances among which a classification task chooses its ridge when it learns alone."""
-_MIN_LEVEL_VARIANCE = 0.4
-"""The least variance of a classifier's level if all rows are uncertain. It grows like that of the slopes."""
 _LARGEST_CLASS_VARIANCE = 1000.0
 _STRETCH_VARIANCE = 0.03
 """The prior variance of the factor, near 1, by which a classification task multiplies the centre's slopes."""
@@ -340,7 +339,7 @@ class _OfClasses(OwnPosterior):
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
         scores = self._compute_scores(centre)
         uncertain_rows = 1 + self._count_uncertain_rows(scores - self._absorbed_scores)
-        min_variances = np.array([max(self._features, 1), _MIN_LEVEL_VARIANCE * self._weights.sum()]) / uncertain_rows
+        min_variances = np.array([max(self._features, 1), MIN_LEVEL_VARIANCE * self._weights.sum()]) / uncertain_rows
         min_variances = np.fmin(min_variances, _LARGEST_CLASS_VARIANCE)
         variances = np.maximum(np.minimum(np.exp(vote), _LARGEST_CLASS_VARIANCE), min_variances)
         factors = np.maximum(_FACTORS, min_variances[0] / variances[0])
