@@ -114,6 +114,12 @@ class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=
     needs_effects: bool = False
     """Whether the run is a fit, whose effects and intervals should rest on all tasks."""
 
+    def __repr__(self) -> str:
+        """Leave out later fields while they are empty, so that the released signature of ``Config`` reads the same."""
+        values = msgspec.structs.asdict(self)
+        names = [name for name in values if values[name] or name not in ("graph", "needs_effects")]
+        return f"Planning({', '.join(f'{name}={values[name]!r}' for name in names)})"
+
 
 class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
     """The settings of one run. They correspond to the options of ``dmtl run`` and the keys of its TOML files.
