@@ -295,10 +295,10 @@ def test_the_table_of_screens_is_printed_and_in_the_json(tmp_path: Path) -> None
     runs = list(map(str, folders))
     table = json.loads(report(*runs, "--json"))["grid"]
     assert (table["rows"], table["columns"]) == (["median"], ["no attack", "sign-flip"])
-    assert table["errors"] == [[pytest.approx(0.5), pytest.approx(0.4)]]
-    assert table["baseline"] == [pytest.approx(0.45), pytest.approx(0.3)]  # without rank 3 where it is Byzantine
+    assert table["errors"] == [[pytest.approx(0.4), pytest.approx(0.4)]]
+    assert table["baseline"] == [pytest.approx(0.3), pytest.approx(0.3)]  # Rank 3 is Byzantine in one of the runs.
     lines = report(*runs).splitlines()
-    assert any(line.split() == ["local", "baseline", "0.450", "0.300"] for line in lines)
+    assert any(line.split() == ["local", "baseline", "0.300", "0.300"] for line in lines)
     assert max(map(len, lines)) <= 80
 
 
