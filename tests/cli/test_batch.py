@@ -426,6 +426,7 @@ def test_jobs_of_an_array_write_one_table_at_the_same_time_under_each_scheduler(
     assert results("shared") == results("alone")
     written = {path.name for path in Path("shared").iterdir()}
     assert written == {
+        *("figure.pdf", "figure.png", "figure.txt"),
         "curves",
         "results.csv",
         "study.json",
