@@ -113,13 +113,13 @@ class Edges:
         self._add_new_links(missing_neighbours, round)
         while self._connector.has_open_offers:
             self.progress()
-            self._send_heartbeats_if_due(0)
+            self.send_heartbeats_if_due(0)
             if self._idle:
                 self._idle(0)
             sleep(_SHORT_PAUSE)
             self._add_new_links(missing_neighbours - self.links.keys(), round)
         if round < self._latest_first_round:
-            self._send_heartbeats_if_due(0)
+            self.send_heartbeats_if_due(0)
 
     def send(self, targets: Iterable[int], round: int, per_edge: bool) -> None:
         """Send the mailbox's messages to those of ``targets`` whose link is in use in ``round``.
@@ -156,6 +156,8 @@ class Edges:
             for rank, link in list(self.links.items()):
                 if rank not in self._rows:
                     link.receive()  # This neighbour sends only heartbeats and its final frame.
+                elif not link.is_flushed:
+                    link.progress()
                 # A neighbour that has answered is not checked: if it fails now, it is silent from the next round on.
                 is_watched = rank in pending_sources or not link.is_flushed or (rank not in self._rows and link.failure)
                 if is_watched and (reason := self._find_fault(link, start_time, now, rank in pending_sources)):
@@ -166,7 +168,7 @@ class Edges:
                 return
             chain_length = 1 + max((self.links[rank].chain_length for rank in pending_sources), default=-1)
             if now - start_time > self._patience / 4:
-                self._send_heartbeats_if_due(chain_length)
+                self.send_heartbeats_if_due(chain_length)
             if self._calls_lost_neighbours and len(self.links) < len(self._neighbours):
                 self._add_new_links(self._neighbours - self.links.keys(), round + 1)
             if 0 < stall_seconds < now - start_time:
@@ -219,7 +221,7 @@ class Edges:
                 self._warned_neighbours.add(rank)
                 logging.getLogger("dmtl").warning("dmtl: %s", error)
 
-    def _send_heartbeats_if_due(self, chain_length: int) -> None:
+    def send_heartbeats_if_due(self, chain_length: int) -> None:
         """Send heartbeats at most four times per ``patience``, and never if there is no time-out."""
         if self._patience and (now := read_waiting_clock()) > self._next_heartbeat:
             self._next_heartbeat = now + self._patience / 4
