@@ -17,10 +17,11 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from dmtl import __version__
+from dmtl.attacks.omniscient import walk_attacks
 from dmtl.core.errors import CompatibilityError, DmtlError
 from dmtl.core.loop import Stop, run, run_round, run_rushing_round
 from dmtl.core.node import Node, NodeState
-from dmtl.core.types import Exchange
+from dmtl.core.types import Exchange, Needs, ProtocolAttack
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan, plan_for_runner
@@ -57,7 +58,6 @@ class Connected(Backend):
     _timing: Timing | None = None
     _pacing: PacedExchange | None = None
     _local_rank = 0
-    plays_twin = False
     private_output = False
     command = ""
     """The command with which a user starts such a job, with the format field ``{size}`` for the number of processes."""
@@ -202,6 +202,10 @@ class Connected(Backend):
         waits_for_neighbours = self.unit.message_shape[0] and not (plan.changing or plan.topology.directed)
         self.max_lead = plan.topology.size + 2 if waits_for_neighbours else inf
         """The largest number of rounds by which another process may be ahead."""
+        attacks = [part for faults in plan.byzantine.values() for part in walk_attacks(faults.attack)]
+        self._breaks_edges = plan.conditions.later or any(isinstance(attack, ProtocolAttack) for attack in attacks)
+        # The messages of a twin would spend the privacy budget of a private method a second time.
+        self.plays_twin &= not (self._breaks_edges or Needs.CLIPPING in plan.algorithm.needs)
 
     def find_common_round(self, round: int) -> int:
         """Return the round that, given the graph, all ranks have reached when this process has reached ``round``."""

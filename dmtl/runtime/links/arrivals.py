@@ -224,6 +224,10 @@ class Arrivals:
                     address = address.ipv4_mapped or address
                 self.book.record_move(arrival.rank, str(address), arrival.port)
 
+    def share_port(self, purpose: str) -> Arrivals:
+        """Return a second listener on this port, whose connections cannot be taken for those of the first."""
+        return Arrivals(self._listener.dup(), self.book, f"{self.identity} {purpose}")
+
     def close(self) -> None:
         """Close the port."""
         while self._visitors:

@@ -42,10 +42,9 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from msgspec.structs import replace
 
 from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
-from dmtl.attacks.omniscient import walk_attacks
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.core.node import Node
-from dmtl.core.types import Exchange, LostEdge, Needs, ProtocolAttack
+from dmtl.core.types import Exchange, LostEdge
 from dmtl.experiment.plan import Plan
 from dmtl.formats._run_files import choose_files
 from dmtl.results._sites import describe_deaths, name_sites
@@ -169,11 +168,7 @@ class MpiBackend(Connected):
         self.says_stop = False
         self._neighbours = {rank for rank in (*unit.view.sources, *unit.view.targets) if rank < self.comm.size}
         """The neighbours that belong to this MPI job."""
-        attacks = [part for faults in plan.byzantine.values() for part in walk_attacks(faults.attack)]
-        breaks_edges = plan.conditions.later or any(isinstance(attack, ProtocolAttack) for attack in attacks)
-        # The messages of a twin would spend the privacy budget of a private method a second time.
-        self.plays_twin = not (breaks_edges or Needs.CLIPPING in plan.algorithm.needs)
-        self.shares_results &= not (breaks_edges or plan.config.asynchronous)
+        self.shares_results &= not (self._breaks_edges or plan.config.asynchronous)
 
     @contextmanager
     def open_collective(self) -> Iterator[MpiCollective]:

@@ -24,8 +24,9 @@ stopped the run.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import TypeVar
 
 import msgspec
@@ -47,6 +48,7 @@ from dmtl.results.folder import is_first_to_claim, locate_run_folder, read_answe
 from dmtl.runtime.abilities import TCP, UnsupportedFeatures
 from dmtl.runtime.backend import States, describe_run_mismatch, is_minimising_loss
 from dmtl.runtime.connected import Connected
+from dmtl.runtime.groups import Group, SingleRank
 from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.arrivals import Arrivals
 from dmtl.runtime.links.contacts import AddressBook, Contact, listen
@@ -54,6 +56,7 @@ from dmtl.runtime.links.edges import LEFT, Edges
 from dmtl.runtime.links.failures import DIED
 from dmtl.runtime.links.link import Link
 from dmtl.runtime.links.trace import Write
+from dmtl.runtime.tcp._twin import TcpTwinExchange, TwinCollective
 from dmtl.runtime.tcp.exchange import AllLeftError, TcpExchange
 from dmtl.runtime.tcp.meeting import (
     START_TIMEOUT,
@@ -147,7 +150,8 @@ class _Tcp(Connected):
             self.publish_address(arrivals, stack)
         else:
             arrivals.close()
-        return TcpExchange(node, mailbox, edges, self.start_round, self._report_progress)
+        self._transport = TcpExchange(node, mailbox, edges, self.start_round, self._report_progress)
+        return self._transport
 
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
         """Log an edge that was given up, and warn the user unless the neighbour has left or has never answered.
@@ -180,6 +184,7 @@ class Launched(_Tcp):
     """The backend of a rank in a network that ``dmtl launch`` begins or resumes."""
 
     command = "dmtl launch -n {size} --"
+    _has_twin = False
 
     def __init__(self, assignment: RankAssignment) -> None:
         self._relay = Relay(assignment.rank, assignment.size, assignment.relay)
@@ -219,6 +224,35 @@ class Launched(_Tcp):
             msgspec.json.decode(answer, type=kind) for answer in self._relay.exchange(topic, msgspec.json.encode(value))
         ]
 
+    @contextmanager
+    def open_collective(self) -> Iterator[TwinCollective]:
+        """Yield the collective that plans the silent twin. Afterwards all ranks have a twin, or none has."""
+        collective = TwinCollective(self._relay)
+        try:
+            yield collective
+        except Exception:
+            collective.report_failure()
+            raise
+        collective.exchange("end", b"")
+        self._has_twin = True
+
+    def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
+        """Return the group of the silent twin's only node."""
+        (self._twin_node,) = nodes
+        return SingleRank(self._twin_node)
+
+    def connect_twin(self, group: Group) -> None:
+        """Open the ``twin_exchange`` on the connections that were made with those of the run."""
+        self.twin_exchange = self._open_twin_exchange(self._transport, self.plan.config, self._report_progress)
+
+    def _connect_twin_neighbours(self, arrivals: Arrivals) -> None:
+        """Make a second connection to each neighbour, once all ranks have made their first ones."""
+        self._relay.exchange("edges", b"")
+        connector = Connector(arrivals.share_port("twin"), START_TIMEOUT)
+        edges = connect_all_neighbours(self._twin_node, connector, self.start_round)
+        connector.close()
+        self._open_twin_exchange = partial(TcpTwinExchange, self._twin_node, connector, edges)
+
     def _connect_neighbours(self) -> tuple[Arrivals, Mapping[int, Edge]]:
         """Open a port, swap contacts through the launcher, connect to all neighbours, and wait for all ranks."""
         (node,) = self.nodes
@@ -233,6 +267,8 @@ class Launched(_Tcp):
             )
             arrivals = Arrivals(listener, book, self.plan.run_identity)
             edges = connect_all_neighbours(node, Connector(arrivals, START_TIMEOUT), self.start_round)
+            if self._has_twin:
+                self._connect_twin_neighbours(arrivals)
         except DmtlError as error:
             raise relay.report_error(error) from error
         relay.confirm_start(msgspec.json.encode(self._make_closing()) if self.first else b"")
@@ -278,6 +314,8 @@ class Launched(_Tcp):
 
 class Rejoining(_Tcp):
     """The backend of a rank that joins, or returns to, a network whose other ranks are running."""
+
+    plays_twin = False
 
     def __init__(self, config: Config, rank: int) -> None:
         """Plan the run from the stored answers of the other ranks, and connect to the neighbours.

@@ -1,0 +1,106 @@
+"""The ranks of ``dmtl launch`` measure an attack as one process does, and their twin never holds up the run."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from dmtl.results._defence import read_defence
+from tests.mpi.jobs import events, send, wait_for_round
+from tests.runtime.test_silent_twin import FRAGILE, GOSSIP, RUNS, SMALL, read_influences
+from tests.support.commands import dmtl
+from tests.support.runs import check_equal
+from tests.support.waiting import TIMEOUT
+
+COMMON = [*SMALL, "--ranks", "4", "--byzantine", "1,", "--patience", "0"]
+KINDS = RUNS | {"summaries": ["--algorithm", "auto", "--attack", "forge"]}
+FAILING_PLAN = """
+from dmtl.runtime import _silent_twin
+plan_twin = _silent_twin.plan_twin
+_silent_twin.plan_twin = lambda plan, collective: 1 / collective.rank and plan_twin(plan, collective)
+"""
+SMALL_BUFFERS = """
+import socket
+from dmtl.runtime.links.link import Keyed
+
+def send(connection, content):
+    connection.is_full = not getattr(connection, "is_full", False)
+    if connection.is_full:
+        raise BlockingIOError
+    return socket.socket.send(connection, content[:16])
+
+Keyed.send = send
+"""
+
+
+@pytest.fixture
+def launch(tmp_path, monkeypatch):
+    """Start four ranks, each of which first runs the code of ``preamble``."""
+    jobs = []
+
+    def start(*options, preamble=""):
+        monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=os.pathsep)
+        if preamble:
+            (tmp_path / "sitecustomize.py").write_text(preamble)
+            monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+        command = [sys.executable, "-m", "dmtl", "launch", "-n", "4", "--", *map(str, options)]
+        jobs.append(subprocess.Popen(command, stderr=subprocess.PIPE, text=True))
+        return jobs[-1]
+
+    yield start
+    for job in jobs:
+        job.terminate()
+
+
+def finish(job, code=0):
+    printed = job.communicate(timeout=TIMEOUT)[1]
+    assert job.returncode == code, printed
+    return printed
+
+
+def check_models(folder, options):
+    assert dmtl("run", *options, "--out", str(folder / "one")).code == 0
+    check_equal(folder / "job", folder / "one", 4)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_launched_ranks_measure_what_one_process_does(kind, launch, tmp_path):
+    options = [*COMMON, "--topology", "complete", *KINDS[kind]]
+    finish(launch(*options, "--out", tmp_path / "job", preamble=SMALL_BUFFERS * (kind == "rushing")))
+    check_models(tmp_path, options)
+    assert read_influences(tmp_path / "job") == read_influences(tmp_path / "one")
+
+
+@pytest.mark.parametrize("preamble", ["", FAILING_PLAN], ids=["in a round", "in planning"])
+def test_a_twin_that_fails_on_one_rank_leaves_the_run_as_it_is(preamble, launch, tmp_path):
+    printed = finish(launch(*COMMON[1:], *FRAGILE, "--out", tmp_path / "job", preamble=preamble))
+    assert printed.count("the run with silent Byzantine ranks failed") == 1
+    check_models(tmp_path, [*COMMON, *FRAGILE, "--no-twin"])
+    assert "not measured" in read_defence(tmp_path / "job").sentence
+
+
+def test_a_stopped_network_resumes_with_its_twin(launch, gate, tmp_path):
+    options = [*COMMON, *GOSSIP, "--topology", "complete", "--attack", "sign-flip", "--rounds", "40"]
+    gate.close(9)
+    job = launch(*options, "--out", tmp_path / "job")
+    wait_for_round(job, tmp_path / "job", range(4), 8)
+    send(tmp_path / "job", signal.SIGTERM, *range(4))
+    gate.open()
+    finish(job, 128 + signal.SIGTERM)
+    finish(launch("--resume", tmp_path / "job"))
+    check_models(tmp_path, options)
+    assert read_influences(tmp_path / "job") == read_influences(tmp_path / "one")
+
+
+def test_after_a_death_the_others_finish_without_a_verdict(launch, gate, tmp_path):
+    gate.close(9)
+    job = launch(*COMMON, *GOSSIP, "--attack", "sign-flip", "--rounds", "40", "--out", tmp_path)
+    wait_for_round(job, tmp_path, range(4), 8)
+    send(tmp_path, signal.SIGKILL, 3)
+    gate.open()
+    finish(job, 4)
+    assert [events(tmp_path, rank)[-1]["event"] for rank in range(3)] == ["end"] * 3
+    assert "not measured" in read_defence(tmp_path).sentence
