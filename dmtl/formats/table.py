@@ -18,6 +18,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_BEST_ALONE",
     "FIRST_FORMAT_WITH_BOUNDED_FITS",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
+    "FIRST_FORMAT_WITH_CHECKED_PRIVACY",
     "FIRST_FORMAT_WITH_COMPETING_GRAPHS",
     "FIRST_FORMAT_WITH_COMPLEMENTS",
     "FIRST_FORMAT_WITH_EXACT_LOCAL",
@@ -38,6 +39,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_RARE_EVENTS",
     "FIRST_FORMAT_WITH_RENEWED_SCALES",
     "FIRST_FORMAT_WITH_SAMPLES",
+    "FIRST_FORMAT_WITH_SCALED_PRIOR",
     "FIRST_FORMAT_WITH_SELECTION",
     "FIRST_FORMAT_WITH_SHARED_ROWS",
     "FIRST_FORMAT_WITH_STATED_TARGETS",
@@ -138,6 +140,8 @@ FIRST_FORMAT_WITH_CHECKED_PRIVACY = 13
 """Before this format, a run with an epsilon accepted settings that void it. Such a run goes on with a warning."""
 FIRST_FORMAT_WITH_AWAITED_NEWS = 13
 """Before this format, asynchronous ranks never waited, even if their method had a schedule."""
+FIRST_FORMAT_WITH_SCALED_PRIOR = 13
+"""Before this format, the prior of 'empirical-bayes' treated all features alike."""
 FIRST_FORMAT_WITH_BOUNDED_FITS = 13
 """Before this format, only memory limited the mixed model's sample, whose summaries are part of a checkpoint."""
 

@@ -29,6 +29,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_FULL_FORWARDING,
     FIRST_FORMAT_WITH_KEPT_VOTES,
     FIRST_FORMAT_WITH_RENEWED_SCALES,
+    FIRST_FORMAT_WITH_SCALED_PRIOR,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
 )
 
@@ -254,7 +255,7 @@ CORRECTIONS = (
         "Asynchronous ranks could spend their rounds on a few old messages, and now wait for new ones.",
     ),
     Correction(
-        13,
+        FIRST_FORMAT_WITH_SCALED_PRIOR,
         lambda plan: (
             _has_method(plan, "empirical-bayes")
             and plan.config.algorithm.get("hedged", True)
