@@ -13,6 +13,27 @@ from tests.support.commands import dmtl
 
 pytestmark = pytest.mark.mpi
 
+DYING_WRITER = """
+import contextlib, os, signal
+from dmtl.__main__ import main
+from dmtl.results._model import model_file
+
+open_atomically = model_file.open_atomically
+
+@contextlib.contextmanager
+def kill_first_writer(path, mode):
+    with open_atomically(path, mode) as file:
+        yield file
+        with contextlib.suppress(FileExistsError):
+            (path.parent / "killed").touch(exist_ok=False)
+            file.truncate(100)
+            os.kill(os.getpid(), signal.SIGKILL)
+
+model_file.MAX_POPULATION_BYTES = 0
+model_file.open_atomically = kill_first_writer
+main()
+"""
+
 
 def run_as_if_large(*arguments):
     with pytest.MonkeyPatch.context() as patch:
@@ -27,6 +48,7 @@ def test_ranks_share_one_file_of_the_population(shared_job, tmp_path):
     shared_job(3, run_as_if_large, *run, f"--out={job}")
     assert dmtl(*run, f"--out={tmp_path / 'one'}").code == 0
     assert read_config(job)["algorithm"]["flooding"] == "processes"
+    assert "start it again with --on-failure continue" in dmtl("join", str(job), "--rank", "1").stderr
     (file,) = job.glob("population-*")
     assert not any(b"population.effects" in archive.read_bytes() for archive in job.glob("*.tar"))
     assert str(load(job).summary()) == str(load(tmp_path / "one").summary())
@@ -44,3 +66,13 @@ def test_ranks_share_one_file_of_the_population(shared_job, tmp_path):
     assert "missing or damaged" in " ".join(load(job).summary().notes)
     assert dmtl("run", "--rounds=1", "--overwrite", f"--out={job}").code == 0
     assert not file.exists()
+
+
+def test_the_population_survives_a_rank_that_is_killed_while_it_writes(mpirun, ulfm, tmp_path):
+    run = ["run", "-q", "--algorithm=mixed-model", "--data=synthetic:features=2,rows=20,tasks=3"]
+    mpirun(3, "-c", DYING_WRITER, *run, f"--out={tmp_path / 'job'}", launcher=ulfm)
+    assert dmtl(*run, f"--out={tmp_path / 'one'}").code == 0
+    survivors = read_models(tmp_path / "job")
+    assert len(survivors) == 2
+    expected_population = find_largest_population(read_models(tmp_path / "one"))[1]
+    np.testing.assert_array_equal(find_largest_population(survivors)[1].effects, expected_population.effects)
