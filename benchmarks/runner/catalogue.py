@@ -30,6 +30,7 @@ PAGES = {
         "sampled-tasks": "accuracy/sampled_tasks.py",
         "lean-ranks": "speed/lean_ranks.py --parts job",
         "distant-hosts": "speed/distant_hosts.py",
+        "late-messages": "speed/late_messages.py",
         "costs": 'speed/costs.py --rounds 400 --graphs torus --blocks "joint sparsity" Laplacian',
     },
     "accuracy": {

@@ -30,6 +30,7 @@ SPECIAL_RANK = 3
 """The rank that is slow or Byzantine in some jobs. No error or round counts it."""
 COMMON = "--data synthetic:clusters=1,rows=60,features=20 --test 0.6 --topology complete --eval-every 1 --quiet"
 GOSSIP = "--algorithm laplacian:strength=auto"
+ATTACKED = f"{GOSSIP} --screen median --byzantine {SPECIAL_RANK}, --attack sign-flip"
 SLOW = f"--algorithm empirical-bayes --pace 0.1 --slow {SPECIAL_RANK}:10x"
 ASYNC = " --transport async"
 JOBS = (
@@ -39,7 +40,8 @@ JOBS = (
     ("mpirun", "gossip", GOSSIP),
     ("launch", "gossip", GOSSIP),
     ("mpirun", "gossip, asynchronous", GOSSIP + ASYNC),
-    ("mpirun", "gossip, attacked", f"{GOSSIP} --screen median --byzantine {SPECIAL_RANK}, --attack sign-flip"),
+    ("mpirun", "gossip, attacked", ATTACKED),
+    ("launch", "gossip, attacked", ATTACKED),
     ("mpirun", "slow rank", SLOW),
     ("mpirun", "slow rank, asynchronous", SLOW + ASYNC),
 )

@@ -68,11 +68,11 @@ def test_asynchronous_ranks_on_the_named_interface_use_each_message_a_few_times(
     launcher = ("--host", ",".join(HOSTS), "--bind-to", "none", "--prtemca", "prte_if_include", "eth0")
     done = mpirun(3, *COMMON, *flags, "--out", str(tmp_path), launcher=launcher, before=across(0.02))
     assert done.returncode == 0, done.stderr
-    for rank in range(3):
-        assert not has_event(tmp_path, rank, "lost")
-        ages = [line["age"] for line in events(tmp_path, rank) if line["event"] == "round"][1:]
-        assert {min(pair) for pair in ages} == {0}
-        assert max(map(max, ages)) < MAX_STEPS
+    assert not any(has_event(tmp_path, rank, "lost") for rank in range(3))
+    ages = [[line["age"] for line in events(tmp_path, rank) if line["event"] == "round"][1:] for rank in range(3)]
+    # A rank that is behind may catch up on old messages, but the first to reach a round may not.
+    for round_ages in zip(*ages, strict=True):
+        assert any(min(pair) == 0 and max(pair) < MAX_STEPS for pair in round_ages)
 
 
 def test_when_a_whole_host_dies_the_other_hosts_ranks_finish_and_each_dead_rank_is_named_once(mpirun, gate, tmp_path):

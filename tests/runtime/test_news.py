@@ -11,7 +11,7 @@ import pytest
 import dmtl
 from dmtl.experiment.plan import plan_for_runner
 from dmtl.runtime.links._news import MAX_STEPS, News
-from dmtl.runtime.local.simulated_async import simulate_async
+from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 from dmtl.runtime.runner import Runner
 from tests.runtime.test_simulated_async import By, stamps
 
@@ -65,6 +65,32 @@ def test_each_step_has_news_from_two_thirds_of_the_neighbours():
     assert min(ages.count(0) for _, _, ages in steps) == 3
 
 
+@pytest.mark.parametrize("graph", [nx.cycle_graph(8), nx.complete_graph(6)], ids=["ring", "complete"])
+@pytest.mark.parametrize("min_delay", [0, 50])
+def test_with_varying_delays_a_step_takes_a_flight_and_no_longer_than_a_synchronous_one(graph, min_delay):
+    timing = By(delay=lambda *message: min_delay + 50 * np.random.default_rng(message).random())
+    nodes = stamps(graph)
+    times = np.zeros((41, len(graph)))
+
+    def record(rank, state, now):
+        times[state.view.round, rank] = now
+
+    simulate_async(nodes, 40, timing, 0, record, news_delay=timing.delay)
+    assert times[-1].min() > 40 * min_delay
+    assert (times <= compute_synchronous_times([node.view for node in nodes], 40, timing)).all()
+
+
+def test_a_neighbour_with_a_false_count_cannot_hurry_a_rank_past_the_other():
+    news = News(2, is_rushing=False)
+    news.announce(0, 0.0, 2**62)
+    assert news.find_step_time([False, False]) == inf
+    news.announce(1, 0.0, 1)
+    for _ in range(MAX_STEPS):
+        assert news.find_step_time([False, False]) <= 0
+        news.record_step(0.0)
+    assert news.find_step_time([False, False]) == inf
+
+
 def test_nobody_waits_for_the_dead():
     assert len(list_steps(By(cost=lambda rank, round: inf if rank and round >= 3 * (rank - 1) else 1.0))) == 40
 
@@ -80,6 +106,6 @@ def test_a_neighbour_is_not_awaited_after_two_time_outs_until_it_sends_again():
         assert news.find_step_time([False]) == inf
         news.record_step(0.0)
     assert news.find_step_time([False]) == -inf
-    news.announce(0, 1.0)
+    news.announce(0, 1.0, 1)
     news.record_step(1.0)
     assert news.find_step_time([False]) == inf

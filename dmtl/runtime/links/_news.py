@@ -3,12 +3,13 @@
 Theory of operation
 -------------------
 ``empirical-bayes`` and ``laplacian:strength=auto`` do different things in different rounds, and have few of them. A
-rank that never waited would spend them all while its first messages travel. So it steps once two thirds of its
-neighbours have sent news, or one of two. With only half, links of varying delay would let it take ever more steps in
-one flight. It also takes only ``MAX_STEPS`` steps on one message, so that slow or distant neighbours take part before
-the run is over. It waits for the first message of each, or a quick Byzantine minority could decide the first vote.
+rank that never waited would spend them all while its first messages travel. So it takes its n-th step once two thirds of
+its neighbours, or one of two, have sent their n-th message. If any new message counted, links of varying delay would
+let it take ever more steps in one flight. It also takes only ``MAX_STEPS`` steps on one message of a neighbour that is
+behind, so that slow or distant ones take part before the run is over. It waits for the first message of each, or a
+quick Byzantine minority could decide the first vote. A neighbour that claims too high a count is merely not awaited.
 
-Ranks cannot wait in a circle: each sends after every step, so the one whose last step is the oldest gets news from all.
+A rank waits for no message that a synchronous round would not need, so ranks cannot wait in a circle.
 For that, a message which an emulated link loses counts as news too, as it ends the wait of a synchronous round.
 
 A neighbour that has finished or died is not awaited. One that hangs is not awaited either, once the transport has ended
@@ -27,8 +28,8 @@ from dmtl.experiment.config import Config
 
 __all__ = ["MAX_STEPS", "News", "needs_news"]
 
-MAX_STEPS = 4
-"""The number of steps that a rank may take on the same message of a neighbour."""
+MAX_STEPS = 3
+"""The number of steps that a rank may take on the same message of a neighbour that is behind."""
 _MAX_TIME_OUTS = 2
 
 
@@ -41,31 +42,38 @@ class News:
     """The times at which news of a rank's in-neighbours arrive. A neighbour is named by its row in the mailbox."""
 
     def __init__(self, neighbour_count: int, is_rushing: bool) -> None:
-        """A rushing attacker receives before it sends, so it must not wait for its first step."""
-        self._arrival_times: list[list[float]] = [[] for _ in range(neighbour_count)]
+        """A rushing attacker receives before it sends, so it needs only the messages of the round before."""
+        self._arrivals: list[list[tuple[float, int]]] = [[] for _ in range(neighbour_count)]
+        """The arrival time and the count of each message that no step has used."""
+        self._counts = [0] * neighbour_count
+        """The highest count that a step has used."""
+        self._needed_count = 0 if is_rushing else 1
         self._steps = [MAX_STEPS] * neighbour_count
         """The number of steps taken on the last message of each neighbour."""
-        self._may_wait = not is_rushing
 
-    def announce(self, row: int, arrival_time: float) -> None:
-        """Record a message that has arrived, or is in flight on an emulated link."""
-        insort(self._arrival_times[row], arrival_time)
+    def announce(self, row: int, arrival_time: float, count: int) -> None:
+        """Record that a neighbour's message number ``count`` has arrived, or is in flight on an emulated link."""
+        insort(self._arrivals[row], (arrival_time, count))
 
     def find_step_time(self, has_ended: Sequence[bool]) -> float:
         """Return the time from which the rank may step, or infinity if it needs a message that is not yet announced."""
-        awaited_news = sorted(
-            (times[0] if times else inf, steps)
-            for times, steps, is_over in zip(self._arrival_times, self._steps, has_ended, strict=True)
-            if times or (not is_over and steps < MAX_STEPS + _MAX_TIME_OUTS)
-        )
-        if not (awaited_news and self._may_wait):
-            return -inf
-        quorum_time = awaited_news[round(2 * len(awaited_news) / 3) - 1][0]
-        return max([quorum_time, *(time for time, steps in awaited_news if steps >= MAX_STEPS)])
+        due_times = []
+        news_time = -inf
+        for row, arrivals in enumerate(self._arrivals):
+            due_time = next((time for time, count in arrivals if count >= self._needed_count), inf)
+            if self._counts[row] >= self._needed_count:
+                due_times.append(-inf)
+            elif due_time < inf or (not has_ended[row] and self._steps[row] < MAX_STEPS + _MAX_TIME_OUTS):
+                due_times.append(due_time)
+                if self._steps[row] >= MAX_STEPS:
+                    news_time = max(news_time, arrivals[0][0] if arrivals else inf)
+        return max(news_time, sorted(due_times)[round(2 * len(due_times) / 3) - 1]) if due_times else -inf
 
     def record_step(self, now: float) -> None:
         """Use up the news that have arrived by ``now``."""
-        self._may_wait = True
-        for row, times in enumerate(self._arrival_times):
-            self._steps[row] = 1 if times and times[0] <= now else self._steps[row] + 1
-            times[:] = [time for time in times if time > now]
+        for row, arrivals in enumerate(self._arrivals):
+            counts = [count for time, count in arrivals if time <= now]
+            del arrivals[: len(counts)]
+            self._counts[row] = max([self._counts[row], *counts])
+            self._steps[row] = 1 if counts or self._counts[row] >= self._needed_count else self._steps[row] + 1
+        self._needed_count += 1

@@ -21,6 +21,10 @@ class Source(Protocol):
     """This rank's end of an asynchronous edge from an in-neighbour. No method blocks or raises."""
 
     @property
+    def last_counter(self) -> int:
+        """The number that the sender has given the message that was read last, from 1 on."""
+
+    @property
     def finished(self) -> bool:
         """Whether the message that was read last was its sender's last."""
 
@@ -41,6 +45,11 @@ class DelayedSource:
         """The number of messages that have been put in flight or lost."""
         self._in_flight: deque[tuple[float, Mat]] = deque()
         """The (arrival time, message) pairs in order of arrival. Messages that a newer one overtakes are dropped."""
+
+    @property
+    def last_counter(self) -> int:
+        """The number of the newest message that has been put in flight or lost."""
+        return self._source.last_counter
 
     @property
     def finished(self) -> bool:

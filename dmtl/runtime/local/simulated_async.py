@@ -85,7 +85,8 @@ def simulate_async(
             for target in nodes[rank].view.targets:
                 if has_sent:
                     row = nodes[target].view.sources.index(rank)
-                    news[target].announce(row, now + news_delay(exchanges[rank].round, rank, target))
+                    round = exchanges[rank].round
+                    news[target].announce(row, now + news_delay(round, rank, target), round + 1)
                 if target in waiting_states:
                     heappush(events, (now, target))
 

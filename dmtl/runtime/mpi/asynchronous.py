@@ -263,9 +263,9 @@ class AsynchronousExchange(Exchange):
         has_new_message = source.read(self.mailbox.received[row])
         if not isinstance(source, DelayedSource):
             if has_new_message:
-                self._news.announce(row, 0.0)
+                self._news.announce(row, 0.0, source.last_counter)
         elif source.count > count:
-            self._news.announce(row, monotonic() + delay(self._source_ranks[row], count))
+            self._news.announce(row, monotonic() + delay(self._source_ranks[row], count), source.last_counter)
         return has_new_message
 
     def give_up(self, rank: int, why: str) -> None:

@@ -108,7 +108,7 @@ class Incoming:
         self._tags = cycle(range(lanes))
         self._source = source
         self._frame = Frame(shape, dtype)
-        self._last_counter = 0
+        self.last_counter = 0
         self._violation = ""
         self._request: MPI.Request | None = None
         """The request of the message that is being received, if any."""
@@ -122,8 +122,8 @@ class Incoming:
             if not self._poll_frame():
                 break
             count = self._frame.count()
-            if count > self._last_counter:  # A frame with a wrong checksum has the count 0.
-                self._last_counter = count
+            if count > self.last_counter:  # A frame with a wrong checksum has the count 0.
+                self.last_counter = count
                 self.finished = self._frame.is_last
                 has_new_message = True
                 out[...] = self._frame.payload
