@@ -122,7 +122,7 @@ def test_every_release_has_all_runs():
     assert set(known("0.8.0")["runs"]) == {*known("0.7.0")["runs"], *PERSONAL_RUNS}
     assert set(known("0.10.0")["runs"]) == set(known("0.9.0")["runs"]) == set(known("0.8.0")["runs"])
     assert set(known("0.11.0")["runs"]) == {*known("0.10.0")["runs"], *LEARNT_RUNS}
-    assert set(known("0.12.0")["runs"]) == set(known("0.11.0")["runs"])
+    assert set(known("0.13.0")["runs"]) == set(known("0.12.0")["runs"]) == set(known("0.11.0")["runs"])
     assert {*FITS, *FORMULAS} <= set(known("0.5.0"))
 
 

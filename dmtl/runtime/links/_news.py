@@ -3,8 +3,8 @@
 Theory of operation
 -------------------
 ``empirical-bayes`` and ``laplacian:strength=auto`` do different things in different rounds, and have few of them. A
-rank that never waited would spend them all while its first messages travel. So it takes its n-th step once two thirds of
-its neighbours, or one of two, have sent their n-th message. If any new message counted, links of varying delay would
+rank that never waited would spend them all while its first messages travel. So it takes its n-th step once two thirds
+of its neighbours, or one of two, have sent their n-th message. If any new message counted, links of varying delay would
 let it take ever more steps in one flight. It also takes only ``MAX_STEPS`` steps on one message of a neighbour that is
 behind, so that slow or distant ones take part before the run is over. It waits for the first message of each, or a
 quick Byzantine minority could decide the first vote. A neighbour that claims too high a count is merely not awaited.
