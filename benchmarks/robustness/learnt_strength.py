@@ -1,17 +1,15 @@
 """What ``laplacian:strength=auto`` gains over learning alone, what attacks take from that, and what a round costs.
 
-    python benchmarks/robustness/learnt_strength.py [--parts errors time school] [--seeds 41 42]
+    python benchmarks/robustness/learnt_strength.py [--parts errors time] [--seeds 41 42]
 
 A cell of the first table has the honest ranks' test error over that of ``local:best=true``: the mean over the draws,
 and in brackets the worst draw. For classes the error is the log loss. Under attack a fifth of the ranks are Byzantine,
 and the worst attack of each draw counts. The second table has the time of a round over that of ``solver=proximal``,
-measured in turns on 15 tasks with 1,000 features. The part ``school`` needs ``dmtl fetch school``, and times whole
-attacked runs with their twins, with and without batches.
+measured in turns on 15 tasks with 1,000 features.
 """
 
 from __future__ import annotations
 
-import os
 import sys
 import time
 import warnings
@@ -21,7 +19,6 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
-from unittest.mock import patch
 
 import numpy as np
 
@@ -123,24 +120,9 @@ def tabulate_time() -> str:
     return table(["screen", "rows of a task", "time of a round over `solver=proximal`"], rows)
 
 
-def time_school(environment: dict[str, str]) -> float:
-    """Return the processor seconds of a run on all tasks of School, of which a fifth attack."""
-    settings = {"algorithm": LEARNT, "screen": "median", "byzantine": "20%", "attack": "ipm", "force": True}
-    start = time.process_time()
-    with patch.dict(os.environ, environment):
-        dmtl.simulate(SIX_NEIGHBOURS, data="school", test=0.8, **settings)
-    return time.process_time() - start
-
-
-def tabulate_school() -> str:
-    """Return the table of the processor seconds on School."""
-    pairs = alternated(3, partial(time_school, {}), partial(time_school, {"DMTL_BATCHING": "off"}))
-    return table(["in batches", "node by node"], [[spread(seconds, 1) for seconds in zip(*pairs, strict=True)]])
-
-
 def main() -> None:
     flags = parser(__doc__)
-    flags.add_argument("--parts", nargs="+", choices=("errors", "time", "school"), default=["errors", "time"])
+    flags.add_argument("--parts", nargs="+", choices=("errors", "time"), default=["errors", "time"])
     flags.add_argument("--seeds", type=int, nargs="+", default=[41, 42])
     options = flags.parse_args()
     warnings.simplefilter("ignore")  # Many of these runs are beyond any guarantee.
@@ -149,8 +131,6 @@ def main() -> None:
             print(tabulate_errors(options.seeds, Path(folder)), end="\n\n")
     if "time" in options.parts:
         print(tabulate_time())
-    if "school" in options.parts:
-        print(tabulate_school())
 
 
 if __name__ == "__main__":

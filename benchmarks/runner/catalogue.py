@@ -28,6 +28,7 @@ PAGES = {
         "growth": "speed/growth.py",
         "many-tasks": "speed/many_tasks.py",
         "sampled-tasks": "accuracy/sampled_tasks.py",
+        "attacked-auto": "speed/attacked_auto.py",
         "lean-ranks": "speed/lean_ranks.py --parts job",
         "distant-hosts": "speed/distant_hosts.py",
         "late-messages": "speed/late_messages.py",
