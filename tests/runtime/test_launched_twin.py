@@ -104,3 +104,9 @@ def test_after_a_death_the_others_finish_without_a_verdict(launch, gate, tmp_pat
     finish(job, 4)
     assert [events(tmp_path, rank)[-1]["event"] for rank in range(3)] == ["end"] * 3
     assert "not measured" in read_defence(tmp_path).sentence
+
+
+def test_honest_ranks_that_stop_before_the_attacker_do_not_wait_for_its_twin(launch, tmp_path):
+    options = [*COMMON, "--data", "exam", "--tasks", "0-3", "--test", "0.8", "--topology", "complete"]
+    finish(launch(*options, "--screen", "median", "--attack", "ipm", "--stop", "stalled=10", "--out", tmp_path))
+    assert [rank for rank in range(4) if events(tmp_path, rank)[-1]["event"] == "end"] == [0, 2, 3]
