@@ -26,7 +26,6 @@ from dmtl.experiment.specs import (
     make_from_spec,
     make_optional,
 )
-from dmtl.experiment.stages._recorded_graph import read_recorded_graph, record_graph
 from dmtl.experiment.user_code import is_import_path
 from dmtl.formats.table import FIRST_FORMAT_WITH_COMPLEMENTS, FIRST_FORMAT_WITH_FILLED_PLACES
 from dmtl.network._cuts import find_worst_cut
@@ -117,7 +116,10 @@ def build_network_on_graph(graph: Graph, generator: GraphGenerator, config: Conf
         compressor=complete_spec("compressor", compressor),
         byzantine=groups,
     )
-    config = record_graph(config, topology.mixing.links)
+    if config.topology["name"] == "networkx" or config.planning.graph:
+        from dmtl.experiment.stages._recorded_graph import record_graph  # Other runs need not load it.
+
+        config = record_graph(config, topology.mixing.links)
     # Earlier releases did not fill the slots of missing messages, so an inactive link never counts as missing there.
     is_missing = config.inactive_links == "missing" and get_true_format(config) >= FIRST_FORMAT_WITH_FILLED_PLACES
     changing_graph = (
@@ -151,7 +153,12 @@ def draw_graph(generator: GraphGenerator, ranks: int, config: Config) -> nx.Grap
     """Return the generator's graph for a run, which may be disconnected. A stored run gets the graph that it had."""
     if type(generator) is RandomRegular and get_true_format(config) < FIRST_FORMAT_WITH_COMPLEMENTS:
         return draw_regular_graph(generator, ranks, config.seed, may_complement=False)
-    return read_recorded_graph(config, ranks) or generator.graph(ranks, config.seed)
+    if config.planning.graph:
+        from dmtl.experiment.stages._recorded_graph import read_recorded_graph
+
+        if graph := read_recorded_graph(config, ranks):
+            return graph
+    return generator.graph(ranks, config.seed)
 
 
 def generate_graph(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
