@@ -30,10 +30,9 @@ class Counting(MPI.Intracomm):
         note("content", content)
         super().Allgatherv(content, table)
 
-    def Isend(self, content, target, tag):
-        if (target, tag) == (0, 7003):
-            note("direct", content)
-        return super().Isend(content, target, tag)
+    def Ialltoallv(self, content, table):
+        note("direct", content[0])
+        return super().Ialltoallv(content, table)
 
 MPI.COMM_WORLD = Counting(everybody)
 main()

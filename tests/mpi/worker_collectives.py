@@ -22,7 +22,6 @@ from mpi4py import MPI
 from dmtl.core.errors import ConfigError, DivergedError, DmtlError, TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.runtime.mpi import collective, requests
-from dmtl.runtime.mpi.collective import gather_directly
 from dmtl.runtime.mpi.handshake import compare_ranks, gather_rounds
 from dmtl.runtime.mpi.notices import Notice, Notices, Status
 from dmtl.runtime.mpi.requests import LONG_MESSAGE_BYTES, Connections, Discard, make_bounded_receive
@@ -87,18 +86,14 @@ def refuse_claimed_lengths_before_allocating(comm) -> None:
         comm.index = 1
         with pytest.raises(ConfigError, match="the limit is 256 MiB"):
             collective.MpiCollective(comm).exchange("scales", b"short")
-    for message, complaint in (
-        (collective._RECORD.pack(0, -1), "another rank has failed"),
-        (b"cut", "different things"),
-    ):
+    for length, complaint in ((-1, "another rank has failed"), (2**62, "different things")):
         processes = collective.MpiCollective(MPI.Intracomm(comm))
         assert processes.exchange("first", bytes(comm.rank)) == [bytes(rank) for rank in range(4)]
         if comm.rank == 2:
-            assert gather_directly(comm, message, 100)[2] == message
+            assert processes._swap_records(0, length)[1] == [5, 5, length, 5]
         else:
             with pytest.raises(DmtlError, match=complaint):
                 processes.exchange("second", b"short")
-    assert gather_directly(comm, bytes(comm.rank), 2)[3] == (bytes(3) if comm.rank == 3 else b"")
     for comm.claim in (257, 2**62, -1, -(2**63)):
         comm.index = 0
         with pytest.raises(TransportError, match=f"rank 2 announces {comm.claim} numbers, and 0 to 256"):

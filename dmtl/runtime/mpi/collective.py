@@ -14,8 +14,8 @@ The answers follow in a second call, at their true lengths, once all ranks have 
 other apart.
 
 An all-gather passes on what it receives in several steps, and between distant hosts each step takes a message's flight.
-So once the first records have shown that all ranks follow this protocol, the ranks of a small job send their records
-straight to each other, with the answer attached if it is short. A query then takes one flight.
+So once the first records have shown that all ranks follow this protocol, a small job uses non-blocking all-to-all
+calls for records and short answers. These take one flight each, and let a rank sleep while it waits.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from dmtl.runtime.links._clock import pause_polling, read_waiting_clock
 if TYPE_CHECKING:
     from mpi4py import MPI
 
-__all__ = ["ElsewhereError", "MpiCollective", "gather_contents", "gather_directly", "gather_records"]
+__all__ = ["ElsewhereError", "MpiCollective", "gather_contents", "gather_records"]
 
 MAX_TOTAL_BYTES = 2**28
 """The maximum total size in bytes of the answers of all ranks to one query."""
@@ -44,14 +44,13 @@ _LARGEST_COPY = 2**13
 """Answers of more bytes than this are views of one buffer, because copies would double the memory that a large job
 needs.
 """
-_PROTOCOL = "attached answers"
+_PROTOCOL = "direct answers"
 """A part of each digest. Change it whenever the MPI calls after a record change, as other releases would not match."""
 _FAILED = -1
-_GATHER_TAG = 7003
 _RECORD = struct.Struct("<qq")
 _MAX_DIRECT_RANKS = 32
 """In a larger job, a connection between each pair of ranks costs too much."""
-_MAX_ATTACHED_BYTES = 2**13
+_MAX_DIRECT_BYTES = 2**13
 
 
 class ElsewhereError(DmtlError):
@@ -78,25 +77,19 @@ class MpiCollective(Collective):
         """
         assert self._is_open, f"{topic} is asked after the ranks have agreed"
         digest = int.from_bytes(hashlib.sha256(f"{topic} {_PROTOCOL}".encode()).digest()[:7], "little")
-        if not self._is_direct:
-            digests, lengths = gather_records(self._comm, digest, len(fact))
-            self._check_records(topic, digest, digests, lengths)
-            self._is_direct = self.size <= _MAX_DIRECT_RANKS
-        if self._is_direct:
-            digests, lengths, attached_answers = self._swap_records(digest, len(fact), fact)
-            self._check_records(topic, digest, digests, lengths)
-            if max(lengths) <= _MAX_ATTACHED_BYTES:
-                return attached_answers
-        answers = gather_contents(self._comm, fact, lengths)
+        digests, lengths = self._swap_records(digest, len(fact))
+        self._check_records(topic, digest, digests, lengths)
+        self._is_direct = self.size <= _MAX_DIRECT_RANKS
+        answers = gather_contents(self._comm, fact, lengths, self._is_direct and max(lengths) <= _MAX_DIRECT_BYTES)
         return cast("list[bytes]", answers) if min(lengths) > _LARGEST_COPY else [*map(bytes, answers)]
 
-    def _swap_records(self, digest: int, length: int, fact: bytes = b"") -> tuple[list[int], list[int], list[bytes]]:
-        """Return the digest, the length and the attached answer of each rank. A malformed record has the digest 0."""
-        own_message = _RECORD.pack(digest, length) + (fact if length <= _MAX_ATTACHED_BYTES else b"")
-        messages = gather_directly(self._comm, own_message, _RECORD.size + _MAX_ATTACHED_BYTES)
-        records = [_RECORD.unpack_from(message) if len(message) >= _RECORD.size else (0, 0) for message in messages]
-        digests, lengths = zip(*records, strict=True)
-        return [*digests], [*lengths], [message[_RECORD.size :] for message in messages]
+    def _swap_records(self, digest: int, length: int) -> tuple[list[int], list[int]]:
+        """Return the digest and the length that each rank claims."""
+        if not self._is_direct:
+            return gather_records(self._comm, digest, length)
+        records = gather_contents(self._comm, _RECORD.pack(digest, length), [_RECORD.size] * self.size, is_direct=True)
+        digests, lengths = zip(*map(_RECORD.unpack, records), strict=True)
+        return [*digests], [*lengths]
 
     def _check_records(self, topic: str, digest: int, digests: Sequence[int], lengths: Sequence[int]) -> None:
         """Close the collective and raise the errors of ``exchange``, unless the records let all ranks go on."""
@@ -131,10 +124,7 @@ class MpiCollective(Collective):
         """Make the last query. With ``failed``, notify the other ranks that they must not wait for this one."""
         if self._is_open and failed:
             self._is_open = False
-            if self._is_direct:
-                self._swap_records(0, _FAILED)
-            else:
-                gather_records(self._comm, 0, _FAILED)
+            self._swap_records(0, _FAILED)
         elif self._is_open:
             self.compare_and_close(b"")
 
@@ -158,33 +148,9 @@ def gather_records(comm: MPI.Intracomm, first: int, second: int) -> tuple[list[i
     return table[:, 0].tolist(), table[:, 1].tolist()
 
 
-def gather_directly(comm: MPI.Intracomm, message: bytes, max_bytes: int) -> list[bytes]:
-    """Send ``message`` to all processes at once, and return that of each. The call is collective.
-
-    A message of more than ``max_bytes`` is not received, and counts as empty.
-    """
-    from mpi4py import MPI
-
-    from dmtl.runtime.mpi.shutdown import guard_collective_calls
-
-    buffers = {comm.rank: bytearray(message)}
-    status = MPI.Status()
-    start_time = read_waiting_clock()
-    with guard_collective_calls(comm):
-        requests = [comm.Isend(message, target, _GATHER_TAG) for target in range(comm.size) if target != comm.rank]
-        while len(buffers) < comm.size:
-            pause_polling(read_waiting_clock() - start_time)
-            for source in range(comm.size):
-                if source not in buffers and (match := comm.Improbe(source, _GATHER_TAG, status)) is not None:
-                    length = status.Get_elements(MPI.BYTE)
-                    buffers[source] = bytearray(length if length <= max_bytes else 0)
-                    if length <= max_bytes:
-                        requests.append(match.Irecv(buffers[source]))
-        MPI.Request.Waitall(requests)
-    return [bytes(buffers[source]) for source in range(comm.size)]
-
-
-def gather_contents(comm: MPI.Intracomm, content: bytes, lengths: Sequence[int]) -> list[memoryview]:
+def gather_contents(
+    comm: MPI.Intracomm, content: bytes, lengths: Sequence[int], is_direct: bool = False
+) -> list[memoryview]:
     """Gather the ``content`` of every rank as read-only views. All ranks pass the same, validated ``lengths``."""
     from dmtl.runtime.mpi.shutdown import guard_collective_calls
 
@@ -192,6 +158,14 @@ def gather_contents(comm: MPI.Intracomm, content: bytes, lengths: Sequence[int])
     buffer = np.zeros(total, np.uint8)  # A rank that sends less than it claims must not expose stale memory.
     if total:
         with guard_collective_calls(comm):
-            comm.Allgatherv(np.frombuffer(content, np.uint8), (buffer, (lengths, starts)))
+            own_bytes = np.frombuffer(content, np.uint8)
+            if is_direct:
+                own_layout = [len(content)] * comm.size, [0] * comm.size
+                request = comm.Ialltoallv((own_bytes, own_layout), (buffer, (lengths, starts)))
+                start_time = read_waiting_clock()
+                while not request.Test():
+                    pause_polling(read_waiting_clock() - start_time)
+            else:
+                comm.Allgatherv(own_bytes, (buffer, (lengths, starts)))
     view = buffer.data.toreadonly()
     return [view[start : start + length] for start, length in zip(starts, lengths, strict=True)]
