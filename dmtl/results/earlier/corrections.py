@@ -42,7 +42,7 @@ __all__ = [
     "list_corrections",
 ]
 
-CORRECTED_RUN = "an earlier release began this run. It goes on with the corrected estimator, so its figures may differ."
+CORRECTED_RUN = "an earlier version began this run. It goes on with the corrected estimator, so its figures may differ."
 """The beginning of a run's warning, which the sentences of its corrections follow."""
 _LOST_VOTES = "The checks of 'median-pull' could give a Byzantine minority most of the votes."
 PULL_CORRECTION = f"{CORRECTED_RUN} {_LOST_VOTES}"
