@@ -24,6 +24,10 @@ from benchmarks.speed.distant_hosts import read_curves
 ATTACK = "--algorithm laplacian:strength=auto --screen median --byzantine 20% --attack ipm"
 JOBS = {
     "attacked gossip on School, one process": (1, f"--data school --test 0.8 --topology random-regular:d=6 {ATTACK}"),
+    "gossip with a learnt strength, two ranks": (
+        2,
+        "--data synthetic --algorithm laplacian:strength=auto --rounds 3000 --eval-every 1000",
+    ),
     "diffusion, two ranks": (2, "--data synthetic --algorithm diffusion --rounds 20000 --eval-every 2000"),
     "the same with 100,000 parameters": (
         2,

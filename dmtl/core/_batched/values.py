@@ -74,6 +74,7 @@ MAX_ARRAY_BYTES = 2**19
 FUNCTIONS: dict[Any, Callable[..., Any]] = {}
 """The batched forms of numpy's functions, from ``functions.py``. Each takes the number of nodes first."""
 
+_PLAIN_LEAVES = frozenset((np.ndarray, float, int, bool))
 _PYTHON_NUMBERS = (bool, int, float)
 _PYTHON_ZEROS = {"b": False, "i": 0, "f": 0.0}
 _DIVISIONS = (np.true_divide, np.floor_divide, np.remainder)
@@ -652,7 +653,7 @@ def count_nodes(tree: Any) -> int:
     if issubclass(type(tree), PerNode):
         return int(tree._count_nodes())
     for part in list_children(tree) or ():
-        if nodes := count_nodes(part):
+        if type(part) not in _PLAIN_LEAVES and (nodes := count_nodes(part)):
             return nodes
     return 0
 
