@@ -14,6 +14,7 @@ from typing import Any
 __all__ = [
     "ARRAYS",
     "FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES",
+    "FIRST_FORMAT_WITH_ANY_NETWORK",
     "FIRST_FORMAT_WITH_AWAITED_NEWS",
     "FIRST_FORMAT_WITH_BEST_ALONE",
     "FIRST_FORMAT_WITH_BOUNDED_FITS",
@@ -22,6 +23,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_COMPETING_GRAPHS",
     "FIRST_FORMAT_WITH_COMPLEMENTS",
     "FIRST_FORMAT_WITH_EXACT_LOCAL",
+    "FIRST_FORMAT_WITH_FAIR_STREAMS",
     "FIRST_FORMAT_WITH_FILLED_PLACES",
     "FIRST_FORMAT_WITH_FULL_FORWARDING",
     "FIRST_FORMAT_WITH_HEEDED_SETTINGS",
@@ -52,7 +54,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 13
+FORMAT = 14
 """The format that this version writes."""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """Before this format, a rank of a large mixed model kept its nearest tasks and no common sample."""
@@ -144,6 +146,10 @@ FIRST_FORMAT_WITH_SCALED_PRIOR = 13
 """Before this format, the prior of 'empirical-bayes' treated all features alike."""
 FIRST_FORMAT_WITH_BOUNDED_FITS = 13
 """Before this format, only memory limited the mixed model's sample, whose summaries are part of a checkpoint."""
+FIRST_FORMAT_WITH_FAIR_STREAMS = 14
+"""Before this format, an open warm-up could outlast a stream, and the open step size of 'drom' could overshoot."""
+FIRST_FORMAT_WITH_ANY_NETWORK = 14
+"""Before this format, 'auto' chose the mixed model only for synchronous rounds on a fixed, undirected graph."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {
@@ -236,6 +242,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     11: {},
     12: {},
     13: {},
+    14: {},
 }
 """The value that each added setting had in all earlier formats.
 
@@ -270,5 +277,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
         "*.record.learnt_rows",
     ),
     13: ("*.feature_scales",),
+    14: (),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""
