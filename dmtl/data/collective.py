@@ -44,6 +44,8 @@ class Collective(ABC):
 
     delivers = False
     """Whether ``deliver`` works, because processes reach each other directly and no launcher sees the messages."""
+    survives_deaths = True
+    """Whether the job goes on after one of its processes has died."""
 
     def __init__(self, rank: int, size: int) -> None:
         """Store the index ``rank`` of this process and the number ``size`` of all processes."""

@@ -32,6 +32,7 @@ import numpy as np
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.data.collective import Collective
 from dmtl.runtime.links._clock import pause_polling, read_waiting_clock
+from dmtl.runtime.links.failures import is_fault_tolerant
 
 if TYPE_CHECKING:
     from mpi4py import MPI
@@ -65,6 +66,7 @@ class MpiCollective(Collective):
     def __init__(self, comm: MPI.Intracomm) -> None:
         """All ranks of ``comm`` take part."""
         super().__init__(comm.rank, comm.size)
+        self.survives_deaths = is_fault_tolerant()
         self._comm = comm
         self._is_open = True
         self._is_direct = False
