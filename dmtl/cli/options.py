@@ -60,7 +60,13 @@ class Sectioned(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments, in which an option may have the name that other programs give it."""
         valid_flags = {flag for param in self.params for flag in (*param.opts, *param.secondary_opts)}
-        return super().parse_args(ctx, replace_option_synonyms(args, valid_flags))
+        try:
+            return super().parse_args(ctx, replace_option_synonyms(args, valid_flags))
+        except click.NoSuchOption as error:
+            if error.option_name.startswith("--async") and "--transport" in valid_flags:
+                error.message += " Give --transport async under mpirun, or else --transport simulated-async."
+                error.possibilities = None
+            raise
 
     def get_help(self, ctx: click.Context) -> str:
         """Return the help, in which no name of a component is broken at its hyphen."""

@@ -1,9 +1,9 @@
 """``dmtl show``: the manual page of a component, made from its docstring and settings.
 
-The page is the component's docstring. Its first line is a sentence on the purpose, below which an example is printed.
-Then come the problem, the update in the symbols of the paper, the differences from the paper, the message, and the
-source. Formulas are plain text, such as ``x_k+ = x_k - mu grad f_k(x_k)``, which the site typesets. Other facts, such
-as a proven bound or the units of settings, are members of the class.
+The page is the component's docstring. Its first line is a sentence on the purpose, below which an example and the
+settings are printed. Then come the problem, the update in the symbols of the paper, the differences from the paper, the
+message, and the source. Formulas are plain text, such as ``x_k+ = x_k - mu grad f_k(x_k)``, which the site typesets.
+Other facts, such as a proven bound or the units of settings, are members of the class.
 """
 
 from __future__ import annotations
@@ -136,7 +136,7 @@ def format_example(page: Page) -> str:
 
 
 def _print_manual_page(page: Page) -> None:
-    """Print a component's purpose, example, definition, settings and properties."""
+    """Print a component's purpose, example, settings, properties and definition."""
     click.secho(f"{page.name} ({page.kind})", bold=True)
     purpose, _, definition = page.doc.partition("\n\n")
     click.echo(f"\n{rewrap_docstring(purpose, get_line_width())}" if purpose else "")
@@ -146,11 +146,13 @@ def _print_manual_page(page: Page) -> None:
         )
     click.echo()
     print_table("", [("example", format_example(page))])
-    click.echo(f"\n{rewrap_docstring(definition, get_line_width())}\n" if definition else "")
+    click.echo()
     if rows := [_format_setting(setting) for setting in page.settings if not _is_for_earlier_formats(page, setting)]:
         print_table("settings", rows)
         click.echo()
     print_table("", [*list_properties(page), ("source", get_import_path(page.kind, page.name))])
+    if definition:
+        click.echo(f"\n{rewrap_docstring(definition, get_line_width())}")
 
 
 def _find_recommendation(page: Page) -> str:

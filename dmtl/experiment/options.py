@@ -253,7 +253,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "--link",
             metavar="SPEC",
             help="Simulate lost and late messages, as in drop=0.3: drop=PROBABILITY, age=ROUNDS, delay=SECONDS, "
-            "jitter=SECONDS.",
+            "jitter=SECONDS. For asynchronous ranks add --transport async, or simulated-async without mpirun.",
         ),
         click.option(
             "--split",
@@ -295,7 +295,8 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option(
             "--transport",
             type=click.Choice(["auto", "sync", "async", "simulated", "simulated-async"]),
-            help="How ranks exchange messages. Default: sync under mpirun, otherwise simulated.",
+            help="How ranks exchange messages. Asynchronous ranks need async under mpirun, or else simulated-async. "
+            "Default: sync under mpirun, otherwise simulated.",
         ),
         click.option(
             "--sums",

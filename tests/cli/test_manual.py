@@ -69,7 +69,7 @@ def test_every_component_has_a_page_with_a_summary_and_all_settings(kind):
         purpose, _, definition = page.doc.partition("\n\n")
         places = [
             " ".join(text.split()).index(" ".join(part.split()))
-            for part in (purpose, format_example(page), definition, get_import_path(kind, name))
+            for part in (purpose, format_example(page), get_import_path(kind, name), definition)
             if part
         ]
         assert places == sorted(places), name

@@ -87,7 +87,7 @@ def check(as_json: bool, b: int | None, hosts: int, **flags: Any) -> None:
 @click.option("-n", "--ranks", "--nodes", type=int, help="Number of ranks. Default: what SPEC determines, or else 8.")
 @click.option("--weights", default="auto", show_default=True, help="Mixing weights.")
 @click.option("--seed", type=int, default=0, show_default=True, help="Seed of a random graph.")
-@click.option("--draw", metavar="FILE", help="Draw the graph into a PNG, SVG or PDF file.")
+@click.option("--draw", "--out", "draw", metavar="FILE", help="Draw the graph into a PNG, SVG or PDF file.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def topology(spec: str, ranks: int | None, weights: str, seed: int, draw: str | None, as_json: bool) -> None:
     """Show the properties of a topology, and draw it."""

@@ -192,7 +192,8 @@ def summary(run_folder: str, all_tasks: bool, as_json: bool) -> None:
 
 @click.command()
 @click.argument("run_folder", metavar="RUN")
-@click.option("--data", metavar="PATH", required=True, help="Table or folder with the new rows; columns match by name.")
+@click.argument("table", default="", required=False)
+@click.option("--data", default="", metavar="PATH", help="The same as TABLE.")
 @click.option("--task", default="", metavar="NAME", help="Task of all rows. Default: the column that names it.")
 @click.option("--out", default="", metavar="FILE", help="CSV file for the predictions. Default: standard output.")
 @click.option("--encoding", default="utf-8", show_default=True, help="Encoding of a text file.")
@@ -215,21 +216,26 @@ def predict(
     keep: str = "",
     interval: float | None = None,
     conformal: bool = False,
+    table: str = "",
 ) -> None:
     """Predict new rows with the models of a finished run.
 
-    A task that was not in a run of 'dmtl fit' is predicted by the population model.
+    TABLE is a file or folder with the new rows, whose columns match by name. A task that was not in a run of 'dmtl fit'
+    is predicted by the population model.
 
     New rows may have codes or value labels. A text that could be either is refused, unless other cells of its column
     decide. A file with other codes for the same labels is matched by label.
 
     \b
-      dmtl predict model --data new.csv --interval 0.9
+      dmtl predict model new.csv --interval 0.9
     """
     from dmtl.cli.predict import print_predictions
 
+    if bool(table) == bool(data):
+        problem = f"Both {table} and --data {data} name" if table else "Neither TABLE nor --data names"
+        raise click.UsageError(f"{problem} the new rows. Give one table, as in: dmtl predict RUN new.csv")
     _guard_run_code(run_folder, trust_code)
-    print_predictions(run_folder, data, task, out, encoding, keep, interval, conformal)
+    print_predictions(run_folder, table or data, task, out, encoding, keep, interval, conformal)
 
 
 @click.command()
