@@ -53,7 +53,7 @@ whereas here each rank screens the models of its neighbours, so equal names do n
 FORMS = {"trace-norm:form=asynchronous": "Baytas"}
 """A form of a method -> the first author of its paper, which is not the first source of the method."""
 _CITATION = re.compile(
-    r"^(?P<first>(?:[A-Z]\. |Di )?[A-Z][a-z]\w*)(?:, [A-Z][\w -]+?)*?(?: and (?P<last>[A-Z][\w -]+?)| et al\.), "
+    r"^(?P<first>(?:[A-Z]\. |Di |El )?[A-Z][a-z]\w*)(?:, [A-Z][\w -]+?)*?(?: and (?P<last>[A-Z][\w -]+?)| et al\.), "
     r"(?P<rest>(?s:.*?))(?<![\d.:])(?P<year>(?:19|20)\d\d)(?![\d.]\d)|"
     r"^(?P<single>[A-Z][a-z]\w*), \"(?s:.*?)(?P<single_year>(?:19|20)\d\d)",
     re.MULTILINE,
@@ -64,8 +64,17 @@ def cite(page: Page, author: str = "") -> str:
     """Return the first source of a method, or that of an author, as a link where its number is known."""
     sources = page.doc[page.doc.rfind("\nMessage") + 1 :]
     citation = next((each for each in _CITATION.finditer(sources) if each[0].startswith(author)), None)
-    if citation is None:
-        return ""
+    return format_citation(citation) if citation else ""
+
+
+def cite_last_paragraph(page: Page) -> str:
+    """Return the source with which the last paragraph of a description begins, or an empty string."""
+    citation = _CITATION.match(page.doc.rpartition("\n\n")[2])
+    return format_citation(citation) if citation else ""
+
+
+def format_citation(citation: re.Match[str]) -> str:
+    """Return the authors and the year of a source, as a link where its number is known."""
     first = citation["first"] or citation["single"]
     is_pair = citation[0].startswith(f"{first} and ")
     authors = first if citation["single"] else f"{first} and {citation['last']}" if is_pair else f"{first} et al."

@@ -1,0 +1,149 @@
+"""Write docs/screens.md from the docstrings of screens and attacks: ``python docs/site/screens.py``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+from papers import cite_last_paragraph
+
+from dmtl.cli._docstrings import Page, read_page
+from dmtl.cli.show import KNOWLEDGE, read_knowledge
+from dmtl.experiment.registry import list_component_names
+
+PAGE = """\
+# Screens and attacks
+
+A *screen* takes the place of the average of a rank's own vector and those of its neighbours. In this example the first
+row is the rank's own, and the last comes from an attacker:
+
+```python
+import numpy as np
+from dmtl.screens import Average, Median
+
+rows = np.array([[1.0, 2.0], [1.2, 1.8], [0.9, 2.1], [1.1, 2.2], [50.0, -50.0]])
+weights = np.full(5, 0.2)
+for screen in Average(), Median():
+    print(screen(rows, weights, memory=(), task=None, view=None).value)
+```
+
+```text
+[10.84 -8.38]
+[1.1 2. ]
+```
+
+Some other screens also need a state, the rank's task or its view of the graph, which a run supplies.
+
+## What to try first
+
+Begin with the screens `median` and `trimmed-mean`, and compare them with the undefended `average`. `--screen auto`
+[chooses a defence](experiments.md#byzantine-ranks) for you.
+
+The attack `sign-flip` shows whether a defence works at all. `alie` and `ipm` are the usual tests of the literature, and
+`hug` shows what an attacker can do who knows its victims' rows. Attack the methods `auto` and `empirical-bayes` by
+`forge`. An attack that is rejected outright says little about a defence, so try several:
+
+```
+dmtl study --data exam --tasks 0-9 --test 0.8 --topology random-regular:d=6 --algorithm laplacian:strength=auto \\
+    --byzantine 20% --over screen=average,median --over attack=sign-flip,alie,hug
+```
+
+`dmtl show NAME` has the settings, the exact rule and all sources. The tables name the first source, which for some rows
+gave only a part of the rule or the model of the attacker.
+
+## Screens
+
+The column *neighbours* says how many neighbours a rank needs for the screen to withstand b Byzantine ones in one
+round. A plain b means that all may be Byzantine, since the screen limits their pull or tests their loss. A dash means
+that the rule withstands none by itself. Only a few screens have a
+[guarantee over a whole run](how-it-works.md#what-is-guaranteed).
+
+|screen|rule|neighbours|paper|
+|-|-|-|-|
+{screens}
+
+A *pre-screen* changes the messages before a screen combines them, as in `--screen nnm+median`.
+
+|pre-screen|rule|neighbours|paper|
+|-|-|-|-|
+{pre_screens}
+
+## Attacks
+
+An attacker knows only *itself*, or also its neighbours' *messages* of the current round, or *everything*: these
+messages, the graph, the screen and the data of all ranks. The table holds for the default settings.
+`dmtl list poisons` names the attacks that falsify rows instead of messages, such as `label-flip`.
+
+|attack|message|knows|paper|
+|-|-|-|-|
+{attacks}
+"""
+SHORT_KNOWLEDGE = {KNOWLEDGE["own"]: "itself", KNOWLEDGE["rushing"]: "messages", KNOWLEDGE["omniscient"]: "everything"}
+BUDGETS = (1, 2, 3, 4)
+MAX_NEIGHBOURS = 64
+
+
+def count_neighbours(page: Page, byzantine: int) -> int:
+    """Return the fewest neighbours with which a rule withstands that many Byzantine ones, or 0 if it never does."""
+    budget = {setting.name: byzantine for setting in page.settings if setting.name in ("b", "f")}
+    rule = page.component(**{**page.component.example, **budget})
+    counts = range(max(byzantine, rule.least_neighbours()), MAX_NEIGHBOURS)
+    return next((count for count in counts if rule.capacity(count) >= byzantine), 0)
+
+
+def describe_neighbours(page: Page) -> str:
+    """Return the neighbours that a rule needs, as a formula in the number b of Byzantine ones."""
+    counts = [count_neighbours(page, byzantine) for byzantine in BUDGETS]
+    if not any(counts):
+        return "\N{EN DASH}"
+    factor = counts[1] - counts[0]
+    extra = counts[0] - factor
+    if extra < 0 or counts != [factor * byzantine + extra for byzantine in BUDGETS]:
+        return f"{counts[0]} for b = 1, {counts[1]} for b = 2"
+    multiple = "b" if factor == 1 else f"{factor}b"
+    return f"{multiple} + {extra}" if extra else multiple
+
+
+def describe_knowledge(page: Page) -> str:
+    """Return what an attacker knows, in the short terms of the page."""
+    knowledge = read_knowledge(page)
+    return SHORT_KNOWLEDGE.get(knowledge, knowledge)
+
+
+def describe_rule(page: Page) -> str:
+    """Return the first line of a description, without a heading that only repeats the name."""
+    heading, _, rule = page.summary.partition(": ")
+    if heading.lower().replace(" ", "-") != page.name:
+        return page.summary
+    return rule[0].upper() + rule[1:]
+
+
+def name_paper(page: Page) -> str:
+    """Return the first source of a component, or say that it has none."""
+    if paper := cite_last_paragraph(page):
+        return paper
+    if not re.search(r"\n(A direct construction|There is no paper|Ours\.)", page.doc):
+        raise ValueError(f"{page.name!r} names no source. End its docstring with a citation, or with 'Ours.'")
+    return "ours"
+
+
+def write_rows(kind: str, describe_needs: Callable[[Page], str]) -> str:
+    """Return the rows of the table of one kind of component."""
+    pages = (read_page(kind, name) for name in list_component_names(kind))
+    return "\n".join(
+        f"|`{page.name}`|{describe_rule(page)}|{describe_needs(page)}|{name_paper(page)}|" for page in pages
+    )
+
+
+def write_page() -> str:
+    """Return the text of the page."""
+    return PAGE.format(
+        screens=write_rows("screen", describe_neighbours),
+        pre_screens=write_rows("pre-screen", describe_neighbours),
+        attacks=write_rows("attack", describe_knowledge),
+    )
+
+
+if __name__ == "__main__":
+    (Path(__file__).parents[1] / "screens.md").write_text(write_page(), "utf-8")
