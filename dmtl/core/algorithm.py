@@ -354,7 +354,7 @@ class Algorithm(Method, Generic[S]):
         """Return the vectors (k_out, d) that the targets read as these ``models`` (k_out, d). Attacks use it."""
         return models
 
-    def _finish(self, state: S, task: Task) -> S:
+    def _finish(self, state: S, task: Task, view: View) -> S:
         """Return the final state of a run that ends now, even early. It is ``state`` itself if no work is left."""
         return state
 

@@ -60,7 +60,7 @@ class LastStepClock(Observer):
         # The step is pure, and its result is dropped. A failure on these early models must not end the run.
         with watch_last_steps(nullcontext), suppress(ArithmeticError, ValueError):
             for node, state in sample:
-                node.algorithm._finish(state.model, node.task)
+                node.algorithm._finish(state.model, node.task, state.view)
             self._seconds = monotonic() - start_time
             self._report_progress()
 

@@ -328,11 +328,12 @@ class Runner:
         return outcome._replace(cut_off=self._is_cut_off(), influences=influences)
 
     def _finish_models(self) -> bool:
-        """Personalise the models if the run has ended before its last round, and return whether any has changed."""
-        if not self.plan.config.personalise:
+        """Finish the models if the run has ended before its last round, and return whether any has changed."""
+        if not (self.plan.config.personalise or self.plan.config.seconds):
             return False
         models = [
-            node.algorithm._finish(state.model, node.task) for node, state in zip(self.nodes, self.states, strict=True)
+            node.algorithm._finish(state.model, node.task, state.view)
+            for node, state in zip(self.nodes, self.states, strict=True)
         ]
         pairs = list(zip(self.states, models, strict=True))
         if all(state.model is model for state, model in pairs):

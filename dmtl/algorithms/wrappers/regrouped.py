@@ -216,13 +216,13 @@ class Regrouped(Wrapped[Any]):
         method, model = self._get_reported_attempt(state)
         return (state.x[None], np.ones(1)) if model is None else method.predictors(model)
 
-    def _finish(self, state: Any, task: Task) -> Any:
+    def _finish(self, state: Any, task: Task, view: View) -> Any:
         """Let the reported attempt do its final work, and return the state with the resulting model."""
         method, model = self._get_reported_attempt(state)
         if not isinstance(state, State):
-            return method._finish(model, task)
+            return method._finish(model, task, view)
         attempt = state.kept or state.running
-        if attempt is None or model is None or (final_state := method._finish(model, task)) is model:
+        if attempt is None or model is None or (final_state := method._finish(model, task, view)) is model:
             return state
         attempt = attempt._replace(model=final_state)
         return (

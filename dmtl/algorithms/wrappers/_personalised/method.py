@@ -138,9 +138,9 @@ class Personalised(Wrapped[State]):
             x = inner.x
             is_finished = False
         state = State(x, inner, models, has_arrived, sends_models, is_finished, first_models)
-        return self._finish(state, task) if view.round + 1 >= self.rounds or self.inner.done(inner) else state
+        return self._finish(state, task, view) if view.round + 1 >= self.rounds or self.inner.done(inner) else state
 
-    def _finish(self, state: State, task: Task) -> State:
+    def _finish(self, state: State, task: Task, view: View) -> State:
         """Return the finished state, whose model is personalised unless ``skips_last_step`` is true."""
         if state.is_finished:
             return state
