@@ -44,6 +44,7 @@ class Purpose(enum.IntEnum):
     START = 14
     SHIFT = 15
     COMPRESSION = 16
+    RELAY = 17
 
 
 def make_rng(seed: int, purpose: Purpose, rank: int = NETWORK, round: int = 0) -> np.random.Generator:

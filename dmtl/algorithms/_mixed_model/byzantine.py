@@ -167,7 +167,6 @@ class ByzantineGossip(Gossip):
         if self.conduct.relay == "honest":
             return super().send(state, view)
         slots = self.session.schedule.slots
-        width = len(state.x)
         if self.conduct.relay != "equivocate":
             withheld_origins = self.forgeries[0].withheld if self.forgeries[0] else frozenset()
             relayed_records = tuple(
@@ -177,15 +176,15 @@ class ByzantineGossip(Gossip):
                 or (self.conduct.relay == "select" and record.origin not in withheld_origins)
             )
             message = self.pack(
-                Store(self.session.codec, relayed_records).choose(len(relayed_records), slots, view.round), width
+                Store(self.session.codec, relayed_records).choose(len(relayed_records), slots, view.round), state
             )
             return np.broadcast_to(message, (len(view.targets), *message.shape))
         own_records = [record for record in state.store.records if record.origin == view.rank]
         next_records = state.store.choose(state.sent, slots, view.round)
-        messages = np.empty((len(view.targets), *self.pack([], width).shape), self.session.codec.dtype)
+        messages = np.empty((len(view.targets), *self.pack([], state).shape), self.session.codec.dtype)
         for index in range(len(view.targets)):
             hidden_records = own_records[1 - index % 2 :: 2]
-            messages[index] = self.pack([record for record in next_records if record not in hidden_records], width)
+            messages[index] = self.pack([record for record in next_records if record not in hidden_records], state)
         return messages
 
     def summarise_subset(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:

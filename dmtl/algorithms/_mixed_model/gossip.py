@@ -3,6 +3,17 @@
 A record holds a task's authenticated summaries, one for each subset of its rows: all rows, the complete rows, and those
 outside each fold. A pass is the rounds in which one record of each task spreads. A slot is the room for one record in a
 message.
+
+Theory of operation
+-------------------
+A fit depends on the set of records, and not on their order or path. So with asynchronous ranks, changing links or few
+rounds, a rank ends a pass as soon as it holds all its records, and the planned round is only a deadline. The last pass
+stays open until the rank ends, so that late records and proofs of equivocation still count.
+
+An asynchronous rank may end once its targets need nothing more. Its *readiness* is 0 while it lacks a record or has yet
+to relay one, and otherwise 1 more than the least of its sources. If all sources have sent r, all ranks up to r links
+upstream hold every record. These include the targets if r is 1 on an undirected graph, or the diameter on a directed
+one. A liar can keep a rank until the last round, but cannot make it end while it lacks a record.
 """
 
 from __future__ import annotations
@@ -26,6 +37,7 @@ from dmtl.algorithms._relay.store import Store
 from dmtl.core._inference import EffectRow, Inference
 from dmtl.core._joint import GatherHashes, JointRounds, Member
 from dmtl.core._summary import Summary
+from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Algorithm, Block, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["Gossip"]
@@ -49,8 +61,10 @@ class Gossip(Algorithm[State]):
         return ""
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return the shape of a message, which has enough vectors for one record in each slot."""
-        return ceil(self.session.schedule.slots * self.session.codec.record_words / task.dim), task.dim
+        """Return the shape of a message, which has enough vectors for one record in each slot, and any readiness."""
+        schedule = self.session.schedule
+        record_vectors = ceil(schedule.slots * self.session.codec.record_words / task.dim)
+        return record_vectors + bool(schedule.needed_readiness), task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the model of learning alone, with the rank's own first summary."""
@@ -66,19 +80,24 @@ class Gossip(Algorithm[State]):
         has_complete = any(subset.kind == "complete" for subset in session.subsets)
         complete_inference = NO_INFERENCE._replace(own_model=np.zeros(0)) if has_complete else None
         fold_models = np.array(local_fold_models) if local_fold_models else None
-        return State(
-            local_models[0], store, 0, 0, np.ones(len(view.sources)), 0.0, NO_INFERENCE, complete_inference, fold_models
-        )
+        trust = np.ones(len(view.sources))
+        readiness = np.zeros(1 + len(view.sources), x0.dtype) if session.schedule.needed_readiness else None
+        return State(local_models[0], store, 0, 0, trust, 0.0, NO_INFERENCE, complete_inference, fold_models, readiness)
 
     def send(self, state: State, view: View) -> Block:
         """Send the same records to all neighbours."""
-        message = self.pack(state.store.choose(state.sent, self.session.schedule.slots, view.round), len(state.x))
+        schedule = self.session.schedule
+        turn = view.round
+        if schedule.limit and len(state.store.records) > schedule.slots:  # A periodic reader would miss some for ever.
+            turn = int(make_rng(view.seed, Purpose.RELAY, view.rank, view.round).integers(2**31))
+        message = self.pack(state.store.choose(state.sent, schedule.slots, turn), state)
         # ``np.broadcast_to`` would take as long as the rest of this method.
         return np.ndarray((len(view.targets), *message.shape), message.dtype, message, strides=(0, *message.strides))
 
-    def pack(self, records: list[Record], width: int) -> Block:
-        """Return a message (f, ``width``) that holds these records."""
-        return self.session.codec.pack(records, self.session.schedule.slots, width)
+    def pack(self, records: list[Record], state: State) -> Block:
+        """Return a message (f, d) that holds these records. That of an asynchronous rank ends with its readiness."""
+        message = self.session.codec.pack(records, self.session.schedule.slots, len(state.x))
+        return message if state.readiness is None else np.vstack((message, np.full_like(state.x, state.readiness[0])))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Store the new authentic records, and fit the population at the end of a pass."""
@@ -91,10 +110,35 @@ class Gossip(Algorithm[State]):
         state = state._replace(store=state.store.add(new_records) if new_records else state.store, sent=sent_count)
         # A rank that returns after its death skips the passes that it has missed.
         passes = schedule.count_passes_ending(view.round)
-        if passes <= state.passes:
-            return state
-        conclusions = session.fit_all_subsets(view.rank, state.store.records, passes)
+        if schedule.limit:
+            whole_passes = session.count_whole_passes(view.rank, state.store)
+            is_ending = view.round + 1 >= max(schedule.limit, schedule.rounds)
+            if state.readiness is not None:
+                readiness = state.readiness.copy()
+                np.fmax(readiness[1:], inbox.messages[:, -1, 0], out=readiness[1:], where=inbox.age >= 0)
+                is_ready = whole_passes == schedule.passes and sent_count == len(state.store.records)
+                is_ending |= is_ready and readiness.min() >= schedule.needed_readiness
+                readiness[0] = 1 + readiness[1:].min(initial=schedule.needed_readiness) if is_ready else 0
+                state = state._replace(readiness=readiness)
+            passes = schedule.passes if is_ending else min(max(passes, whole_passes), schedule.passes - 1)
+        if passes > state.passes:
+            state = self._fit_store(state, passes, task, view)
+        return self._finish(state, task, view) if view.round + 1 == schedule.limit else state
+
+    def _fit_store(self, state: State, passes: int, task: Task, view: View) -> State:
+        conclusions = self.session.fit_all_subsets(view.rank, state.store.records, passes)
         return self.end_pass([Member(self, task, view)], [state], passes, conclusions)[0]
+
+    def _finish(self, state: State, task: Task, view: View) -> State:
+        """Fit the records that have arrived in a run that is cut short. They are kept, so that it can be resumed."""
+        if state.passes >= self.session.schedule.passes:
+            return state
+        fitted_state = self._fit_store(state, self.session.schedule.passes, task, view)
+        return fitted_state._replace(store=state.store, sent=state.sent, passes=state.passes)
+
+    def done(self, state: State) -> bool:
+        """Return whether an asynchronous rank has ended its last pass. Synchronous ranks take all their rounds."""
+        return state.readiness is not None and state.passes >= self.session.schedule.passes
 
     def end_pass(
         self,

@@ -35,8 +35,8 @@ class MixedModel(Method):
 
     With random=COLUMNS and robust=false it is the classical model of lme4, with an unstructured S.
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial'; their l2 and batch have no effect.
-    The number of rounds follows from the graph. It gives effects, standard errors and the tasks that do not fit: see
-    'dmtl summary'.
+    The number of rounds follows from the graph, and asynchronous ranks end once they are done. A run that is cut short
+    fits what has arrived. It gives effects, standard errors and the tasks that do not fit: see 'dmtl summary'.
 
     Byzantine ranks: impossible summaries are rejected, overweight ones are cut to the upper quartile, and outlying or
     colluding ones lose weight. docs/auto.md explains them, and SECURITY.md what a summary discloses.
@@ -67,7 +67,7 @@ class MixedModel(Method):
     trust_majority: bool = True
     """whether a rank believes a majority that nothing contradicts; false: only as far as its own rows confirm it"""
 
-    needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED | Needs.LIKELIHOOD
+    needs: ClassVar[Needs] = Needs.UNSCREENED | Needs.LIKELIHOOD
     planned_rounds: ClassVar[int] = 1  # This is a minimum. The planner counts the rounds on the graph.
     self_contained: ClassVar[bool] = True
     _sharing: ClassVar[Sharing] = Sharing.SEALED_SUMMARIES
@@ -99,13 +99,14 @@ class Auto(EmpiricalBayes):
     summaries=false, with its own settings directions or folds, for more than 400 parameters, where half of the tasks
     have fewer rows than their 50 or more features and rely on a few of these, for a likelihood of your own, where most
     sites are too small to share a summary, and with options that concern rounds of models: a screen, compression,
-    --stop, too few --rounds, a time-varying graph, asynchronous ranks, or ranks that join at any time. The settings
-    random, robust, nearest and certify ask for 'mixed-model'.
+    --stop, or ranks that join at any time. It is also chosen where a changing graph or asynchronous ranks would need
+    over 100 GB of messages to relay the summaries. The settings random, robust, nearest and certify ask for
+    'mixed-model'.
     'empirical-bayes' gets sealed=true wherever it can have that. Neural networks, your own loops, and
     your own losses without a likelihood get 'median-pull'.
 
-    On a directed graph linear models get 'laplacian:strength=auto', and counts 'diffusion', both with a screen
-    and --personalise. These give no effects or intervals. Tasks that allow neither get 'median-pull'.
+    On a directed graph 'laplacian:strength=auto' takes the place of 'empirical-bayes', or 'diffusion' for counts, both
+    with a screen and --personalise. These give no effects or intervals. Tasks that allow neither get 'median-pull'.
 
     For a neural network, up to 25 ranks try the step sizes 0.001, 0.003, 0.007 and 0.015 in short trials. Their median
     vote decides, or with trust_majority=false the smallest. Where the targets differ far more between tasks than within

@@ -31,6 +31,7 @@ from dmtl.algorithms._mixed_model.subsets import Subset
 from dmtl.algorithms._relay.schedule import Schedule
 from dmtl.algorithms._relay.seal import Author
 from dmtl.algorithms._relay.selection import Selection
+from dmtl.algorithms._relay.store import Store
 from dmtl.core._inference import MAX_POPULATION_BYTES
 from dmtl.core._summary import Summary
 from dmtl.core.errors import CompatibilityError
@@ -136,6 +137,12 @@ class Session:
         """Return the authentic records with new headers in a rank's ``inbox``, of the tasks that the rank keeps."""
         slots = self.codec.unpack(inbox, self.schedule.slots)
         return self.codec.read_new(slots, self.selection.find_kept(rank), range(self.schedule.passes), known_headers)
+
+    def count_whole_passes(self, rank: int, store: Store[Record]) -> int:
+        """Return the number of passes, from the first on, of which a rank's ``store`` holds all announced records."""
+        expected_count = len(self.selection.find_kept(rank) - self.withholding)
+        passes = self.schedule.passes
+        return next((number for number in range(passes) if store.origin_counts[number] < expected_count), passes)
 
     def find_reachable_tasks(self, rank: int) -> frozenset[int]:
         """Return the tasks that a rank keeps and whose records can reach it despite the ``droppers``."""

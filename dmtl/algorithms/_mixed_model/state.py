@@ -41,6 +41,8 @@ class State(NamedTuple):
     """
     fold_models: Mat | None = None
     """(folds, d) The model that has learnt from the rows outside each fold."""
+    readiness: Vec | None = None
+    """(1 + k,) The readiness of an asynchronous rank, and the highest that each neighbour has sent; see ``gossip``."""
 
     @property
     def relation(self) -> Vec:

@@ -14,9 +14,10 @@ from dmtl._mixed.population import MANY_PARAMETERS
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._relay.selection import Selection, find_nearest
 from dmtl.network.conditions import Conditions
+from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.weights import Links
 
-__all__ = ["TURNS", "Schedule", "count_hops", "count_passes", "plan_schedule"]
+__all__ = ["TURNS", "Schedule", "count_hops", "count_passes", "plan_deadlines", "plan_schedule"]
 
 INBOX_BYTES = 2**21
 """The limit on the bytes that a rank receives in a round. Beyond it, the relay takes more rounds instead."""
@@ -48,6 +49,10 @@ class Schedule(NamedTuple):
     """Further rounds of the first pass, until all ranks have joined and all splits have healed."""
     is_joint: bool = False
     """Whether a process relays for all its ranks; see ``flooding``."""
+    limit: int = 0
+    """The rounds of the run if a pass ends as soon as a rank holds all its records, and otherwise 0."""
+    needed_readiness: int = 0
+    """The readiness at which an asynchronous rank ends, or 0 in synchronous rounds; see ``_mixed_model.gossip``."""
 
     @property
     def rounds(self) -> int:
@@ -96,15 +101,14 @@ def plan_schedule(
     """
     links = selection.links
     kept_count = selection.count
-    inbox_bytes = INBOX_BYTES if is_former else min(INBOX_BYTES, ALL_INBOX_BYTES // links.size)
     depth = _estimate_depth(links, selection.reach)
     loss_rate = max(
         conditions.link.drop, INACTIVE_SHARE * has_changing_links, conditions.link.age / (conditions.link.age + 1)
     )
     wanted_slots = ceil(kept_count / (2 if loss_rate else TURNS))
-    slots = max(min(wanted_slots, inbox_bytes // (record_bytes * max(int(np.median(links.degree)), 1))), 1)
+    slots = min(wanted_slots, _count_affordable_slots(links, record_bytes, is_former))
     turns = ceil(kept_count / slots)
-    if links.degree.max(initial=0) <= 2 and not loss_rate and not conditions.unreliable:
+    if links.degree.max(initial=0) <= 2 and not (loss_rate or conditions.unreliable or links.directed):
         slots = min(slots, 3)  # On a ring, two new records arrive in a round, so none has to wait.
         turns = 2 if slots > 1 else 1 + 2 * depth
     elif depth <= 1 and not loss_rate:  # Records come straight from their authors, and are relayed only to expose lies.
@@ -115,10 +119,36 @@ def plan_schedule(
         loss_rate = min(loss_rate, MAX_LOSS_RATE)
         repetitions = hops * loss_rate / (1 - loss_rate) + log(MISS_PROBABILITY) / log(loss_rate)
         period += ceil(turns * passes * repetitions) + depth * conditions.link.age
-    delay = max([*conditions.joins.values(), *(split.end for split in conditions.splits)], default=0)
-    if delay:
-        delay += turns * depth
-    return Schedule(slots, passes, period, delay)
+    delay = _find_last_outage(conditions)
+    return Schedule(slots, passes, period, delay and delay + turns * depth)
+
+
+def plan_deadlines(
+    selection: Selection, passes: int, record_bytes: int, conditions: Conditions, changing: ChangingGraph | None
+) -> Schedule:
+    """Return the schedule for a ``changing`` graph, or without one for asynchronous ranks.
+
+    A neighbour reads only some messages, so each holds the rank's whole store if there is room. A pass then gets twice
+    the time that flooding takes. If a message holds only a share of the store, it gets that much longer.
+    """
+    links = selection.links
+    slots = min(passes * selection.count, _count_affordable_slots(links, record_bytes))
+    depth = _estimate_depth(links, selection.reach)
+    flooding_rounds = changing._count_flooding_rounds() if changing else 2 * depth + max([1, *conditions.slow.values()])
+    arriving_share = (1 - min(conditions.link.drop, MAX_LOSS_RATE)) * slots / (passes * selection.count)
+    period = ceil((2 * flooding_rounds - log(MISS_PROBABILITY)) / arriving_share)
+    needed_readiness = 0 if changing else max(depth * links.directed, 1)
+    return Schedule(slots, passes, period, _find_last_outage(conditions), needed_readiness=needed_readiness)
+
+
+def _count_affordable_slots(links: Links, record_bytes: int, is_former: bool = False) -> int:
+    inbox_bytes = INBOX_BYTES if is_former else min(INBOX_BYTES, ALL_INBOX_BYTES // links.size)
+    return max(inbox_bytes // (record_bytes * max(int(np.median(links.degree)), 1)), 1)
+
+
+def _find_last_outage(conditions: Conditions) -> int:
+    """Return the round by which all ranks have joined and all splits have healed."""
+    return max([*conditions.joins.values(), *(split.end for split in conditions.splits)], default=0)
 
 
 def _estimate_depth(links: Links, nearest_count: int) -> int:

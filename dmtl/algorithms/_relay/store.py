@@ -37,6 +37,13 @@ class Store(Generic[R]):
         """The headers of all records."""
         return frozenset(record.header for record in self.records)
 
+    @cached_property
+    def origin_counts(self) -> Counter[int]:
+        """The number of ranks from which the store holds a record, by pass."""
+        return Counter(
+            pass_number for _, pass_number in {(record.origin, record.pass_number) for record in self.records}
+        )
+
     def add(self, records: Iterable[R]) -> Store[R]:
         """Return a store with the further ``records``.
 

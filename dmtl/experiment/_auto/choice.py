@@ -17,6 +17,7 @@ from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.schedules import check_schedule
+from dmtl.core.task import Task
 from dmtl.experiment._auto._step_size import choose_step_size
 from dmtl.experiment._auto.mixed_setup import try_mixed_model
 from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, has_sparse_models, plan_empirical_bayes
@@ -27,7 +28,12 @@ from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.registry import find_component
 from dmtl.experiment.specs import Given
 from dmtl.experiment.stages.data import GivenTasks
-from dmtl.formats.table import FIRST_FORMAT_WITH_LASTING_PULL, FIRST_FORMAT_WITH_SUMMARIES, FIRST_FORMAT_WITH_TRUST
+from dmtl.formats.table import (
+    FIRST_FORMAT_WITH_ANY_NETWORK,
+    FIRST_FORMAT_WITH_LASTING_PULL,
+    FIRST_FORMAT_WITH_SUMMARIES,
+    FIRST_FORMAT_WITH_TRUST,
+)
 from dmtl.tasks._cnn import CNN
 from dmtl.tasks.linear import LinearTask
 from dmtl.tasks.mlp import MLP
@@ -47,9 +53,8 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
     """
     if draft.config.task and find_component("task", draft.config.task["name"]) in (CNN, MLP, Torch):
         return _plan_median_pull(auto, draft, has_rows=True)
-    if draft.facts.network.topology.directed:
-        return _plan_directed(auto, draft)
-    obstacle = _find_obstacle_in_settings(auto, draft.config)
+    is_directed = draft.facts.network.topology.directed
+    obstacle = _find_obstacle_in_settings(auto, draft.config, is_directed)
     if not obstacle:
         mixed_settings = {
             name: getattr(auto, name) for name in (*_MIXED_SETTINGS, "validation_folds", "trust_majority")
@@ -59,11 +64,13 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
             obstacle = "most tasks have fewer rows than features, and rely on a few of these" + advise(
                 "algorithm", "mixed-model", " ({} gives effects and intervals)"
             )
+    if obstacle and is_directed:
+        return _plan_directed(auto, draft, obstacle)
     if obstacle:
         fallback = _make_fallback(auto, obstacle)
         plan = draft.assemble(fallback)
-        task = get_tasks(plan).get(get_datasets(plan).ranks[0])
-        if not isinstance(task, Likelihood | LinearTask):
+        task = _get_supported_task(plan)
+        if not isinstance(task, Likelihood):
             return _plan_median_pull(auto, draft, has_rows=isinstance(task, NetworkTask))
         if get_true_format(draft.config) >= FIRST_FORMAT_WITH_SUMMARIES:
             if plan.compressor and not auto.trust_majority and "compressor" in draft.rules.yielding_options:
@@ -83,21 +90,28 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
     return _record_choice(plan, _describe_choice(obstacle))
 
 
-def _plan_directed(auto: Auto, draft: Draft) -> Plan:
+def _plan_directed(auto: Auto, draft: Draft, obstacle: str) -> Plan:
     """Return the plan for a directed graph: screened gossip where the tasks allow it, and otherwise 'median-pull'."""
     from dmtl.experiment._auto.directed import plan_directed_gossip  # Other runs need not load its methods.
 
     if plan := plan_directed_gossip(auto, draft):
         name = "'laplacian:strength=auto'" if has_learnt_strength(plan.config) else "'diffusion'"
         defence = "a screen and personalising" if plan.config.personalise else "a screen"
-        return _record_choice(plan, f"'auto' chose {name} with {defence}, because the graph is directed.")
-    plan = draft.assemble(MedianPull(step_size=1.0))  # This plan only shows the kind of task.
-    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
-    if isinstance(task, LinearTask) and not isinstance(task, Likelihood):
-        raise CompatibilityError("'auto' needs a likelihood, which this linear loss lacks. Use the loss 'logistic'.")
+        return _record_choice(
+            plan, f"'auto' chose {name} with {defence}, because the graph is directed and {obstacle}."
+        )
+    task = _get_supported_task(draft.assemble(MedianPull(step_size=1.0)))  # This plan only shows the kind of task.
     return _plan_median_pull(
         auto, draft, isinstance(task, NetworkTask), "its method for such tasks on a directed graph"
     )
+
+
+def _get_supported_task(plan: Plan) -> Task:
+    """Return the first task of this process; raise CompatibilityError if it is linear and has no likelihood."""
+    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
+    if isinstance(task, LinearTask) and not isinstance(task, Likelihood):
+        raise CompatibilityError("'auto' needs a likelihood, which this linear loss lacks. Use the loss 'logistic'.")
+    return task
 
 
 def _record_choice(plan: Plan, reason: str) -> Plan:
@@ -184,21 +198,23 @@ def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:
     return EmpiricalBayes(auto.directions, auto.folds, trust_majority=auto.trust_majority)
 
 
-def _find_obstacle_in_settings(auto: Auto, config: Config) -> str:
-    """Return a clause that says why the settings of a run call for 'empirical-bayes', or an empty string."""
+def _find_obstacle_in_settings(auto: Auto, config: Config, is_directed: bool) -> str:
+    """Return a clause that says why the settings of a run rule out the mixed model, or an empty string."""
     default_method = EmpiricalBayes()
     has_bayes_settings = (auto.directions, auto.folds) != (default_method.directions, default_method.folds)
     if not isinstance(config.algorithm, Given):
         has_bayes_settings = bool(config.algorithm.keys() & {"", "directions", "folds"})
+    is_plain_network = not (is_directed or config.time_varying or config.asynchronous)
+    first_format = FIRST_FORMAT_WITH_SUMMARIES if is_plain_network else FIRST_FORMAT_WITH_ANY_NETWORK
+    needs_gossip = config.stream or config.tune or config.private or config.personalise or auto.step_size is not None
     obstacles = {
         "summaries=false keeps summaries at their sites": not auto.summaries,
         "directions and folds are settings of 'empirical-bayes'": has_bayes_settings,
-        "the settings are those of an earlier release": get_true_format(config) < FIRST_FORMAT_WITH_SUMMARIES,
+        "the settings are those of an earlier release": get_true_format(config) < first_format,
         "a screen of messages was given": config.screen not in ([{"name": "average"}], [{"name": "auto"}]),
         "sealed summaries cannot be compressed": config.compressor,
         "--stop watches models round by round": config.stop,
-        "the graph changes from round to round": config.time_varying,
-        "asynchronous ranks have no common passes": config.asynchronous,
+        "the mixed model takes no --stream, --tune, --personalise or step size": is_directed and needs_gossip,
         "ranks may join at any time": "@any" in config.join,
     }
     return next((clause for clause, is_present in obstacles.items() if is_present), "")

@@ -1,4 +1,4 @@
-"""The choice of ``auto`` for linear models on a directed graph, where its usual methods cannot run."""
+"""The choice of ``auto`` for linear models on a directed graph, if something rules out the mixed model."""
 
 from __future__ import annotations
 

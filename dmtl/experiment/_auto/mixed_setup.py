@@ -27,7 +27,7 @@ from dmtl.algorithms._mixed_model.gossip import Gossip
 from dmtl.algorithms._mixed_model.method import MixedModel
 from dmtl.algorithms._mixed_model.records import Codec
 from dmtl.algorithms._mixed_model.session import Session
-from dmtl.algorithms._relay.schedule import Schedule, count_passes, plan_schedule
+from dmtl.algorithms._relay.schedule import Schedule, count_passes, plan_deadlines, plan_schedule
 from dmtl.algorithms._relay.selection import (
     FEWEST_SAMPLED,
     Selection,
@@ -51,7 +51,7 @@ from dmtl.experiment._row_subsets import fit_pooled_models, make_subsets
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.stages.data import GivenTasks
-from dmtl.formats.table import FIRST_FORMAT_WITH_BOUNDED_FITS, FIRST_FORMAT_WITH_SAMPLES
+from dmtl.formats.table import FIRST_FORMAT_WITH_ANY_NETWORK, FIRST_FORMAT_WITH_BOUNDED_FITS, FIRST_FORMAT_WITH_SAMPLES
 
 __all__ = ["SITE_SECRET", "gather_facts", "plan_mixed_model", "renew_gossip", "try_mixed_model"]
 
@@ -66,6 +66,8 @@ MAX_SEPARATE_RANKS = 32
 """Up to this number of ranks, each rank relays records itself. This is cheap, and a dead rank can rejoin in a pass."""
 MAX_SEPARATE_ENTRIES = 2**17
 """Above this total size of the summaries' curvature matrices, processes relay records for their ranks."""
+MAX_RELAYED_BYTES = 10**11
+"""The limit of 'auto' on the planned messages of asynchronous or changing links, which take minutes to simulate."""
 
 
 def plan_mixed_model(method: MixedModel, draft: Draft) -> Plan:
@@ -83,8 +85,13 @@ def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
     if obstacle := _find_obstacle(plan, method, is_chosen_by_auto=True):
         return plan, obstacle
     plan, needed_rounds = _add_gossip(_drop_disputed_scales(plan, draft), method, draft.config.rounds, draft.has_runner)
-    if needed_rounds > plan.config.rounds:
+    session = cast(Gossip, plan.algorithm).session
+    if needed_rounds > plan.config.rounds and get_true_format(plan.config) < FIRST_FORMAT_WITH_ANY_NETWORK:
         return plan, f"summaries need {needed_rounds} rounds on this graph and --rounds gives fewer"
+    message_bytes = session.schedule.slots * session.codec.record_bytes
+    relayed_bytes = needed_rounds * len(session.selection.links.source) * message_bytes
+    if (plan.changing or plan.config.asynchronous) and relayed_bytes > MAX_RELAYED_BYTES:
+        return plan, f"relaying the summaries could take {relayed_bytes / 1e9:,.0f} GB of messages on this network"
     return plan, ""
 
 
@@ -123,12 +130,7 @@ def _can_share_summary(plan: Plan, rank: int, design: Design) -> bool:
 
 def _check_settings(config: Config) -> None:
     """Raise CompatibilityError for options that apply only to methods which exchange models in each round."""
-    options = {
-        "--compress": config.compressor,
-        "--stop": config.stop,
-        f"--transport {config.transport}": config.asynchronous,
-    }
-    for option, is_given in options.items():
+    for option, is_given in {"--compress": config.compressor, "--stop": config.stop}.items():
         if is_given:
             raise CompatibilityError(
                 f"'mixed-model' relays sealed summaries for a fixed number of rounds, which does not go with {option}. "
@@ -209,16 +211,25 @@ def _add_gossip(
     # With a feature map, the results are curves and not effects, so no fit on complete rows is needed.
     has_complete_subset = method.complete_rows and design.has_filled_gaps and not config.features
     codec = Codec(design, config.dtype, 1 + has_complete_subset + method.validation_folds)
+    is_flexible = get_true_format(config) >= FIRST_FORMAT_WITH_ANY_NETWORK
+    has_deadlines = config.asynchronous or (plan.changing and is_flexible)
     if is_joint:
         schedule = Schedule(slots=1, passes=count_passes(design), period=1, delay=0, is_joint=True)
+    elif has_deadlines:
+        schedule = plan_deadlines(selection, count_passes(design), codec.record_bytes, plan.conditions, plan.changing)
     else:
         is_time_varying = plan.changing is not None
         schedule = plan_schedule(
             selection, count_passes(design), codec.record_bytes, plan.conditions, is_time_varying, is_former_format
         )
-    schedule = schedule.stretch(requested_rounds or (MIN_PACED_ROUNDS if config.pace else 0))
+    needed_rounds = schedule.rounds
+    rounds = requested_rounds or max(needed_rounds, MIN_PACED_ROUNDS if config.pace else 0)
+    if not config.seconds:  # The time limit could otherwise come before the first deadline.
+        schedule = schedule.stretch(rounds)
+    if has_deadlines or (is_flexible and rounds < needed_rounds):
+        schedule = schedule._replace(limit=rounds)
     spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks", "complete_rows": has_complete_subset}
-    plan = decide_relay_rounds(plan, requested_rounds, schedule.rounds)
+    plan = decide_relay_rounds(plan, requested_rounds, max(rounds, needed_rounds))
     log = get_decision_log(plan).set_without_record(algorithm=spec)
     if selection.is_sample and not sample_size:
         reason = f"the population is fitted to a random sample of {selection.count:,} of the {links.size:,} tasks"
@@ -226,7 +237,7 @@ def _add_gossip(
         log = log.decide(METHOD_PREFIX + "nearest", 0, reason, Notice.NOTE)
     algorithm = Gossip(Session(codec, schedule, selection))
     setup = partial(_summarise_and_seal, has_complete_subset=has_complete_subset, folds=method.validation_folds)
-    return apply_decisions(plan, log, algorithm=algorithm, setup=setup), schedule.rounds
+    return apply_decisions(plan, log, algorithm=algorithm, setup=setup), needed_rounds
 
 
 def _choose_sample_size(plan: Plan, method: MixedModel, design: Design) -> int:
@@ -279,6 +290,7 @@ def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
     obstacles = {
         "with nearest each rank keeps other tasks": 0 < method.nearest < plan.topology.size,
         "links lose or delay messages, or change": conditions.unreliable or conditions.timed or plan.changing,
+        "ranks are asynchronous, or links are directed": plan.config.asynchronous or plan.topology.directed,
         "ranks join late": conditions.later,
         "an attack alters single messages": any(
             not conduct or conduct.relay in ("equivocate", "select") for conduct in conducts
