@@ -275,7 +275,7 @@ def _is_relayed_by_processes(plan: Plan, method: MixedModel, design: Design, has
     is_preferred = rank_count > (plan.seat.size if plan.seat else 1)
     if plan.seat and plan.seat.delivers:
         # Only a rank that relays for itself can rejoin an MPI job, but that must not mean fewer summaries.
-        is_preferred |= plan.config.on_failure == "abort" or not plan.config.returns
+        is_preferred |= not (plan.seat.survives_deaths and plan.config.returns)
         is_preferred |= count_affordable(rank_count, design, True) < count_affordable(rank_count, design, False)
     is_large = rank_count > MAX_SEPARATE_RANKS or rank_count * design.parameters**2 > MAX_SEPARATE_ENTRIES
     return has_runner and is_preferred and is_large and not obstacle
