@@ -48,6 +48,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_SUMMARIES",
     "FIRST_FORMAT_WITH_TASK_DIGESTS",
     "FIRST_FORMAT_WITH_TRUST",
+    "FIRST_FORMAT_WITH_TRUTH_WORDS",
     "FIRST_FORMAT_WITH_TUNING_FOLDS",
     "FIRST_FORMAT_WITH_T_TESTS",
     "FORMAT",
@@ -146,6 +147,8 @@ FIRST_FORMAT_WITH_SCALED_PRIOR = 13
 """Before this format, the prior of 'empirical-bayes' treated all features alike."""
 FIRST_FORMAT_WITH_BOUNDED_FITS = 13
 """Before this format, only memory limited the mixed model's sample, whose summaries are part of a checkpoint."""
+FIRST_FORMAT_WITH_TRUTH_WORDS = 14
+"""Before this format, a generator of networkx took a word such as 'no', and any list of truth values, as true."""
 FIRST_FORMAT_WITH_FAIR_STREAMS = 14
 """Before this format, an open warm-up could outlast a stream, and the open step size of 'drom' could overshoot."""
 FIRST_FORMAT_WITH_ANY_NETWORK = 14
