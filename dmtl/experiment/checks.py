@@ -125,9 +125,10 @@ def _check_method_on_graph(
     name = config.algorithm["name"]
     graph_name = config.topology["name"]
     if Needs.UNDIRECTED in method.needs and topology.directed:
+        keyword = ", as create_using=Graph does for most generators" if graph_name == "networkx" else ""
         raise CompatibilityError(
             f"{name!r} needs an undirected graph and {graph_name!r} is directed. "
-            f"Use {_format_alternatives(method, Needs.UNDIRECTED)}, or make the links go both ways."
+            f"Use {_format_alternatives(method, Needs.UNDIRECTED)}, or make the links go both ways{keyword}."
         )
     # Uniform weights are doubly stochastic on a regular graph, but not in the rounds of a changing one.
     has_uneven_weights = config.time_varying is not None and config.weights == "uniform"
