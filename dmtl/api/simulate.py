@@ -28,6 +28,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
+from dmtl.experiment._defence.powerless import warn_of_late_faults
 from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan_for_runner
@@ -507,7 +508,9 @@ def _continue_plan(plan: Plan, completed_rounds: int, curves: bool) -> Plan:
     last_third = completed_rounds + plan.last_third if plan.last_third else 0
     eval_every = plan.config.every if curves else last_third or last_round
     config = msgspec.structs.replace(plan.config, rounds=last_round, eval_every=eval_every)
-    return replace(plan, config=config, last_third=last_third)
+    continued_plan = replace(plan, config=config, last_third=last_third)
+    warnings = [text for text in plan.warnings if text not in warn_of_late_faults(plan)]
+    return replace(continued_plan, warnings=(*warnings, *warn_of_late_faults(continued_plan)))
 
 
 class _StateWithFirstModels(NodeState):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dmtl._inputs.kinds import Kind, tag_sentence
+from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
 from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method, Needs
@@ -19,7 +19,7 @@ from dmtl.experiment._defence.auto_screen import (
     assess_judging,
     is_screen_auto,
 )
-from dmtl.experiment._defence.guarantee import Guarantee, assess_guarantee
+from dmtl.experiment._defence.guarantee import Guarantee, assess_guarantee, confirm_guarantee
 from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
 from dmtl.experiment._planner.decisions import DecisionLog, has_auto_screen
 from dmtl.experiment._planner.situation import RunFacts
@@ -44,9 +44,8 @@ def decide_screen(
     if not is_screen_auto(log.request):
         plan = complete_plan(log)
         guarantee = assess_guarantee(plan) if plan.byzantine or has_auto_screen(log.request) else Guarantee()
-        return _add_guarantee(
-            plan, guarantee, _advise_on_neural_network(plan) or "--screen auto looks for one that holds."
-        )
+        advice = _advise_on_neural_network(plan) or "--screen auto looks for one that holds."
+        return _add_guarantee(plan, confirm_guarantee(plan, guarantee), advice)
     if parts := choose_neural_screen(log.config, method, facts):
         plan = complete_plan(log.set_without_record(screen=[*log.config.screen[:-1], *parts]))
         guarantee = assess_guarantee(plan)
@@ -57,6 +56,7 @@ def decide_screen(
         screen, plan, guarantee = _try_candidates(log, method, facts, judging, complete_plan)
         parts = [screen]
         advice = _advise_on_neural_network(plan) or "No other screen has a bound here."
+    guarantee = confirm_guarantee(plan, guarantee)
     if parts[-1]["name"] == "average":
         log = get_decision_log(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
     else:
@@ -113,10 +113,15 @@ def _try_candidates(
 def _add_guarantee(plan: Plan, guarantee: Guarantee, advice: str) -> Plan:
     """Return the plan with its guarantee. With Byzantine ranks it also gets the guarantee's warning, if there is one.
 
-    Otherwise, if only single rounds of the attack are bounded, it gets a warning that ends with ``advice``.
+    Otherwise, if only single rounds of the attack are bounded, it gets a warning that ends with ``advice``. If the
+    guarantee holds although the screen falls short at some rank, that shortfall becomes an ordinary warning.
     """
     warnings = plan.warnings
-    if plan.byzantine and guarantee.warning:
+    if guarantee.bound:
+        warnings = tuple(
+            text.removeprefix(BEYOND_GUARANTEE) if find_kind(text) is Kind.UNBOUNDED else text for text in warnings
+        )
+    elif plan.byzantine and guarantee.warning:
         warnings += (guarantee.warning,)
     elif plan.byzantine and guarantee.weakness and guarantee.holds_per_round:
         warnings += (tag_sentence(Kind.UNBOUNDED, f"{BEYOND_GUARANTEE}{guarantee.weakness}. {advice}"),)

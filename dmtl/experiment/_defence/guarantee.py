@@ -10,7 +10,7 @@ these cases, and each is a ``Claim`` with its width (the bound, in words), its a
 * The run personalises: its final step limits the estimated distance from the locally trained model.
 * The method limits the force of each neighbour, which keeps the model in a ball around the locally trained one, and
   this ball is not vacuous. A vacuous ball is so large that it contains the zero model; see ``widths``.
-* The method reads the messages itself, and declares a bound in ``_declare_bound``.
+* The method declares a bound in ``_declare_bound``, which holds with any screen.
 * The screen is 'gate-cap-anchor': its result stays in a ball around a model that no message can move.
 * The screen keeps each parameter in the *range* of the honest values, and the local steps do not let that range grow.
 
@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
-from dmtl._inputs.kinds import Kind, tag_sentence
+from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
 from dmtl.algorithms.common.solvers import can_take_proximal_steps
 from dmtl.core._claim import NO_INFLUENCE, Claim, Evidence, ForceLimit
 from dmtl.core.task import Smooth, Task
@@ -44,7 +44,7 @@ from dmtl.experiment._defence.bounds import (
     has_local_start,
     is_sure_to_personalise,
 )
-from dmtl.experiment._defence.payload import has_unknown_payload
+from dmtl.experiment._defence.payload import bypasses_aggregate, has_unknown_payload
 from dmtl.experiment._defence.safeguard import bind_method, has_built_in_screen
 from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
 from dmtl.experiment._planner.decisions import has_auto_screen
@@ -56,7 +56,7 @@ from dmtl.tasks.softmax import SoftmaxTask
 if TYPE_CHECKING:
     from dmtl.experiment._defence.widths import Ball
 
-__all__ = ["Guarantee", "assess_guarantee"]
+__all__ = ["Guarantee", "assess_guarantee", "confirm_guarantee"]
 
 MAX_CONDITION_NUMBER = 200.0
 """The largest condition number of a loss whose rows count as determining the model."""
@@ -105,7 +105,7 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     attacker_counts = count_byzantine_neighbours(topology, plan.byzantine)
     if not plan.byzantine:
         attacker_counts = {rank: 1 for rank in range(topology.size) if topology.sources(rank)}
-    if has_built_in_screen(plan):
+    if has_built_in_screen(plan) or method._declare_bound():
         return _assess_method(plan, attacker_counts)
     if plan.screen.linear:
         if Needs.EDGEWISE in plan.algorithm.needs:
@@ -125,6 +125,16 @@ def assess_guarantee(plan: Plan) -> Guarantee:
         _assess_anchor(plan, attacker_counts) if plan.screen.anchored else _assess_range(plan, attacker_counts)
     )
     return screen_guarantee._replace(holds_per_round=True)
+
+
+def confirm_guarantee(plan: Plan, guarantee: Guarantee) -> Guarantee:
+    """Return the guarantee that a run states, after the objections that have no bearing on the choice of its screen."""
+    if guarantee.bound and Kind.FORCED in map(find_kind, plan.warnings):
+        return Guarantee(weakness="--force has overridden a check of this run")
+    if guarantee.holds_per_round and bypasses_aggregate(bind_method(plan), plan.topology):
+        name = plan.config.algorithm["name"].rpartition(":")[2]
+        return _deny_guarantee(f"{name!r} reads single messages, and a screen bounds only its own aggregate")
+    return guarantee
 
 
 def _assess_method(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:

@@ -1,4 +1,4 @@
-"""Find out whether the messages of a method are models.
+"""Find out whether the messages of a method are models, and whether they reach its model only through the screen.
 
 A gradient is as long as a model, so the shape of a message does not show its kind. The methods of dmtl declare their
 payload. A user's ``send`` is tried for a few rounds on a small task, starting at the optimum of that task. At the
@@ -8,6 +8,7 @@ no rows of the run, so all processes reach the same answer.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
@@ -15,13 +16,13 @@ import numpy as np
 from dmtl.core._needs import Payload
 from dmtl.core.mailbox import make_inbox
 from dmtl.core.node import Node
-from dmtl.core.types import Algorithm, Method
+from dmtl.core.types import Algorithm, Mat, Method, Mixed, Needs, Screen, Task, Vec, View
 from dmtl.data.pool import Dataset
 from dmtl.network.topology import Topology
 from dmtl.screens.average import Average
 from dmtl.tasks.least_squares import LeastSquares
 
-__all__ = ["find_payload", "has_unknown_payload", "observe_payload"]
+__all__ = ["bypasses_aggregate", "find_payload", "has_unknown_payload", "observe_payload"]
 
 _OPTIMUM = np.array([3.0, -5.0, 7.0, 2.0, -4.0, 6.0])
 _ROUNDS = 4
@@ -56,12 +57,9 @@ def _is_payload_undeclared(method: Method) -> bool:
 
 def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
     """Return the kind of vectors that a method sends at the optimum of a trial task, among identical neighbours."""
-    features = np.tile(np.eye(len(_OPTIMUM)), (2, 1))
-    targets = features @ _OPTIMUM
-    task = LeastSquares(l2=0.0, bias=False).build(Dataset(features, targets, features, targets, features, targets))
     matches = []
     try:
-        node = Node(topology.view(0), task, method, Average())
+        node = Node(topology.view(0), _build_trial_task(), method, Average())
         state = node.start(_OPTIMUM.copy())
         neighbour_count = len(state.view.sources)
         for _ in range(_ROUNDS):
@@ -77,3 +75,35 @@ def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
     if not is_model[0]:
         return Payload.OTHER
     return Payload.MODELS if is_model.all() else Payload.MODEL_FIRST
+
+
+def _build_trial_task() -> Task:
+    features = np.tile(np.eye(len(_OPTIMUM)), (2, 1))
+    targets = features @ _OPTIMUM
+    return LeastSquares(l2=0.0, bias=False).build(Dataset(features, targets, features, targets, features, targets))
+
+
+class _OwnVector(Screen):
+    """A screen that trusts all messages, and whose aggregate depends on none of them."""
+
+    def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
+        return Mixed(rows[0].copy(), np.ones(len(rows) - 1))
+
+
+def bypasses_aggregate(method: Method, topology: Topology) -> bool:
+    """Return whether a user's method reads single messages: it declares so, or they move its model in a trial."""
+    if not isinstance(method, Algorithm) or type(method).__module__.startswith("dmtl."):
+        return False
+    if Needs.EDGEWISE in method.needs:
+        return True
+    models = []
+    with suppress(Exception):  # The method may need its own kind of task, and then its declaration counts.
+        node = Node(topology.view(0), _build_trial_task(), method, _OwnVector())
+        for offset in (0.0, 0.1):
+            state = node.start(_OPTIMUM.copy())
+            ages = np.zeros(len(state.view.sources), np.int64)
+            for _ in range(_ROUNDS):
+                message = np.reshape(method.send(state.model, state.view), (-1, *node.message_shape))[0]
+                state = node.step(state, make_inbox(np.array([message, *[message + offset] * len(ages)]), ages))
+            models.append(state.model.x.copy())
+    return len(models) == 2 and not np.array_equal(models[0], models[1])
