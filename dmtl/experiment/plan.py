@@ -32,6 +32,7 @@ from dmtl.data.partition import MoreTasksError
 from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_decision_log
 from dmtl.experiment._defence.budget import decide_budgets
 from dmtl.experiment._defence.choice import decide_screen
+from dmtl.experiment._defence.powerless import warn_of_late_faults
 from dmtl.experiment._defence.precedence import decide_screened_form
 from dmtl.experiment._own_components import explain_stale_inboxes
 from dmtl.experiment._planner.decisions import DecisionLog, has_auto_screen, list_reasons, name_method_and_screen
@@ -293,6 +294,7 @@ def _add_messages(run: Plan, request: Config, facts: RunFacts) -> Plan:
     warnings = (
         *list_reasons(run.decisions, Notice.WARNING),
         *run.warnings,
+        *warn_of_late_faults(run),
         *warn_of_task_level_columns(run.method, run.task, run.pool, run.rows, run.own if run.apart else None),
     )
     notes = (*list_reasons(run.decisions, Notice.NOTE), *inferences)

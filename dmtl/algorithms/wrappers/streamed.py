@@ -118,6 +118,10 @@ class Streamed(Wrapped[State]):
         inner = self.inner.step(state.inner, inbox, mix, window, view)
         return State(inner.x, inner, online, False)
 
+    def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
+        """Return the method's evaluation and the online metrics."""
+        return {**self.inner.evaluate(state.inner, task), **state.online.compute_metrics()}
+
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the online metrics and the method's metrics. The trust is NaN on a rank that ignores messages."""
         inner_metrics = self.inner.metrics(state.inner, view)
