@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import sys
+from threading import Event
+from unittest.mock import Mock
+
 import networkx as nx
 import numpy as np
 import pytest
@@ -10,7 +14,7 @@ from dmtl.core.mailbox import Mailbox
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.runtime.links.failures import log_stall
-from dmtl.runtime.mpi import world
+from dmtl.runtime.mpi import stalls, world
 
 TWO_HOSTS = {"OMPI_COMM_WORLD_SIZE": "4", "OMPI_COMM_WORLD_LOCAL_SIZE": "2"}
 HAN = "OMPI_MCA_coll_han_priority"
@@ -20,7 +24,33 @@ def test_the_settings_of_the_user_come_first():
     assert world._choose_collectives(TWO_HOSTS)[HAN] == "0"
     assert HAN not in world._choose_collectives(TWO_HOSTS | {HAN: "50"})
     assert not world._choose_collectives(TWO_HOSTS | {"OMPI_MCA_coll": "^ucc"})
-    assert not world._select_interface("eth0", TWO_HOSTS | {"OMPI_MCA_btl_tcp_if_exclude": "lo"})
+
+
+@pytest.mark.parametrize("place", [".openmpi/mca-params.conf", "openmpi-mca-params.conf", "environment"])
+def test_a_setting_that_overrides_the_interface_is_named(place, tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr(world, "choose_listen_address", Mock(return_value="192.0.2.1"))
+    monkeypatch.setattr(world, "list_interfaces", lambda: [("eth0", "192.0.2.1")])
+    environment = TWO_HOSTS | {"OPAL_SYSCONFDIR": str(tmp_path)}
+    (tmp_path / ".openmpi").mkdir()
+    (tmp_path / place).write_text("# btl_tcp_if_exclude = docker0\n")
+    assert world._select_interface("eth0", environment) == {"OMPI_MCA_btl_tcp_if_include": "eth0"}
+    (tmp_path / place).write_text("pml = ob1\nbtl_tcp_if_exclude = docker0\n")
+    if place == "environment":
+        environment["OMPI_MCA_btl_tcp_if_exclude"] = "docker0"
+    assert not world._select_interface("eth0", environment)
+    assert "btl_tcp_if_exclude=docker0 in " in caplog.text
+    assert place in caplog.text
+
+
+def test_a_time_out_between_hosts_points_to_their_releases(monkeypatch):
+    for name, value in TWO_HOSTS.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setattr(stalls, "PAUSE", 0.001)
+    monkeypatch.setattr(stalls, "_end_job", lambda reason, _: sys.exit(reason))
+    monkeypatch.setitem(sys.modules, "dmtl.runtime.mpi.roll_call", Mock())  # It would start MPI.
+    with pytest.raises(SystemExit, match="different releases of dmtl"):
+        stalls._watch_wait(Event(), 0.0, is_mpi_init=False)
 
 
 def test_an_unknown_interface_gets_a_warning(caplog):

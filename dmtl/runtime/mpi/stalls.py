@@ -94,6 +94,9 @@ def _watch_wait(end_event: Event, timeout: float, is_mpi_init: bool) -> None:
     warning_seconds = _limits["stall_warn"] or inf
     if end_event.wait(PAUSE):  # This is the usual case.
         return
+    causes = advise_on_interfaces()
+    if causes and not is_mpi_init:  # Releases may choose different algorithms for MPI's collectives.
+        causes += " Hosts with different releases of dmtl also wait for each other, so compare 'dmtl --version' on all."
     roll_call = None
     rank = detect_launcher().rank
     if not is_mpi_init:
@@ -127,12 +130,12 @@ def _watch_wait(end_event: Event, timeout: float, is_mpi_init: bool) -> None:
         if has_timed_out and (awaited_text or elapsed_seconds > 2 * timeout):
             advice = "DMTL_START_LIMIT=SECONDS" if is_mpi_init else "a larger --patience"
             _end_job(
-                f"{text}, and the job ends. If nothing hangs, give {advice}.{advise_on_interfaces()}",
+                f"{text}, and the job ends. If nothing hangs, give {advice}.{causes}",
                 not is_mpi_init and is_thread_safe(),
             )
         # Without a roll call two ranks per machine warn, because one of them may be the missing rank.
         if awaited_text and (roll_call or get_local_rank() < 2):
-            logging.getLogger("dmtl").warning("dmtl: %s.%s", text, advise_on_interfaces())
+            logging.getLogger("dmtl").warning("dmtl: %s.%s", text, causes)
         warning_seconds *= 2
 
 

@@ -10,7 +10,7 @@ import shutil
 import socket
 import sys
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -112,17 +112,43 @@ def _choose_collectives(environment: Mapping[str, str] = os.environ) -> dict[str
 
 def _select_interface(interface: str, environment: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the variable that limits Open MPI's TCP to the setting ``interface``, unless the user has set one."""
-    is_set_by_user = any(name.startswith("OMPI_MCA_btl_tcp_if_") for name in environment)
-    if is_set_by_user or interface in (AUTO, ALL) or not spans_hosts(environment):
+    if interface in (AUTO, ALL) or not spans_hosts(environment):
         return {}
     try:
         address = choose_listen_address(interface, is_single_machine=False)
     except ConfigError as error:
-        if watchdog.is_first_on_machine("interface"):
-            logging.getLogger("dmtl").warning("dmtl: warning: MPI uses all interfaces, because %s", error)
+        _warn_of_interface(f"MPI uses all interfaces, because {error}")
         return {}
     device = next(name for name, candidate in list_interfaces() if candidate == address)
+    for origin, text in _read_mca_settings(environment):  # Open MPI gives up TCP if it gets both of these settings.
+        if match := re.search(r"^\s*(?:OMPI_MCA_)?(btl_tcp_if_(?:in|ex)clude)[ \t]*=[ \t]*(\S*)", text, re.MULTILINE):
+            if match.groups() != ("btl_tcp_if_include", device):
+                _warn_of_interface(
+                    f"{match[1]}={match[2]} in {origin} overrides --interface {interface} for MPI's messages. If the "
+                    f"ranks cannot reach each other, change that setting so that only {device} is left."
+                )
+            return {}
     return {} if ":" in address else {"OMPI_MCA_btl_tcp_if_include": device}  # Most builds of Open MPI lack IPv6.
+
+
+def _warn_of_interface(text: str) -> None:
+    if watchdog.is_first_on_machine("interface"):
+        logging.getLogger("dmtl").warning("dmtl: warning: %s", text)
+
+
+def _read_mca_settings(environment: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield the name and the text of each source of Open MPI's settings. Its library must have been loaded."""
+    yield "the environment or Open MPI's mca-params.conf", "\n".join(map("=".join, environment.items()))
+    if "OPAL_SYS_PARAMS_GIVEN" in environment:  # The mpirun of Open MPI 5 has copied the files into the environment.
+        return
+    folders = [environment.get("OPAL_SYSCONFDIR", "/etc"), *Path("/etc").glob("openmpi*")]
+    with suppress(OSError, ValueError):
+        prefixes = re.findall(r"(/.*)/lib(?:64)?/libmpi\.so", Path("/proc/self/maps").read_text())
+        folders += [Path(prefix, "etc") for prefix in prefixes[:1]]
+    paths = re.split("[,:]", environment.get("OMPI_MCA_mca_base_param_files", "~/.openmpi/mca-params.conf"))
+    for path in (*paths, *(f"{folder}/openmpi-mca-params.conf" for folder in folders)):
+        with suppress(OSError, RuntimeError):
+            yield path, Path(path).expanduser().read_text(errors="replace")
 
 
 def _relocate_segments(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
