@@ -34,8 +34,8 @@ _MAX_TIME_OUTS = 2
 
 
 def needs_news(config: Config) -> bool:
-    """Return whether the planned method has a schedule. On asynchronous ranks 'auto' chooses 'empirical-bayes'."""
-    return config.algorithm["name"] == "empirical-bayes" or has_learnt_strength(config)
+    """Return whether the planned method has a schedule."""
+    return config.algorithm["name"] in ("empirical-bayes", "mixed-model") or has_learnt_strength(config)
 
 
 class News:
