@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shlex
 import shutil
 from collections.abc import Mapping, Sequence
@@ -33,11 +34,12 @@ from dmtl.cli.options import make_settings_reader
 from dmtl.cli.study import count_runs, parse_study
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.partition import MoreTasksError
+from dmtl.experiment._checked_run import copy_plan, get_decision_log
 from dmtl.experiment._stored_code import has_import_path
 from dmtl.experiment.config import Config, parse_config, to_toml
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.conditions import ANY_TIME
-from dmtl.results._submission import EXPERIMENT_VARIABLE, check_experiment, hash_experiment
+from dmtl.results._submission import EXPERIMENT_VARIABLE, check_experiment, find_stored_job, hash_experiment
 from dmtl.results.folder import locate_run_folder, translate_write_errors
 from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, check_features
 
@@ -60,6 +62,7 @@ DEFAULT_RESTARTS = 10
 _THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 _RANK_VARIABLES = (*_THREAD_VARIABLES, "MPI4PY_LIBMPI")
 """The variables that ranks need on all nodes. Open MPI does not forward the environment when it starts ranks by ssh."""
+_MEMORY_DIRECTIVE = re.compile(r"(^|\s)--mem(-per-[cg]pu)?[=\s]|(\b|^-l)p?v?mem\s*=")
 _LAUNCHERS = ("mpirun", "mpiexec", "mpiexec.hydra", "srun", "aprun", "jsrun", "torchrun")
 
 _FIND_MPI_SCRIPT = """\
@@ -197,8 +200,8 @@ def _build_fit_script(
         raise ConfigError(f"--ranks is {processes}, and the table has only {format_count(tasks, 'task')}. Lower it.")
     processes = processes or min(tasks, options["nodes"] * (options["cores"] or FIT_CORES))
     check_features(fit_plan, [MPI, SEVERAL_TASKS] if processes < tasks else [MPI])
+    fit_plan = _adopt_stored_job(fit_plan)
     config = fit_plan.config
-    _check_folder(config)
     if "out" not in settings:
         arguments = [*arguments, "--out", str(locate_run_folder(config))]
     if "checkpoint_every" not in settings:
@@ -248,7 +251,7 @@ def _build_resuming_script(
 def _request_memory(job: Job, run_plan: Plan) -> Job:
     """Return the job with twice the memory that a large fit should need, or warn if the user asks for too little."""
     megabytes = job.ranks_per_node * estimate_process_bytes(run_plan, job.ranks) // 2**20
-    if not megabytes or any("mem" in directive for directive in job.directives):
+    if not megabytes or any(map(_MEMORY_DIRECTIVE.search, job.directives)):
         return job
     need = f"the ranks of a node need about {megabytes}M of memory"
     if not job.memory:
@@ -374,8 +377,7 @@ def _plan_job(settings: Mapping[str, Any], processes: int) -> tuple[Plan, int]:
         run_plan = plan_for_runner(config, error.tasks)
     tasks = run_plan.topology.size - joiners
     check_features(run_plan, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
-    _check_folder(run_plan.config)
-    return run_plan, processes or tasks
+    return _adopt_stored_job(run_plan), processes or tasks
 
 
 def _check_resumable(config: Config, processes: int) -> None:
@@ -394,9 +396,14 @@ def _check_resumable(config: Config, processes: int) -> None:
         )
 
 
-def _check_folder(config: Config) -> None:
-    """Raise ResultsError if the run folder holds another experiment, which the job would resume."""
+def _adopt_stored_job(run_plan: Plan) -> Plan:
+    """Return the plan with the settings of its stored run, if any. Raise ResultsError if its folder holds another."""
+    request = get_decision_log(run_plan).request
+    config = run_plan.config
+    if "flooding" in config.algorithm and request.algorithm.get("flooding", "auto") == "auto":
+        config = find_stored_job(locate_run_folder(config), config, request) or config
     check_experiment(locate_run_folder(config), hash_experiment(config))
+    return copy_plan(run_plan, config=config)
 
 
 def _build_header(

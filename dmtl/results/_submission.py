@@ -7,13 +7,17 @@ stored settings alone would not do: a file of settings may change in the queue, 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
+from glob import escape
 from pathlib import Path
 
-from dmtl.core.errors import ResultsError
+from msgspec.structs import replace
+
+from dmtl.core.errors import DmtlError, ResultsError
 from dmtl.experiment.config import Config, hash_config, parse_config
 from dmtl.results.files import read_config, read_first_start
 
-__all__ = ["EXPERIMENT_VARIABLE", "check_experiment", "get_submitted_experiment", "hash_experiment"]
+__all__ = ["EXPERIMENT_VARIABLE", "check_experiment", "find_stored_job", "get_submitted_experiment", "hash_experiment"]
 
 EXPERIMENT_VARIABLE = "DMTL_EXPERIMENT"
 """The environment variable in which a batch script passes the result of ``hash_experiment`` to its ranks."""
@@ -27,6 +31,23 @@ def hash_experiment(config: Config) -> str:
 def get_submitted_experiment() -> str:
     """Return the hash of this batch job's experiment, or an empty string outside such a job."""
     return os.environ.get(EXPERIMENT_VARIABLE, "")
+
+
+def find_stored_job(own_folder: Path, config: Config, request: Config) -> Config | None:
+    """Return the settings of a stored run of this experiment, whichever way it relays its summaries, or None.
+
+    The launcher and the release decide on the relay, which changes the planned rounds and the default folder.
+    """
+    other_folders = [] if config.out else sorted(own_folder.parent.glob(f"{escape(config.name)}-????????"))
+    for folder in (own_folder, *other_folders):
+        with suppress(DmtlError):
+            stored = expected = parse_config(read_config(folder))
+            if stored.algorithm.get("flooding") != (flooding := config.algorithm.get("flooding")):
+                planned = {key: getattr(config, key) for key in ("rounds", "eval_every") if not getattr(request, key)}
+                expected = replace(stored, algorithm=stored.algorithm | {"flooding": flooding}, **planned)
+            if hash_experiment(expected) == hash_experiment(config):
+                return replace(stored, out=str(folder))
+    return None
 
 
 def check_experiment(folder: Path, experiment: str) -> None:

@@ -21,7 +21,7 @@ from dmtl.attacks.omniscient import walk_attacks
 from dmtl.core.errors import CompatibilityError, DmtlError
 from dmtl.core.loop import Stop, run, run_round, run_rushing_round
 from dmtl.core.node import Node, NodeState
-from dmtl.core.types import Exchange, Needs, ProtocolAttack
+from dmtl.core.types import Exchange, LostEdge, Needs, ProtocolAttack
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan, plan_for_runner
@@ -30,7 +30,7 @@ from dmtl.results.checkpoints import make_guaranteed_round
 from dmtl.results.folder import EventLog, locate_run_folder
 from dmtl.runtime.abilities import Feature, UnsupportedFeatures, check_features, is_feature_supported
 from dmtl.runtime.backend import Backend, Run, States
-from dmtl.runtime.groups import Group, GroupState, place_ranks
+from dmtl.runtime.groups import Group, GroupState, SingleRank, place_ranks
 from dmtl.runtime.links.addresses import choose_listen_address, compute_machine_id
 from dmtl.runtime.memory import keep_freed_memory
 from dmtl.screens.compiled import choose_sum_backend
@@ -206,6 +206,17 @@ class Connected(Backend):
         self._breaks_edges = plan.conditions.later or any(isinstance(attack, ProtocolAttack) for attack in attacks)
         # The messages of a twin would spend the privacy budget of a private method a second time.
         self.plays_twin &= not (self._breaks_edges or Needs.CLIPPING in plan.algorithm.needs)
+
+    def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
+        """Return the group of the silent twin's nodes in this process. The call is collective."""
+        if isinstance(self.unit, Node):
+            return SingleRank(nodes[0])
+        return Group(nodes, place_ranks(twin, self.collective.size, twin.seat), self.collective.rank)
+
+    def _correct_loss_round(self, loss: LostEdge) -> LostEdge:
+        """Return a loss with the round of the run. A group's exchange counts messages, and a round may have several."""
+        round = self.stop.state.view.round if self.stop.state else self.start_round
+        return loss._replace(round=round) if isinstance(self.unit, Group) else loss
 
     def find_common_round(self, round: int) -> int:
         """Return the round that, given the graph, all ranks have reached when this process has reached ``round``."""

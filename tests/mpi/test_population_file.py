@@ -6,9 +6,11 @@ import numpy as np
 import pytest
 
 from dmtl import load
+from dmtl.experiment.plan import plan_for_runner
 from dmtl.experiment.saved_models import read_models
 from dmtl.results._model.new_tasks import find_largest_population
 from dmtl.results.files import read_config
+from dmtl.runtime.mpi.collective import MpiCollective
 from tests.support.commands import dmtl
 
 pytestmark = pytest.mark.mpi
@@ -48,7 +50,7 @@ def test_ranks_share_one_file_of_the_population(shared_job, tmp_path):
     shared_job(3, run_as_if_large, *run, f"--out={job}")
     assert dmtl(*run, f"--out={tmp_path / 'one'}").code == 0
     assert read_config(job)["algorithm"]["flooding"] == "processes"
-    assert "start it again with --on-failure continue" in dmtl("join", str(job), "--rank", "1").stderr
+    assert "a process for each rank and mpirun --with-ft ulfm" in dmtl("join", str(job), "--rank", "1").stderr
     (file,) = job.glob("population-*")
     assert not any(b"population.effects" in archive.read_bytes() for archive in job.glob("*.tar"))
     assert str(load(job).summary()) == str(load(tmp_path / "one").summary())
@@ -76,3 +78,23 @@ def test_the_population_survives_a_rank_that_is_killed_while_it_writes(mpirun, u
     assert len(survivors) == 2
     expected_population = find_largest_population(read_models(tmp_path / "one"))[1]
     np.testing.assert_array_equal(find_largest_population(survivors)[1].effects, expected_population.effects)
+
+
+def plan_large_job(is_fault_tolerant, returns):
+    from mpi4py import MPI
+
+    settings = {"algorithm": "auto", "data": "synthetic:features=2,rows=20,tasks=3", "returns": returns}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("OMPI_MCA_mpi_ft_enable", str(is_fault_tolerant))
+        collective = MpiCollective(MPI.COMM_WORLD)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dmtl.experiment._auto.mixed_setup.MAX_SEPARATE_RANKS", 2)
+        return plan_for_runner(load(settings), 0, collective).config.algorithm["flooding"]
+
+
+@pytest.mark.parametrize(
+    ("is_fault_tolerant", "returns", "relay"),
+    [(True, True, "ranks"), (True, False, "processes"), (False, True, "processes")],
+)
+def test_a_job_that_can_take_a_rank_back_keeps_the_relay_for_that(is_fault_tolerant, returns, relay, shared_job):
+    assert shared_job(3, plan_large_job, is_fault_tolerant, returns) == [relay] * 3

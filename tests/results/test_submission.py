@@ -39,3 +39,38 @@ def test_a_job_resumes_its_own_run_although_its_settings_changed_in_the_queue(su
     monkeypatch.setenv("DMTL_EXPERIMENT", submit())
     assert dmtl(*RUN, "--seed", "7").code == 0
     assert dmtl("run", "--resume", "results").code == 0
+
+
+@pytest.mark.parametrize("out", [(), ("--out", "results")], ids=["default folder", "named folder"])
+@pytest.mark.parametrize("relay", ["ranks", "processes"])
+def test_a_repeated_command_finds_its_job_whichever_relay_that_has(relay, out, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("dmtl.experiment._auto.mixed_setup.MAX_SEPARATE_RANKS", 2)
+    run = ("run", "--data", "synthetic:rows=9,features=2", "--ranks", "4", *out)
+    assert dmtl(*run, "-q", "--algorithm", f"mixed-model:flooding={relay}").code == 0
+    folder = next(tmp_path.rglob("config.toml")).parent.relative_to(tmp_path)
+    command = ("slurm", "--", *run, "--algorithm", "auto")
+    for change in ("--seed=1", "--rounds=50"):
+        assert f"out={folder}\n" not in dmtl(*command, change).stdout
+    script = dmtl(*command).stdout
+    assert f"out={folder}\n" in script
+    monkeypatch.setenv("DMTL_EXPERIMENT", re.search(r"export DMTL_EXPERIMENT=(\S+)", script)[1])
+    assert dmtl("run", "--resume", str(folder)).code == 0
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "directive", "has_memory"),
+    [
+        ("slurm", "--constraint=highmem", False),
+        ("slurm", "--mem-bind=local", False),
+        ("slurm", "--mem-per-cpu=2G", True),
+        ("slurm", "--mem 2G", True),
+        ("pbs", "-l bigmem=true", False),
+        ("pbs", "-l pmem=2gb", True),
+        ("lsf", "-R rusage[mem=2GB]", True),
+    ],
+)
+def test_only_a_directive_on_memory_replaces_the_request_for_it(scheduler, directive, has_memory, submit, monkeypatch):
+    monkeypatch.setattr("dmtl.cli.batch.estimate_process_bytes", lambda *_: 111 * 2**20)
+    result = dmtl(scheduler, "--ranks=2", "--time=01:00:00", f"--directive={directive}", "--", *RUN)
+    assert (result.code, "mem=444" in result.stdout) == (0, not has_memory)

@@ -72,6 +72,14 @@ def test_a_link_delivers_whole_messages_and_fails_at_the_first_byte_that_is_none
     assert (link.chain_length, link.failure) == (5, "sent something that is no message")
 
 
+def test_a_short_message_is_filled_up_and_no_announcement_makes_room_for_a_long_one(opened):
+    link, neighbour = pair(opened)
+    short, long = (b"\4" + length.to_bytes(8, "little") for length in (2, SIZE + 1))
+    contents = [short, b"\0ab", long, b"\0" + ONE, b"\0" + TWO + b"2"]
+    neighbour.sendall(b"".join(frame(number, content) for number, content in enumerate(contents)))
+    assert (all_of(link), link.failure) == ([b"ab" + bytes(SIZE - 2), ONE], FORGED)
+
+
 def test_a_link_takes_what_a_dead_neighbour_had_sent_and_no_half_message(opened):
     link, neighbour = pair(opened)
     message = os.urandom(SIZE)

@@ -29,6 +29,7 @@ import numpy as np
 from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
+from dmtl.runtime._frames import trim_message
 from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.failures import OnLoss, describe_silence, log_stall
@@ -88,6 +89,8 @@ class Edges:
         self._patience = patience
         self.stall_warning = 0.0
         """The seconds after which a wait is logged once, or 0 for never."""
+        self.is_framed = False
+        """Whether messages begin with their length, so that only the part in use is sent."""
         self._on_loss = on_loss
         self._on_return = on_return
         self._idle = idle
@@ -230,10 +233,8 @@ class Edges:
     def _encode_message(self, rank: int) -> bytes:
         """Return the bytes of the mailbox's message for a neighbour: its separate one, or else the common one."""
         is_separate = self._per_edge and rank in self._target_index
-        message: bytes = (
-            self._mailbox.edges[self._target_index[rank]] if is_separate else self._mailbox.sent
-        ).tobytes()
-        return message
+        message = self._mailbox.edges[self._target_index[rank]] if is_separate else self._mailbox.sent
+        return (trim_message(message) if self.is_framed else message).tobytes()
 
     def _find_fault(self, link: Link, start_time: float, now: float, is_awaited: bool) -> str:
         """Return the reason to give up a link, or an empty string if there is none.

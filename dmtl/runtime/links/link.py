@@ -4,7 +4,8 @@ Theory of operation
 -------------------
 A frame is one byte for its kind, and an encrypted payload whose length follows from the kind. So a receiver knows the
 size of a frame before it reads the payload, and a neighbour that sends anything else loses its edge. At most one
-message more than the present one is read ahead; the rest stays in the socket, and a flood stops at the sender.
+message more than the present one is read ahead; the rest stays in the socket, and a flood stops at the sender. A
+message may be cut short if a frame before it announces its length, and the receiver then fills it up with zeros.
 
 Every frame passes through the cipher of its direction (``_cipher``). So a frame that was changed, replayed, dropped,
 reordered, reflected or taken from another connection ends the edge, before anything in it is used. The network sees the
@@ -28,7 +29,8 @@ __all__ = ["FORGED", "Keyed", "Link"]
 
 FORGED = "sent something that is not authentic, or the network has changed it"
 
-_MESSAGE, _HEARTBEAT, _END, _DROP = range(4)
+_MESSAGE, _HEARTBEAT, _END, _DROP, _LENGTH = range(5)
+_LENGTH_BYTES = 8
 _CHAIN_BYTES = 2
 _MAX_READ_BYTES = 2**20
 _PAUSE = 1e-3
@@ -55,7 +57,8 @@ class Link:
         with suppress(OSError):  # Some systems refuse this once the other end has gone, which a read detects.
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = connection
-        payload_bytes = {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0, _DROP: 0}
+        self._size = self._announced_size = size
+        payload_bytes = {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0, _DROP: 0, _LENGTH: _LENGTH_BYTES}
         self._frame_lengths = {kind: 1 + compute_encrypted_length(length) for kind, length in payload_bytes.items()}
         """The length in bytes of a whole frame of each kind."""
         self._read_ahead_bytes = 2 * max(self._frame_lengths.values())
@@ -83,6 +86,9 @@ class Link:
 
     def send(self, message: bytes) -> None:
         """Send a message without blocking."""
+        if len(message) != self._announced_size:
+            self._announced_size = len(message)
+            self._send_frame(_LENGTH, len(message).to_bytes(_LENGTH_BYTES, "little"))
         self._send_frame(_MESSAGE, message)
 
     def send_heartbeat(self, chain_length: int) -> None:
@@ -107,8 +113,11 @@ class Link:
                 self._mark_failed(FORGED)
                 return None
             if kind == _MESSAGE:
-                return payload
-            if kind == _HEARTBEAT:
+                return payload.ljust(self._size, b"\0")
+            if kind == _LENGTH:
+                length = min(int.from_bytes(payload, "little"), self._size)
+                self._frame_lengths[_MESSAGE] = 1 + compute_encrypted_length(length)
+            elif kind == _HEARTBEAT:
                 self.chain_length = int.from_bytes(payload, "little")
             elif kind == _DROP:
                 self._mark_failed(DROPPED)

@@ -52,7 +52,7 @@ from dmtl.results.folder import is_first_to_claim
 from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, UnsupportedFeatures
 from dmtl.runtime.backend import AgreedError, Run, States
 from dmtl.runtime.connected import Connected
-from dmtl.runtime.groups import Group, SingleRank, place_ranks
+from dmtl.runtime.groups import Group
 from dmtl.runtime.links.failures import DIED, FLOODS, advise_on_interfaces, is_fault_tolerant
 from dmtl.runtime.mpi import departure, stalls, watchdog
 from dmtl.runtime.mpi._guest import get_private_comm
@@ -180,12 +180,6 @@ class MpiBackend(Connected):
             collective.close(failed=True)
             raise
         collective.close()
-
-    def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
-        """Return the group of the silent twin's nodes in this process. The call is collective."""
-        if isinstance(self.unit, Node):
-            return SingleRank(nodes[0])
-        return Group(nodes, place_ranks(twin, self.comm.size, twin.seat), self.comm.rank)
 
     def connect_twin(self, group: Group) -> None:
         """Open the ``twin_exchange``. The call is collective."""
@@ -549,8 +543,8 @@ class MpiBackend(Connected):
 
         Dead ranks are reported to the user only at the end, by one rank.
         """
-        if isinstance(self.unit, Group):  # The exchange counts messages, and a round may have several.
-            loss = loss._replace(round=self.stop.state.view.round if self.stop.state else self.start_round)
+        if isinstance(self.unit, Group):
+            loss = self._correct_loss_round(loss)
             cast(dict[int, LostEdge], self.exchange.lost)[neighbour] = loss
         self.run.note("lost", self._get_ranks(neighbour), round=loss.round, why=loss.why)
         if loss.why != DIED and not self.run.is_halted:

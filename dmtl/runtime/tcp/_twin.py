@@ -13,7 +13,7 @@ from dmtl.core.node import Node
 from dmtl.core.types import Inbox
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config
-from dmtl.runtime.groups import TwinExchange
+from dmtl.runtime.groups import Group, TwinExchange
 from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.edges import Edges
 from dmtl.runtime.tcp.exchange import TcpExchange
@@ -50,7 +50,7 @@ class TcpTwinExchange(TcpExchange, TwinExchange):
 
     def __init__(
         self,
-        node: Node,
+        node: Node | Group,
         connector: Connector,
         initial_edges: Mapping[int, Edge],
         run: TcpExchange,

@@ -48,7 +48,7 @@ from dmtl.results.folder import is_first_to_claim, locate_run_folder, read_answe
 from dmtl.runtime.abilities import TCP, UnsupportedFeatures
 from dmtl.runtime.backend import States, describe_run_mismatch, is_minimising_loss
 from dmtl.runtime.connected import Connected
-from dmtl.runtime.groups import Group, SingleRank
+from dmtl.runtime.groups import Group
 from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.arrivals import Arrivals
 from dmtl.runtime.links.contacts import AddressBook, Contact, listen
@@ -103,7 +103,7 @@ class _Tcp(Connected):
         """Adopt the plan, and decide whether ranks may return and how the loss of a rank is handled."""
         super().open(plan)
         channel = self.nodes[0].channel
-        self.admits = plan.config.returns and not (channel and channel.feedback)
+        self.admits = plan.config.returns and not (plan.steps_jointly or (channel and channel.feedback))
         self._handling = choose_failure_handling(plan, self.nodes[0])
 
     def list_unsupported_features(self, plan: Plan) -> Sequence[UnsupportedFeatures]:
@@ -127,7 +127,7 @@ class _Tcp(Connected):
 
         The port stays open only if ranks may return or join.
         """
-        (node,) = self.nodes
+        node = self.unit
         config = self.plan.config
         arrivals, initial_edges = self._connect_neighbours()
         mailbox = node.mailbox()
@@ -158,6 +158,7 @@ class _Tcp(Connected):
 
         Only the first rank to notice a death warns of it.
         """
+        loss = self._correct_loss_round(loss)
         self.run.note("lost", neighbour=neighbour, round=loss.round, why=loss.why)
         if loss.why == DIED and is_first_to_claim(self.folder, f".rank-{neighbour:04d}.died"):
             self.run.notify(
@@ -199,7 +200,7 @@ class Launched(_Tcp):
         """Check and return the plan as the base class does, and also refuse more ranks than processes."""
         ranks = plan.topology.size - len(plan.conditions.later)
         plan = super().take(plan, ways)
-        if self.has_groups(plan):
+        if ranks > self.collective.size:
             raise CompatibilityError(
                 f"'dmtl launch' needs a process for each of the {ranks} ranks. Give -n {ranks}, or use mpirun."
             )
@@ -238,8 +239,9 @@ class Launched(_Tcp):
 
     def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
         """Return the group of the silent twin's only node."""
-        (self._twin_node,) = nodes
-        return SingleRank(self._twin_node)
+        group = super().make_twin_group(twin, nodes)
+        self._twin_node = group if twin.steps_jointly else nodes[0]
+        return group
 
     def connect_twin(self, group: Group) -> None:
         """Open the ``twin_exchange`` on the connections that were made with those of the run."""
@@ -255,7 +257,7 @@ class Launched(_Tcp):
 
     def _connect_neighbours(self) -> tuple[Arrivals, Mapping[int, Edge]]:
         """Open a port, swap contacts through the launcher, connect to all neighbours, and wait for all ranks."""
-        (node,) = self.nodes
+        node = self.unit
         relay = self._relay
         neighbours = sorted(rank for rank in {*node.view.sources, *node.view.targets} if rank < relay.size)
         keys = relay.request_keys(neighbours)
@@ -332,7 +334,7 @@ class Rejoining(_Tcp):
         if config.algorithm.get("flooding") == "processes":
             raise CompatibilityError(
                 f"no rank can return to the run in {folder}, whose processes relay all summaries in one round. Resume "
-                "it as a whole, or start it again with --on-failure continue."
+                "it as a whole, or start a new job with a process for each rank and mpirun --with-ft ulfm."
             )
         answers = read_answers(folder)
         self.plan = plan = self.take(make_plan(config, seat=Recalled(answers, rank) if answers else None))

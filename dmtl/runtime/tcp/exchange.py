@@ -14,6 +14,7 @@ from dmtl.core.errors import TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange, Inbox, LostEdge, Outbox
+from dmtl.runtime.groups import Group
 from dmtl.runtime.links.edges import LEFT, Edges
 
 __all__ = ["AllLeftError", "TcpExchange"]
@@ -26,10 +27,13 @@ class AllLeftError(TransportError):
 class TcpExchange(Exchange):
     """The exchange of a rank all of whose edges are TCP connections."""
 
-    def __init__(self, node: Node, mailbox: Mailbox, edges: Edges, round: int, on_round: Callable[[], None]) -> None:
+    def __init__(
+        self, node: Node | Group, mailbox: Mailbox, edges: Edges, round: int, on_round: Callable[[], None]
+    ) -> None:
         """``round`` is the first round, and ``on_round`` is called after each round."""
         self._on_round = on_round
         self.edges = edges
+        edges.is_framed = isinstance(node, Group)
         self.mailbox = mailbox
         self.round = round
         self._view = node.view

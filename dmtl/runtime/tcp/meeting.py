@@ -15,6 +15,7 @@ import msgspec
 
 from dmtl.core.errors import TransportError
 from dmtl.core.node import Node
+from dmtl.runtime.groups import Group
 from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links._connector import LONGEST_PAUSE, Connector
 from dmtl.runtime.links.addresses import compute_machine_id, find_source_address, is_loopback
@@ -54,7 +55,7 @@ class RankAssignment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The port on which the rank is to listen, or 0 for any free port."""
 
 
-def connect_all_neighbours(node: Node, connector: Connector, first_round: int) -> dict[int, Edge]:
+def connect_all_neighbours(node: Node | Group, connector: Connector, first_round: int) -> dict[int, Edge]:
     """Connect to every neighbour in the address book, and return the edges, which begin in ``first_round``.
 
     Raises TransportError if a neighbour cannot be connected in time.
