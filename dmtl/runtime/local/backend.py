@@ -46,7 +46,7 @@ class Local(Backend):
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Begin the run, and notify the user if several ranks share this process."""
         super().connect(run, states, stack)
-        if len(states) > 1:
+        if len(states) > 1 and not self.plan.byzantine:  # An attacked run has more important things to say.
             run.notify(f"{len(states)} ranks in this one process; mpirun gives each its own")
 
     def run_rounds(self, states: States) -> States:
