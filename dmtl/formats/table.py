@@ -40,6 +40,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_PLANNING",
     "FIRST_FORMAT_WITH_RARE_EVENTS",
     "FIRST_FORMAT_WITH_RENEWED_SCALES",
+    "FIRST_FORMAT_WITH_REUSED_FORGERIES",
     "FIRST_FORMAT_WITH_SAMPLES",
     "FIRST_FORMAT_WITH_SCALED_PRIOR",
     "FIRST_FORMAT_WITH_SELECTION",
@@ -149,6 +150,8 @@ FIRST_FORMAT_WITH_BOUNDED_FITS = 13
 """Before this format, only memory limited the mixed model's sample, whose summaries are part of a checkpoint."""
 FIRST_FORMAT_WITH_TRUTH_WORDS = 14
 """Before this format, a generator of networkx took a word such as 'no', and any list of truth values, as true."""
+FIRST_FORMAT_WITH_REUSED_FORGERIES = 14
+"""Before this format, attackers always searched again for the complete rows, and a checkpoint holds that forgery."""
 FIRST_FORMAT_WITH_FAIR_STREAMS = 14
 """Before this format, an open warm-up could outlast a stream, and the open step size of 'drom' could overshoot."""
 FIRST_FORMAT_WITH_ANY_NETWORK = 14

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 
@@ -24,12 +25,21 @@ from dmtl.algorithms._relay.store import Store
 from dmtl.core._summary import Conduct, Forgery, Rehearsal, Summary
 from dmtl.core.types import Block, Mat, Task, Vec, View
 
-__all__ = ["ByzantineGossip", "FitRehearsal", "falsify_summary"]
+__all__ = ["ByzantineGossip", "ChosenForgeries", "FitRehearsal", "falsify_summary"]
 
 DEVIATION_RIDGE = 0.3
 """A ridge, relative to the mean curvature, that keeps an honest task's deviation finite in undetermined directions."""
 MAX_REHEARSED_TASKS = 32
 """The largest number of honest tasks on which forgeries are tried. The colluders are subsampled in the same ratio."""
+MIN_KEPT_HARM = 0.9
+"""Forgeries are reused on similar rows if they do at least this share of the harm for which they were chosen."""
+
+
+class ChosenForgeries(NamedTuple):
+    """The forgery of each colluder, and the largest harm that their search has measured, which is 0 without trials."""
+
+    by_rank: Mapping[int, Forgery]
+    harm: float
 
 
 def falsify_summary(summary: Summary, forgery: Forgery, mean: Vec, noise: float, design: Design) -> Summary:
@@ -108,6 +118,22 @@ class FitRehearsal(Rehearsal):
             ]
         )
         self._clean_models = self._fit_honest_models(self._clean_fit)
+        self._max_harm = 0.0
+
+    def choose_forgeries(self, conduct: Conduct, seed: int, earlier: ChosenForgeries | None) -> ChosenForgeries:
+        """Return the ``earlier`` choice for similar rows if one trial confirms its harm, and otherwise search.
+
+        The trial is needed because a good forgery barely passes the screen, so that a few other rows may expose it.
+        """
+        if (
+            earlier
+            and tuple(earlier.by_rank) == self.colluders
+            and 0 < MIN_KEPT_HARM * earlier.harm <= self.measure_harm(earlier.by_rank)
+        ):
+            return earlier
+        self._max_harm = 0.0
+        forgeries = conduct.forge(self, seed)
+        return ChosenForgeries(forgeries, self._max_harm)
 
     def measure_harm(self, forgeries: Mapping[int, Forgery]) -> float:
         """Return the mean of c'Hc over the changes c that the ``forgeries`` cause in the honest ranks' models.
@@ -121,7 +147,9 @@ class FitRehearsal(Rehearsal):
         forged_rows = [rows for rows in (factorise(summary, self._design) for summary in forged_summaries) if rows]
         fit = Fit([*self._honest, *forged_rows], self._design, previous_fit=self._clean_fit)
         changes = self._fit_honest_models(fit) - self._clean_models
-        return float(np.vecdot(changes @ self.curvature, changes).mean())
+        harm = float(np.vecdot(changes @ self.curvature, changes).mean())
+        self._max_harm = max(self._max_harm, harm)
+        return harm
 
     def _fit_honest_models(self, fit: Fit) -> Mat:
         """Return the models that the honest ranks would take after all their checks, so that forgeries evade these."""

@@ -80,9 +80,13 @@ class Gossip(Algorithm[State]):
         has_complete = any(subset.kind == "complete" for subset in session.subsets)
         complete_inference = NO_INFERENCE._replace(own_model=np.zeros(0)) if has_complete else None
         fold_models = np.array(local_fold_models) if local_fold_models else None
+        # Nobody hears a silent attacker of the twin or reads its model, so it has no pass left to fit.
+        passes = session.schedule.passes if session.is_twin and view.rank in session.byzantine else 0
         trust = np.ones(len(view.sources))
         readiness = np.zeros(1 + len(view.sources), x0.dtype) if session.schedule.needed_readiness else None
-        return State(local_models[0], store, 0, 0, trust, 0.0, NO_INFERENCE, complete_inference, fold_models, readiness)
+        return State(
+            local_models[0], store, 0, passes, trust, 0.0, NO_INFERENCE, complete_inference, fold_models, readiness
+        )
 
     def send(self, state: State, view: View) -> Block:
         """Send the same records to all neighbours."""
@@ -199,7 +203,7 @@ class Gossip(Algorithm[State]):
                 state = state._replace(x=model, cooperation=posterior.cooperation)
             elif kind == "fold":
                 state = self._store_fold_model(state, index, model)
-        if kind == "fold" or state.passes < session.schedule.passes:
+        if kind == "fold" or state.passes < session.schedule.passes or session.is_twin:
             return state
         inference = conclusions.report(view.rank, posterior)
         if kind == "all":

@@ -56,6 +56,8 @@ class Session:
         self.selection = selection
         self.subsets = [Subset("all", codec.design)]
         """The subsets of the rows whose summaries a record holds, in the record's order."""
+        self.is_twin = False
+        """Whether this is the silent twin of an attacked run, of which only the honest ranks' models are read."""
         self.shares_folds = False
         """Whether all processes can read the whole table, and so may fit folds for each other."""
         self.silent: frozenset[int] = frozenset()
@@ -175,7 +177,7 @@ class Session:
     def fit_subset(self, records: Sequence[Record], kept_tasks: Collection[int], index: int) -> Conclusions:
         """Fit the population to the summaries of the subset at ``index``, for ranks that keep the ``kept_tasks``."""
         subset = self.subsets[index]
-        records = [record.select_subset(index) for record in records]
+        records = [record.select_subset(index) for record in records if index == 0 or not self.is_twin]
         withholding_ranks = {
             record.origin for record in records if index and not (record.pass_number or record.summary.rows)
         }

@@ -22,7 +22,7 @@ from dmtl._inputs.advice import advise
 from dmtl._mixed.coding import Coding
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS
-from dmtl.algorithms._mixed_model.byzantine import ByzantineGossip, FitRehearsal, falsify_summary
+from dmtl.algorithms._mixed_model.byzantine import ByzantineGossip, ChosenForgeries, FitRehearsal, falsify_summary
 from dmtl.algorithms._mixed_model.gossip import Gossip
 from dmtl.algorithms._mixed_model.method import MixedModel
 from dmtl.algorithms._mixed_model.records import Codec
@@ -51,7 +51,12 @@ from dmtl.experiment._row_subsets import fit_pooled_models, make_subsets
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.stages.data import GivenTasks
-from dmtl.formats.table import FIRST_FORMAT_WITH_ANY_NETWORK, FIRST_FORMAT_WITH_BOUNDED_FITS, FIRST_FORMAT_WITH_SAMPLES
+from dmtl.formats.table import (
+    FIRST_FORMAT_WITH_ANY_NETWORK,
+    FIRST_FORMAT_WITH_BOUNDED_FITS,
+    FIRST_FORMAT_WITH_REUSED_FORGERIES,
+    FIRST_FORMAT_WITH_SAMPLES,
+)
 
 __all__ = ["SITE_SECRET", "gather_facts", "plan_mixed_model", "renew_gossip", "try_mixed_model"]
 
@@ -96,14 +101,17 @@ def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
 
 
 def renew_gossip(plan: Plan) -> Plan:
-    """Return a copy of a finished plan with a new relay session of the same length. The call is collective."""
+    """Return the plan of a silent twin with a new relay session of the same length. The call is collective."""
     method = cast(MixedModel, plan.method)
     if plan.steps_jointly:  # The folds matter only through the size of the messages, which sets the rounds of ranks.
-        method = replace(method, flooding="processes", validation_folds=0)
+        may_have_private_rows = method.complete_rows and plan.pool.min_count > 1  # Such rows change the models.
+        method = replace(method, flooding="processes", validation_folds=0, complete_rows=may_have_private_rows)
     else:
         method = replace(method, flooding="ranks")
     sample_size = cast(Gossip, plan.algorithm).session.selection.count  # Without poison, the votes might differ.
-    return _add_gossip(plan, method, plan.config.rounds, has_runner=True, sample_size=sample_size)[0]
+    twin = _add_gossip(plan, method, plan.config.rounds, has_runner=True, sample_size=sample_size)[0]
+    cast(Gossip, twin.algorithm).session.is_twin = True
+    return twin
 
 
 def _drop_disputed_scales(plan: Plan, draft: Draft) -> Plan:
@@ -326,8 +334,9 @@ def _summarise_and_seal(plan: Plan, has_complete_subset: bool, folds: int) -> Ma
     senders = sharing_ranks & session.selection.senders
     forged_summaries = {rank: session.compute_first_summaries(rank) for rank in senders.intersection(conducts)}
     forgeries: dict[int, list[Forgery | None]] = {rank: [] for rank in forged_summaries}
+    choices: dict[Conduct, ChosenForgeries] = {}
     for index in range(len(session.subsets)) if conducts else ():
-        subset_forgeries = _forge_first_summaries(plan, session, index, conducts, senders)
+        subset_forgeries = _forge_first_summaries(plan, session, index, conducts, senders, choices)
         for rank, summaries in forged_summaries.items():
             forgery, summaries[index] = subset_forgeries.get(rank, (None, summaries[index]))
             forgeries[rank].append(forgery)
@@ -350,11 +359,17 @@ def _summarise_and_seal(plan: Plan, has_complete_subset: bool, folds: int) -> Ma
 
 
 def _forge_first_summaries(
-    plan: Plan, session: Session, subset_index: int, conducts: Mapping[int, Conduct], senders: set[int]
+    plan: Plan,
+    session: Session,
+    subset_index: int,
+    conducts: Mapping[int, Conduct],
+    senders: set[int],
+    choices: dict[Conduct, ChosenForgeries],
 ) -> dict[int, tuple[Forgery, Summary]]:
     """Return the forgery and the false first summary of each attacker of this process that is among the ``senders``.
 
-    ``subset_index`` selects the subset of rows that is summarised. The call is collective.
+    ``subset_index`` selects the subset of rows that is summarised. ``choices`` holds the forgeries of the previous
+    subset, and receives the new ones. The call is collective.
     """
     subset = session.subsets[subset_index]
 
@@ -389,9 +404,11 @@ def _forge_first_summaries(
     if not local_colluders:
         return {}
     rehearsal = FitRehearsal(summaries, colluders, session.design)
-    distinct_conducts = dict.fromkeys(conducts[rank] for rank in local_colluders)
-    forgeries_by_conduct = {conduct: conduct.forge(rehearsal, plan.config.seed) for conduct in distinct_conducts}
-    forgeries = {rank: forgeries_by_conduct[conducts[rank]][rank] for rank in local_colluders}
+    may_reuse = subset.kind == "complete" and get_true_format(plan.config) >= FIRST_FORMAT_WITH_REUSED_FORGERIES
+    for conduct in dict.fromkeys(conducts[rank] for rank in local_colluders):
+        earlier = choices.get(conduct) if may_reuse else None
+        choices[conduct] = rehearsal.choose_forgeries(conduct, plan.config.seed, earlier)
+    forgeries = {rank: choices[conducts[rank]].by_rank[rank] for rank in local_colluders}
     return {
         rank: (
             forgery,
