@@ -41,6 +41,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_RARE_EVENTS",
     "FIRST_FORMAT_WITH_RENEWED_SCALES",
     "FIRST_FORMAT_WITH_REUSED_FORGERIES",
+    "FIRST_FORMAT_WITH_REVISED_SCALES",
     "FIRST_FORMAT_WITH_SAMPLES",
     "FIRST_FORMAT_WITH_SCALED_PRIOR",
     "FIRST_FORMAT_WITH_SELECTION",
@@ -152,6 +153,8 @@ FIRST_FORMAT_WITH_TRUTH_WORDS = 14
 """Before this format, a generator of networkx took a word such as 'no', and any list of truth values, as true."""
 FIRST_FORMAT_WITH_REUSED_FORGERIES = 14
 """Before this format, attackers always searched again for the complete rows, and a checkpoint holds that forgery."""
+FIRST_FORMAT_WITH_REVISED_SCALES = 14
+"""Before this format, the scales of the features could come from a rounded message, and shrank the common mean."""
 FIRST_FORMAT_WITH_FAIR_STREAMS = 14
 """Before this format, an open warm-up could outlast a stream, and the open step size of 'drom' could overshoot."""
 FIRST_FORMAT_WITH_ANY_NETWORK = 14
