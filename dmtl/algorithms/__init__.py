@@ -50,6 +50,7 @@ COMPONENTS = {
         "frank-wolfe": "regularised.frank_wolfe:FrankWolfe",
         "gradient-tracking": "one_model.gradient_tracking:GradientTracking",
         "gt-adam": "local_steps.gt_adam:GTAdam",
+        "hedged-stream": "online._hedged_stream:HedgedStream",
         "hierarchical": "regularised.clustered:Hierarchical",
         "ifca": "mixtures.ifca:IFCA",
         "joint-sparse": "regularised.joint_sparse:JointSparse",
@@ -133,6 +134,7 @@ if TYPE_CHECKING:
     from dmtl.algorithms.one_model.pdmm import PDMM as PDMM
     from dmtl.algorithms.one_model.proximal_extra import Extra as Extra
     from dmtl.algorithms.one_model.proximal_extra import ProximalExtra as ProximalExtra
+    from dmtl.algorithms.online._hedged_stream import HedgedStream as HedgedStream
     from dmtl.algorithms.online.dmtc import DMTC as DMTC
     from dmtl.algorithms.online.dmtc_joint import DMTCJoint as DMTCJoint
     from dmtl.algorithms.online.drom import DROM as DROM

@@ -33,6 +33,10 @@ __all__ = ["NEURAL_LOSSES", "plan_local", "score_baseline"]
 _SAMPLED_RANKS = 100
 _MAX_GRAM_ENTRIES = 500_000
 """Least squares is batched, so the sample has extra ranks whose Gram matrices hold up to this many numbers in all."""
+_MAX_STREAM_WORK = 4e8
+"""The sampled streams have up to this sum of rows times squared columns, which delays round 0 by some seconds."""
+_ROW_OVERHEAD = 3000
+"""The fixed cost of a streamed row, in squared columns."""
 
 
 def plan_local(local: Local, draft: Draft) -> Plan:
@@ -42,8 +46,12 @@ def plan_local(local: Local, draft: Draft) -> Plan:
     """
     loss = (draft.config.task or {}).get("name")
     is_neural_network = loss in NEURAL_LOSSES
-    if local.best and (draft.config.stream or is_neural_network or loss == "hinge"):
-        raise CompatibilityError("'local' has best=true, which is not for streams, networks or hinge. Leave it out.")
+    if local.best and draft.config.stream:
+        from dmtl.experiment._planner.streams import check_stream_tasks  # Other runs need not load it.
+
+        check_stream_tasks("local:best=true", draft, "local:step_size=0.1/sqrt(t)")
+    if local.best and (is_neural_network or loss == "hinge"):
+        raise CompatibilityError("'local' has best=true, which is not for networks or hinge. Leave it out.")
     if is_neural_network and local == Local() and not draft.config.stream:
         from dmtl.algorithms._median_pull.method import MedianPull  # Only neural networks need that package.
 
@@ -67,6 +75,7 @@ def score_baseline(
     These are the metrics of ``local:best=true``, whatever the method of the run; see ``Datasets.prepare_baseline``.
     In a large run, only a random sample of the honest ranks is scored, which does not depend on how they are divided
     among processes. The result is empty if the run has no baseline, or if its method shares nothing.
+    A stream adds the online metrics of the planned rounds, and has a smaller sample if it is long or wide.
     ``measure`` returns further test metrics of a task's model.
     """
     config = plan.config
@@ -81,10 +90,14 @@ def score_baseline(
 
     first_task = nodes[0].task
     sample_size = _SAMPLED_RANKS + isinstance(first_task, LeastSquaresTask) * _MAX_GRAM_ENTRIES // first_task.dim**2
+    if config.stream:
+        sample_size = _count_affordable_streams(plan, first_task)
     # With assume_unique, NumPy does not load numpy.ma.
     honest_ranks = np.setdiff1d(np.arange(plan.topology.size), [*plan.byzantine], assume_unique=True)
     sample = make_rng(config.seed, Purpose.INIT, plan.topology.size).permutation(honest_ranks)[:sample_size].tolist()
-    sampled_tasks = {rank: tasks[rank] for rank in sample if rank in tasks and len(tasks[rank].parts.test.y)}
+    sampled_tasks = {
+        rank: tasks[rank] for rank in sample if rank in tasks and (config.stream or len(tasks[rank].parts.test.y))
+    }
     scores: dict[int, Mapping[str, float]] = {}
     with suppress(ConfigError, np.linalg.LinAlgError), np.errstate(all="ignore"):  # The run can do without a baseline.
         cached_fits = get_tasks(plan).cache.local_fits
@@ -93,8 +106,40 @@ def score_baseline(
             builder.ranks = sorted(sampled_tasks)
             sampled_tasks = {rank: builder.task(data, plan.task, rank) for rank in builder.ranks}
             cached_fits = {}
-        for rank, fit in zip(sampled_tasks, fit_alone_with_cache([*sampled_tasks.values()], cached_fits), strict=True):
-            metrics = dict(sampled_tasks[rank].evaluate(fit.model))
-            metrics.update(measure(sampled_tasks[rank], fit.model) if measure else {})
-            scores[rank] = {name: value for name, value in metrics.items() if name.startswith("test_")}
+        if config.stream:
+            fits = [_follow_stream(task, config.stream, config.rounds) for task in sampled_tasks.values()]
+        else:
+            fits = [(fit.model, {}) for fit in fit_alone_with_cache([*sampled_tasks.values()], cached_fits)]
+        for rank, (model, online_metrics) in zip(sampled_tasks, fits, strict=True):
+            metrics = dict(sampled_tasks[rank].evaluate(model))
+            metrics.update(measure(sampled_tasks[rank], model) if measure and len(tasks[rank].parts.test.y) else {})
+            scores[rank] = {name: value for name, value in metrics.items() if name.startswith("test_")} | online_metrics
     return scores
+
+
+def _count_affordable_streams(plan: Plan, task: Task) -> int:
+    """Return the number of ranks whose streams the baseline follows, or 0 if it cannot learn such a task."""
+    from dmtl.algorithms.online._filters import MAX_FEATURES
+    from dmtl.experiment._planner.streams import SERVED_TASKS
+
+    if (
+        not isinstance(task, SERVED_TASKS)
+        or (columns := task.parts.train.x.shape[1]) > MAX_FEATURES + task.settings.bias
+    ):
+        return 0
+    work = plan.config.rounds * plan.config.stream * (columns**2 + _ROW_OVERHEAD)
+    return min(_SAMPLED_RANKS, int(_MAX_STREAM_WORK // work))
+
+
+def _follow_stream(task: LinearTask, rows: int, rounds: int) -> tuple[Vec, dict[str, float]]:
+    """Return the last model and the online metrics of 'local:best=true', which gets so many ``rows`` in a round."""
+    from dmtl.algorithms.online._hedged_stream import AloneState
+    from dmtl.algorithms.wrappers.streamed import Online
+
+    state = AloneState.start(np.zeros(task.dim, task.parts.train.x.dtype), task.window(0, 1))
+    online = Online.start()
+    for round, first in enumerate(range(0, task.training_rows, rows)[:rounds]):
+        window = task.window(first, first + rows)
+        online = online.score(window, state.x, round)
+        state = state.learn(window)
+    return state.x, online.compute_metrics()

@@ -50,7 +50,7 @@ from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.registry import format_methods_without, format_tasks_with
 from dmtl.experiment.termination import GAP, describe_unreliability, is_gap_criterion, parse_stop
 from dmtl.experiment.user_code import is_import_path
-from dmtl.experiment.wrappers import can_train_private_layers, list_private_layers
+from dmtl.experiment.wrappers import can_train_private_layers, is_best_alone, list_private_layers
 from dmtl.formats.table import FORMAT
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
@@ -273,9 +273,9 @@ def _check_stream(method: Method, config: Config) -> None:
     if method.needs & unsupported_needs or method._sharing is Sharing.ROWS:
         raise CompatibilityError(
             f"{name!r} works on all of a rank's rows at once, and --stream shows it a few at a time. "
-            f"Use {format_methods_without(WHOLE_TASK_NEEDS | Needs.STATIC)}, or leave out --stream."
+            f"Use 'auto', {format_methods_without(WHOLE_TASK_NEEDS | Needs.STATIC)}, or leave out --stream."
         )
-    if method.step_size is None:
+    if method.step_size is None and not is_best_alone(method):
         raise CompatibilityError(
             f"{name!r} takes its step size from the curvature of all rows, and --stream shows it a few at a time. "
             f"Give it one, {name}:step_size=0.1/sqrt(t)."

@@ -85,7 +85,7 @@ class Datasets(ScaledRows, HashedRows):
         have a baseline only if the run uses the common scale and holds out no rows.
         """
         config = self.config
-        if not config.baseline or config.stream:
+        if not config.baseline:
             return None
         is_common = config.standardise == "common"
         is_linear = (config.task or {}).get("name") in LINEAR_LOSSES

@@ -72,7 +72,7 @@ _METHODS = (
         "one model, with learned weights of the tasks",
         "aligned-mtl cagrad famo mgda mgda-ub nash-mtl uncertainty-weighted upgrad",
     ),
-    _make_family("online", "rows that arrive one after the other", "dmtc dmtc-joint drom resilient-mtl"),
+    _make_family("online", "rows that arrive one after the other", "dmtc dmtc-joint drom hedged-stream resilient-mtl"),
     _make_family("mixtures", "a few common models, shared by ranks or by rows", "clustered-fl fedem fedspd ifca"),
 )
 _SCREENS = (

@@ -8,7 +8,7 @@ The user's request stays as it is, and each decision is recorded with its reason
 functions make the decisions, each from top to bottom:
 
 * ``_make_plan`` decides the settings that precede the method, and those that need the finished tasks.
-* ``_plan_method`` decides the defence of one method. ``_run_method_planner`` lists the five kinds of method that have a
+* ``_plan_method`` decides the defence of one method. ``_run_method_planner`` lists the six kinds of method that have a
   planner of their own. Such a planner may call ``_plan_method`` for several methods, as that of ``auto`` does.
 * ``_complete_plan`` decides the settings that follow from one screen. ``--screen auto`` calls it for each candidate.
 
@@ -203,6 +203,11 @@ def _run_method_planner(method: Method, draft: Draft) -> Plan:
         from dmtl.experiment._alone import plan_local
 
         return plan_local(cast(Any, method), draft)
+    if is_instance_of(method, "dmtl.algorithms.online._hedged_stream:HedgedStream"):
+        # Before assembling, it decides the screen.
+        from dmtl.experiment._planner.streams import plan_hedged_stream
+
+        return plan_hedged_stream(cast(Any, method), draft)
     return draft.assemble(method)
 
 

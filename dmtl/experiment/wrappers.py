@@ -14,7 +14,7 @@ from dmtl.core.task import Task
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import GAP, parse_stop
 
-__all__ = ["apply_wrappers", "as_shared", "can_train_private_layers", "list_private_layers"]
+__all__ = ["apply_wrappers", "as_shared", "can_train_private_layers", "is_best_alone", "list_private_layers"]
 
 _MEDIAN_PULL = "dmtl.algorithms._median_pull.method:MedianPull"
 
@@ -32,10 +32,19 @@ def apply_wrappers(method: Any, config: Config, info: GraphInfo) -> Any:
     elif config.private:
         method = wrappers.Personal(method, list_private_layers(config))
     if config.stream:
+        if is_best_alone(method):
+            from dmtl.algorithms.online._hedged_stream import AloneOnStream  # Other runs need not load it.
+
+            method = AloneOnStream(best=True)
         method = wrappers.Streamed(method, config.stream)
     if config.stop and (goal := parse_stop(config.stop)).figure == GAP:
         method = wrappers.CertifiedStop(method, info, goal.limit)
     return method
+
+
+def is_best_alone(method: Any) -> bool:
+    """Return whether a method is 'local:best=true'."""
+    return is_instance_of(method, "dmtl.algorithms.coupled.local:Local") and bool(method.best)
 
 
 def can_train_private_layers(method: Any) -> bool:

@@ -28,6 +28,8 @@ __all__ = [
 ]
 
 BEST_ALONE = {"algorithm": {"name": "local", "best": True}}
+_STREAMED_LOSSES = ("least-squares", "logistic", "softmax")
+"""The losses for which ``BEST_ALONE`` takes a stream."""
 _PULL_METHODS = ("median-pull", "bounded-pull")
 """The methods that learn alone with strength=0."""
 _DECAYING_STEP_SIZE = "0.1/sqrt(t)"
@@ -52,6 +54,8 @@ def choose_baseline(config: Settings) -> dict[str, Any]:
     task = config.get("task") or {}
     if task.get("name") in LINEAR_LOSSES and not config.get("stream"):
         return dict(BEST_ALONE)
+    if task.get("name") in _STREAMED_LOSSES:
+        return BEST_ALONE | ({"rounds": config["rounds"]} if config.get("rounds") else {})
     method = _choose_local_method(config.get("algorithm") or {}, task.get("name"), bool(config.get("stream")))
     if method == {"name": "local"}:  # Gradient descent with the step 1 / L runs until it has converged.
         return {"algorithm": method}
@@ -84,7 +88,9 @@ def suggest_fairer_baseline(baseline: Settings, config: Settings | None = None) 
     """
     config = config or baseline
     fair_baseline = choose_baseline(config)
-    is_fair = _is_best_alone(baseline) if fair_baseline == BEST_ALONE else choose_baseline(baseline) == fair_baseline
+    is_fair = fair_baseline == BEST_ALONE or choose_baseline(baseline) == fair_baseline
+    if fair_baseline["algorithm"].get("best"):
+        is_fair = is_fair and _is_best_alone(baseline) and baseline.get("stream", 0) == config.get("stream", 0)
     return "" if is_fair else advise_baseline(config)
 
 

@@ -13,7 +13,7 @@ from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core.task import Windowed
 from dmtl.core.types import Algorithm, Inbox, Method, Mix, S, Task, Vec, View
 
-__all__ = ["Online", "Serving", "State", "Streamed"]
+__all__ = ["Forecasting", "Online", "Serving", "State", "Streamed"]
 
 _RECENT_ROUNDS = 50
 """The number of rounds over which the recent error is averaged."""
@@ -27,6 +27,16 @@ class Serving(Algorithm[S]):
     @abstractmethod
     def serve(self, state: S, inbox: Inbox, view: View) -> S:
         """Return the state after processing this round's messages, without learning from any row."""
+
+
+class Forecasting(Algorithm[S]):
+    """An online method whose model for new rows depends on their features."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def _forecast(self, state: S, task: Task) -> Vec:
+        """Return the model (d,) that predicts the training rows of ``task``. It must not depend on their targets."""
 
 
 class Online(NamedTuple):
@@ -114,7 +124,8 @@ class Streamed(Wrapped[State]):
                 state = state._replace(inner=self.inner.serve(state.inner, inbox, view))
             return state._replace(over=True)
         window = self._select_window(task, view.round)
-        online = state.online.score(cast(Windowed, window), state.x, view.round)
+        model = self.inner._forecast(state.inner, window) if isinstance(self.inner, Forecasting) else state.x
+        online = state.online.score(cast(Windowed, window), model, view.round)
         inner = self.inner.step(state.inner, inbox, mix, window, view)
         return State(inner.x, inner, online, False)
 
