@@ -17,8 +17,10 @@ from dmtl.data.optional import import_optional_module
 from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan
 from dmtl.results._closing import list_closing_lines
+from dmtl.results._metric import ONLINE_ERROR, get_online_error_alone
 from dmtl.results._model.flagged import describe_flagged, read_model_summary
 from dmtl.results.ending import describe_errors, read_ending
+from dmtl.results.recorder import describe_weakness
 from dmtl.results.report.formatting import format_number
 from dmtl.results.report.metrics import summarise_run
 from dmtl.results.report.reader import RankRun, Run, read_run
@@ -57,11 +59,21 @@ class Display(NamedTuple):
                 "gain": outcome.gain,
                 "log_loss": outcome.log_loss,
                 "log_loss_gain": outcome.log_loss_gain,
+                ONLINE_ERROR: rank.get_last(ONLINE_ERROR),
+                "online_alone": get_online_error_alone(rank.alone, rank.get_last("online_rows")),
             }
             for outcome, rank in zip(report.outcomes, self.run.ranks, strict=True)
         ]
         columns = [name for name in rows[0] if any(row[name] is not None for row in rows)]
         return pandas.DataFrame(rows, pandas.Index([rank.label for rank in self.run.ranks], name="task"), columns)
+
+    def add_online_baseline(self, history: Mapping[str, NDArray[Any]]) -> Mapping[str, NDArray[Any]]:
+        """Return the history, for a stream with the online error of learning alone in its last evaluation."""
+        if ONLINE_ERROR not in history:
+            return history
+        errors = np.full_like(history[ONLINE_ERROR], np.nan)
+        errors[-1] = [get_online_error_alone(rank.alone, rank.get_last("online_rows")) for rank in self.run.ranks]
+        return {**history, "online_alone": errors}
 
     def draw(self, kind: str | None) -> Figure:
         """Return the report's figure of this ``kind``. The default is the errors, or the curves without test rows."""
@@ -88,7 +100,7 @@ class Display(NamedTuple):
         """Return the report of the run, which is computed if none is stored. Raise ConfigError without evaluations."""
         if not self.run.ranks:
             raise ConfigError("the run has recorded no evaluations. Repeat it with curves=True.")
-        return replace(self.report or summarise_run(self.run), name=self.method)
+        return replace(self.report or _summarise_without_regret(self.run), name=self.method)
 
 
 def read_display(plan: Plan, outcome: Outcome, folder: Path) -> tuple[Display, list[str], str]:
@@ -98,14 +110,12 @@ def read_display(plan: Plan, outcome: Outcome, folder: Path) -> tuple[Display, l
     """
     ending = read_ending(folder, plan.topology.size, plan.byzantine, plan.last_third, is_minimising_loss(plan))
     run = read_run(folder)
-    for rank in run.ranks:  # A stream's regret is not shown, and computing it would limit the caller's memory.
-        if "online_rows" in rank.table:
-            rank.table["online_rows"].fill(0)
-    report = summarise_run(run)
+    report = _summarise_without_regret(run)
     site_warnings = [*ending.sites, *describe_flagged(read_model_summary(folder, run.algorithm))]
     lines = [outcome.ending, *(f"warning: {text}" for text in site_warnings)]
     lines += [] if ending.error else [_describe_loss(run)]
     lines += list_closing_lines(folder, ending, report.defence)
+    lines.append(describe_weakness(plan))
     run = replace(run, ranks=tuple(replace(rank, model=None, start={}, status=()) for rank in run.ranks))
     display = Display(tuple(filter(None, lines)), format_method_name(plan.config.algorithm), run, report)
     warnings = filter(None, [outcome.unconverged, *site_warnings, ending.risen or ending.unconverged])
@@ -125,6 +135,12 @@ def build_display(plan: Plan, nodes: Sequence[Node], outcome: Outcome, remarks: 
         *remarks,
     ]
     return Display(tuple(filter(None, lines)), format_method_name(plan.config.algorithm), run)
+
+
+def _summarise_without_regret(run: Run) -> RunReport:
+    """Return the report of a run. A stream's regret is not shown, and computing it would limit the caller's memory."""
+    ranks = (replace(rank, table={**rank.table, "online_rows": np.zeros(1)}) for rank in run.ranks)
+    return summarise_run(replace(run, ranks=tuple(ranks)))
 
 
 def _describe_loss(run: Run) -> str:

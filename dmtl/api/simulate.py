@@ -27,6 +27,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
+from dmtl.experiment._alone import score_baseline
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
 from dmtl.experiment._defence.powerless import warn_of_late_faults
 from dmtl.experiment._planner.inferences import log_inferences
@@ -67,6 +68,7 @@ class Result:
         The learning curves. ``"round"`` has the shape (n_evaluations,). ``"loss"`` and each metric of the tasks have
         the shape (n_evaluations, n_ranks), with NaN where a task lacks the metric. If a neural network was scored on
         samples before the last round, ``"sampled_rows"`` has their size, and 0 for evaluations on all rows.
+        A stream adds ``"online_error"``, and in the last evaluation that of learning alone, ``"online_alone"``.
     states : tuple of NodeState
         The final states of the method, not personalised. Pass them to `simulate` as ``states`` to continue the run.
     message_bytes : int
@@ -114,7 +116,8 @@ class Result:
             A row for each task, in the order of `models`: its ``rank``, whether it is ``byzantine``, its training
             ``loss``, and its test error under the name of the metric. Where the run has measured them, it also has the
             error of learning ``alone``, the ``gain`` over that, and the ``log_loss`` with its gain. The row of a
-            Byzantine rank describes its own honest model, so leave it out of means.
+            Byzantine rank describes its own honest model, so leave it out of means. A stream adds its
+            ``online_error`` and that of learning alone, ``online_alone``.
         """
         return self._get_display().tabulate()
 
@@ -419,7 +422,7 @@ def _simulate_data(settings: Mapping[str, Any], curves: bool) -> Result:
     issue_warnings(final_warnings)
     result = Result(
         models=np.array([state.x for state in outcome.states]),
-        history=outcome.history,
+        history=display.add_online_baseline(outcome.history),
         states=tuple(map(_unwrap_state, outcome.states)),
         message_bytes=runner.nodes[0].message_bytes,
         warnings=(*cut_warnings, *outcome.warnings, *final_warnings),
@@ -496,7 +499,8 @@ def _judge_attack(
     trust_log = TrustLog()
     runner = Runner(plan, None, [trust_log], states=states, progress=False, measures_attack=True)
     outcome = runner.run(judge=False)
-    return judge_run(plan, trust_log.rounds, outcome.influences, warnings=outcome.warnings)
+    baselines = score_baseline(plan, runner.nodes) if tasks is None else {}
+    return judge_run(plan, trust_log.rounds, outcome.influences, warnings=outcome.warnings, baselines=baselines)
 
 
 def _continue_plan(plan: Plan, completed_rounds: int, curves: bool) -> Plan:

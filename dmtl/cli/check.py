@@ -169,7 +169,7 @@ def _describe_run(plan: Plan, shares: Sequence[Share]) -> list[Line]:
     """Return the first section of the report, with the run's components, data, rounds and warnings."""
     config = plan.config
     warnings = [warning.replace("forced: ", "refused without --force: ") for warning in plan.warnings]
-    warnings += [*warn_of_cuts(plan), *plan.data_warnings()]
+    warnings += [*warn_of_cuts(plan, is_check=True), *plan.data_warnings()]
     if len({share.message for share in shares}) > 1:
         warnings.append("ranks differ in the shape of their messages and cannot exchange them. Use equal features.")
     keys = ("data", "partition", "shift", "features", "task", "algorithm")

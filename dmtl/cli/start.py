@@ -13,6 +13,7 @@ import msgspec
 
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import DmtlError
+from dmtl.experiment._defence.choice import AUTO_SCREEN_NOTE
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
 from dmtl.experiment._defence.safeguard import name_defence
 from dmtl.experiment.config import parse_config
@@ -20,6 +21,7 @@ from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.specs import make_from_spec
 from dmtl.results._new_folder import assign_new_folder
+from dmtl.results.recorder import describe_weakness
 from dmtl.runtime.backend import AgreedError, Backend, is_minimising_loss
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation
@@ -78,9 +80,13 @@ class Console(Observer):
         config = self._plan.config
         method = config.algorithm["name"]
         print_notice(describe_method(self._plan))
+        is_attacked = bool(self._plan.byzantine)
         for note in self._plan.notes:
-            # The last lines of an attacked run state its guarantee.
-            print_notice(note.replace(f": {self._plan.guarantee}.", ".") if self._plan.byzantine else note)
+            # The first line has named the screen, and the report of an attacked run explains its guarantee.
+            if not (is_attacked and note.startswith(AUTO_SCREEN_NOTE)):
+                print_notice(note)
+        if weakness := describe_weakness(self._plan):
+            print_notice(weakness)
         if self._must_announce_length and not config.stop:
             print_notice(
                 f"this run plans {config.rounds:,} rounds so that its models can converge; --rounds sets fewer."
@@ -93,8 +99,10 @@ class Console(Observer):
                 f"you probably mean --algorithm auto or 'dmtl fit'.",
                 warning=True,
             )
-        elif self._plan.several_tasks and (
-            advice := advise_on_one_model(msgspec.structs.asdict(config), self._plan.topology.directed)
+        elif (
+            self._plan.several_tasks
+            and not is_attacked
+            and (advice := advise_on_one_model(msgspec.structs.asdict(config), self._plan.topology.directed))
         ):
             print_notice(advice)
 

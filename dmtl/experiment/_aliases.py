@@ -59,7 +59,7 @@ ALIASES = (
         "algorithm",
         "primal-dual",
         "pdmm",
-        "The recommended primal-dual method is 'empirical-bayes'. Others are 'network-lasso', 'dadmm' and 'mocha'.",
+        "The recommended primal-dual method is 'empirical-bayes'.",
     ),
     Alias("algorithm", "FedAvg", "fedavg-gossip", _NO_SERVER_NOTE),
     Alias("algorithm", "FedProx", "fedprox-gossip", _NO_SERVER_NOTE),

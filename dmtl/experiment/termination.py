@@ -155,7 +155,7 @@ def advise_on_rounds(
     rows ever better while such an attack ruins it on all others.
     """
     if is_unbounded:
-        return "The attack is not bounded, so more rounds can make the models worse."
+        return "More rounds can do harm."
     if is_private:
         usual_advice = "More updates would raise the total epsilon."
     return "Under attack, more rounds can add to the harm." if is_attacked and change > 0 else usual_advice

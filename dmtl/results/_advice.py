@@ -49,7 +49,7 @@ def advise_if_worse_than_alone(
     advice = advise_on_strength(config, is_undefended) or _advise_on_method(config, is_attacked, is_screened)
     if not is_attacked and (setting := _name_tunable_setting(config)):
         advice = f"{advice} To keep this method, let --tune choose its {setting}."
-    if is_directed or not _can_use_empirical_bayes(config):
+    if (is_attacked and advice) or is_directed or not _can_use_empirical_bayes(config):
         return advice
     if "--algorithm auto" not in advice:
         advice = f"{advice} For the best models, try --algorithm auto.".lstrip()

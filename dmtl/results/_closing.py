@@ -1,7 +1,8 @@
 """The closing lines of a run, on the command line and in Python: its errors and its notable events.
 
 The lines have a fixed order. Each is printed in full, and empty ones are left out. Scripts parse the lines "mean test
-..." and "learning alone: ...", so no other line may contain these words.
+..." and "learning alone: ...", so no other line may contain these words. An ordinary attacked run prints at most twelve
+lines and 120 words in all, so its guarantee and the evidence for its verdict are left to the report.
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ from statistics import fmean
 from dmtl.results._advice import advise_on_neural_network
 from dmtl.results._defence import describe_isolated_ranks
 from dmtl.results._defence_table import Defence, name_tasks
+from dmtl.results._following import STAYED_ALONE
 from dmtl.results._harm import average_influences
+from dmtl.results._verdict import list_influences
 from dmtl.results.ending import Ending
 from dmtl.results.files import read_settings
 from dmtl.results.report.formatting import format_number
@@ -28,10 +31,14 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None) ->
         isolation = describe_isolated_ranks(folder)
     warning = ending.risen or ending.unconverged
     neural_network_advice = advise_on_neural_network(read_settings(folder)) if _is_harm_suspected(defence) else ""
+    influences = list_influences(defence.ranks).values() if defence else ()
+    silent_errors = [influence.online.as_reported().silent_error for influence in influences if influence.online]
+    if ending.online and silent_errors:
+        ending = ending._replace(online=f"{ending.online}; {format_number(fmean(silent_errors))} with silent attackers")
     texts = [
         *ending.list_error_lines(),
         *(_describe_defence(defence) if defence else ()),
-        ending.following or isolation,
+        isolation if defence and STAYED_ALONE not in ending.following else ending.following or isolation,
         f"warning: {warning}" if warning else "",
         ending.advice,
         "" if neural_network_advice in ending.advice else neural_network_advice,
@@ -48,12 +55,10 @@ def _is_harm_suspected(defence: Defence | None) -> bool:
 
 
 def _describe_defence(defence: Defence) -> Iterator[str]:
-    """Yield the closing lines on an attack: the attackers, the outcome, the largest harm and the guarantee."""
-    influences = {entry.rank: entry.influence.as_reported() for entry in defence.ranks if entry.influence}
-    worst_influence = None if defence.worst_rank is None else influences[defence.worst_rank]
+    """Yield the closing lines on an attack: the error with silent attackers, their names, and the outcome."""
     labels = {entry.rank: entry.task for entry in defence.ranks}
-    if worst_influence:
-        mean_influence = average_influences(influences.values())
+    if influences := list_influences(defence.ranks):
+        mean_influence = average_influences([influence.as_reported() for influence in influences.values()])
         training_loss_text = (
             f"mean training loss: {format_number(mean_influence.error)}; " if mean_influence.metric == "loss" else ""
         )
@@ -61,15 +66,6 @@ def _describe_defence(defence: Defence) -> Iterator[str]:
     if attackers := [entry.rank for entry in defence.ranks if entry.byzantine]:
         yield f"attacked by {_name_attackers(attackers, labels)}"
     yield defence.outcome
-    if defence.worst_rank is not None and worst_influence and worst_influence.rise > 0 and defence.verdict != "stopped":
-        site = name_tasks([defence.worst_rank], labels)
-        yield (
-            f"largest rise: {site}, from {format_number(worst_influence.silent_error)} to "
-            f"{format_number(worst_influence.error)}"
-        )
-    if defence.guarantee:
-        yield _describe_message_shares(defence)
-        yield defence.guarantee
 
 
 def _name_attackers(ranks: list[int], labels: dict[int, str]) -> str:
@@ -78,15 +74,3 @@ def _name_attackers(ranks: list[int], labels: dict[int, str]) -> str:
     rank_names = name_tasks(ranks, {})
     is_ambiguous = task_names != rank_names and any(labels[rank].isdecimal() for rank in ranks)
     return f"{rank_names} ({task_names})" if is_ambiguous else task_names
-
-
-def _describe_message_shares(defence: Defence) -> str:
-    """Return a line with the mean fractions of the honest and of the Byzantine messages that were used, or ''."""
-    shares = []
-    for kind, is_byzantine in (("honest", False), ("Byzantine", True)):
-        if weights := [
-            entry.weight for entry in defence.ranks if entry.byzantine == is_byzantine and entry.weight is not None
-        ]:
-            percent = 100 * fmean(weights)
-            shares.append(f"{kind} under 1 %" if 0 < percent < 1 else f"{kind} {percent:.0f} %")
-    return f"messages used: {', '.join(shares)}" if shares else ""

@@ -22,6 +22,7 @@ import msgspec
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl._inputs.text import escape_controls
 from dmtl.core.message_status import DESCRIPTIONS
+from dmtl.experiment._defence.powerless import find_first_attack_round
 from dmtl.experiment._defence.safeguard import name_defence
 from dmtl.experiment.families import format_screen_name
 from dmtl.experiment.plan import Plan
@@ -80,6 +81,8 @@ class Event(msgspec.Struct):
     trust: tuple[float | None, ...] | None = None
     status: tuple[str, ...] | None = None
     influence: Influence | None = None
+    alone: Any = None
+    """The metrics of learning alone in a 'start' event. A user's method may log anything under this name."""
 
 
 class _Tally(NamedTuple):
@@ -102,6 +105,8 @@ class _Logs(NamedTuple):
     """Whether the method never used its screen on any rank."""
     used: dict[int, set[int]]
     """For each honest rank that has logged enough rounds, the neighbours whose messages it has used."""
+    last_round: int
+    """The largest number of rounds that a rank has logged."""
     absent: Sequence[int] = ()
     """The ranks whose events are missing or outdated."""
 
@@ -205,9 +210,13 @@ def judge_run(
     influences: Mapping[int, Influence],
     summary: FitSummary | None = None,
     warnings: Sequence[str] = (),
+    baselines: Mapping[int, Mapping[str, float]] | None = None,
 ) -> Defence:
     """Return the defence of a finished run with Byzantine ranks and no files, from the ``rounds`` of a ``TrustLog``."""
-    return judge_events(plan, list_events(plan, rounds, influences, warnings), summary)
+    events = list_events(plan, rounds, influences, warnings)
+    for rank, baseline in (baselines or {}).items():
+        events[rank][0].alone = baseline
+    return judge_events(plan, events, summary)
 
 
 def list_events(
@@ -287,6 +296,7 @@ def _assess_defence(
     attack_names = (group[kind]["name"] for group in groups for kind in ("attack", "poison") if group.get(kind))
     is_silence = all((group.get("attack") or {}).get("name") == "silent" for group in groups)
     attackers = [start for start in starts.values() if start.byzantine]
+    first_round = min(0 if group.get("poison") else find_first_attack_round(group.get("attack")) for group in groups)
     threat = Threat(
         name="+".join(dict.fromkeys(name.rpartition(":")[2] for name in attack_names)),
         weakness=attackers[0].weakness and escape_controls(attackers[0].weakness),
@@ -294,8 +304,10 @@ def _assess_defence(
         guarantee=escape_controls(attackers[0].guarantee),
         is_silence=is_silence,
         sources={rank: start.sources for rank, start in starts.items()},
+        is_late=bool(ends) and 0 < logs.last_round <= first_round,
     )
-    defence = judge_attack(threat, screen, tuple(rank_weights))
+    baselines = {rank: start.alone for rank, start in starts.items() if isinstance(start.alone, Mapping)}
+    defence = judge_attack(threat, screen, tuple(rank_weights), baselines)
     isolation = _describe_isolation(logs)
     clauses = [defence.sentence, isolation]
     if cut_off_count := sum(start.cut_off for start in starts.values()):
@@ -342,12 +354,15 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
     tallies: dict[int, _Tally] = defaultdict(lambda: _Tally([], []))
     ends = {}
     is_evaluated = False
+    last_round = 0
     ranks_without_screening = set()
     sources_by_rank = {}
     for rank, events in logs:
         if not (start := next((event for event in reversed(events) if event.event == "start"), None)):
             continue
-        starts[rank] = start
+        # A resumed run does not score learning alone again.
+        starts[rank] = msgspec.structs.replace(start, alone=start.alone or events[0].alone)
+        last_round = max(last_round, *(event.round or 0 for event in events))
         if [event.event for event in events if event.event in ("start", Kind.UNASKED)][-1] == Kind.UNASKED:
             ranks_without_screening.add(rank)
         if end := next((event for event in reversed(events) if event.event == "end"), None):
@@ -372,7 +387,7 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
                     weights.append(0.0 if reason == "invalid" else trust)
                     reasons.append(reason)
     is_screen_unused = bool(ends) and all(rank in ranks_without_screening for rank in ends)
-    return _Logs(starts, tallies, ends, is_evaluated, is_screen_unused, sources_by_rank)
+    return _Logs(starts, tallies, ends, is_evaluated, is_screen_unused, sources_by_rank, last_round)
 
 
 @lru_cache(maxsize=1024)

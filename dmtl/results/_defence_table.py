@@ -38,14 +38,15 @@ class Influence:
     """A classifier's shares of misclassified test rows: under the attack, and with the Byzantine ranks silent."""
     shares_rows: bool = False
     """Whether all ranks have the same test rows, so that their errors are not independent evidence."""
+    online: Influence | None = None
+    """The influence on the predictions of a stream, by which its run is judged. Its rows count as test rows."""
 
     def as_reported(self) -> Influence:
         """Return this influence in terms of the error that a run prints, which for a classifier is its error rate."""
         if self.error_rates is None:
             return self
-        return Influence(
-            self.shift, "test_error", *self.error_rates, test_rows=self.test_rows, shares_rows=self.shares_rows
-        )
+        metric = "online_error" if self.metric == "online_loss" else "test_error"
+        return Influence(self.shift, metric, *self.error_rates, test_rows=self.test_rows, shares_rows=self.shares_rows)
 
     @property
     def rise(self) -> float:

@@ -14,9 +14,10 @@ from typing import Any
 from dmtl.algorithms._median_pull.record import NEGLIGIBLE_SHARE, Obstacle
 from dmtl.core.node import Node, NodeState
 
-__all__ = ["FOLLOWING_METRICS", "collect_following_metrics", "describe_following"]
+__all__ = ["FOLLOWING_METRICS", "STAYED_ALONE", "collect_following_metrics", "describe_following"]
 
 FOLLOWING_METRICS = ("followed", "obstacle", "doubted")
+STAYED_ALONE = "stayed alone"
 
 
 def describe_following(metric_getters: Iterable[Callable[[str], Any]], own_rank: int | None = None) -> tuple[str, str]:
@@ -46,11 +47,11 @@ def describe_following(metric_getters: Iterable[Callable[[str], Any]], own_rank:
     if own_rank is None:
         subject = f"{suspicious_count} of {len(reports)} ranks"
         clauses = [f"{len(shares)} of {len(reports)} ranks followed their neighbours{weight_text}"]
-        clauses += [f"{count} stayed alone because {reasons[obstacle]}" for obstacle, count in obstacles]
+        clauses += [f"{count} {STAYED_ALONE} because {reasons[obstacle]}" for obstacle, count in obstacles]
     else:
         subject = f"rank {own_rank}"
         clauses = [f"{subject} followed its neighbours{weight_text}"] if shares else []
-        clauses += [f"{subject} stayed alone because {reasons[obstacle]}" for obstacle, _ in obstacles]
+        clauses += [f"{subject} {STAYED_ALONE} because {reasons[obstacle]}" for obstacle, _ in obstacles]
     warning = (
         f"at {subject}, most neighbours' models copied the rank's own or became worse on its rows. They may overfit, "
         f"or be Byzantine. Compare with learning alone; auto:trust_majority=false limits the harm."

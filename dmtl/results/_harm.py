@@ -49,7 +49,8 @@ def assess_harm(influences: Mapping[int, Influence]) -> Harm:
     level = _judge_errors(influences, rises)
     reported_influences = {rank: influence.as_reported() for rank, influence in influences.items()}
     mean = average_influences(reported_influences.values())
-    if mean.metric != "test_error":
+    is_online_rate = any(influence.metric == "online_loss" for influence in influences.values())
+    if mean.metric != "test_error" and not is_online_rate:
         return Harm(level, mean, max(rises, key=lambda rank: rises[rank] / _choose_rise_limits(influences[rank])[1]))
     rate_influences = {
         rank: influence for rank, influence in reported_influences.items() if influence.metric == mean.metric

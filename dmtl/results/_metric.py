@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import zip_longest
+from typing import Any
 
 __all__ = [
     "AUC",
     "METRICS",
     "METRIC_SYNONYMS",
+    "ONLINE_ERROR",
+    "WORSE_THAN_ALONE_RATIO",
     "are_classes_rare",
     "choose_default_metric",
     "compute_minority_share",
     "describe_rarity",
+    "get_online_error_alone",
 ]
 
 METRICS = ("test_deviance", "test_error", "test_rmse", "test_loss")
@@ -20,6 +24,10 @@ METRICS = ("test_deviance", "test_error", "test_rmse", "test_loss")
 AUC = "test_auc"
 METRIC_SYNONYMS = {"auc": AUC, "log_loss": "test_loss", "calibration_error": "test_calibration_error"}
 """The stored name of each metric that ``--metric`` also takes by a shorter one."""
+ONLINE_ERROR = "online_error"
+"""The error rate or mean squared error on the rows of a stream, each predicted before it is learnt from."""
+WORSE_THAN_ALONE_RATIO = 1.02
+"""A run counts as worse than learning alone if the ratio of their errors exceeds this."""
 _RARE_CLASS_SHARE = 0.2
 
 
@@ -48,3 +56,8 @@ def compute_minority_share(counts_by_rank: Iterable[Sequence[int]]) -> float | N
 def describe_rarity(minority_share: float) -> str:
     """Return the clause that says how rare the classes are."""
     return f"only {100 * minority_share:.2g} % of the test rows lie outside the most frequent class"
+
+
+def get_online_error_alone(baseline: Mapping[str, Any], rows: float | None) -> float | None:
+    """Return the online error in a rank's recorded baseline, or None unless it covers the same number of ``rows``."""
+    return baseline.get(ONLINE_ERROR) if baseline.get("online_rows") == rows else None

@@ -3,6 +3,10 @@
 The influence on an honest rank is the change of its model and error from the silent run, which is the same run with
 Byzantine ranks that send nothing. The weight of a rank is the share of its messages that honest ranks used.
 
+``judge_attack`` decides from four facts: whether the attack acted, whether honest messages were used, the error of the
+silent run, and that of learning alone. Silence is an attack too, so equal errors do not show that a defence works.
+A stream is judged by its online error.
+
 The effect is not measured after a lost rank, in asynchronous runs or under ``dmtl launch``. Nor is it under ``mpirun``
 with privacy noise, an attack on the transport, or an attack that makes ranks stop in different rounds. The use of
 messages is known only for the logged rounds, which are about 50 unless ``--eval-every`` is given.
@@ -12,13 +16,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_tasks
 from dmtl.results._harm import Harm, assess_harm, average_influences
+from dmtl.results._metric import ONLINE_ERROR, WORSE_THAN_ALONE_RATIO, get_online_error_alone
 from dmtl.results.report.formatting import format_number, name_metric
 
-__all__ = ["Threat", "judge_attack"]
+__all__ = ["Threat", "judge_attack", "list_influences"]
 
 _NEGLIGIBLE_CHANGE = 0.01
 """The largest relative change of any honest model or error with which an attack counts as stopped."""
@@ -28,7 +33,7 @@ _UNMEASURED_REASON = "that needs the same run with silent attackers, which must 
 
 
 class Threat(NamedTuple):
-    """The facts about an attack that are known before the first round."""
+    """The facts about an attack that do not depend on its effect."""
 
     name: str
     weakness: str | None
@@ -40,19 +45,24 @@ class Threat(NamedTuple):
     is_silence: bool
     sources: Mapping[int, Sequence[int]]
     """The neighbours from which each rank receives."""
+    is_late: bool = False
+    """Whether the attack begins after the last round, so that the Byzantine ranks have sent honest messages."""
 
 
-def judge_attack(threat: Threat, screen: str, ranks: tuple[RankWeight, ...]) -> Defence:
-    """Return the verdict on an attack, given the weight of each rank and the influence on the honest ones."""
+def judge_attack(
+    threat: Threat, screen: str, ranks: tuple[RankWeight, ...], baselines: Mapping[int, Mapping[str, Any]]
+) -> Defence:
+    """Return the verdict on an attack, given each rank's weight, the influence on it, and its metrics alone."""
     attack = f"the attack {threat.name!r}"
     attackers = {entry.rank for entry in ranks if entry.byzantine}
     attacker_weights = [entry.weight for entry in ranks if entry.byzantine and entry.weight is not None]
-    influences = {entry.rank: entry.influence for entry in ranks if entry.influence}
-    if len(influences) + len(attackers) < len(ranks):
-        influences = {}
-    if reason := _explain_inaction(threat, screen, attacker_weights, influences):
-        outcome = f"{attack} had no way to act, and tested no defence: {reason}"
-        return Defence(screen, "no way to act", outcome, ranks, harm="none", outcome=outcome)
+    honest_weights = [entry.weight for entry in ranks if not entry.byzantine and entry.weight is not None]
+    influences = {rank: influence.online or influence for rank, influence in list_influences(ranks).items()}
+    if reason := _explain_inaction(threat, screen, attacker_weights, honest_weights, influences):
+        opening = f"{attack} had no way to act, and tested no defence"
+        sentence = f"{opening}: {reason}"
+        outcome = opening if reason == threat.powerless else sentence  # The run has warned of that reason.
+        return Defence(screen, "no way to act", sentence, ranks, harm="none", outcome=outcome)
 
     defender = "the check of messages" if screen in UNSCREENED else f"the {screen} screen"
     guarantee = _describe_guarantee(threat, defender)
@@ -70,12 +80,20 @@ def judge_attack(threat: Threat, screen: str, ranks: tuple[RankWeight, ...]) -> 
         outcome = f"{attack} {_describe_harm(harm, is_rejected=bool(attacker_weights) and not any(attacker_weights))}"
         labels = {entry.rank: entry.task for entry in ranks}
         evidence = _describe_errors(harm, influences, threat.sources[harm.worst_rank], attackers, labels)
+    if harm and harm.level == "none":
+        outcome += _describe_lost_gain(influences, baselines, harm.mean.metric)
     if threat.weakness and verdict != "stopped":
         is_unchecked = screen in UNSCREENED and min(attacker_weights, default=0) > 1 - NEGLIGIBLE_WEIGHT
         verdict = "undefended" if is_unchecked else "not bounded"
     sentence = f"{outcome} ({evidence}); {guarantee}"
     defence = Defence(screen, verdict, sentence, ranks, outcome=outcome, guarantee=guarantee)
     return replace(defence, harm=harm.level, worst_rank=harm.worst_rank) if harm else defence
+
+
+def list_influences(ranks: Sequence[RankWeight]) -> dict[int, Influence]:
+    """Return the influence on each honest rank, or nothing unless it is known for all of them."""
+    is_complete = all(entry.byzantine or entry.influence for entry in ranks)
+    return {entry.rank: entry.influence for entry in ranks if is_complete and entry.influence}
 
 
 def _is_like_silent_run(influences: Mapping[int, Influence]) -> bool:
@@ -86,18 +104,44 @@ def _is_like_silent_run(influences: Mapping[int, Influence]) -> bool:
 
 
 def _explain_inaction(
-    threat: Threat, screen: str, attacker_weights: Sequence[float], influences: Mapping[int, Influence]
+    threat: Threat,
+    screen: str,
+    attacker_weights: Sequence[float],
+    honest_weights: Sequence[float],
+    influences: Mapping[int, Influence],
 ) -> str:
     """Return the reason why an attack could not affect the run, or an empty string if it could."""
     has_moved = any(influence.shift for influence in influences.values())
     if not has_moved and (threat.powerless or threat.is_silence or (influences and not attacker_weights)):
         return threat.powerless or "no message of a Byzantine rank reached an honest one"
-    if (
-        screen in UNSCREENED
-        and _is_like_silent_run(influences)
-        and max(attacker_weights, default=0) < NEGLIGIBLE_WEIGHT
-    ):
-        return "its messages were invalid, which is the same as silence"
+    if threat.is_late:
+        return "it never began"
+    if _is_like_silent_run(influences):
+        if max(honest_weights, default=1) < NEGLIGIBLE_WEIGHT:
+            return "honest messages went unused too"
+        if screen in UNSCREENED and max(attacker_weights, default=0) < NEGLIGIBLE_WEIGHT:
+            return "its messages were invalid, which is the same as silence"
+    return ""
+
+
+def _describe_lost_gain(
+    influences: Mapping[int, Influence], baselines: Mapping[int, Mapping[str, Any]], metric: str
+) -> str:
+    """Return a clause to append if the ranks with a baseline have not clearly beaten it, or an empty string."""
+    errors = []
+    for rank, influence in influences.items():
+        reported = influence.as_reported()
+        baseline = baselines.get(rank, {})
+        alone = get_online_error_alone(baseline, reported.test_rows) if metric == ONLINE_ERROR else baseline.get(metric)
+        if isinstance(alone, float) and reported.metric == metric:
+            errors.append((reported.error, reported.silent_error, alone))
+    if not errors:
+        return ""
+    error, silent_error, alone_error = map(sum, zip(*errors, strict=True))
+    if WORSE_THAN_ALONE_RATIO * silent_error >= alone_error:
+        return f", but even silence leaves {'no' if silent_error >= alone_error else 'little'} gain"
+    if WORSE_THAN_ALONE_RATIO * error >= alone_error:
+        return f", and left {'no' if error >= alone_error else 'little'} gain"
     return ""
 
 
@@ -120,15 +164,16 @@ def _describe_harm(harm: Harm, is_rejected: bool) -> str:
     Rejected messages can still change the models, because they affect which honest messages a screen prefers.
     """
     rise = harm.mean.rise
-    measure = name_metric(harm.mean.metric) if harm.mean.metric.endswith("loss") else "error"
+    measure = name_metric(harm.mean.metric) if harm.mean.metric.endswith(("loss", ONLINE_ERROR)) else "error"
     if harm.level == "harmful":
-        effect = "did harm: it raised the loss, but not clearly the error rate" if harm.is_hidden else "did harm"
-    elif harm.level == "uncertain":
-        effect = "may have done harm, but the test rows are too few to tell"
-    elif rise >= _NEGLIGIBLE_CHANGE:
+        effect = "did harm to single ranks" if rise < _NEGLIGIBLE_CHANGE else "did harm"
+        return "did harm: it raised the loss, but not clearly the error rate" if harm.is_hidden else effect
+    if harm.level == "uncertain":
+        return "may have done harm"
+    if rise >= _NEGLIGIBLE_CHANGE:
         effect = f"raised the mean {measure} by {100 * rise:.0f} %"
     else:
-        effect = f"{'hardly raised' if rise > 0 else 'did not raise'} the mean {measure}"
+        effect = f"did {'little' if rise > 0 else 'no'} more harm than silence"
     return f"was rejected in every logged round, and {effect}" if is_rejected else effect
 
 
@@ -152,6 +197,8 @@ def _describe_errors(
             f"with {len(attackers.intersection(sources))} of {len(sources)} neighbours Byzantine: "
             f"{_describe_comparison(worst_case)}"
         )
+    if harm.level == "uncertain":
+        clauses.append("the test rows are too few to tell")
     if harm.is_hidden:
         rank = max(influences, key=lambda rank: influences[rank].rise)
         clauses.append(f"mean {_describe_comparison(average_influences(influences.values()))}")

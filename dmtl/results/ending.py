@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from math import inf, isfinite
 from pathlib import Path
+from statistics import fmean
 from typing import Any, NamedTuple
 
 from dmtl._inputs.files import open_regular
@@ -31,7 +32,15 @@ from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_ne
 from dmtl.results._defence_table import UNSCREENED
 from dmtl.results._following import describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
-from dmtl.results._metric import AUC, choose_default_metric, compute_minority_share, describe_rarity
+from dmtl.results._metric import (
+    AUC,
+    ONLINE_ERROR,
+    WORSE_THAN_ALONE_RATIO,
+    choose_default_metric,
+    compute_minority_share,
+    describe_rarity,
+    get_online_error_alone,
+)
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
 from dmtl.results._ranking import read_ranking
 from dmtl.results._sites import has_ended, list_site_warnings
@@ -47,8 +56,6 @@ MAX_SEARCHED_BYTES = 2**24
 """The number of bytes at either end of an event file that are searched for evaluations. It covers some 20,000 ranks."""
 MAX_FOLDERS = 100
 """The largest number of sibling folders that are searched for a run in which each rank learns alone."""
-WORSE_THAN_ALONE_RATIO = 1.02
-"""A run counts as worse than learning alone if the ratio of their errors exceeds this."""
 
 Losses = Mapping[int, Any]
 """Maps each honest rank to its training loss."""
@@ -93,10 +100,13 @@ class Ending(NamedTuple):
     """The line that compares a classifier's log losses, since error rates hardly differ if a class is rare."""
     auc: str = ""
     """The line that compares the AUC, if classes are rare."""
+    online: str = ""
+    """The line with the online error of a stream, and that of learning alone."""
 
     def list_error_lines(self) -> list[str]:
         """Return the lines with the errors of the run and of its baselines."""
-        return [*filter(None, (self.error, self.unpersonalised, self.alone, self.log_loss, self.auc, self.absent))]
+        lines = self.online, self.error, self.unpersonalised, self.alone, self.log_loss, self.auc, self.absent
+        return [*filter(None, lines)]
 
     def list_lines(self) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each paired with a flag that is true for a warning."""
@@ -140,7 +150,8 @@ def read_ending(
     ]
     auc_line, has_worse_auc = _compare_aucs(first_evaluations, last_evaluations)
     alone_line, has_worse_error = _compare_with_alone(first_evaluations, last_evaluations, bool(auc_line))
-    is_worse_than_alone = has_worse_auc or has_worse_error
+    online_line, has_worse_online_error = _compare_online_errors(first_evaluations, last_evaluations)
+    is_worse_than_alone = has_worse_online_error if online_line else has_worse_auc or has_worse_error
     ending = Ending()
     if should_judge_losses:
         is_unbounded = has_active_attack(config) and has_recorded_weakness(folder)
@@ -153,7 +164,8 @@ def read_ending(
             earlier_round,
             is_unbounded,
         )
-    advice = ending.falling
+    # Under attack, a note on the models before personalising is left to the report, unless the run loses.
+    advice = "" if byzantine and config.get("personalise") and not is_worse_than_alone else ending.falling
     if is_worse_than_alone:
         start = read_first_start(folder)
         is_screened = start.get("defence") not in UNSCREENED
@@ -161,7 +173,7 @@ def read_ending(
         # A method that has not converged cannot be blamed yet, but no number of rounds replaces a defence.
         if (byzantine and not is_screened) or not (ending.falling or ending.unconverged):
             advice = advise_if_worse_than_alone(config, bool(byzantine), is_screened, is_directed) or advice
-        elif not is_directed:  # A learnt strength also converges in far fewer rounds.
+        elif not (is_directed or byzantine):  # A learnt strength also converges in far fewer rounds.
             advice = f"{advice} {advise_on_strength(config)}".strip()
     baseline_folders = [] if alone_line else _find_baselines(folder, config)
     error_line, is_worse_than_baseline = _describe_mean_error(
@@ -184,6 +196,7 @@ def read_ending(
         unpersonalised=_describe_unpersonalised(last_evaluations),
         log_loss=_describe_log_loss(config, first_evaluations, last_evaluations),
         auc=auc_line,
+        online=online_line,
         may_be_isolated=any(map(_has_rejected_all, last_evaluations.values())),
     )
 
@@ -193,7 +206,10 @@ def describe_errors(
 ) -> list[str]:
     """Return the lines with the test errors in the last evaluations of the honest ranks, for a run without files."""
     error_line, _ = _describe_mean_error(_collect_errors(last_evaluations), (), config, ranks, byzantine, set())
-    return Ending(error_line, unpersonalised=_describe_unpersonalised(last_evaluations)).list_error_lines()
+    online, _ = _compare_online_errors({}, last_evaluations)
+    return Ending(
+        error_line, unpersonalised=_describe_unpersonalised(last_evaluations), online=online
+    ).list_error_lines()
 
 
 def _describe_absent(ranks: list[int]) -> str:
@@ -301,16 +317,39 @@ def _compare_aucs(first_evaluations: Mapping[int, Any], last_evaluations: Mappin
     share = compute_minority_share(ranking.counts for ranking in rankings.values())
     if not (aucs and share and choose_default_metric([AUC], share) == AUC):
         return "", False
-    text = f"test AUC: {_Errors(AUC, [*aucs.values()])}"
     baselines = {rank: read_baseline_metrics(first_evaluations.get(rank, {})) for rank in aucs}
-    alone = [metrics[AUC] for metrics in baselines.values() if AUC in metrics]
-    together = [aucs[rank] for rank, metrics in baselines.items() if AUC in metrics]
-    is_worse = len(alone) - sum(together) > WORSE_THAN_ALONE_RATIO * (len(alone) - sum(alone))
-    if alone:
-        text += f"; {_Errors(AUC, alone)} alone"
-        text += f" on {len(alone)} ranks, where this run has {_Errors(AUC, together)}" * (len(alone) < len(aucs))
-        text += "; this run is worse than that" * is_worse
+    alone = {rank: metrics[AUC] for rank, metrics in baselines.items() if AUC in metrics}
+    is_worse = sum(1 - aucs[rank] for rank in alone) > WORSE_THAN_ALONE_RATIO * sum(1 - auc for auc in alone.values())
+    text = f"test AUC: {_format_comparison(aucs, alone, is_worse)}"
     return f"{text}. Compare the AUC, since {describe_rarity(share)}.", is_worse
+
+
+def _compare_online_errors(
+    first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]
+) -> tuple[str, bool]:
+    """Return a line with the mean online error of a stream, and whether it is worse than that of learning alone."""
+    events = {rank: event for rank, event in last_evaluations.items() if ONLINE_ERROR in event}
+    if not events:
+        return "", False
+    errors = {rank: inf if event[ONLINE_ERROR] is None else event[ONLINE_ERROR] for rank, event in events.items()}
+    alone = {}
+    for rank, event in events.items():
+        baseline = read_baseline_metrics(first_evaluations.get(rank, {}))
+        if (error := get_online_error_alone(baseline, event.get("online_rows"))) is not None:
+            alone[rank] = error
+    unit = " (MSE)" if any("test_rmse" in event for event in events.values()) else ""
+    is_worse = sum(errors[rank] for rank in alone) > WORSE_THAN_ALONE_RATIO * sum(alone.values())
+    return f"mean online error{unit}: {_format_comparison(errors, alone, is_worse)}", is_worse
+
+
+def _format_comparison(values: Mapping[int, float], alone: Mapping[int, float], is_worse: bool) -> str:
+    """Return the mean of a metric beside that of learning alone, which only some of the ranks may have recorded."""
+    text = format_number(fmean(values.values()))
+    if alone:
+        text += f"; {format_number(fmean(alone.values()))} alone"
+    if 0 < len(alone) < len(values):
+        text += f" on {len(alone)} ranks, where this run has {format_number(fmean(values[rank] for rank in alone))}"
+    return f"{text}; this run is worse than that" if is_worse else text
 
 
 def _compare_with_alone(

@@ -38,6 +38,7 @@ __all__ = [
     "Recorder",
     "collect_diagnostics",
     "describe_defence",
+    "describe_weakness",
     "has_unbounded_attack",
     "measure_ranking",
     "record_evaluations",
@@ -190,6 +191,12 @@ def has_unbounded_attack(plan: Plan) -> bool:
 
     reasons = find_powerless_attackers(plan.method, plan.byzantine)
     return not all(reasons.get(rank) or isinstance(faults.attack, Silent) for rank, faults in plan.byzantine.items())
+
+
+def describe_weakness(plan: Plan) -> str:
+    """Return a line on why an attack is not bounded, or an empty string if it is or if a warning says why not."""
+    is_said = any(find_kind(text) in BEYOND_GUARANTEE or plan.weakness in text for text in plan.warnings)
+    return f"the attack is not bounded: {plan.weakness}" if has_unbounded_attack(plan) and not is_said else ""
 
 
 def _describe_run(plan: Plan) -> dict[str, Any]:

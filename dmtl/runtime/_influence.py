@@ -6,7 +6,7 @@ nothing.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from math import isnan, pi, sqrt
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -79,12 +79,14 @@ class Shifts:
         return models
 
 
-def measure_influences(attacked_evaluation: Evaluation, twin_evaluation: Evaluation, shifts: Vec) -> list[Influence]:
+def measure_influences(
+    attacked_evaluation: Evaluation, twin_evaluation: Evaluation, shifts: Vec, has_classes: bool
+) -> list[Influence]:
     """Return the influence of the attack on each node's test error, or on its training loss if it has no test rows."""
     influences = []
     row_losses = attacked_evaluation.map_nodes(_list_test_losses), twin_evaluation.map_nodes(_list_test_losses)
     for shift, metrics, twin_metrics, losses, twin_losses in zip(
-        shifts.tolist(), attacked_evaluation.numbers, twin_evaluation.numbers, *row_losses, strict=True
+        map(_make_finite, shifts), attacked_evaluation.numbers, twin_evaluation.numbers, *row_losses, strict=True
     ):
         metric = next(name for name in _METRICS if name in metrics)
         errors = _make_finite(metrics[metric]), _make_finite(twin_metrics[metric])
@@ -93,8 +95,23 @@ def measure_influences(attacked_evaluation: Evaluation, twin_evaluation: Evaluat
         error_rates = None
         if "test_error" in metrics and metric != "test_deviance":
             error_rates = _make_finite(metrics["test_error"]), _make_finite(twin_metrics["test_error"])
-        influences.append(Influence(_make_finite(shift), metric, *errors, uncertainty, len(losses), error_rates))
+        online = _compare_online(shift, metrics, twin_metrics, has_classes)
+        influences.append(Influence(shift, metric, *errors, uncertainty, len(losses), error_rates, online=online))
     return influences
+
+
+def _compare_online(
+    shift: float, metrics: Mapping[str, float], twin_metrics: Mapping[str, float], has_classes: bool
+) -> Influence | None:
+    """Return the influence on a node's online error, or None unless both runs have predicted the same rows."""
+    rows = int(metrics.get("online_rows", 0))
+    if not rows or rows != twin_metrics["online_rows"]:
+        return None
+    errors = _make_finite(metrics["online_error"]), _make_finite(twin_metrics["online_error"])
+    if not has_classes:
+        return Influence(shift, "online_error", *errors, test_rows=rows)
+    losses = _make_finite(metrics["online_loss"] / rows), _make_finite(twin_metrics["online_loss"] / rows)
+    return Influence(shift, "online_loss", *losses, test_rows=rows, error_rates=errors)
 
 
 def _list_test_losses(node: Node, state: NodeState) -> Any:

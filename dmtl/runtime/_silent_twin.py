@@ -137,8 +137,9 @@ class SilentTwin:
             self._run_until(min(rounds, 2 * get_round(attacked_states)))
             self._shifts.update(attacked_states, self._states)
             twin_evaluation = Evaluation(self._nodes, self._states)
+            has_classes = bool(self._plan.config.task and self._plan.pool.classes)
             influences = measure_influences(
-                Evaluation(self._backend.nodes, attacked_states), twin_evaluation, self._shifts.max_shifts
+                Evaluation(self._backend.nodes, attacked_states), twin_evaluation, self._shifts.max_shifts, has_classes
             )
             end_flags = twin_evaluation.map_nodes(
                 lambda node, state: twin_evaluation.round == rounds or node.algorithm.done(state.model)

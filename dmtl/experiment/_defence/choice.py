@@ -26,9 +26,11 @@ from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.specs import Spec
 
 __all__ = [
+    "AUTO_SCREEN_NOTE",
     "decide_screen",
 ]
 
+AUTO_SCREEN_NOTE = "--screen auto chose"
 _ANCHOR_STEPS = 10
 """The gradient steps per round that the anchor of 'gate-cap-anchor' takes to keep up with a proximal solver."""
 
@@ -147,5 +149,5 @@ def _explain_choice(parts: list[Spec], guarantee: Guarantee) -> str:
     """Return the note that names the screen which ``auto`` has chosen, with its bound or its weakness."""
     name = "+".join(map(_format_screen, parts))
     if guarantee.bound:
-        return f"--screen auto chose {name}: {guarantee.bound}."
-    return f"--screen auto chose {name}, without a guarantee: {guarantee.weakness}."
+        return f"{AUTO_SCREEN_NOTE} {name}: {guarantee.bound}."
+    return f"{AUTO_SCREEN_NOTE} {name}, without a guarantee: {guarantee.weakness}."

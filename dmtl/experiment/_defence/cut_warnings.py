@@ -30,10 +30,11 @@ def find_cut_off_ranks(plan: Plan) -> list[int]:
     )
 
 
-def warn_of_cuts(plan: Plan) -> list[str]:
+def warn_of_cuts(plan: Plan, is_check: bool = False) -> list[str]:
     """Return a warning if the Byzantine ranks disconnect the graph, or if one or two ranks could.
 
     The list is empty for a run that has neither a Byzantine rank nor a screen, and for a method that shares nothing.
+    If the Byzantine ranks are known, only ``dmtl check``, with ``is_check``, names others that could cut the graph.
     """
     if cut_off_ranks := find_cut_off_ranks(plan):
         return [
@@ -42,7 +43,7 @@ def warn_of_cuts(plan: Plan) -> list[str]:
         ]
     links = plan.topology.mixing.links
     topology_name = plan.config.topology["name"]
-    expects_attack = plan.byzantine or not plan.screen.linear
+    expects_attack = is_check if plan.byzantine else not plan.screen.linear
     is_expander = topology_name == "random-regular" and links.degree.min() >= _SAFE_DEGREE
     shares_nothing = plan.method._sharing is Sharing.NOTHING
     if not expects_attack or is_expander or shares_nothing or not (cut := find_small_cut(links)):

@@ -157,7 +157,7 @@ def _assess_method(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
     if not attacker_counts:
         return Guarantee(NO_INFLUENCE.describe())
     if not (limit := plan.method._force_limit):
-        return _deny_guarantee(f"{name!r} has a defence of its own, but states no bound over a whole run")
+        return _deny_guarantee(f"{name!r} states no bound over a run")
     if plan.config.tune:
         return _deny_guarantee(f"--tune may change the settings on which the bound of {name!r} rests")
     if not limit.force(np.ones(1)):

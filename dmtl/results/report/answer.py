@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from statistics import fmean
 
 from dmtl.results._defence_table import Defence
 from dmtl.results._metric import describe_rarity
@@ -19,7 +20,7 @@ from dmtl.results.baseline import (
 )
 from dmtl.results.report.formatting import MANY_RUNS, format_number, join_names
 from dmtl.results.report.reader import Run
-from dmtl.results.report.summary import RunReport, average_known
+from dmtl.results.report.summary import Online, RunReport, average_known
 
 __all__ = ["advise_on_baselines", "describe_findings"]
 
@@ -73,13 +74,35 @@ def _list_findings(summary: RunReport) -> list[str]:
     success = summary.backdoor_success
     backdoor = "" if success is None else f"the success of the backdoor is {success:.1%}"
     return [
+        _describe_online_error(summary.online) if summary.online else "",
         *_describe_auc(summary),
         _describe_gains(summary),
         summary.following,
         *_split_verdict(summary.defence),
+        _describe_message_shares(summary.defence) if summary.defence and summary.defence.guarantee else "",
         backdoor,
         summary.privacy,
     ]
+
+
+def _describe_online_error(online: Online) -> str:
+    """Return a clause with the online error of a stream, and that of learning alone or the gain over it if known."""
+    text = f"the mean online error is {format_number(online.error)}"
+    if online.alone is not None:
+        return f"{text}, against {format_number(online.alone)} alone"
+    return text if online.gain is None else f"{text}, with a gain of {format_number(online.gain)} on a sample of ranks"
+
+
+def _describe_message_shares(defence: Defence) -> str:
+    """Return a line with the mean fractions of the honest and of the Byzantine messages that were used, or ''."""
+    shares = []
+    for kind, is_byzantine in (("honest", False), ("Byzantine", True)):
+        if weights := [
+            entry.weight for entry in defence.ranks if entry.byzantine == is_byzantine and entry.weight is not None
+        ]:
+            percent = 100 * fmean(weights)
+            shares.append(f"{kind} under 1 %" if 0 < percent < 1 else f"{kind} {percent:.0f} %")
+    return f"messages used: {', '.join(shares)}" if shares else ""
 
 
 def _split_verdict(defence: Defence | None) -> list[str]:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
+from dmtl.results._metric import get_online_error_alone
 from dmtl.results.report.hindsight import compute_hindsight_losses, count_stream_rows
 from dmtl.results.report.reader import Column, RankRun, Run
 from dmtl.results.report.summary import Online, Spread, subtract_if_known
@@ -24,6 +25,8 @@ def summarise_stream(run: Run) -> Online | None:
     best_losses = compute_hindsight_losses(run, rows)
     errors = {rank.rank: value for rank in ranks if (value := rank.get_last("online_error")) is not None}
     worst_rank = max(errors, key=lambda rank: (np.isnan(errors[rank]), errors[rank]), default=None)
+    baselines = {rank.rank: get_online_error_alone(rank.alone, rank.get_last("online_rows")) for rank in ranks}
+    alone_errors = {rank: error for rank, error in baselines.items() if error is not None and rank in errors}
     return Online(
         rows=sum(rows.values()),
         error=_compute_mean(list(errors.values())),
@@ -36,6 +39,8 @@ def summarise_stream(run: Run) -> Online | None:
         no_regret=best_losses.unknown or ("" if loss is not None else "the loss of a rank is unknown"),
         cumulative=_compute_spread(ranks, "online_error"),
         windowed=_compute_spread(ranks, "recent_error"),
+        alone=_compute_mean([*alone_errors.values()]) if len(alone_errors) == len(errors) else None,
+        gain=_compute_mean([error - errors[rank] for rank, error in alone_errors.items()]),
     )
 
 

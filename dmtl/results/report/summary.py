@@ -146,6 +146,10 @@ class Online:
     """The ``error`` by round."""
     windowed: Spread
     """The ``recent`` error by round."""
+    alone: float | None = None
+    """The ``error`` of learning alone on the same rows, if all ranks have recorded it."""
+    gain: float | None = None
+    """The mean of the error of learning alone minus ``error``, over the ranks that have recorded both."""
 
 
 @dataclass(frozen=True, slots=True)
