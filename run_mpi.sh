@@ -62,6 +62,8 @@ set_up() {
     [ -x "$bin/python" ] || { say "creating .venv"; "$(find_python)" -P -m venv "$venv"; }
     say "installing dmtl[$extras] into .venv"
     "$bin/python" -P -m pip install --quiet --disable-pip-version-check --editable "${here}[$extras]"
+    # pip compiles no editable package, so each rank would. A read-only source is no reason to stop.
+    "$bin/python" -P -m compileall -qq "$here/dmtl" || true
     touch "$stamp"
 }
 

@@ -21,7 +21,9 @@ from dmtl.core.errors import DmtlError
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.settings import merge_options
+from dmtl.runtime._own_process import prepare_own_process
 from dmtl.runtime.local.backend import Local
+from dmtl.runtime.memory import keep_freed_memory
 from dmtl.runtime.mpi.backend import MpiBackend
 from dmtl.runtime.mpi.world import is_rank, start_mpi
 from dmtl.runtime.run_files import RunFiles
@@ -159,6 +161,8 @@ def main() -> None:
     parser.add_argument("--out", type=Path, default=Path("runs/demonstration"))
     parser.add_argument("--seed", type=int, default=0)
     given = parser.parse_args()
+    prepare_own_process()
+    keep_freed_memory()
     try:
         if given.part == "run":
             run_steps(given.out, given.seed)
