@@ -25,6 +25,7 @@ from dmtl._mixed.posterior import find_posteriors
 from dmtl._mixed.propagation import propagate_expectations
 from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier
 from dmtl._mixed.summary import Design, PseudoRows, factorise_all, summarise_least_squares
+from dmtl.core._activity import name_steps
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mat, Vec
@@ -119,7 +120,7 @@ def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: 
     if design.has_noise:
         return _make_grouped_tasks([*map(GroupedRows.from_rows, observations)], None, design)
     own_tasks = []
-    for task, rows in zip(tasks, observations, strict=True):
+    for task, rows in zip(name_steps("local fit", tasks), observations, strict=True):
         is_only_start = design.is_classical and design.dispersion != "none" and not compares_alone
         solution = task.solution if is_only_start and isinstance(task, Solved) else None
         model, variance = task.alone() if solution is None else (solution.astype(np.float64), LEVEL_PRIOR_VARIANCE)

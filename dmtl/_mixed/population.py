@@ -32,6 +32,7 @@ from dmtl._mixed.marginal import (
 )
 from dmtl._mixed.summary import Design, Tasks
 from dmtl._mixed.variances import Variances
+from dmtl.core._activity import name_steps
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
 __all__ = ["WIDTHS", "Estimate", "Scales", "estimate_population"]
@@ -199,7 +200,8 @@ class _Fit:
         The iteration ends at convergence or at its limit of steps.
         """
         batches = list_batches(self.tasks.ranks, self.tasks.x.shape[1])
-        for _ in range(MAX_ITERATIONS if self.design.parameters <= MANY_PARAMETERS else FEW_ITERATIONS):
+        iterations = range(MAX_ITERATIONS if self.design.parameters <= MANY_PARAMETERS else FEW_ITERATIONS)
+        for _ in name_steps("fitting the population, iteration", iterations):
             estimate = self._compute_estimate()
             log_excess = self._log_noise_excess
             hat_blocks = compute_hat_blocks(estimate.rows.x, estimate.mean.covariance, batches)

@@ -13,6 +13,7 @@ from functools import cached_property
 
 import numpy as np
 
+from dmtl.core._activity import name_steps
 from dmtl.core._summary import Forgery, Rehearsal
 from dmtl.core.random import NETWORK, Purpose, make_rng
 from dmtl.core.types import Mat, Vec
@@ -37,12 +38,13 @@ class SummarySearch:
         """Return the most harmful forgery that the search finds for each colluder, by rank."""
         candidates = _Candidates(rehearsal, make_rng(seed, Purpose.COLLUSION, NETWORK))
         trials = [
-            (rehearsal.measure_harm(forgeries), forgeries) for forgeries in candidates.generate_forgeries(self.aim)
+            (rehearsal.measure_harm(forgeries), forgeries)
+            for forgeries in name_steps("the attackers try forgery", [*candidates.generate_forgeries(self.aim)])
         ]
         harm, best_forgeries = max(trials, key=lambda pair: pair[0])
         length = 1.0
         tried_lengths = {length}
-        for factor in LENGTH_FACTORS:
+        for factor in name_steps("the attackers scale their forgery, trial", LENGTH_FACTORS):
             if factor * length in tried_lengths:
                 continue
             tried_lengths.add(factor * length)

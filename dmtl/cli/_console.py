@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import click
 
 from dmtl._inputs.text import align_table
+from dmtl.runtime._silence import record_output
 
 __all__ = [
     "Line",
@@ -51,6 +52,7 @@ class Line(NamedTuple):
 def print_notice(text: str, warning: bool = False) -> None:
     """Print a line to standard error, in a single write so that the output of other ranks cannot split it."""
     print(f"dmtl: {'warning: ' if warning else ''}{text}\n", end="", file=sys.stderr, flush=True)
+    record_output()
 
 
 def get_line_width() -> int:

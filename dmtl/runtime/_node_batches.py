@@ -33,6 +33,7 @@ import numpy as np
 
 from dmtl.algorithms import wrappers
 from dmtl.algorithms.wrappers.wrapped import Wrapped
+from dmtl.core._activity import name_steps
 from dmtl.core._batched.groups import MIN_BATCH_NODES, Piece, Unjoined, call_in_groups, join_pieces, make_pieces
 from dmtl.core._batched.values import BatchError, from_batch, unbatch_nodes
 from dmtl.core.node import Node, NodeState
@@ -300,7 +301,7 @@ def start_nodes(nodes: Sequence[Node]) -> Sequence[NodeState]:
     batches = form_batches(nodes) if len(nodes) >= _MIN_NODES_TO_BATCH_START else []
     for batch in batches:
         batch.nodes[0].algorithm._prepare([node.task for node in batch.nodes])
-    states = {node.view.rank: node.start() for node in nodes}
+    states = {node.view.rank: node.start() for node in name_steps("preparing model", nodes)}
     indices = {rank: index for index, rank in enumerate(states)}
     if not batches:
         return list(states.values())

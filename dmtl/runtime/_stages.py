@@ -8,6 +8,8 @@ from threading import Event, Thread
 from time import monotonic
 from typing import Any, Self
 
+from dmtl.core._activity import list_activities
+
 __all__ = ["Stages"]
 
 LOG_INTERVAL = 8.0
@@ -62,4 +64,4 @@ class Stages:
     def _repeat_line(self, write_line: Callable[[str], None]) -> None:
         """Write the current stage and the elapsed seconds every ``LOG_INTERVAL`` seconds, until the block ends."""
         while not self._end_event.wait(LOG_INTERVAL):
-            write_line(f"{self._text} ({monotonic() - self._start_time:.0f} s)")
+            write_line(f"{'; '.join([self._text, *list_activities()])} ({monotonic() - self._start_time:.0f} s)")

@@ -9,10 +9,11 @@ from math import isfinite, nan
 from time import monotonic
 from typing import Any
 
+from dmtl.runtime._silence import record_output
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import LastSteps, Observer
 
-__all__ = ["Plateau", "ProgressBar", "TimeLeft", "describe_last_steps"]
+__all__ = ["Plateau", "ProgressBar", "TimeLeft", "describe_last_steps", "show_line"]
 
 PROGRESS_DELAY = 1.0
 """The number of seconds after which the progress bar of a run appears."""
@@ -72,10 +73,16 @@ def describe_last_steps(progress: LastSteps) -> str:
     return f"personalising, {percent} % done, about {_describe_duration(progress.seconds_left)} left"
 
 
-class Plateau:
-    """Notices when the error of this process's honest ranks has been flat for half of the run so far.
+def show_line(text: str) -> None:
+    """Show a line of progress on the terminal, above any bar."""
+    sys.stderr.write(f"dmtl: {text}\n")
 
-    It never ends the run: other ranks may still learn, and an attack may begin later.
+
+class Plateau:
+    """Notices when the mean error of the honest ranks has been flat for half of the run so far.
+
+    A process that lacks some of them notices nothing, since those may still learn. It never ends the run, because an
+    attack may begin later.
     """
 
     def __init__(self, rank_count: int, byzantine: Collection[int]) -> None:
@@ -92,6 +99,8 @@ class Plateau:
             for rank, metrics in zip(ranks, evaluation.numbers, strict=True)
             if rank not in self._byzantine
         }
+        if len(honest_metrics) < self._honest_count:
+            return
         for metric, label in _METRIC_LABELS.items():
             errors = {
                 rank: metrics[metric] for rank, metrics in honest_metrics.items() if isfinite(metrics.get(metric, nan))
@@ -147,6 +156,7 @@ class ProgressBar(Observer):
             self._finished_rounds = evaluation.round
             description = f"loss {evaluation.losses[0]:.4g}{self._time_left.describe()}"
             self._bar.update(self._task, completed=self._finished_rounds, description=description)
+            record_output()
 
     def on_last_steps(self, progress: LastSteps) -> None:
         """Show the progress of personalising."""
@@ -154,6 +164,7 @@ class ProgressBar(Observer):
         self._show_if_due()
         if self._bar and 0 < progress.done < progress.total:
             self._bar.update(self._task, description=describe_last_steps(progress))
+            record_output()
 
     def _show_if_due(self) -> None:
         """Start the bar after ``PROGRESS_DELAY`` seconds, if it is wanted and standard error is a terminal."""

@@ -18,6 +18,7 @@ signals only if it is asked to, which the command line does.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from math import inf, isfinite
@@ -27,6 +28,7 @@ from typing import Any, Self
 
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.algorithms.coupled._privacy import draw_noise_from
+from dmtl.core._activity import name_activity
 from dmtl.core.errors import DivergedError
 from dmtl.core.growth import Growth
 from dmtl.core.node import Node
@@ -36,6 +38,7 @@ from dmtl.results._sites import Site, find_gaps, name_sites
 from dmtl.results.earlier.corrections import describe_correction
 from dmtl.runtime._node_batches import get_round, start_nodes
 from dmtl.runtime._screen_watch import ScreenWatch
+from dmtl.runtime._silence import break_silence
 from dmtl.runtime._silent_twin import SilentTwin
 from dmtl.runtime._site_log import write_site_log
 from dmtl.runtime._site_secret import CHANGED_SECRET_WARNING, choose_noise_key
@@ -44,7 +47,7 @@ from dmtl.runtime.backend import Backend, States, is_minimising_loss
 from dmtl.runtime.deaths import Deaths
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import History, Message, Observer, Outcome, Reason
-from dmtl.runtime.progress import ProgressBar
+from dmtl.runtime.progress import ProgressBar, show_line
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.signals import find_next_checkpoint
 from dmtl.runtime.simulated import has_method_terminated
@@ -149,9 +152,10 @@ class Runner:
                     self.advance(self.plan.config.rounds)
                     return self.finish()
 
-        if not self._check_run():
-            return Outcome((), {}, tuple(self.warnings), "rounds", self.plan.config.rounds)
-        outcome = self.backend.launch(self, run_process)
+        with break_silence(show_line, self._shows_progress() and sys.stderr.isatty()):
+            if not self._check_run():
+                return Outcome((), {}, tuple(self.warnings), "rounds", self.plan.config.rounds)
+            outcome = self.backend.launch(self, run_process)
         return self._report_ending(outcome) if judge else outcome
 
     def _time_last_steps(self) -> AbstractContextManager[None]:
@@ -292,7 +296,8 @@ class Runner:
         if self._twin and reason in ("rounds", "goal"):
             if self.files:
                 self.files.add_final_files(self._twin.pack(self.round, is_final=True))
-            influences = self._twin.finish(self.states)
+            with name_activity("running again with the attackers silent"):
+                influences = self._twin.finish(self.states)
         if screen_warning := self._screen_watch.describe_unused_screen(self.round):
             self.notify(screen_warning, warning=True)
             self.note(Kind.UNASKED.value)

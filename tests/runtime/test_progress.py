@@ -49,10 +49,14 @@ def test_a_run_with_a_goal_shows_no_time_left(capsys, monkeypatch):
 
 
 def test_a_flat_error_of_the_honest_ranks_is_told_once_after_twice_its_rounds(capsys, monkeypatch):
-    lines = shown(capsys, monkeypatch, curve=lambda round: 1 / min(round, 20), byzantine=[0])
+    lines = shown(capsys, monkeypatch, curve=lambda round: 1 / min(round, 20), byzantine=[0, 2])
     (index,) = [index for index, line in enumerate(lines) if "stopped moving" in line]
     assert lines[index - 1].startswith("dmtl: round 44 ")
-    assert "test RMSE of rank 1 has stopped moving: within 1 % of 0.05 since round 20; --rounds 20" in lines[index]
+    assert "test RMSE has stopped moving: within 1 % of 0.05 since round 20; --rounds 20" in lines[index]
+
+
+def test_a_process_that_lacks_an_honest_rank_advises_no_fewer_rounds(capsys, monkeypatch):
+    assert "--rounds" not in "".join(shown(capsys, monkeypatch, curve=lambda round: 1 / min(round, 20)))
 
 
 @pytest.mark.parametrize(
@@ -64,7 +68,7 @@ def test_a_flat_error_of_the_honest_ranks_is_told_once_after_twice_its_rounds(ca
     ],
 )
 def test_an_error_that_swings_or_waits_for_a_later_stage_has_not_stopped(capsys, monkeypatch, settings):
-    assert "stopped moving" not in "".join(shown(capsys, monkeypatch, **settings))
+    assert "stopped moving" not in "".join(shown(capsys, monkeypatch, ranks=2, **settings))
 
 
 def test_a_batch_log_gets_a_plain_line_every_few_seconds(capsys, monkeypatch):
