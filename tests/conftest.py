@@ -1,7 +1,10 @@
 """Settings of all tests."""
 
 import gc
+import inspect
 import os
+import re
+from pathlib import Path
 
 import pytest
 from hypothesis import settings
@@ -24,6 +27,24 @@ def _without_lines_of_progress():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dmtl.cli.start.monotonic", lambda: 0.0)
         patch.setattr("dmtl.runtime._stages.LOG_INTERVAL", 3600.0)
+        patch.setattr("dmtl.runtime._silence.MAX_SILENCE", 3600.0)
+        patch.setenv("PYTHONPATH", str(Path(__file__).parent / "support" / "startup"), prepend=os.pathsep)
+        yield
+
+
+@pytest.fixture(autouse=True)
+def _without_unread_figures(request):
+    """A study draws its own figure, which takes longer than its runs, only for a test whose code mentions figures."""
+    from dmtl.study import _outputs
+
+    write_figure = _outputs.write_table_figure
+
+    def write_if_mentioned(*arguments, **options):
+        if request.path.parent.name == "docs" or re.search("figure|png|pdf", inspect.getsource(request.function)):
+            write_figure(*arguments, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_outputs, "write_table_figure", write_if_mentioned)
         yield
 
 
@@ -43,3 +64,9 @@ def pytest_collection():
 def pytest_collection_finish():
     gc.freeze()  # Otherwise every full collection walks through all tests and all of PyTorch.
     gc.enable()
+    from dmtl.runtime._own_process import prepare_own_process
+    from dmtl.runtime.memory import keep_freed_memory
+
+    prepare_own_process()  # The first test of a command would do both anyway.
+    keep_freed_memory()
+    gc.set_threshold(100_000)

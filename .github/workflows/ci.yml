@@ -17,6 +17,7 @@ jobs:
       fail-fast: false
       matrix:
         python: ["3.11", "3.14"]
+        part: [short, long]
     container:
       image: python:${{ matrix.python }}-bookworm
       options: --privileged # tests make network namespaces
@@ -31,13 +32,16 @@ jobs:
           path: .venv
           key: venv-${{ github.job }}-${{ matrix.python }}-${{ env.WEEK }}-${{ hashFiles('pyproject.toml', '.ci/run') }}
       - uses: actions/cache@v4
+        if: matrix.part == 'short'
         with:
           path: .mypy_cache
           key: mypy-${{ matrix.python }}-${{ github.sha }}
           restore-keys: mypy-${{ matrix.python }}-
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}
       - run: make docs
+        if: matrix.part == 'short'
       - uses: actions/upload-artifact@v4
+        if: matrix.part == 'short'
         with:
           name: site-${{ matrix.python }}
           path: build/site

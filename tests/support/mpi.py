@@ -110,7 +110,6 @@ def gate(tmp_path_factory, monkeypatch) -> Iterator[Gate]:
     """The gate of all ranks that the test starts."""
     path = tmp_path_factory.mktemp("gate") / "gate.json"
     monkeypatch.setenv("GATE", str(path))
-    monkeypatch.setenv("PYTHONPATH", str(Path(_ROOT, "tests", "support", "gate")), prepend=os.pathsep)
     gate = Gate(path)
     yield gate
     gate.open()

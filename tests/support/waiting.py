@@ -32,7 +32,7 @@ def wait_until(condition: Callable[[], object], *processes) -> None:
 class Gate:
     """Keeps a run from ending before a test has done what it must do while the run lasts.
 
-    The fixture ``gate`` puts it into all MPI and TCP ranks that the test starts; see ``gate/sitecustomize.py``.
+    The fixture ``gate`` puts it into all MPI and TCP ranks that the test starts; see ``startup/sitecustomize.py``.
     """
 
     def __init__(self, path: Path) -> None:

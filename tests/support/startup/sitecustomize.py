@@ -1,9 +1,15 @@
-"""The ranks' side of ``tests.support.waiting.Gate``; Python imports it at its start if this folder is on PYTHONPATH.
+"""Prepares the Python processes that tests start, which find this folder on PYTHONPATH.
 
-The variable GATE names a file with a round and a pause. While that file exists, a rank pauses before each round from
-that one on. Nothing of dmtl is imported earlier than it would be anyway, so launchers start as they always do.
+They spend less time on collecting garbage, and write no line after a long silence, which would depend on the load.
+
+This is also the ranks' side of ``tests.support.waiting.Gate``. The variable GATE names a file with a round and a pause.
+While that file exists, a rank pauses before each round from that one on.
+
+Nothing of dmtl is imported earlier than it would be anyway, so launchers start as they always do.
 """
 
+import atexit
+import gc
 import json
 import os
 import sys
@@ -11,7 +17,7 @@ import time
 from importlib.machinery import PathFinder
 from pathlib import Path
 
-GATE = Path(os.environ["GATE"])
+GATE = Path(os.environ.get("GATE", ""))
 
 
 def pass_gate(round):
@@ -50,16 +56,27 @@ def add_gate(module):
     module.Connected.connect = connect_with_gate
 
 
-class GateFinder:
-    """Calls ``add_gate`` when the module of those backends has been imported."""
+def allow_silence(module):
+    module.MAX_SILENCE = 3600.0
+
+
+PATCHES = {"dmtl.runtime._silence": allow_silence}
+if "GATE" in os.environ:
+    PATCHES["dmtl.runtime.connected"] = add_gate
+
+
+class PatchingFinder:
+    """Applies each of the ``PATCHES`` when its module has been imported."""
 
     def find_spec(self, name, path, target=None):
-        if name != "dmtl.runtime.connected":
+        if name not in PATCHES:
             return None
         spec = PathFinder.find_spec(name, path)
         execute = spec.loader.exec_module
-        spec.loader.exec_module = lambda module: (execute(module), add_gate(module))
+        spec.loader.exec_module = lambda module: (execute(module), PATCHES[name](module))
         return spec
 
 
-sys.meta_path.insert(0, GateFinder())
+sys.meta_path.insert(0, PatchingFinder())
+gc.set_threshold(100_000)
+atexit.register(gc.freeze)
