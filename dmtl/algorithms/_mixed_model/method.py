@@ -108,6 +108,8 @@ class Auto(EmpiricalBayes):
     On a directed graph 'laplacian:strength=auto' takes the place of 'empirical-bayes', or 'diffusion' for counts, both
     with a screen and --personalise. These give no effects or intervals. Tasks that allow neither get 'median-pull'.
 
+    With --stream, least squares, logistic and softmax get 'hedged-stream'.
+
     For a neural network, up to 25 ranks try the step sizes 0.001, 0.003, 0.007 and 0.015 in short trials. Their median
     vote decides, or with trust_majority=false the smallest. Where the targets differ far more between tasks than within
     them, 'auto' also chooses --standardise own.

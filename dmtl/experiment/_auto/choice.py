@@ -53,6 +53,12 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
     """
     if draft.config.task and find_component("task", draft.config.task["name"]) in (CNN, MLP, Torch):
         return _plan_median_pull(auto, draft, has_rows=True)
+    if draft.config.stream:
+        from dmtl.experiment._auto.stream import plan_stream  # Other runs need not load its method.
+
+        if stream_plan := plan_stream(auto, draft):
+            return _record_choice(stream_plan, "'auto' chose 'hedged-stream', its method for streams.")
+        return _plan_directed(auto, draft, "the rows are a stream")
     is_directed = draft.facts.network.topology.directed
     obstacle = _find_obstacle_in_settings(auto, draft.config, is_directed)
     if not obstacle:
