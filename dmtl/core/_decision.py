@@ -82,6 +82,8 @@ class MethodFacts(NamedTuple):
     """Whether ``--screen auto`` has a defence that allows proximal steps, and the loss has them in closed form."""
     batches: int
     """The largest number of mini-batches in an epoch of any rank."""
+    stream_rounds: int = 0
+    """About the number of rounds of the median stream. It is 0 without a stream, and under earlier formats' rules."""
 
 
 def list_changes(old_method: Any, new_method: Any, reason: str) -> list[Decision]:

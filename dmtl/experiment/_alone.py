@@ -24,6 +24,7 @@ from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.config import get_true_format
+from dmtl.experiment.solvers import count_stream_rows
 from dmtl.formats.table import FIRST_FORMAT_WITH_ONE_BASELINE
 from dmtl.tasks.least_squares import LeastSquaresTask
 from dmtl.tasks.linear import LinearTask
@@ -33,7 +34,7 @@ __all__ = ["NEURAL_LOSSES", "plan_local", "score_baseline"]
 _SAMPLED_RANKS = 100
 _MAX_GRAM_ENTRIES = 500_000
 """Least squares is batched, so the sample has extra ranks whose Gram matrices hold up to this many numbers in all."""
-_MAX_STREAM_WORK = 4e8
+_MAX_STREAM_WORK = 1e8
 """The sampled streams have up to this sum of rows times squared columns, which delays round 0 by some seconds."""
 _ROW_OVERHEAD = 3000
 """The fixed cost of a streamed row, in squared columns."""
@@ -127,7 +128,8 @@ def _count_affordable_streams(plan: Plan, task: Task) -> int:
         or (columns := task.parts.train.x.shape[1]) > MAX_FEATURES + task.settings.bias
     ):
         return 0
-    work = plan.config.rounds * plan.config.stream * (columns**2 + _ROW_OVERHEAD)
+    rows = min(plan.config.rounds * plan.config.stream, max(count_stream_rows(plan.rows, plan.own)))
+    work = max(rows, 1) * (columns**2 + _ROW_OVERHEAD)
     return min(_SAMPLED_RANKS, int(_MAX_STREAM_WORK // work))
 
 

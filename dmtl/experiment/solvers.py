@@ -6,7 +6,7 @@ decisions that have been taken about it.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Sized
 from math import ceil
 
 from dmtl.algorithms.common.solvers import is_asynchronous
@@ -14,14 +14,15 @@ from dmtl.core._decision import METHOD_PREFIX, MethodFacts
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Curved, Proximable, Task
 from dmtl.core.types import Method, Needs, Screen
+from dmtl.data.collective import OwnRanks
 from dmtl.experiment._defence.bounds import count_byzantine_neighbours
 from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.termination import is_gap_criterion
-from dmtl.formats.table import FIRST_FORMAT_WITH_HELD_OUT_SCORES
+from dmtl.formats.table import FIRST_FORMAT_WITH_FAIR_STREAMS, FIRST_FORMAT_WITH_HELD_OUT_SCORES
 
-__all__ = ["count_batches", "decide_solver", "has_batches", "is_gradient_only"]
+__all__ = ["count_batches", "count_stream_rows", "decide_solver", "has_batches", "is_gradient_only"]
 
 
 def decide_solver(log: DecisionLog, method: Method, screen: Screen, facts: RunFacts) -> tuple[DecisionLog, Method]:
@@ -76,7 +77,25 @@ def _describe_run(log: DecisionLog, screen: Screen, facts: RunFacts) -> MethodFa
         needs_gradients=is_gradient_only(config, facts.tasks),
         prefers_local_solves=_is_local_solve_preferred(config, screen, facts),
         batches=count_batches(facts),
+        stream_rounds=_estimate_stream_rounds(config, facts),
     )
+
+
+def _estimate_stream_rounds(config: Config, facts: RunFacts) -> int:
+    """Return ``MethodFacts.stream_rounds``, which is equal in all processes."""
+    if not config.stream or get_true_format(config) < FIRST_FORMAT_WITH_FAIR_STREAMS:
+        return 0
+    data = facts.data
+    counts = [task.training_rows for task in facts.tasks] or count_stream_rows(data.rows, data.own)
+    training_share = 1 if facts.tasks else 1 - config.test
+    return max(1, ceil(sorted(counts)[(len(counts) - 1) // 2] * training_share / config.stream))
+
+
+def count_stream_rows(rows: Sequence[Sized], own: OwnRanks | None) -> list[int]:
+    """Return each rank's number of rows in a streamed run, test rows included. It makes no collective call."""
+    if own and own.has_answers("number of rows"):  # The data stage has asked, because the rows are at their sites.
+        return own.ask("number of rows", lambda rank: len(rows[rank]), int)
+    return [*map(len, rows)]
 
 
 def _is_local_solve_preferred(config: Config, screen: Screen, facts: RunFacts) -> bool:

@@ -12,9 +12,10 @@ from typing import Any, cast
 
 import numpy as np
 
+from dmtl.algorithms.online._cautious import find_step_factor
 from dmtl.core._batched.values import number
 from dmtl.core.random import Purpose, make_rng
-from dmtl.core.schedules import Schedule, evaluate_schedule
+from dmtl.core.schedules import Schedule, evaluate_schedule, is_limit
 from dmtl.core.task import Reweighting
 from dmtl.core.types import Needs, Task, Vec, View
 
@@ -55,7 +56,15 @@ class DualAveraging:
 
     def learn(self, state: Any, pull: Callable[[Vec], Vec], task: Task, view: View) -> Any:
         """Return the state with x, a and energy after this round's rows. ``pull`` mixes a with related tasks' sums."""
-        gradient = self.gradient(self.compute_model(state.start, pull(state.a), view.round), task, view)
+        mixed_dual = pull(state.a)
+        w = self.compute_model(state.start, mixed_dual, view.round)
+        gradient = self.gradient(w, task, view)
+        if is_limit(self.step_size):
+            # The relation may lengthen the step. Its direction is taken to be that of the plain gradient.
+            g = task.grad(w, view.batch()) if self.has_row_weights else gradient
+            length = np.linalg.norm(pull(state.a + gradient) - mixed_dual)
+            direction = g * (length / np.maximum(np.linalg.norm(g), np.finfo(g.dtype).tiny))
+            gradient = gradient * find_step_factor(self.step_size, w, g, direction, task, view)
         a = state.a + gradient
         energy = state.energy + number(gradient @ gradient)
         return state._replace(x=self.compute_model(state.start, pull(a), view.round + 1), a=a, energy=energy)

@@ -10,6 +10,7 @@ from dmtl.algorithms.online._drom_exact import Exact
 from dmtl.algorithms.online._drom_gossip import Gossip
 from dmtl.algorithms.online._drom_local import Near
 from dmtl.algorithms.online._dual_averaging import DualAveraging
+from dmtl.core._decision import METHOD_PREFIX, Decision, MethodFacts, Notice
 from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.types import Needs
@@ -66,7 +67,7 @@ class DROM(GraphMethod):
     """
 
     step_size: Schedule = "0.1/sqrt(t)"
-    """eta_t"""
+    """eta_t; after '<=', the default on a stream, a gradient is shortened if its step would raise its rows' loss"""
     sums: Sums = "exact"
     """how ranks get the sums over all ranks: exact, gossip, or local for none"""
     g: float | str = 0.005
@@ -93,7 +94,7 @@ class DROM(GraphMethod):
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED
 
     def __post_init__(self) -> None:
-        check_schedule(self.step_size, "'drom' step_size")
+        check_schedule(self.step_size, "'drom' step_size", accepts_limits=True)
         if self.sums not in get_args(Sums):
             raise make_unknown_name_error("sums of 'drom'", self.sums, get_args(Sums))
         is_valid_g = self.g.replace(" ", "") == _FALLING_STEP if isinstance(self.g, str) else 0 <= self.g <= 1
@@ -116,6 +117,13 @@ class DROM(GraphMethod):
             raise ConfigError(
                 f"'drom' has history={self.history}, and sums=local stores its whole relation. Leave it out."
             )
+
+    def _decide_settings(self, run: MethodFacts) -> list[Decision]:
+        """On a stream, turn the default step size into a limit."""
+        if not (run.stream_rounds and run.is_open("step_size") and type(self) is DROM):
+            return []
+        reason = "'drom' shortens the steps that would overshoot on their rows."
+        return [Decision(METHOD_PREFIX + "step_size", f"<={DROM().step_size}", reason, Notice.NOTE)]
 
     def _screened_form(self) -> DROM:
         """Return the form that ``--screen auto`` runs: sums=local, with clip=1 unless a clip is given."""

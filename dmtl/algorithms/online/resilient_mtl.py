@@ -88,6 +88,7 @@ class ResilientMTL(Algorithm[State]):
     distances are means of all messages until gamma is the larger share, which limits the weight of the first message.
     Warm-up: a neighbour is not used before ``warm_up`` of its messages have been scored. Halfway, its averages and the
     local ones start again; otherwise an attack would profit from early rounds, in which no model was fitted yet.
+    A default warm-up that would take over half of the median stream is shortened to a quarter of that stream.
     Guards: a neighbour with a small A could send a single model with a loss up to 1 / gamma times the local one.
     ``worst`` bounds its loss on this batch, and misses an attack that one row does not reveal. So ``guard`` bounds the
     distance of a message from the mean of that neighbour's earlier ones, relative to its accumulated squared moves: a
@@ -176,12 +177,14 @@ class ResilientMTL(Algorithm[State]):
         """Choose score=held-out where possible if there is no stream, and note a run that ends within the warm-up.
 
         This applies only to rule=loss, and not to score=paper. If the score cannot be changed, the result is at most a
-        warning.
+        warning. On a stream, only the warm-up is decided.
 
         The rank's own model has been fitted to all rows that are not held out, and beats every neighbour on them.
 
         A task without a table of rows may draw fresh ones. A subclass may score in a way of its own, and is left alone.
         """
+        if run.stream_rounds and type(self) is ResilientMTL and self.rule == "loss":
+            return self._fit_warm_up_to_stream(run)
         if run.has_stream or type(self) is not ResilientMTL or self.rule != "loss" or self.score == "paper":
             return []
         decisions = []
@@ -194,6 +197,19 @@ class ResilientMTL(Algorithm[State]):
             reason = f"'resilient-mtl' learns alone for at least {warm_up} rounds. Lower warm_up, or run longer."
             decisions.append(Decision(METHOD_PREFIX + "warm_up", self.warm_up, reason, Notice.LOG))
         return decisions
+
+    def _fit_warm_up_to_stream(self, run: MethodFacts) -> list[Decision]:
+        """Shorten an open warm-up that would take over half of the median stream, and note one that fills the run."""
+        warm_up = self._warm_up_messages
+        reasons = []
+        if run.is_open("warm_up") and 2 * warm_up > run.stream_rounds:
+            warm_up = run.stream_rounds // 4
+            reasons.append(
+                f"'resilient-mtl' takes warm_up={warm_up}, as a typical stream has about {run.stream_rounds} rounds."
+            )
+        if warm_up >= min(run.rounds or maxsize, run.stream_rounds):
+            reasons.append(f"'resilient-mtl' learns alone for at least {warm_up} rounds. Lower warm_up, or run longer.")
+        return [Decision(METHOD_PREFIX + "warm_up", warm_up, " ".join(reasons), Notice.LOG)] if reasons else []
 
     def _declare_bound(self) -> Claim | None:
         """Return the claim that attacks have no influence for rule=none, and None for all other rules."""
