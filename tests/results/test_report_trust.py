@@ -265,7 +265,7 @@ def test_a_heat_map_writes_each_error_into_its_cell(with_baseline: bool, error: 
     assert len(texts) == 6 + 2 * with_baseline
     assert ("diverged" in texts) == np.isnan(error)
     names = [label.get_text() for label in figure.axes[0].get_yticklabels()]
-    assert (names[-1] == "local baseline") is with_baseline
+    assert (names[-1] == "learning alone") is with_baseline
     assert len(figure.axes[0].lines) == with_baseline  # above the baseline
     assert len(render_png(figure)) > 8000
 

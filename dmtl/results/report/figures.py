@@ -51,7 +51,7 @@ MAX_BARS = 24
 """Above this number of ranks, errors are drawn as distributions instead of bars."""
 MAX_DRAWN_VALUE = 1e12
 """Larger values are not drawn: a diverged run would hide all others, and matplotlib fails on numbers near infinity."""
-BASELINE_LABEL = "local baseline"
+BASELINE_LABEL = "learning alone"
 
 
 def plot_errors(summaries: Sequence[RunReport]) -> Figure:

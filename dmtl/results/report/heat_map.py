@@ -47,7 +47,7 @@ def plot_heat_map(grid: Grid) -> Figure:
         axes.axhline(len(grid.rows) - 0.5, color="black", linewidth=1.2)
     name = name_metric_for_axis(grid.metric)
     colour_bar = figure.colorbar(ScalarMappable(image.norm, colours), ax=axes, extend="max")
-    colour_bar.set_label(name if baseline is None else f"{name} - local baseline")
+    colour_bar.set_label(name if baseline is None else f"{name} - that of learning alone")
     return figure
 
 

@@ -311,7 +311,7 @@ def _make_test_pictures(summaries: Sequence[RunReport]) -> Iterator[Picture]:
             _DISTRIBUTIONS_CAPTION if max(len(summary.outcomes) for summary in reports) > MAX_BARS else _ERRORS_CAPTION
         )
         if any(summary.baseline for summary in reports):
-            caption += " The black line is the local baseline, which learns without cooperation."
+            caption += " The black line is the error of learning alone."
         content = render_png(plot_errors(summaries))
         yield Picture("errors", "errors.png", content, "Errors by task", _make_errors_alt_text(summaries), caption)
     reports_with_gain = [(index, summary) for index, summary in enumerate(reports) if summary.gain is not None]
@@ -402,9 +402,9 @@ _STREAM_CAPTION = (
     "areas range from the best rank to the worst."
 )
 _HEAT_MAP_CAPTION = (
-    "Mean test error of the honest ranks, one row per screen and one column per attack; lower is better. With a local "
-    "baseline, which is the last row and white, blue is better than the baseline and red is worse: there, learning "
-    "without cooperation would have been better. Colours saturate at three times the baseline. Grey cells have no run, "
+    "Mean test error of the honest ranks, one row per screen and one column per attack; lower is better. If learning "
+    "alone is known, it is the last row and white; blue is better than that, and red is worse. "
+    "Colours saturate at three times its error. Grey cells have no run, "
     "and cells of several runs show their mean."
 )
 
