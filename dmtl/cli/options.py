@@ -9,6 +9,7 @@ import click
 
 from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands, replace_option_synonyms
 from dmtl.experiment.options import OPTIONS, add_experiment_options
+from dmtl.runtime._own_process import prepare_own_process
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -67,6 +68,11 @@ class Sectioned(click.Command):
                 error.message += " Give --transport async under mpirun, or else --transport simulated-async."
                 error.possibilities = None
             raise
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the command in a process that is prepared for computing."""
+        prepare_own_process()
+        return super().invoke(ctx)
 
     def get_help(self, ctx: click.Context) -> str:
         """Return the help, in which no name of a component is broken at its hyphen."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -127,8 +125,6 @@ def fit(table: str, task_column: str | None, finished: str | None, quiet: bool, 
     from dmtl.runtime.memory import defer_garbage_collection
 
     click.get_current_context().with_resource(defer_garbage_collection())
-    if "dmtl.cli._fit" not in sys.modules:  # The garbage collections at exit would visit every object.
-        click.get_current_context().call_on_close(gc.freeze)
     from dmtl.cli._fit import fit_new_tasks, start_fit
 
     if finished:
