@@ -31,6 +31,8 @@ def faults(path: Path, folder: Path, installed: Path) -> Iterator[str]:
         for block, printed in follow(page, folder, installed):
             yield from differences(block.text, printed)
         return
+    rows = (f"clinic {row % 8},{20 + row},{row / 4 + row % 3}\n" for row in range(80))
+    (folder / "clinics.csv").write_text("clinic,age,dose\n" + "".join(rows))  # This stands for the reader's own table.
     commands = []
     for index, block in enumerate(blocks(page)):
         if block.kind != "python":
