@@ -17,6 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
+from dmtl._inputs.text import join_first_items
 from dmtl.core._batched.values import Batched
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, make_rngs
@@ -37,6 +38,7 @@ __all__ = [
     "draw_parts",
     "draw_parts_of_ranks",
     "draw_stratified_order",
+    "explain_tasks",
     "fill_missing_features",
     "is_training",
     "keep_classes_in_training",
@@ -350,7 +352,41 @@ def reorder_tasks(pool: Pool, order: list[int]) -> Pool:
 
 
 def parse_tasks(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
-    """Return the task indices that ``spec`` lists, in its order. A plain integer is always an index, never a name."""
+    """Return the task indices that ``spec`` lists, in order. Integers are indices, unless they can only be names."""
+    try:
+        return _read_as_indices(spec, labels, count)
+    except ConfigError:
+        if indices := _read_as_names(spec, labels):
+            return indices
+        raise
+
+
+def explain_tasks(spec: str, labels: tuple[str, ...]) -> list[str]:
+    """Return a sentence on the tasks that ``spec`` takes, if its numbers are also the names of other tasks."""
+    named_indices = _read_as_names(spec, labels) if spec else []
+    if not named_indices or named_indices == (indices := parse_tasks(spec, labels, len(labels))):
+        return []
+    names = join_first_items([labels[index] for index in indices], 8)
+    remedy = f" For the tasks of those names, give {','.join(map(str, named_indices))}." if len(indices) <= 20 else ""
+    return [f"{advise('tasks')} {spec!r} counts positions from 0, so it takes the tasks named {names}.{remedy}"]
+
+
+def _read_as_names(spec: str, labels: tuple[str, ...]) -> list[int]:
+    """Return the indices of the tasks that ``spec`` lists, or none unless each of its numbers names another task."""
+    unused_indices = {label: index for index, label in enumerate(labels)}
+    indices = []
+    for part in map(str.strip, spec.split(",")):
+        match = None if part in unused_indices else re.fullmatch(r"([0-9]{1,18}) *- *([0-9]{1,18})", part)
+        numbers = range(int(match[1]), int(match[2]) + 1) if match else ()
+        for name in (str(number).zfill(len(match[1])) for number in numbers) if match and numbers else [part]:
+            if name not in unused_indices:
+                return []
+            indices.append(unused_indices.pop(name))
+    return indices
+
+
+def _read_as_indices(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
+    """Return the indices of the tasks that ``spec`` lists, in which a plain integer is never a name."""
     hint = f"Allowed: numbers and ranges from 0-{count - 1}, each task once, such as 0-7 or 0,3,5-9."
     if labels and not all(map(str.isdecimal, labels)):
         hint = f"{hint[:-1]}, or names such as {labels[0]}."

@@ -22,7 +22,7 @@ from dmtl.data.collective import ROWS, Collective, OwnRanks
 from dmtl.data.partition import check_task_count
 from dmtl.data.pool import Data, Partition, Poison, Pool
 from dmtl.data.sparse import is_sparse, to_dense
-from dmtl.data.split import choose_tasks, parse_tasks, reorder_tasks
+from dmtl.data.split import choose_tasks, explain_tasks, parse_tasks, reorder_tasks
 from dmtl.data.synthetic import Synthetic
 from dmtl.experiment._earlier_run import EarlierRun
 from dmtl.experiment.config import Config, get_true_format
@@ -127,10 +127,12 @@ def read_rows(
     assignment = Seats([])
     nodes: list[int] = []
     positions: list[int] = []
+    task_notes: list[str] = []
 
     def order_labels(names: tuple[str, ...]) -> list[str]:
         """Return the names of the selected tasks that have rows, in the order of the ranks."""
         labels = [names[index] for index in parse_tasks(config.tasks, names, len(names))] if config.tasks else [*names]
+        task_notes[:] = explain_tasks(config.tasks, names)
         labels = [label for label in labels if not (collective and label in collective.empty_tasks)]
         order = assigner.assign_tasks(labels, ranks, None).order
         if rank_order == "tasks":
@@ -189,6 +191,7 @@ def read_rows(
         pool, partition, rows, assignment = _divide_pool(
             full_pool, data, config, ranks, assigner, rank_order != "tasks"
         )
+        task_notes[:] = explain_tasks(config.tasks, full_pool.labels)
         if rank_order == "tasks":
             nodes = assignment.nodes
         else:
@@ -224,7 +227,7 @@ def read_rows(
         own_ranks,
         local_rows_only,
         nodes,
-        assignment.notes,
+        (*task_notes, *assignment.notes),
         has_stored_type,
         has_moved_tasks,
     )
