@@ -23,6 +23,8 @@ __all__ = ["call_generator", "list_generators"]
 
 MAX_MEGABYTES = 400
 MAX_SECONDS = 10
+MAX_FRUITLESS_SECONDS = 1
+"""The processor time in which the search for n must find a first graph. Some generators never end for a small n."""
 TOO_LARGE = 3
 """The exit code for a graph with too many nodes, or one that needs too much memory."""
 
@@ -50,6 +52,8 @@ def call_generator(name: str, arguments: str, wanted_size: int, max_size: int) -
     environment = os.environ | {"PYTHONHASHSEED": "0", "OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
     command = [sys.executable, "-P", __file__]
     process = subprocess.run(command, input=request, env=environment, capture_output=True, text=True, check=False)
+    if process.returncode == -signal.SIGVTALRM:
+        return call_generator(name, repr(ast.literal_eval(arguments) | {"n": wanted_size}), 0, max_size)
     if process.returncode in (TOO_LARGE, -signal.SIGKILL, -signal.SIGXCPU):
         return (
             f"is too large: it may have {max_size:,} nodes, and take {MAX_MEGABYTES} MB and {MAX_SECONDS} seconds "
@@ -69,10 +73,13 @@ def _choose_n(generate: Callable[..., Any], size: int) -> int:
 
     def count_nodes(n: int) -> int:
         try:
-            return len(generate(n=n))
+            count = len(generate(n=n))
         except Exception:  # Generators refuse a small n in many ways.
             return 0
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        return count
 
+    signal.setitimer(signal.ITIMER_VIRTUAL, MAX_FRUITLESS_SECONDS)  # Its signal ends the process.
     previous_n = 0
     n = 1
     while (count := count_nodes(n)) < size:

@@ -9,6 +9,7 @@ category, such as 'screen' or 'attack'.
 from __future__ import annotations
 
 import dataclasses
+import re
 import typing
 from collections.abc import Mapping
 from functools import cache
@@ -103,6 +104,7 @@ def parse_spec(text: Any, setting_name: str) -> Spec:
     spec: Spec = {"name": name}
     if name == "networkx":  # Its lists may be written as in Python.
         settings_text = settings_text.replace("[", "(").replace("]", ")")
+        settings_text = re.sub(r"^(\w+):", r"\1,", settings_text)  # Other components have a colon after their name.
     for part in _split_settings(settings_text) if settings_text else []:
         key, equals, value = part.partition("=")
         if not equals:

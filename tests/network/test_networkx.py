@@ -14,6 +14,10 @@ from tests.releases.store import models
 from tests.support import commands
 
 
+def make_grid(periodic):
+    return nx.convert_node_labels_to_integers(nx.grid_2d_graph(3, 4, periodic))
+
+
 def generate(text, ranks=None, seed=0):
     return make_from_spec("topology", parse_spec(text, "topology")).graph(ranks, seed)
 
@@ -25,6 +29,11 @@ def generate(text, ranks=None, seed=0):
         ("star_graph", 30, nx.star_graph(29)),
         ("ladder_graph", 42, nx.ladder_graph(21)),
         ("hypercube_graph", 64, nx.convert_node_labels_to_integers(nx.hypercube_graph(6))),
+        ("binomial_tree", 16, nx.binomial_tree(4)),
+        ("watts_strogatz_graph:k=4,p=0.3", 9, nx.watts_strogatz_graph(9, 4, 0.3, seed=7)),
+        ("grid_2d_graph,m=3,n=4,periodic=no", 12, make_grid(periodic=False)),
+        ("grid_2d_graph,m=3,n=4,periodic=(True,False)", 12, make_grid(periodic=(True, False))),
+        ("paley_graph,p=13,create_using=Graph", 13, nx.Graph(nx.paley_graph(13))),
         ("balanced_tree,r=2,h=3", None, nx.balanced_tree(2, 3)),
         ("circulant_graph,offsets=[1,3]", 9, nx.circulant_graph(9, [1, 3])),
         ("complete_multipartite_graph,subset_sizes=(2,3)", 5, nx.complete_multipartite_graph(2, 3)),
@@ -51,6 +60,8 @@ def test_the_graph_is_that_of_networkx(text, ranks, expected):
         ("networkx:balanced_tree,r=10,h=9", "too large"),
         ("networkx:empty_graph,n=100001", "too large"),
         ("networkx:random_regular_graph,d=3", "must be even"),
+        ("networkx:grid_2d_graph,m=3,n=3,periodic=never", "no truth value"),
+        ("networkx:scale_free_graph", "undirected generator"),
         ("networkx:ladder_graph", "10 nodes, and there are 9 ranks"),
         ("networkx:caveman_graph,l=3,k=3", "caveman_graph' is not connected"),
     ],
@@ -60,8 +71,25 @@ def test_a_mistake_is_refused(text, message):
         dmtl.plan(dmtl.load({"topology": text, "ranks": 9}))
 
 
+def test_a_generator_that_never_ends_for_a_small_n_gets_the_number_of_ranks():
+    text = "networkx:LFR_benchmark_graph,tau1=3,tau2=1.5,mu=0.1,average_degree=5,min_community=20,seed=10"
+    assert generate(text, 250).adj == generate(f"{text},n=250").adj
+
+
+@pytest.mark.parametrize(("word", "is_misread"), [("no", True), ("(True,False)", True), ("False", False)])
+def test_further_seeds_of_a_stored_study_keep_a_misread_graph_and_say_so(word, is_misread):
+    plan = dmtl.plan(dmtl.load({"topology": f"networkx:grid_2d_graph,m=3,n=4,periodic={word}", "format": 13}))
+    assert plan.topology.given.adj == make_grid(periodic=is_misread).adj
+    assert any("false keyword" in text for text in plan.warnings) is is_misread
+
+
 def test_a_list_stays_in_its_value_of_a_study():
-    values = ["networkx:circulant_graph,offsets=[1,2],n=8", "ring", "networkx:balanced_tree,r=2,h=3"]
+    values = [
+        "networkx:circulant_graph,offsets=[1,2],n=8",
+        "ring",
+        "networkx:balanced_tree,r=2,h=3",
+        "networkx:a:b=1,c=2",
+    ]
     assert parse_over(["topology=" + ",".join(values)]) == {"topology": values}
 
 

@@ -39,6 +39,7 @@ from dmtl.experiment.stages.network import (
     draw_graph,
     find_fixed_size,
     generate_graph,
+    keep_former_reading,
 )
 from dmtl.formats.table import FIRST_FORMAT_WITH_SHARED_ROWS
 from dmtl.network.generators.common import GraphGenerator, renumber_nodes
@@ -139,7 +140,7 @@ def _read_rows_and_build_network(
         check_node_order(graphs.given_generator)
         data = make_placeholder_rows(config, tasks)
     else:
-        ranks = ranks or find_fixed_size(graphs.given_generator, config.seed)
+        ranks = ranks or find_fixed_size(keep_former_reading(graphs.given_generator, config), config.seed)
         data = read_rows(config, method, ranks, graphs.generate, graphs.given_generator, collective, rank_order)
     size = len(data.rows)
     generator, graph_config = graphs.choose_generator(size)

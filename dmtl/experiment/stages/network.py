@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
@@ -27,7 +27,11 @@ from dmtl.experiment.specs import (
     make_optional,
 )
 from dmtl.experiment.user_code import is_import_path
-from dmtl.formats.table import FIRST_FORMAT_WITH_COMPLEMENTS, FIRST_FORMAT_WITH_FILLED_PLACES
+from dmtl.formats.table import (
+    FIRST_FORMAT_WITH_COMPLEMENTS,
+    FIRST_FORMAT_WITH_FILLED_PLACES,
+    FIRST_FORMAT_WITH_TRUTH_WORDS,
+)
 from dmtl.network._cuts import find_worst_cut
 from dmtl.network.conditions import Conditions, parse_joins, parse_link, parse_slow, parse_split
 from dmtl.network.generators.common import GraphGenerator, RuleGraph, check_connected
@@ -50,6 +54,7 @@ __all__ = [
     "draw_graph",
     "find_fixed_size",
     "generate_graph",
+    "keep_former_reading",
 ]
 
 MAX_PLAUSIBLE_WEIGHT = 1e4
@@ -128,6 +133,8 @@ def build_network_on_graph(graph: Graph, generator: GraphGenerator, config: Conf
         else None
     )
     warnings = _warn_of_edge_weights(graph, weights) + _warn_of_degenerate_lattice(config.topology, topology)
+    if keep_former_reading(generator, config) is not generator:
+        warnings.append("an earlier release took a false keyword of this graph as true, and the run keeps that graph.")
     return Network(config, topology, changing_graph, compressor, _parse_conditions(config), byzantine, warnings)
 
 
@@ -158,7 +165,14 @@ def draw_graph(generator: GraphGenerator, ranks: int, config: Config) -> nx.Grap
 
         if graph := read_recorded_graph(config, ranks):
             return graph
-    return generator.graph(ranks, config.seed)
+    return keep_former_reading(generator, config).graph(ranks, config.seed)
+
+
+def keep_former_reading(generator: Any, config: Config) -> Any:
+    """Return the generator, or for a stored run or study that took a false keyword as true, a copy that does so."""
+    if config.topology["name"] != "networkx" or get_true_format(config) >= FIRST_FORMAT_WITH_TRUTH_WORDS:
+        return generator
+    return generator._misread_keywords()
 
 
 def generate_graph(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
@@ -173,8 +187,10 @@ def generate_graph(generator: GraphGenerator, ranks: int, config: Config) -> Gra
         check_connected(graph, "the graph", "Add links between them.")
     if config.topology["name"] == "networkx":
         name = describe_as_spec("topology", generator)["generator"]
-        remedy = "Give another generator, other keywords, or for a random graph another draw, as in seed=1."
-        check_connected(graph, f"topology 'networkx:{name}'", remedy)
+        remedy = "Give another generator, other keywords, or for a random graph another seed."
+        if graph.is_directed():
+            remedy = "Its links are directed. Take an undirected generator, such as networkx:barabasi_albert_graph,m=2."
+        check_connected(graph, f"topology 'networkx:{name}'", remedy, config.seed)
     check_connected(graph, f"topology {config.topology['name']!r}")
     return graph
 

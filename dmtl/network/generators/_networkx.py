@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 from dataclasses import dataclass
 from difflib import get_close_matches
 from types import MappingProxyType
@@ -17,6 +18,9 @@ if TYPE_CHECKING:
     import networkx as nx
 
 __all__ = ["Networkx", "suggest_generator"]
+
+_CONSTANTS = {"True": "true|yes|on|t|y", "False": "false|no|off|f|n", "None": "none"}
+"""The words that stand for each constant of Python, in any case."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +58,12 @@ class Networkx(GraphGenerator):
             )
         return from_edges(size, links, is_directed)
 
+    def _misread_keywords(self) -> Networkx:
+        """Return the generator as format 13 read it, which understood no word for false but a single 'false'."""
+        pattern = rf"(?i)(?!false$).*\b({_CONSTANTS['False']})\b"
+        keywords = tuple((key, "true" if re.match(pattern, text) else text) for key, text in self.keywords)
+        return self if keywords == self.keywords else Networkx(self.generator, keywords)
+
     def _check_keywords(self, title: str) -> set[str]:
         """Raise ConfigError for an unknown name, or a wrong or missing keyword. Return the keywords left out."""
         if (function := list_generators().get(self.generator)) is None:
@@ -62,9 +72,13 @@ class Networkx(GraphGenerator):
         parameters = {
             key: value for key, value in inspect.signature(function).parameters.items() if "backend" not in key
         }
-        for key, _ in self.keywords:
+        for key, text in self.keywords:
             if key not in parameters:
                 raise make_unknown_name_error(f"keyword of topology {title!r}:", key, parameters)
+            if isinstance(parameters[key].default, bool) and "'" in repr(
+                _parse_value(text)
+            ):  # Any text counts as true.
+                raise ConfigError(f"topology {title!r} has {key}={text}, which is no truth value. Write true or false.")
         omitted_keys = parameters.keys() - dict(self.keywords)
         if missing_keys := sorted(
             key for key in omitted_keys - {"n"} if parameters[key].default is inspect.Parameter.empty
@@ -85,7 +99,10 @@ def suggest_generator(name: str) -> str:
 
 def _parse_value(text: str) -> Any:
     """Return the number, truth value or list that a text stands for, or else the text. Nothing is executed."""
+    literal = text.lower().replace("(", "[").replace(")", "]")
+    for constant, words in _CONSTANTS.items():
+        literal = re.sub(rf"""(['"]?)\b({words})\b\1""", constant, literal)
     try:
-        return ast.literal_eval(text.capitalize().replace("(", "[").replace(")", "]"))
+        return ast.literal_eval(literal)
     except (ValueError, TypeError, SyntaxError, RecursionError, MemoryError):
         return text

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dmtl.core._component import Component, default
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import TimeVarying
 from dmtl.network.weights import Links, build_links
 
@@ -124,10 +124,17 @@ def _limit_links(n: int, edges: Edges) -> Iterator[tuple[int, int]]:
         )
 
 
-def check_connected(graph: nx.Graph | nx.DiGraph, graph_name: str, advice: str = "Add edges, or raise p.") -> None:
+class DisconnectedDrawError(CompatibilityError):
+    """The graph of this seed is not connected, which costs a study only that run."""
+
+
+def check_connected(
+    graph: nx.Graph | nx.DiGraph, graph_name: str, advice: str = "Add edges, or raise p.", seed: int | None = None
+) -> None:
     """Raise ConfigError unless every rank has a path to every other rank.
 
-    The message begins with ``graph_name`` and ends with ``advice``.
+    The message begins with ``graph_name`` and ends with ``advice``. If the graph may depend on the run's ``seed``, the
+    error is a DisconnectedDrawError.
     """
     import networkx as nx
 
@@ -138,7 +145,10 @@ def check_connected(graph: nx.Graph | nx.DiGraph, graph_name: str, advice: str =
         names = list_node_names(graph)
         listing = ", ".join(_abbreviate_names([names[rank] for rank in part]) for part in parts[:4])
         listing += " and more" if len(parts) > 4 else ""
-        raise ConfigError(f"{graph_name} is not {kind}: it has {len(parts)} components, {listing}. {advice}")
+        finding = f"{graph_name} is not {kind}: it has {len(parts)} components, {listing}."
+        if seed is None:
+            raise ConfigError(f"{finding} {advice}")
+        raise DisconnectedDrawError(f"{finding} The run has the seed {seed}. {advice}")
 
 
 def _abbreviate_names(names: list[str]) -> str:

@@ -79,7 +79,7 @@ class ErdosRenyi(GraphGenerator):
         random_graph = draw(n, p, seed=_draw_seed(self.seed, seed))
         graph = from_edges(n, random_graph.edges)
         advice = f"Raise p well above log(n)/n = {log(n) / n:.3g}, or give another seed."
-        check_connected(graph, f"'erdos-renyi' with p={p} and {n} ranks", advice)
+        check_connected(graph, f"'erdos-renyi' with p={p} and {n} ranks", advice, seed)
         return graph
 
 
@@ -119,7 +119,7 @@ def draw_regular_graph(generator: RandomRegular, ranks: int | None, seed: int, m
 
     graph = from_edges(n, draw_regular_edges(d, n, _draw_seed(generator.seed, seed), may_complement))
     advice = "Use d of at least 3, or give another seed."
-    check_connected(graph, f"'random-regular' with d={d} and {n} ranks", advice)
+    check_connected(graph, f"'random-regular' with d={d} and {n} ranks", advice, seed)
     return graph
 
 
@@ -152,7 +152,7 @@ class SmallWorld(GraphGenerator):
         random_graph = watts_strogatz_graph(n, self.k, self.p, seed=_draw_seed(self.seed, seed))
         graph = from_edges(n, random_graph.edges)
         advice = "Raise k, lower p, or give another seed."
-        check_connected(graph, f"'small-world' with k={self.k}, p={self.p} and {n} ranks", advice)
+        check_connected(graph, f"'small-world' with k={self.k}, p={self.p} and {n} ranks", advice, seed)
         return graph
 
 

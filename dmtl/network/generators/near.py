@@ -65,7 +65,7 @@ class Near(GraphGenerator):
         links = ((int(source), rank) for rank, sources in enumerate(sources_by_rank) for source in sources)
         graph = from_edges(n, links, directed=self.most > 0)
         advice = "Raise the radius or most, or give another seed."
-        check_connected(graph, f"'near' with radius={self.radius}, most={self.most} and {n} ranks", advice)
+        check_connected(graph, f"'near' with radius={self.radius}, most={self.most} and {n} ranks", advice, seed)
         return graph
 
     def _draw_sources(self, rank: int, nearby_ranks: NDArray[np.intp], seed: int) -> NDArray[np.intp]:
