@@ -17,6 +17,7 @@ from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predict
 from dmtl.results.folder import to_json_value
 from dmtl.study._comparison import NO_OUTLINE, Outline, outline_run
 from dmtl.study._metrics import hash_graph, measure_minority_share, measure_ranks
+from dmtl.tasks._fits import FITS
 
 if TYPE_CHECKING:
     from dmtl.core.node import Node
@@ -97,6 +98,7 @@ def describe_weakness(plan: Plan) -> str:
     return next((note["weakness"] for note in notes if note.get("weakness") and not note["powerless"]), "")
 
 
+@FITS.share()
 def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None) -> Done:
     """Compute all ranks of one run in this process, and return its results.
 

@@ -26,8 +26,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, replace
 from math import isfinite, log, pi
-from typing import Any, ClassVar, NamedTuple, Self, TypeVar, cast
-from weakref import WeakKeyDictionary
+from typing import Any, ClassVar, NamedTuple, Self, TypeVar
 
 import numpy as np
 
@@ -39,6 +38,7 @@ from dmtl.core.likelihood import LEVEL_VAR, Expansion, Likelihood
 from dmtl.core.task import Smooth
 from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import compute_moments, compute_weighted_gram, is_sparse
+from dmtl.tasks._fits import FITS
 from dmtl.tasks.linear import LinearTask
 from dmtl.tasks.rows import Part, check_task_settings, to_double_precision
 
@@ -59,8 +59,6 @@ _FIT_TOLERANCE = 0.01
 """The error in the log posterior that an inexact fit of the model may cause."""
 
 _Fit = TypeVar("_Fit")
-_FITS: WeakKeyDictionary[Likelihood, dict[Hashable, Any]] = WeakKeyDictionary()
-"""The local fits of each living task. They are no field, so that neither a changed copy nor a pickle inherits them."""
 
 
 def check_ridge(task: str, l2: float | str, batch: int) -> None:
@@ -181,10 +179,7 @@ class ClassTask(LinearTask, Smooth, Likelihood):
         return self.solution is not None
 
     def _fit_once(self, key: Hashable, fit: Callable[[], _Fit]) -> _Fit:
-        fits = _FITS.setdefault(self, {})
-        if key not in fits:
-            fits[key] = fit()
-        return cast(_Fit, fits[key])
+        return FITS.fit_once(self, key, fit)
 
     def by_evidence(self) -> Self:
         """Return a copy of this task that has the ridge of ``l2=auto``, and the minimiser for that ridge."""
@@ -203,38 +198,45 @@ class ClassTask(LinearTask, Smooth, Likelihood):
                 smoothness=self.smoothness + max(l2, intercept_precision / rows),
             )
 
-        kernel = CentredRows(features.x, np.ones(rows), bias).gram if rows < features.x.shape[1] else None
-        log_evidence: list[float] = []
-        models: list[Vec] = [np.zeros(self.dim)]
-        for ratio in _CLASS_RATIOS:
-            task = set_ridge(double_task, ratio)
-            models.append(
-                w := find_proximal_point(task, task._make_newton_solver(0.0), models[-1], 0.0, _FIT_TOLERANCE / rows)
+        def search_ratio() -> tuple[float, Vec]:
+            kernel = CentredRows(features.x, np.ones(rows), bias).gram if rows < features.x.shape[1] else None
+            log_evidence: list[float] = []
+            models: list[Vec] = [np.zeros(self.dim)]
+            for ratio in _CLASS_RATIOS:
+                task = set_ridge(double_task, ratio)
+                models.append(
+                    w := find_proximal_point(
+                        task, task._make_newton_solver(0.0), models[-1], 0.0, _FIT_TOLERANCE / rows
+                    )
+                )
+                weights, hessian_sum = task._compute_curvatures(w)
+                class_eigenvalues = np.maximum(np.linalg.eigvalsh(hessian_sum), 0.0)
+                weights = np.maximum(weights, np.finfo(np.float64).tiny)
+                product = (
+                    CentredRows(features.x, weights, bias).gram
+                    if kernel is None
+                    else centre_kernel(kernel, weights, bias)
+                )
+                if kernel is not None and len(class_eigenvalues) == 1:
+                    factor = class_eigenvalues[0] / (weights.sum() * rows * task.settings.l2)
+                    log_determinant = np.linalg.slogdet(np.eye(rows) + factor * product).logabsdet
+                else:
+                    feature_eigenvalues = np.maximum(np.linalg.eigvalsh(product), 0.0)
+                    log_determinant = np.log1p(
+                        np.outer(feature_eigenvalues, class_eigenvalues / weights.sum()) / (rows * task.settings.l2)
+                    ).sum()
+                log_determinant += bias * np.log1p(class_eigenvalues / intercept_precision).sum()
+                log_evidence.append(float(-rows * task.loss(w) - log_determinant / 2))
+                ratios = _CLASS_RATIOS[: len(log_evidence)]
+                log_posterior = compute_log_prior(ratios) + log_evidence
+                if log_posterior[-1] < log_posterior.max() - _MAX_POSTERIOR_DROP:
+                    break
+            ratio = choose_signal_ratios(np.array([log_evidence]), ratios)[0].item()
+            task, nearest_model = (
+                set_ridge(double_task, ratio),
+                models[1 + int(np.argmin(np.abs(np.log(ratios) - log(ratio))))],
             )
-            weights, hessian_sum = task._compute_curvatures(w)
-            class_eigenvalues = np.maximum(np.linalg.eigvalsh(hessian_sum), 0.0)
-            weights = np.maximum(weights, np.finfo(np.float64).tiny)
-            product = (
-                CentredRows(features.x, weights, bias).gram if kernel is None else centre_kernel(kernel, weights, bias)
-            )
-            if kernel is not None and len(class_eigenvalues) == 1:
-                factor = class_eigenvalues[0] / (weights.sum() * rows * task.settings.l2)
-                log_determinant = np.linalg.slogdet(np.eye(rows) + factor * product).logabsdet
-            else:
-                feature_eigenvalues = np.maximum(np.linalg.eigvalsh(product), 0.0)
-                log_determinant = np.log1p(
-                    np.outer(feature_eigenvalues, class_eigenvalues / weights.sum()) / (rows * task.settings.l2)
-                ).sum()
-            log_determinant += bias * np.log1p(class_eigenvalues / intercept_precision).sum()
-            log_evidence.append(float(-rows * task.loss(w) - log_determinant / 2))
-            ratios = _CLASS_RATIOS[: len(log_evidence)]
-            log_posterior = compute_log_prior(ratios) + log_evidence
-            if log_posterior[-1] < log_posterior.max() - _MAX_POSTERIOR_DROP:
-                break
-        ratio = choose_signal_ratios(np.array([log_evidence]), ratios)[0].item()
-        task, nearest_model = (
-            set_ridge(double_task, ratio),
-            models[1 + int(np.argmin(np.abs(np.log(ratios) - log(ratio))))],
-        )
-        w = find_proximal_point(task, task._make_newton_solver(0.0), nearest_model, 0.0)
+            return ratio, find_proximal_point(task, task._make_newton_solver(0.0), nearest_model, 0.0)
+
+        ratio, w = self._fit_once("evidence", search_ratio)
         return replace(set_ridge(self, ratio), solution=w.astype(self.parts.train.x.dtype))

@@ -1,0 +1,32 @@
+"""The runs of a study share the local fits of equal tasks."""
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import dmtl
+from dmtl.tasks import _evidence, _fits
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")
+@pytest.mark.parametrize("loss", ["logistic:l2=auto", "softmax", "poisson"])
+def test_equal_rows_are_fitted_once_with_equal_bits(monkeypatch, loss):
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=60)
+    frame = pd.DataFrame({"x": x, "y": (x > rng.normal(size=60)).astype(int), "site": np.arange(60) % 3})
+    searches = []
+    choose = _evidence.choose_signal_ratios
+    monkeypatch.setattr(_evidence, "choose_signal_ratios", lambda *given: searches.append(1) or choose(*given))
+
+    def run():
+        _fits.FITS.__init__()
+        searches.clear()
+        settings = {"data": frame, "target": "y", "task": "site", "loss": loss, "algorithm": "laplacian:strength=auto"}
+        return dmtl.run_study({"rounds": [2, 3]}, seeds=2, **settings).runs.drop(columns="seconds"), len(searches)
+
+    shared_runs, shared_count = run()
+    monkeypatch.setattr(_fits, "MAX_SHARED_BYTES", 0)
+    separate_runs, separate_count = run()
+    pd.testing.assert_frame_equal(shared_runs, separate_runs, check_exact=True)
+    assert 0 < shared_count <= separate_count - 3 * 2  # The second cell fits no task on either seed.
+    assert not _fits.FITS._by_rows
