@@ -15,7 +15,14 @@ from dmtl._inputs.text import join_first_items
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import ConfigError
 from dmtl.results.folder import translate_write_errors
-from dmtl.results.report._canvas import PAPER_STYLE, check_suffix, locate_caption, render_figure, write_figure
+from dmtl.results.report._canvas import (
+    PAPER_STYLE,
+    check_suffix,
+    fix_layout,
+    locate_caption,
+    render_figure,
+    write_figure,
+)
 from dmtl.results.report.hindsight import MAX_BYTES
 from dmtl.results.report.limits import limit_resources
 from dmtl.results.report.page import Picture
@@ -172,4 +179,4 @@ def _draw_table(table: Table, results: Sequence[Result]) -> tuple[bytes, str]:
     from matplotlib import rc_context
 
     with rc_context(PAPER_STYLE):
-        return render_figure(figure, ".png"), compose_caption(table._replace(notes_file="page"))
+        return render_figure(fix_layout(figure), ".png"), compose_caption(table._replace(notes_file="page"))

@@ -135,9 +135,22 @@ def render_figure(figure: Figure, suffix: str, dpi: int = 200, **options: Any) -
     return stream.getvalue()
 
 
+def fix_layout(figure: Figure, dpi: int = 200) -> Figure:
+    """Arrange a finished figure for good, and return it. Otherwise matplotlib draws it twice for every file."""
+    from matplotlib.backends.backend_agg import FigureCanvasAgg
+
+    FigureCanvasAgg(add_fallback_fonts(figure))
+    figure.set_dpi(dpi)
+    if engine := figure.get_layout_engine():
+        engine.execute(figure)
+        figure.set_layout_engine(None)
+    return figure
+
+
 def render_png(figure: Figure) -> bytes:
     """Return a figure as PNG bytes for an HTML page; equal figures give equal bytes."""
-    return render_figure(figure, ".png", 160, bbox_inches="tight", facecolor="white", metadata={"Software": None})
+    box = fix_layout(figure, 160).get_tightbbox().padded(0.1)  # The box "tight" would cost a further drawing.
+    return render_figure(figure, ".png", 160, bbox_inches=box, facecolor="white", metadata={"Software": None})
 
 
 def check_suffix(path: Path) -> None:

@@ -142,7 +142,8 @@ def _draw_arrows(
             # Links from Byzantine ranks are on top, and then those with little trust.
             zorder=2.5 if is_attack else 1 if is_unjudged or is_byzantine else 2 - trust / 2,
         )
-        axes.add_patch(arrow)
+        arrow.set_in_layout(False)
+        axes.add_artist(arrow)  # The nodes set the limits, and the path of an arrow is slow to compute.
 
 
 def _draw_node(axes: Axes, run: Run, rank_number: int, position: NDArray[np.float64], size: float) -> None:

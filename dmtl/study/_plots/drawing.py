@@ -30,6 +30,7 @@ from dmtl.results.report._canvas import (
     add_legend,
     choose_scale,
     draw_rings,
+    fix_layout,
     make_panels,
     render_figure,
     style_axes,
@@ -123,6 +124,7 @@ def draw_plot(
                 notes.append(f"{join_first_items([*map(repr, names)], 3)}: {remark}.")
         notes += dict.fromkeys(note for source in sources for note in source.notes)
         notes += omissions
+        fix_layout(figure)
         files = {suffix: render_figure(figure, suffix) for suffix in suffixes}
     table = StringIO()
     writer = csv.writer(table, lineterminator="\n")
