@@ -137,8 +137,8 @@ class StudyResult:
         Returns
         -------
         matplotlib.figure.Figure
-            The means with their intervals. A study over Byzantine ranks is drawn as curves, and one over data sets as
-            the mean place of each row in their rankings.
+            The means with their intervals, as ratios to learning alone where possible. A study over Byzantine ranks is
+            drawn as curves, and one over data sets as the mean place of each row in their rankings.
         """
         table = self._tabulate(metric, **layout)
         return make_figure(table, choose_width(table), self._grid.list_results(self._done))

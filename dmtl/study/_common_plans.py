@@ -3,17 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, parse_config
+from dmtl.experiment.plan import Plan, plan
+from dmtl.network.generators.common import DisconnectedDrawError
 from dmtl.results.baseline import BEST_ALONE, choose_baseline
 
-__all__ = ["has_common_reference", "make_data_key"]
+__all__ = ["has_common_reference", "make_data_key", "plan_connected_draw"]
 
-
+_MAX_DRAWS = 20
 _IRRELEVANT_SETTINGS = ("algorithm", "screen", "byzantine", "link", "compressor", "rounds", "tune")
+
+
+def plan_connected_draw(raw_config: Mapping[str, Any]) -> Plan:
+    """Return the plan that stands for all seeds of a cell, which is that of the first seed with a connected graph."""
+    for seed in range(_MAX_DRAWS):
+        with suppress(DisconnectedDrawError):
+            return plan(parse_config({**raw_config, "seed": seed}))
+    return plan(parse_config(raw_config))
 
 
 def make_data_key(raw_config: Mapping[str, Any]) -> str:

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import filterfalse
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import numpy as np
 from numpy.typing import NDArray
@@ -24,6 +25,7 @@ from dmtl.results.report._canvas import (
     add_legend,
     check_suffix,
     draw_rings,
+    fix_layout,
     make_empty_figure,
     make_panels,
     render_figure,
@@ -34,7 +36,16 @@ from dmtl.results.report.figures import COLOURS, name_metric_for_axis
 from dmtl.results.report.formatting import format_number, shorten_name
 from dmtl.results.report.lettering import escape_label
 from dmtl.study._results import Result
-from dmtl.study.statistics import ALONE, METHOD_SETTINGS, Cell, Row, Table, compute_mean_places
+from dmtl.study.statistics import (
+    ALONE,
+    METHOD_SETTINGS,
+    Cell,
+    Row,
+    Table,
+    compute_mean_interval,
+    compute_mean_places,
+    is_alone,
+)
 from dmtl.study.tables import (
     BEYOND_GUARANTEE_TEXT,
     PERSONALISED_TEXT,
@@ -55,31 +66,36 @@ _MARKERS = "osD^vPX"
 _AMOUNT = re.compile(r"[\d.]+ ?%?|none")
 """A value of ``byzantine`` that says how many ranks attack, and not which."""
 _PERSONALISED_SUFFIX = " (personalised)"
+_SEED_STYLE: Mapping[str, Any] = {"s": 9, "alpha": 0.45, "linewidths": 0}
 _UNIT_SETTINGS = ("data", "target", "targets", "task", "loss")
 """The settings that can change the unit of a metric."""
 _CEILING_FACTOR = 100
 """An error that exceeds a typical one by more than this factor is off the scale, since it would flatten other lines."""
 
 
-def write_table_figure(table: Table, path: Path, columns: int, results: Sequence[Result] = ()) -> None:
+def write_table_figure(
+    table: Table, path: Path, columns: int, results: Sequence[Result] = (), has_pdf: bool = False
+) -> None:
     """Draw the means with their intervals into a PDF, SVG or PNG file that is ``columns`` columns of a paper wide.
 
     If the table's columns are numbers of Byzantine ranks, the figure shows curves over the Byzantine share, which is
-    taken from ``results``. The caption goes into a text file beside the figure.
+    taken from ``results``. The caption goes into a text file beside the figure, as does a PDF with ``has_pdf``.
     """
     check_suffix(path)
     figure = make_figure(table, columns, results)
     from matplotlib import rc_context
 
     with rc_context(PAPER_STYLE):
-        write_figure({path: render_figure(figure, path.suffix)}, compose_caption(table))
+        fix_layout(figure)
+        paths = [path, path.with_suffix(".pdf")] if has_pdf else [path]
+        write_figure({file: render_figure(figure, file.suffix) for file in paths}, compose_caption(table))
 
 
 def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> Figure:
     """Return the figure of a table, ``columns`` columns of a paper wide.
 
     It shows mean places if the rows can be ranked over data sets, curves if the table's columns are numbers of
-    Byzantine ranks, and otherwise a point for each cell.
+    Byzantine ranks, and otherwise a point for each cell. Both are ratios to learning alone where these exist.
     """
     import_optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
@@ -87,9 +103,53 @@ def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> F
     with rc_context(PAPER_STYLE):
         if can_rank_over_data_sets(table):
             return _draw_mean_places(table, WIDTHS[columns])
+        table = _convert_cells(table, _has_ratios(table))
         if table.layout.columns == "byzantine" and (not table.parts or table.layout.get_group(table.layout.rows)):
             return _draw_curves(table, WIDTHS[columns], results)
         return _draw_points(table, WIDTHS[columns])
+
+
+def _has_ratios(table: Table) -> bool:
+    """Return whether every cell with a finite mean has a positive baseline on each seed, and no negative value."""
+    cells = [cell for (row, _), cell in table.cells.items() if np.isfinite(cell.mean) and not is_alone(row)]
+    return bool(cells) and all(
+        cell.alone > 0 and all(value >= 0 and alone > 0 for value, alone in cell.average_pairs().T) for cell in cells
+    )
+
+
+def _convert_cells(table: Table, to_ratios: bool) -> Table:
+    """Return the table that is drawn, in which a cell keeps its pairs only if it has become a ratio to learning alone.
+
+    This is the ratio of the means, which cannot contradict the table as a mean of ratios could. Its interval comes from
+    the delta method, in which the difficulty of each seed cancels.
+    """
+    cells = {position: cell._replace(pairs={}) for position, cell in table.cells.items()}
+    for (row, column), cell in table.cells.items() if to_ratios else ():
+        if is_alone(row):
+            cells[row, column] = Cell(1.0, np.nan)
+        elif np.isfinite(cell.mean):
+            values, baselines = cell.average_pairs() / cell.alone
+            spread = compute_mean_interval(values - values.mean() * baselines).spread
+            cells[row, column] = cell._replace(mean=values.mean(), spread=spread)
+    parts = {data: _convert_cells(part, to_ratios) for data, part in table.parts.items()}
+    return table._replace(cells=cells, parts=parts)
+
+
+def _list_seed_ratios(cells: Iterable[Cell], ceiling: float = np.inf) -> list[float]:
+    """Return the ratio to learning alone on each seed of those cells whose mean is below the ``ceiling``."""
+    return [value / alone for cell in cells if cell.mean < ceiling for value, alone in cell.average_pairs().T]
+
+
+def _scale_ratios(axes: Axes, ratios: Sequence[float], direction: Literal["x", "y"]) -> None:
+    """Fit an axis to 1 and the seeds' ratios. Intervals may leave it, since those of few seeds would hide the rest."""
+    low = min(1, *ratios)
+    high = max(1, *ratios)
+    margin = max(0.2 * (high - low), 0.005)
+    limits = (max(0, low - margin), high + margin)
+    if 0 < 5 * low < high:
+        set_log_scale(axes, high / low, direction)
+        limits = (low / 1.3, high * 1.5)
+    axes.set(**{f"{direction}lim": limits})
 
 
 def choose_width(table: Table) -> int:
@@ -123,6 +183,12 @@ def compose_caption(table: Table) -> str:
     ]
     if can_rank_over_data_sets(table):
         notes.append("A bar joins mean places whose difference may be chance (Nemenyi's test).")
+    elif _has_ratios(table):
+        notes.insert(
+            2,
+            "Each is divided by that of learning alone on the same seeds and ranks. "
+            "Pale dots are single seeds, and the paired intervals may exceed the axis.",
+        )
     if any(cell.beyond for cell in table.cells.values()):
         notes.append(f"Ringed: {BEYOND_GUARANTEE_TEXT}.")
     names = {position: " ".join(filter(None, (*position[0], position[1]))) for position in table.cells}
@@ -171,12 +237,19 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
         for row in (row for row in table.rows if layout.get_group(row) == panel):
             cells = {column: table.cells[row, column] for column in positions if (row, column) in table.cells}
             points = [(positions[column], cell.mean, cell.spread, cell.beyond) for column, cell in cells.items()]
-            _draw_line(axes, np.array(sorted(points)).reshape(-1, 4), _find_ceiling(part), labels[row], lines, is_named)
+            ceiling = _find_ceiling(part)
+            ratios = [
+                _list_seed_ratios([cells[column]], ceiling) for column in sorted(cells, key=positions.__getitem__)
+            ]
+            _draw_line(axes, np.array(sorted(points)).reshape(-1, 4), ratios, ceiling, labels[row], lines, is_named)
         axes.set_xlabel("Byzantine ranks" if is_named else "Byzantine ranks, %")
         axes.spines[["top", "right"]].set_visible(False)
         axes.grid(alpha=0.3, linewidth=0.5)
     for axes, part in zip(grid, parts, strict=True):
-        _scale_curves(axes, part)
+        if all_ratios := _list_seed_ratios(part.cells.values(), _find_ceiling(part)):
+            _scale_ratios(axes, all_ratios, "y")
+        else:
+            _scale_curves(axes, part)
         if table.parts or ((position := axes.get_subplotspec()) and position.is_first_col()):
             axes.set_ylabel(_make_metric_label(part))
     add_legend(figure)
@@ -236,7 +309,13 @@ def _name_line(names: Row, row: Row) -> str:
 
 
 def _draw_line(
-    axes: Axes, points: NDArray[np.float64], ceiling: float, label: str, labels: Sequence[str], is_named: bool
+    axes: Axes,
+    points: NDArray[np.float64],
+    ratios: Sequence[Sequence[float]],
+    ceiling: float,
+    label: str,
+    labels: Sequence[str],
+    is_named: bool,
 ) -> None:
     """Draw the line ``label``, in the style of its index in ``labels``.
 
@@ -244,7 +323,7 @@ def _draw_line(
     have no order, and are not joined.
 
     Each row of ``points`` has the Byzantine share, the mean, half its interval, and a flag for the ring that marks a
-    cell beyond the guarantee.
+    cell beyond the guarantee. ``ratios`` has the values of the single seeds of each point, if any.
     """
     shares, means, spreads, rings = points.T
     if label == ALONE:
@@ -273,6 +352,8 @@ def _draw_line(
         label=escape_label(label),
     )
     axes.vlines(shares, means - spreads, means + spreads, color=colour, linewidth=0.8)
+    if any(ratios):
+        axes.scatter(np.repeat(shares, [*map(len, ratios)]), np.concatenate(ratios), color=colour, **_SEED_STYLE)
     draw_rings(axes, shares[rings > 0], means[rings > 0], colour)
     if is_off_scale.any():
         edge_style: dict[str, Any] = {"transform": axes.get_xaxis_transform(), "clip_on": False}
@@ -290,8 +371,10 @@ def _draw_line(
 def _draw_points(table: Table, width: float) -> Figure:
     """Draw a point with its interval for each cell. Data sets that differ in their metric get a panel each."""
     parts = table.parts or {"": table}
+    if any(cell.pairs for cell in table.cells.values()):  # A line at 1 replaces the rows of learning alone.
+        parts = {title: part._replace(rows=tuple(filterfalse(is_alone, part.rows))) for title, part in parts.items()}
     heights = [
-        0.55 + 0.2 * bool(title) + len(part.rows) * max(0.18, 0.1 * len(part.columns)) for title, part in parts.items()
+        0.7 + 0.2 * bool(title) + len(part.rows) * max(0.18, 0.1 * len(part.columns)) for title, part in parts.items()
     ]
     figure = make_empty_figure(width, sum(heights))
     for index, (title, part) in enumerate(parts.items(), 1):
@@ -322,11 +405,16 @@ def _draw_point_panel(axes: Axes, table: Table, width: float) -> None:
         draw_rings(axes, means[rings], heights[rings], colour)
         edge_style: dict[str, Any] = {"transform": axes.get_yaxis_transform(), "color": colour}
         for cell, height, is_hidden in zip(cells, heights, is_off_scale, strict=True):
+            if ratios := _list_seed_ratios([cell], ceiling):
+                axes.scatter(ratios, [height + 0.3 * step] * len(ratios), color=colour, **_SEED_STYLE)
             value = "diverged" if np.isinf(cell.mean) else f"{format_number(cell.mean)} →"
             if note := value if is_hidden else describe_shortfall(cell, table.seeds):
                 axes.text(0.99, height, note, ha="right", va="center", fontsize=6, **edge_style)
     visible_means = [cell.mean for cell in table.cells.values() if abs(cell.mean) < ceiling]
-    if visible_means and 0 < 5 * min(visible_means) < max(visible_means):
+    if ratios := _list_seed_ratios(table.cells.values(), ceiling):
+        axes.axvline(1, **ALONE_LINE)
+        _scale_ratios(axes, ratios, "x")
+    elif visible_means and 0 < 5 * min(visible_means) < max(visible_means):
         set_log_scale(axes, max(visible_means) / min(visible_means), "x")
         axes.set_xlim(min(visible_means) / 1.3, max(visible_means) * 1.5)
     elif visible_means and min(visible_means) >= 0 and not table.layout.against:
@@ -345,6 +433,8 @@ def _draw_point_panel(axes: Axes, table: Table, width: float) -> None:
 
 def _make_metric_label(table: Table) -> str:
     name = escape_label(name_metric_for_axis(table.layout.metric)) + ", worst rank" * table.layout.worst_rank
+    if any(cell.pairs for cell in table.cells.values()):
+        return f"{name},\nratio to learning alone"
     return f"difference in {name}" if table.layout.against else name
 
 

@@ -90,8 +90,7 @@ def write_outputs(
                 *warnings,
                 "the figure needs matplotlib: pip install 'dmtl[report]', and start the study again",
             ]
-        for name in ("figure.png", "figure.pdf"):
-            write_table_figure(table, folder / name, choose_width(table), results)
+        write_table_figure(table, folder / "figure.png", choose_width(table), results, has_pdf=True)
     return table, warnings
 
 

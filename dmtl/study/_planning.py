@@ -22,6 +22,7 @@ from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import list_component_names, look_up_alias
 from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES, FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
+from dmtl.network.generators.common import DisconnectedDrawError
 from dmtl.results.earlier.corrections import list_corrections
 from dmtl.study._common_plans import has_common_reference, make_data_key
 from dmtl.study._comparison import Outline, drop_common_settings, outline_config
@@ -242,7 +243,8 @@ def generate_run_settings(
         if raw_config.get("byzantine") or {"byzantine", *THREATS} & study.over.keys():
             raw_config.setdefault("force", True)
         if has_unset_budget(raw_config):
-            raw_config = fill_screen_budgets(raw_config, networks.build(raw_config))
+            with suppress(DisconnectedDrawError):  # The run reports this error.
+                raw_config = fill_screen_budgets(raw_config, networks.build(raw_config))
             inferences.append(_DEFAULT_BUDGET_NOTE)
         yield labels, raw_config
 

@@ -20,12 +20,20 @@ from dmtl.experiment.config import Config, get_true_format, parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import describe_screen, make_from_spec, make_screen
 from dmtl.experiment.stages.data import NATURAL
-from dmtl.experiment.stages.network import Network, Sites, build_network, build_network_on_graph, find_fixed_size
+from dmtl.experiment.stages.network import (
+    Network,
+    Sites,
+    build_network,
+    build_network_on_graph,
+    find_fixed_size,
+    keep_former_reading,
+)
 from dmtl.formats.table import (
     FIRST_FORMAT_WITH_BEST_ALONE,
     FIRST_FORMAT_WITH_COMPETING_GRAPHS,
     FIRST_FORMAT_WITH_ONE_BASELINE,
 )
+from dmtl.network.generators.common import DisconnectedDrawError
 from dmtl.network.weights import Graph
 from dmtl.results.baseline import BEST_ALONE, choose_baseline
 
@@ -56,7 +64,8 @@ def make_baseline_config(raw_config: Mapping[str, Any], planned_config: Config |
         reference = {name: value for name, value in reference.items() if name not in ("standardise", "targets")}
     if get_true_format(config) >= FIRST_FORMAT_WITH_COMPETING_GRAPHS and config.rank_order in ("auto", "tasks"):
         # The graph only decides the number of ranks, which for a random graph can depend on the seed.
-        size = find_fixed_size(make_from_spec("topology", config.topology), raw_config.get("seed", 0))
+        generator = keep_former_reading(make_from_spec("topology", config.topology), config)
+        size = find_fixed_size(generator, raw_config.get("seed", 0))
         reference = {name: value for name, value in reference.items() if name not in ("topology", "weights")}
         reference["ranks"] = raw_config.get("ranks") or size or config.ranks
     return reference | baseline
@@ -94,7 +103,10 @@ class Networks:
         """Return the network of a run, with its Byzantine ranks."""
         config = parse_config(raw)
         members = [member for group in config.byzantine for member in group.ranks]
-        size = config.ranks or self._resolve_layout({**raw, "seed": 0})[0]
+        try:
+            size = config.ranks or self._resolve_layout({**raw, "seed": 0})[0]
+        except DisconnectedDrawError:
+            size = self._resolve_layout(raw)[0]
         if not can_name_nodes(config.topology) and all(member in range(size) for member in members):
             return build_network(config, size)
         _, graph, sites = self._resolve_layout(raw)

@@ -20,8 +20,9 @@ from dmtl.experiment._defence.auto_screen import is_screen_auto
 from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.families import is_screened_variant
-from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
+from dmtl.study._common_plans import plan_connected_draw
 
 __all__ = ["apply_shared_solver", "choose_solvers", "describe_solvers", "has_own_solver"]
 
@@ -37,7 +38,7 @@ def has_own_solver(raw_config: Settings, plan_cell: Callable[[Settings], Config 
     """
     config = parse_config(raw_config)
     if config.algorithm["name"] == "laplacian" and is_screen_auto(config):
-        config = plan_cell(raw_config) or config
+        config = plan_cell(raw_config) or (run.config if (run := _try_plan(raw_config)) else config)
     return has_learnt_strength(config)
 
 
@@ -67,7 +68,7 @@ def apply_shared_solver(raw_config: Settings, solvers: Solvers) -> dict[str, Any
     spec = parse_spec(raw_config["algorithm"], "algorithm")
     if "form" in solver_settings and "form" not in spec:
         candidate_config = {**raw_config, "algorithm": spec | dict(solver_settings)}
-        run = _try_plan(candidate_config | {"seed": 0})
+        run = _try_plan(candidate_config)
         if run and not is_screened_variant(run.config.algorithm):
             return candidate_config
     return {**raw_config, "algorithm": spec | {"solver": solver_settings["solver"]}}
@@ -120,8 +121,8 @@ def _group_similar_cells(cells: list[Settings]) -> list[list[Settings]]:
 
 
 def _try_plan(raw_config: Settings) -> Plan | None:
-    """Return the plan of a run, or None if its components are incompatible."""
+    """Return the plan of a cell, or None if its components are incompatible."""
     try:
-        return plan(parse_config(raw_config))
+        return plan_connected_draw(raw_config)
     except CompatibilityError:  # The study reports the error when it runs the cell.
         return None

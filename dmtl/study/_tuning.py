@@ -8,12 +8,12 @@ from typing import Any
 from dmtl.core.errors import CompatibilityError
 from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.experiment.tuning import has_tunable_setting
 from dmtl.results._advice import OBSTACLES_TO_TUNING
 from dmtl.results.baseline import BEST_ALONE
 from dmtl.results.report.formatting import join_names
+from dmtl.study._common_plans import plan_connected_draw
 from dmtl.study._comparison import Note, name_affected_cells
 from dmtl.study._results import Result
 
@@ -54,7 +54,7 @@ def _list_tunable_parts(run: Mapping[str, Any]) -> list[str]:
     """Return those parts of a run's ``tune`` that name a setting which it has, and does not learn by itself."""
     parts = parse_config(run).tune.split(",")
     try:
-        untuned = plan(parse_config(_drop_tuning(run)))
+        untuned = plan_connected_draw(_drop_tuning(run))
     except CompatibilityError:  # The study reports the error when it runs the cell.
         return parts
     is_best_alone = BEST_ALONE["algorithm"].items() <= untuned.config.algorithm.items()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -95,7 +97,7 @@ def _run_unless_orphaned(run: Run, parent_pid: int, key: str, raw_config: Mappin
 
 
 def _initialise_worker() -> None:
-    """Make a worker ignore keyboard interrupts."""
+    """Make a worker ignore keyboard interrupts, and spend less time on managing its memory."""
     import signal
     import warnings
 
@@ -104,6 +106,8 @@ def _initialise_worker() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends the study.
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
     keep_freed_memory()
+    gc.set_threshold(50_000)  # Imports create many objects, and few of them become garbage.
+    atexit.register(gc.freeze)  # The collections at exit would visit every object.
 
 
 def estimate_cost(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:

@@ -34,7 +34,7 @@ def write_page(
 
     The ``notes`` on the whole study appear below these other tables.
     """
-    from scipy.stats import t
+    from scipy.special import stdtrit
 
     names = sorted(
         collect_metric_names(results),
@@ -58,7 +58,7 @@ def write_page(
         for result in results
     ]
     maximised_metrics = [name for name in names if get_metric_sign(name) < 0]
-    quantiles = t.ppf((1 + CONFIDENCE_LEVEL) / 2, np.arange(1, MAX_SEEDS)).tolist()
+    quantiles = stdtrit(np.arange(1, MAX_SEEDS), (1 + CONFIDENCE_LEVEL) / 2).tolist()
     data = json.dumps(
         to_json_value(
             {

@@ -13,7 +13,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import numpy as np
-from numpy.typing import ArrayLike
+from numpy.typing import ArrayLike, NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.results._metric import AUC, METRIC_SYNONYMS, are_classes_rare, choose_default_metric, describe_rarity
@@ -83,6 +83,18 @@ class Cell(NamedTuple):
     """Whether one of its runs had not converged."""
     own: float | None = None
     """The mean with the method's own models, if its runs have personalised them."""
+    pairs: Mapping[tuple[Any, ...], tuple[float, float]] = {}
+    """The value of each finished run and that of learning alone, by the run's seed and its averaged settings."""
+
+    def average_pairs(self) -> NDArray[np.float64]:
+        """Return the mean (2, seeds) of each seed's runs, and below it that of learning alone."""
+        return np.array([_average_by_seed({key: pair[side] for key, pair in self.pairs.items()}) for side in (0, 1)])
+
+    @property
+    def alone(self) -> float:
+        """The mean of learning alone on the cell's seeds and ranks, or NaN unless each of these seeds has a pair."""
+        baselines = self.average_pairs()[1]
+        return float(baselines.mean()) if len(baselines) == self.seeds > 0 else np.nan
 
 
 class Layout(NamedTuple):
@@ -240,7 +252,11 @@ def _tabulate_metric(scored_results: Sequence[Result], over: Mapping[str, Sequen
     if not layout.metric:
         _check_metric([*filter(layout.includes, scored_results)], metric, must_be_common=True)
     layout = layout._replace(metric=metric)
-    table = _add_baseline_rows(_build_table(scored_results, over, layout), scored_results, over)
+    table = _build_table(scored_results, over, layout)
+    if any(result.alone for result in scored_results) and set(METHOD_SETTINGS).isdisjoint(layout.rows):
+        table = _add_baseline_rows(table)
+    if metric == "seconds":
+        notes.append(Note("Runs with equal rows share local fits of classes and counts, for which the first one pays."))
     personalised_positions = {
         layout.locate(candidate.settings)
         for candidate in scored_results
@@ -260,34 +276,31 @@ def _tabulate_metric(scored_results: Sequence[Result], over: Mapping[str, Sequen
     return table._replace(notes=notes)
 
 
-def _add_baseline_rows(table: Table, results: Sequence[Result], over: Mapping[str, Sequence[str]]) -> Table:
-    """Return the table with learning alone below it, unless its rows are methods, among which that is listed.
+def _add_baseline_rows(table: Table) -> Table:
+    """Return the table with learning alone below it, on all seeds that any of its rows has finished.
 
-    There is one such row if all rows have the same baseline, and otherwise one for each.
+    There is one such row if all rows have the same baseline on the seeds that they share, and otherwise one for each.
     """
-    layout = table.layout
     baselines = [
-        Result(result.settings, result.seed, result.alone, {}, 0.0)
-        for result in results
-        if result.ranks and layout.includes(result) and _extract_metric(result.alone, layout.metric)
+        (row, column, key, value)
+        for (row, column), cell in table.cells.items()
+        for key, (_, value) in cell.pairs.items()
     ]
-    if not (baselines and _shows_baseline(layout)) or set(METHOD_SETTINGS) & set(layout.rows):
-        return table
-    baseline_table = _build_table(baselines, over, layout)
-    means = {column: cell.mean for (_, column), cell in baseline_table.cells.items()}
-    is_common = "data" not in layout.rows and all(
-        np.isclose(cell.mean, means[column], rtol=1e-6, atol=0) for (_, column), cell in baseline_table.cells.items()
+    joint_values = {(column, key): value for _, column, key, value in baselines}
+    is_common = "data" not in table.layout.rows and all(
+        np.isclose(value, joint_values[column, key], rtol=1e-6, atol=0) for _, column, key, value in baselines
     )
-    labels = {
-        row: (ALONE, *[""] * (len(row) - 1)) if is_common else (f"{ALONE} ({row[0]})", *row[1:])
-        for row in baseline_table.rows
-    }
-    cells = {(labels[row], column): cell._replace(best=False) for (row, column), cell in baseline_table.cells.items()}
-    return table._replace(rows=(*table.rows, *dict.fromkeys(labels.values())), cells={**table.cells, **cells})
-
-
-def _shows_baseline(layout: Layout) -> bool:
-    return not layout.against and layout.metric not in COST_METRICS
+    samples = defaultdict[tuple[Row, str], _Sample](dict)
+    worst_values = {}
+    for row, column, key, value in sorted(baselines, key=lambda baseline: table.rows.index(baseline[0])):
+        label = (ALONE, *[""] * (len(row) - 1)) if is_common else (f"{ALONE} ({row[0]})", *row[1:])
+        samples[label, column][key] = value
+        worst_values[label, column] = table.cells[row, column].worst
+    cells = dict(table.cells)
+    for position, sample in samples.items():
+        means = _average_by_seed(sample)
+        cells[position] = compute_mean_interval(means)._replace(seeds=len(means), worst=worst_values[position])
+    return table._replace(rows=(*table.rows, *dict.fromkeys(row for row, _ in samples)), cells=cells)
 
 
 def is_alone(row: Row) -> bool:
@@ -373,6 +386,14 @@ def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], l
             layout,
         )
     )
+    baselines = defaultdict[tuple[Row, str, str], _Sample](dict)
+    labels = dict(zip((name for name in METHOD_SETTINGS if name in layout.rows), (ALONE, ""), strict=False))
+    has_baseline_row = labels and any(result.alone for result in unfailed_results)
+    for settings, seed, value in _compute_baseline_values(unfailed_results, layout):
+        key = _make_pairing_key(settings, seed, layout)
+        baselines[*layout.locate(settings), settings.get(layout.worst, "")][key] = value
+        if has_baseline_row:  # Among methods, learning alone competes for the star.
+            run_values.append(({**settings, **labels}, seed, value))
     for settings, seed, value in run_values:
         candidates[layout.locate(settings)][settings.get(layout.worst, "")][
             _make_pairing_key(settings, seed, layout)
@@ -382,7 +403,7 @@ def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], l
             "the table would be empty: no run with these settings has results. 'dmtl study' says which runs have "
             "failed, and computes the missing ones; --where and --against may also ask for too much."
         )
-    cells, is_partial = _compute_cells(candidates, included_results, layout)
+    cells, is_partial = _compute_cells(candidates, baselines, included_results, layout)
     orders = [[*over[name], ALONE, ""] for name in layout.rows]
     rows = sorted({row for row, _ in cells}, key=lambda row: tuple(map(list.index, orders, row)))
     columns = [value for value in over.get(layout.columns, [""]) if value in layout.where.get(layout.columns, [value])]
@@ -433,7 +454,10 @@ def _make_pairing_key(settings: Mapping[str, str], seed: int, layout: Layout) ->
 
 
 def _compute_cells(
-    candidates: Mapping[tuple[Row, str], Mapping[str, _Sample]], results: Sequence[Result], layout: Layout
+    candidates: Mapping[tuple[Row, str], Mapping[str, _Sample]],
+    baselines: Mapping[tuple[Row, str, str], _Sample],
+    results: Sequence[Result],
+    layout: Layout,
 ) -> tuple[dict[tuple[Row, str], Cell], bool]:
     """Return the cells by row and column, and whether some leave out runs that their competitors lack.
 
@@ -463,8 +487,14 @@ def _compute_cells(
             is_partial |= len(paired_sample) < len(sample)
             means = _average_by_seed(paired_sample)
             infinite_values = [value for value in sample.values() if np.isinf(value)]
+            baseline = baselines.get((*position, worst_value), {})
+            pairs = {
+                key: (value, baseline[key])
+                for key, value in paired_sample.items()
+                if key in baseline and not np.isinf(value)
+            }
             cells[position] = compute_mean_interval(infinite_values[:1] or means)._replace(
-                worst=worst_value, seeds=len(means)
+                worst=worst_value, seeds=len(means), pairs=pairs
             )
             if not infinite_values:
                 seed_means[position] = means
@@ -525,12 +555,12 @@ def collect_metric_names(results: Iterable[Result]) -> set[str]:
 
 def compute_mean_interval(values: Sequence[float]) -> Cell:
     """Return a cell with the mean of the seeds' values and half the width of its confidence interval."""
-    from scipy.stats import t
+    from scipy.special import stdtrit
 
     means = np.array(values)
     if len(means) < 2 or not np.isfinite(means).all():
         return Cell(float(means.mean()), np.nan)
-    spread = t.ppf((1 + CONFIDENCE_LEVEL) / 2, len(means) - 1) * means.std(ddof=1) / np.sqrt(len(means))
+    spread = stdtrit(len(means) - 1, (1 + CONFIDENCE_LEVEL) / 2) * means.std(ddof=1) / np.sqrt(len(means))
     return Cell(float(means.mean()), float(spread))
 
 
@@ -566,17 +596,13 @@ def _compute_run_values(
 ) -> Iterator[_Figure]:
     """Yield the settings, seed and value of each included run that has the metric.
 
-    A run that has diverged has an infinitely bad value. The values of learning alone are yielded as well if the table
-    has a row for it.
+    A run that has diverged has an infinitely bad value.
 
     With ``layout.against`` a rank's value is its difference from a partner among all ``results``, at the ranks that are
     honest in both. A run without a partner is left out.
     """
     partners = {(result.seed, *result.settings.values()): result.ranks for result in results}
     worst_value = get_metric_sign(layout.metric) * np.inf
-    baseline_setting = next((name for name in METHOD_SETTINGS if name in layout.rows), "")
-    if baseline_setting and _shows_baseline(layout):
-        yield from _compute_baseline_values(included_results, layout, baseline_setting)
     for result in included_results:
         settings = result.settings
         values = _extract_metric(result.ranks, layout.metric)
@@ -594,34 +620,39 @@ def _compute_run_values(
             yield settings, result.seed, combine_ranks([*values.values()], layout) if values else worst_value
 
 
-def _compute_baseline_values(
-    included_results: Sequence[Result], layout: Layout, baseline_setting: str
-) -> Iterator[_Figure]:
-    """Yield the settings, seed and value of learning alone, labelled "alone" in the ``baseline_setting``.
+def _compute_baseline_values(included_results: Sequence[Result], layout: Layout) -> Iterator[_Figure]:
+    """Yield the settings and seed of each run, and the value of learning alone on that seed and its honest ranks.
 
-    Each method has a baseline with its own training. Of those with the most seeds, the best one counts.
+    Each method in the rows has a baseline with its own training. Of those with the most seeds, the best one counts for
+    all. In a study without baselines, the runs of the method 'local' take their place.
     """
-    labels = {name: "" for name in METHOD_SETTINGS if name in layout.rows} | {baseline_setting: ALONE}
+    if layout.against or layout.metric in COST_METRICS:
+        return
+    has_baselines = any(result.alone for result in included_results)
+    method_settings = [name for name in METHOD_SETTINGS if name in layout.rows or not has_baselines]
 
-    def make_cell_key(result: Result) -> tuple[tuple[str, str], ...]:
-        return tuple({**result.settings, **labels}.items())
+    def make_cell_key(result: Result) -> Row:
+        return tuple(value for name, value in result.settings.items() if name not in method_settings)
 
     # A diverged run does not know its honest ranks.
     honest_ranks = {(make_cell_key(result), result.seed): result.ranks for result in included_results if result.ranks}
-    baselines_by_cell = defaultdict[tuple[tuple[str, str], ...], dict[Row, dict[int, float]]](lambda: defaultdict(dict))
+    baselines_by_cell = defaultdict[Row, dict[Row, dict[int, float]]](lambda: defaultdict(dict))
     for result in included_results:
-        values = _extract_metric(result.alone, layout.metric)
+        is_local = not has_baselines and result.setup.get("algorithm", "").partition(":")[0] == "local"
+        values = _extract_metric(result.ranks if is_local else result.alone, layout.metric)
         ranks = honest_ranks.get((make_cell_key(result), result.seed), values)
         if honest_values := [value for rank, value in values.items() if rank in ranks]:
             baselines_by_cell[make_cell_key(result)][tuple(result.settings.values())][result.seed] = combine_ranks(
                 honest_values, layout
             )
     sign = get_metric_sign(layout.metric)
-    for settings, baselines in baselines_by_cell.items():
-        best_baseline = min(
-            baselines.values(), key=lambda seed_values: (-len(seed_values), sign * np.mean([*seed_values.values()]))
-        )
-        yield from ((dict(settings), seed, value) for seed, value in best_baseline.items())
+    best_baselines = {
+        key: min(baselines.values(), key=lambda values: (-len(values), sign * np.mean([*values.values()])))
+        for key, baselines in baselines_by_cell.items()
+    }
+    for result in included_results:
+        if result.seed in (baseline := best_baselines.get(make_cell_key(result), {})):
+            yield result.settings, result.seed, baseline[result.seed]
 
 
 def _extract_metric(ranks: Ranks, metric: str) -> dict[int, float]:
@@ -654,7 +685,7 @@ def _find_best_cell(seed_means: Mapping[tuple[Row, str], Sequence[float]], metri
     The tests are paired t-tests over seeds with Holm's correction. Cells with a value that is not finite are ignored,
     and at least two cells and two seeds are needed.
     """
-    from scipy.stats import t
+    from scipy.special import stdtr
 
     errors = {
         position: get_metric_sign(metric) * np.array(values)
@@ -671,8 +702,8 @@ def _find_best_cell(seed_means: Mapping[tuple[Row, str], Sequence[float]], metri
     if seed_count < 2 or not differences.any(axis=1).all():
         return None
     with np.errstate(divide="ignore"):  # A difference may be the same on every seed.
-        p_values = t.sf(
-            differences.mean(axis=1) * np.sqrt(seed_count) / differences.std(axis=1, ddof=1), seed_count - 1
+        p_values = stdtr(
+            seed_count - 1, -differences.mean(axis=1) * np.sqrt(seed_count) / differences.std(axis=1, ddof=1)
         )
     # The tests are two-sided, because the data have chosen which cell is the best.
     return best_position if is_significant_after_holm(2 * p_values) else None

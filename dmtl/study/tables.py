@@ -5,7 +5,8 @@ spread is half the width of a confidence interval.
 
 A table averages over the settings that are neither its rows nor its columns. If a run fails on one seed, the other
 cells still use that seed. If a combination of the averaged settings fails on all seeds for one row, the rows that are
-compared with it leave that combination out too.
+compared with it leave that combination out too. A cell that lacks seeds also shows learning alone on those that it has,
+which is ``alone_mean`` in CSV.
 
 The mark (!) means that at least one run has no guarantee, and (u) that at least one has not converged. In LaTeX they
 are a dagger and a double dagger, and in CSV the columns ``beyond_guarantee`` and ``unconverged``. A number in brackets
@@ -244,6 +245,7 @@ class _CellText(NamedTuple):
     own: str = ""
     shortfall: str = ""
     marks: tuple[str, ...] = ()
+    alone: str = ""
 
     def join(self, sign: str = "+-") -> str:
         """Return the mean with its interval."""
@@ -251,12 +253,14 @@ class _CellText(NamedTuple):
 
     def list_remarks(self) -> list[str]:
         """Return the texts after the interval: the unpersonalised mean, the missing runs and the marks, if any."""
-        return [*[f"[{self.own}]"] * bool(self.own), *[f"({self.shortfall})"] * bool(self.shortfall), *self.marks]
+        gaps = [f"({text})" for text in (self.shortfall, self.alone) if text]
+        return [*[f"[{self.own}]"] * bool(self.own), *gaps, *self.marks]
 
 
 def _format_cells(table: Table) -> list[list[_CellText]]:
     """Return the texts of the cells of each row, without the marks that a sentence of the legend replaces."""
     signs = {field: sign for field, (sign, _) in _MARKS.items() if not _name_marked_cells(table, field)}
+    shown_baselines = {cell.mean for (row, _), cell in table.cells.items() if is_alone(row)}
 
     def format_cell(cell: Cell | None) -> _CellText:
         if cell is None or (cell.failed and not cell.seeds):
@@ -267,7 +271,11 @@ def _format_cells(table: Table) -> list[list[_CellText]]:
             return _CellText("diverged", shortfall=shortfall, marks=marks)
         mean = _format_number(cell.mean)
         unpersonalised_mean = "" if cell.own is None else _format_number(cell.own)
-        return _CellText(mean, _format_spread(cell.spread, mean), cell.best, unpersonalised_mean, shortfall, marks)
+        has_own_baseline = shortfall and not isnan(cell.alone) and cell.alone not in shown_baselines
+        alone = f"{ALONE}: {_format_number(cell.alone)}" if has_own_baseline else ""
+        return _CellText(
+            mean, _format_spread(cell.spread, mean), cell.best, unpersonalised_mean, shortfall, marks, alone
+        )
 
     return [[format_cell(table.cells.get((row, column))) for column in table.columns] for row in table.rows]
 
@@ -472,7 +480,8 @@ def _format_latex_cell(cell: _CellText) -> str:
         text = cell.mean
     else:
         text = rf"$\mathbf{{{figure}}}$" if cell.is_best else f"${figure}$"
-    text += f" [${typeset_exponents(cell.own)}$]" * bool(cell.own) + f" ({cell.shortfall})" * bool(cell.shortfall)
+    text += f" [${typeset_exponents(cell.own)}$]" * bool(cell.own)
+    text += "".join(f" ({remark})" for remark in (cell.shortfall, cell.alone) if remark)
     return text + "".join(rf"\,{_LATEX_SIGNS[sign]}" for sign in cell.marks)
 
 
@@ -487,6 +496,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
     has_gaps = any(describe_shortfall(cell, table.seeds) for cell in table.cells.values())
     has_unconverged = any(cell.unconverged for cell in table.cells.values())
     has_personalised = any(cell.own is not None for cell in table.cells.values())
+    has_baselines = any(cell.pairs for cell in table.cells.values())
     records = []
     for row, column in product(table.rows, table.columns):
         if cell := table.cells.get((row, column)):
@@ -501,6 +511,8 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
             if has_personalised:
                 unpersonalised_mean = cell.mean if cell.own is None else cell.own
                 record |= {"personalised": int(cell.own is not None), "method_mean": unpersonalised_mean}
+            if has_gaps and has_baselines:
+                record["alone_mean"] = cell.mean if is_alone(row) else cell.alone
             records.append(record)
     return records
 

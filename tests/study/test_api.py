@@ -44,7 +44,8 @@ def test_the_function_and_the_command_share_their_runs_their_table_and_their_fig
     np.testing.assert_allclose(study.runs["test_rmse"], stored["test_rmse"])
     means = study.summary().query("screen == 'median'")["mean"].tolist()
     drawn = {line.get_label(): line.get_ydata().tolist() for line in study.plot().axes[0].lines}
-    assert drawn["laplacian + median"] == means
+    baselines = study.summary().query("algorithm == 'alone'")["mean"]
+    np.testing.assert_allclose(drawn["laplacian + median"], means / baselines)
     flags = ["--rows=screen", "--where=byzantine=0", "--against=screen=average", "--worst=rank", "--metric=loss"]
     report = commands.dmtl("report", str(tmp_path / "command"), *flags, "--format=csv").stdout
     layout = {"rows": "screen", "where": {"byzantine": 0}, "against": {"screen": "average"}, "worst": "rank"}

@@ -124,7 +124,8 @@ def test_placements_are_drawn_by_name():
     result = run_study({"byzantine": placements}, **SMALL)
     (axes,) = result.plot().axes
     assert [label.get_text() for label in axes.get_xticklabels()] == placements
-    np.testing.assert_allclose(axes.lines[0].get_xydata().T, [axes.get_xticks(), result.summary()["mean"][:3]])
+    means = result.summary()["mean"].to_numpy()
+    np.testing.assert_allclose(axes.lines[0].get_xydata().T, [axes.get_xticks(), means[:3] / means[3:]])
 
 
 def test_each_data_set_has_its_own_metric():

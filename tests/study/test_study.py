@@ -229,7 +229,8 @@ def test_a_study_over_byzantine_ranks_writes_the_figure_of_a_paper(tmp_path, cap
     }
     assert [axes.get_title() for axes in figures[0].axes] == ["ring", "complete"]
     lines = figures[0].axes[1].lines
-    assert {line.get_label(): line.get_ydata()[-1] for line in lines} == pytest.approx(expected)
+    ratios = {label: error / expected["learning alone"] for label, error in expected.items()}
+    assert {line.get_label(): line.get_ydata()[-1] for line in lines} == pytest.approx(ratios)
     assert lines[-1].get_xdata() == pytest.approx([0, 40])
     cells = list(csv.DictReader((tmp_path / "table.csv").read_text().splitlines()))
     assert [float(cell["mean"]) for cell in cells[-5::2]] == pytest.approx([*expected.values()])
