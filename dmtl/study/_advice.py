@@ -7,7 +7,7 @@ from statistics import mode
 
 import numpy as np
 
-from dmtl.results._metric import AUC, choose_default_metric
+from dmtl.results._metric import AUC, ONLINE_ERROR, choose_default_metric
 from dmtl.results.ending import WORSE_THAN_ALONE_RATIO
 from dmtl.study._results import Result
 from dmtl.study.statistics import collect_metric_names
@@ -31,7 +31,9 @@ def advise_on_study(results: Sequence[Result]) -> list[str]:
 
 
 def _is_worse_than_alone(result: Result) -> bool:
-    metric = choose_default_metric(collect_metric_names([result]), result.minority_share)
+    names = collect_metric_names([result])
+    is_online = ONLINE_ERROR in names and not result.has_other_stream
+    metric = ONLINE_ERROR if is_online else choose_default_metric(names, result.minority_share)
     values = np.array(
         [(result.ranks[rank].get(metric), alone.get(metric)) for rank, alone in result.alone.items()], float
     )

@@ -28,6 +28,7 @@ from dmtl.study._common_plans import has_common_reference, make_data_key
 from dmtl.study._comparison import Outline, drop_common_settings, outline_config
 from dmtl.study._references import (
     Networks,
+    can_stream_best,
     choose_common_rank_order,
     fill_screen_budgets,
     has_unset_budget,
@@ -118,7 +119,8 @@ def plan_study(
     planned_config = None
     first_seed_config: Mapping[str, Any] = {}
     common_plans: dict[str, Config] = {}
-    linear_references = {}
+    linear_references: dict[str, Mapping[str, Any]] = {}
+    is_best_stream: dict[str, bool] = {}
     has_reference = _is_reference_needed(study)
     cells = list(generate_run_settings(study, format_version, read_options, mpi, inferences))
     methods = [parse_config(raw_config).algorithm for labels, raw_config in cells if not labels["seed"]]
@@ -169,16 +171,15 @@ def plan_study(
         if "byzantine" in grid_values or (has_reference and "screen" not in grid_values):
             # The row of the method needs a label, even if the study has only one method.
             labels.setdefault("algorithm", grid_values.setdefault("algorithm", [method_label])[0])
-        if has_reference and planned_config:
-            reference_config = make_baseline_config(raw_config, planned_config)
+        if not planned_config:
+            continue
+        if data_key not in is_best_stream:
+            is_best_stream[data_key] = can_stream_best(raw_config, planned_config)
+        is_linear = is_best_stream[data_key] or has_common_reference(planned_config)
+        if has_reference or (has_linear_reference and planned_config.baseline and is_linear):
+            reference_config = make_baseline_config(raw_config, planned_config, is_best_stream[data_key])
             references[key] = compute_run_key(reference_config) + suffix
-            runs[references[key]] = reference_config
-        elif (
-            has_linear_reference and planned_config and planned_config.baseline and has_common_reference(planned_config)
-        ):
-            reference_config = make_baseline_config(raw_config, planned_config)
-            references[key] = compute_run_key(reference_config) + suffix
-            linear_references[references[key]] = reference_config
+            (runs if has_reference else linear_references)[references[key]] = reference_config
     runs |= linear_references  # Parts take runs in turns, and none should get only these cheap ones.
     asked = drop_common_settings(requested_outlines)
     corrections = _collect_corrections(runs.values()) if format_version < FORMAT else []

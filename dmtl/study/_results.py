@@ -79,6 +79,12 @@ class Result(NamedTuple):
     advice: str = ""
 
     @property
+    def has_other_stream(self) -> bool:
+        """Whether it has seen fewer or more rows of a stream than its baseline, as after an early stop."""
+        ranks = self.ranks.keys() & self.alone.keys()
+        return any(self.ranks[rank].get("online_rows") != self.alone[rank].get("online_rows") for rank in ranks)
+
+    @property
     def is_personalised(self) -> bool:
         """Whether a last step has replaced the models of its method."""
         return any(name.startswith(UNPERSONALISED_PREFIX) for metrics in self.ranks.values() for name in metrics)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
-import gc
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -101,13 +99,13 @@ def _initialise_worker() -> None:
     import signal
     import warnings
 
+    from dmtl.runtime._own_process import prepare_own_process
     from dmtl.runtime.memory import keep_freed_memory
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends the study.
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
     keep_freed_memory()
-    gc.set_threshold(50_000)  # Imports create many objects, and few of them become garbage.
-    atexit.register(gc.freeze)  # The collections at exit would visit every object.
+    prepare_own_process()
 
 
 def estimate_cost(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:

@@ -16,7 +16,14 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from dmtl.core.errors import ConfigError
-from dmtl.results._metric import AUC, METRIC_SYNONYMS, are_classes_rare, choose_default_metric, describe_rarity
+from dmtl.results._metric import (
+    AUC,
+    METRIC_SYNONYMS,
+    ONLINE_ERROR,
+    are_classes_rare,
+    choose_default_metric,
+    describe_rarity,
+)
 from dmtl.study._comparison import Note, Planned, describe_differences
 from dmtl.study._results import COST_METRICS, UNPERSONALISED_PREFIX, Ranks, Result
 from dmtl.study._scored_ranks import count_scored_ranks, describe_scored_ranks, restrict_to_common_ranks
@@ -85,6 +92,8 @@ class Cell(NamedTuple):
     """The mean with the method's own models, if its runs have personalised them."""
     pairs: Mapping[tuple[Any, ...], tuple[float, float]] = {}
     """The value of each finished run and that of learning alone, by the run's seed and its averaged settings."""
+    online: tuple[float, float] | None = None
+    """The online error of its streams and that of learning alone, if the table shows its default metric."""
 
     def average_pairs(self) -> NDArray[np.float64]:
         """Return the mean (2, seeds) of each seed's runs, and below it that of learning alone."""
@@ -251,10 +260,17 @@ def _tabulate_metric(scored_results: Sequence[Result], over: Mapping[str, Sequen
     metric, notes = _choose_metric(scored_results, layout.metric)
     if not layout.metric:
         _check_metric([*filter(layout.includes, scored_results)], metric, must_be_common=True)
+    has_streams = not (layout.metric or layout.against) and ONLINE_ERROR in collect_metric_names(
+        filter(layout.includes, scored_results)
+    )
     layout = layout._replace(metric=metric)
     table = _build_table(scored_results, over, layout)
     if any(result.alone for result in scored_results) and set(METHOD_SETTINGS).isdisjoint(layout.rows):
         table = _add_baseline_rows(table)
+    if has_streams:
+        online_cells = _build_table(scored_results, over, layout._replace(metric=ONLINE_ERROR)).cells
+        errors = {key: (cell.mean, cell.alone) for key, cell in online_cells.items() if cell.seeds and cell.runs}
+        table = table._replace(cells={key: cell._replace(online=errors.get(key)) for key, cell in table.cells.items()})
     if metric == "seconds":
         notes.append(Note("Runs with equal rows share local fits of classes and counts, for which the first one pays."))
     personalised_positions = {
@@ -609,7 +625,7 @@ def _compute_run_values(
         if layout.against:
             partner = partners.get((result.seed, *{**settings, **layout.against}.values()))
             if ALONE in map(layout.against.get, METHOD_SETTINGS):
-                partner = result.alone or None
+                partner = None if layout.metric == ONLINE_ERROR and result.has_other_stream else result.alone or None
             if partner is None:
                 continue
             if result.ranks and not partner:
@@ -629,6 +645,8 @@ def _compute_baseline_values(included_results: Sequence[Result], layout: Layout)
     if layout.against or layout.metric in COST_METRICS:
         return
     has_baselines = any(result.alone for result in included_results)
+    if layout.metric == ONLINE_ERROR:
+        included_results = [result for result in included_results if not result.has_other_stream]
     method_settings = [name for name in METHOD_SETTINGS if name in layout.rows or not has_baselines]
 
     def make_cell_key(result: Result) -> Row:

@@ -23,7 +23,7 @@ from collections.abc import Callable, Mapping, Sequence
 from html import escape
 from io import StringIO
 from itertools import product
-from math import isinf, isnan
+from math import isinf, isnan, nan
 from textwrap import wrap
 from types import MappingProxyType
 from typing import NamedTuple
@@ -124,7 +124,15 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
         entries.append(
             ("*", f"best in its column{rivals_text} ({test}, Holm; p < 0.05).{caveat * table.has_former_stars}")
         )
+    online_errors = [
+        f"{' '.join(filter(None, (*row, column)))} {format_number(cell.online[0])}"
+        + ("" if isnan(cell.online[1]) else f" ({ALONE} {format_number(cell.online[1])})")
+        for row, column in product(table.rows, table.columns)
+        if (cell := table.cells.get((row, column))) and cell.online
+    ]
     sentences = []
+    if online_errors:
+        sentences.append(f"Online error: {texts.join_first_items(online_errors, 12)}. See --metric online_error.")
     if can_rank_over_data_sets(table):
         ranking = compute_mean_places(table)
         order = ", ".join(f"{name} {mean_rank:.2f}" for name, mean_rank in ranking.mean.items())
@@ -497,6 +505,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
     has_unconverged = any(cell.unconverged for cell in table.cells.values())
     has_personalised = any(cell.own is not None for cell in table.cells.values())
     has_baselines = any(cell.pairs for cell in table.cells.values())
+    has_streams = any(cell.online for cell in table.cells.values())
     records = []
     for row, column in product(table.rows, table.columns):
         if cell := table.cells.get((row, column)):
@@ -513,6 +522,8 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
                 record |= {"personalised": int(cell.own is not None), "method_mean": unpersonalised_mean}
             if has_gaps and has_baselines:
                 record["alone_mean"] = cell.mean if is_alone(row) else cell.alone
+            if has_streams:
+                record["online_error"], record["alone_online_error"] = cell.online or (nan, nan)
             records.append(record)
     return records
 
