@@ -19,11 +19,13 @@ import re
 import shlex
 import shutil
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 
 from dmtl._inputs.advice import use_entry_point
 from dmtl.cli._console import format_count, print_notice
@@ -32,12 +34,13 @@ from dmtl.cli._schedulers import SCHEDULERS, Job, Scheduler, parse_time_limit
 from dmtl.cli._time_limit import RANK_WRAPPER, format_supervised_run
 from dmtl.cli.options import make_settings_reader
 from dmtl.cli.study import count_runs, parse_study
-from dmtl.core.errors import CompatibilityError, ConfigError
+from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError
 from dmtl.data.partition import MoreTasksError
 from dmtl.experiment._checked_run import copy_plan, get_decision_log
 from dmtl.experiment._stored_code import has_import_path
-from dmtl.experiment.config import Config, parse_config, to_toml
+from dmtl.experiment.config import Config, get_true_format, parse_config, to_toml
 from dmtl.experiment.plan import Plan, plan_for_runner
+from dmtl.formats.table import FIRST_FORMAT_WITH_ANY_NETWORK
 from dmtl.network.conditions import ANY_TIME
 from dmtl.results._submission import EXPERIMENT_VARIABLE, check_experiment, find_stored_job, hash_experiment
 from dmtl.results.folder import locate_run_folder, translate_write_errors
@@ -401,7 +404,15 @@ def _adopt_stored_job(run_plan: Plan) -> Plan:
     request = get_decision_log(run_plan).request
     config = run_plan.config
     if "flooding" in config.algorithm and request.algorithm.get("flooding", "auto") == "auto":
-        config = find_stored_job(locate_run_folder(config), config, request) or config
+        stored = find_stored_job(locate_run_folder(config), config, request)
+        if not stored and (config.asynchronous or config.time_varying or run_plan.topology.directed):
+            with suppress(DmtlError):  # On these networks 'auto' has chosen other methods in earlier releases.
+                former_request = msgspec.structs.replace(request, format=FIRST_FORMAT_WITH_ANY_NETWORK - 1)
+                former = plan_for_runner(former_request, config.ranks).config
+                stored = find_stored_job(locate_run_folder(former), former, request)
+            if stored and get_true_format(stored) >= FIRST_FORMAT_WITH_ANY_NETWORK:
+                stored = None
+        config = stored or config
     check_experiment(locate_run_folder(config), hash_experiment(config))
     return copy_plan(run_plan, config=config)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
 
@@ -74,3 +75,13 @@ def test_only_a_directive_on_memory_replaces_the_request_for_it(scheduler, direc
     monkeypatch.setattr("dmtl.cli.batch.estimate_process_bytes", lambda *_: 111 * 2**20)
     result = dmtl(scheduler, "--ranks=2", "--time=01:00:00", f"--directive={directive}", "--", *RUN)
     assert (result.code, "mem=444" in result.stdout) == (0, not has_memory)
+
+
+@pytest.mark.parametrize("network", ["--time-varying=matching", "--topology=exponential:directed=true"])
+def test_a_repeated_command_finds_the_job_for_which_an_earlier_release_chose_another_method(network, submit):
+    run = (*RUN, "--algorithm=auto", network)
+    assert dmtl(*run, "-q", "--algorithm=auto:summaries=false").code == 0
+    assert dmtl("slurm", "--", *run).code == 5
+    stored = Path("results/config.toml")
+    stored.write_text(re.sub(r"^format = \d+", "format = 13", stored.read_text()))
+    assert [dmtl("slurm", "--", *run, f"--seed={seed}").code for seed in (0, 1)] == [0, 5]
