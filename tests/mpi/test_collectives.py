@@ -37,6 +37,24 @@ class Counting(MPI.Intracomm):
 MPI.COMM_WORLD = Counting(everybody)
 main()
 """
+RESIZING = """
+import numpy as np
+from dmtl.__main__ import main
+from dmtl.runtime.mpi.world import start_mpi
+
+everybody = start_mpi()
+from mpi4py import MPI
+
+class Resizing(MPI.Intracomm):
+    def Ialltoallv(self, content, table):
+        if self.rank == 1 and len(content[0]) == 16:
+            content = np.resize(content[0], 99), ([{length}, 16], [0, 0])
+            table = table[0].copy(), table[1]  # This rank too finds the records at odds, and compares errors.
+        return super().Ialltoallv(content, table)
+
+MPI.COMM_WORLD = Resizing(everybody)
+main()
+"""
 
 
 @pytest.mark.parametrize("launcher", [(), ("--mca", "pml", "ob1", "--mca", "btl", "self,tcp")], ids=["shared", "tcp"])
@@ -57,3 +75,10 @@ def test_a_rank_sends_all_others_little_more_than_its_means_and_variances(mpirun
     assert sum(call != "direct" for call, _ in calls) <= 8, calls  # Each of these takes several flights.
     statistics_bytes = 2 * features * 8
     assert statistics_bytes < sum(int(size) for _, size in calls) < statistics_bytes + 512
+
+
+@pytest.mark.parametrize(("length", "complaint"), [(3, "the ranks run different things"), (99, "an overlong record")])
+def test_a_record_of_another_length_ends_the_start_with_one_sentence(length, complaint, mpirun, tmp_path):
+    job = mpirun(2, "-c", RESIZING.format(length=length), "run", "--rounds=1", f"--out={tmp_path}")
+    assert job.returncode
+    assert (job.stderr.count(complaint), "Traceback" in job.stderr) == (1, False), job.stderr

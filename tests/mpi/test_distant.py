@@ -47,7 +47,7 @@ def test_a_time_out_between_hosts_points_to_their_releases(monkeypatch):
     for name, value in TWO_HOSTS.items():
         monkeypatch.setenv(name, value)
     monkeypatch.setattr(stalls, "PAUSE", 0.001)
-    monkeypatch.setattr(stalls, "_end_job", lambda reason, _: sys.exit(reason))
+    monkeypatch.setattr(stalls, "end_job", lambda reason, _: sys.exit(reason))
     monkeypatch.setitem(sys.modules, "dmtl.runtime.mpi.roll_call", Mock())  # It would start MPI.
     with pytest.raises(SystemExit, match="different releases of dmtl"):
         stalls._watch_wait(Event(), 0.0, is_mpi_init=False)

@@ -33,6 +33,7 @@ from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.data.collective import Collective
 from dmtl.runtime.links._clock import pause_polling, read_waiting_clock
 from dmtl.runtime.links.failures import is_fault_tolerant
+from dmtl.runtime.mpi import stalls
 
 if TYPE_CHECKING:
     from mpi4py import MPI
@@ -164,10 +165,22 @@ def gather_contents(
             if is_direct:
                 own_layout = [len(content)] * comm.size, [0] * comm.size
                 request = comm.Ialltoallv((own_bytes, own_layout), (buffer, (lengths, starts)))
-                start_time = read_waiting_clock()
-                while not request.Test():
-                    pause_polling(read_waiting_clock() - start_time)
+                _wait_for_contents(request)
             else:
                 comm.Allgatherv(own_bytes, (buffer, (lengths, starts)))
     view = buffer.data.toreadonly()
     return [view[start : start + length] for start, length in zip(starts, lengths, strict=True)]
+
+
+def _wait_for_contents(request: MPI.Request) -> None:
+    """Wait for an all-to-all call. An overlong message ends the job, because other ranks may not have got one."""
+    from mpi4py import MPI
+
+    start_time = read_waiting_clock()
+    try:
+        while not request.Test():
+            pause_polling(read_waiting_clock() - start_time)
+    except MPI.Exception as error:
+        if error.Get_error_class() != MPI.ERR_TRUNCATE:
+            raise
+        stalls.end_job("a rank sent an overlong record before round 0. Start all ranks with the same command.", True)

@@ -31,7 +31,7 @@ from dmtl.runtime.mpi.launchers import detect_launcher, get_local_rank
 if TYPE_CHECKING:
     from mpi4py import MPI
 
-__all__ = ["is_thread_safe", "set_limits", "set_roll_call_comm", "watch_for_stall"]
+__all__ = ["end_job", "is_thread_safe", "set_limits", "set_roll_call_comm", "watch_for_stall"]
 
 PAUSE = 0.25
 """The seconds between two polls."""
@@ -129,7 +129,7 @@ def _watch_wait(end_event: Event, timeout: float, is_mpi_init: bool) -> None:
         # The rank that can name the missing one may have begun to wait later, or never.
         if has_timed_out and (awaited_text or elapsed_seconds > 2 * timeout):
             advice = "DMTL_START_LIMIT=SECONDS" if is_mpi_init else "a larger --patience"
-            _end_job(
+            end_job(
                 f"{text}, and the job ends. If nothing hangs, give {advice}.{causes}",
                 not is_mpi_init and is_thread_safe(),
             )
@@ -139,7 +139,7 @@ def _watch_wait(end_event: Event, timeout: float, is_mpi_init: bool) -> None:
         warning_seconds *= 2
 
 
-def _end_job(reason: str, can_abort: bool) -> NoReturn:
+def end_job(reason: str, can_abort: bool) -> NoReturn:
     """Exit with the code of TransportError, by MPI_Abort if ``can_abort``. One rank per machine logs ``reason``."""
     if watchdog.is_first_on_machine("end"):
         logging.getLogger("dmtl").error("dmtl: error: %s", reason)
