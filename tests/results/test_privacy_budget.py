@@ -3,6 +3,7 @@
 import json
 import re
 import warnings
+from dataclasses import dataclass
 
 import networkx as nx
 import numpy as np
@@ -12,6 +13,7 @@ import dmtl
 from dmtl.data._images.sites import SiteImages
 from dmtl.data.collective import OwnRanks
 from dmtl.experiment._privacy_budget import describe_budget
+from dmtl.screens.median import Median
 from tests.contracts.test_privacy import Mirror
 from tests.support import commands
 from tests.support.sites import draw_sites
@@ -108,3 +110,13 @@ def test_a_site_is_warned_before_it_sends_a_rare_label(source, tmp_path):
     with pytest.raises(UserWarning, match="fewer than 3"):
         load(np.arange(9) // 7, own_ranks)
     assert not any(map(own_ranks.has_answers, ("targets", "images")))
+
+
+@dataclass(frozen=True)
+class JudgingMedian(Median):
+    judges = True
+
+
+def test_a_screen_of_the_user_that_judges_by_losses_is_a_leak():
+    with pytest.raises(dmtl.CompatibilityError, match="the screen judges models by exact losses"):
+        dmtl.plan(dmtl.Config(algorithm=f"{METHOD},step_size=0.1", screen=f"{__name__}:JudgingMedian"))
