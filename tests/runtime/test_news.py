@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from math import inf
 
 import networkx as nx
@@ -109,3 +110,32 @@ def test_a_neighbour_is_not_awaited_after_two_time_outs_until_it_sends_again():
     news.announce(0, 1.0, 1)
     news.record_step(1.0)
     assert news.find_step_time([False]) == inf
+
+
+def test_a_slow_rank_is_awaited_only_as_long_as_the_time_limit_allows():
+    timing = By(cost=lambda rank, round: 30.0 if rank == 4 else 1.0)
+    assert len(list_steps(timing, until=40.0)) == 40
+    assert list_steps(timing, until=4000.0) == list_steps(timing)
+
+
+@pytest.mark.parametrize(
+    ("settings", "warning"),
+    [
+        ({"seconds": 70}, ""),
+        ({"seconds": 70, "rounds": 1000}, ""),
+        ({"seconds": 70, "slow": "3:30x"}, "rank 3 after 2 of 60 rounds"),
+        ({"seconds": 9, "rounds": 1000}, "after 9 of 1,000 rounds"),
+    ],
+)
+def test_a_run_warns_of_the_ranks_whose_schedule_its_time_limit_cuts_short(settings, warning):
+    timing = {"algorithm": "laplacian:strength=auto", "transport": "simulated-async", "pace": 1}
+    outcome = Runner(plan_for_runner(dmtl.load(SETTINGS | timing | settings))).run()
+    assert [warning in text for text in outcome.warnings if "--seconds has" in text] == ([True] if warning else [])
+
+
+@pytest.mark.mpi
+def test_real_ranks_name_a_slow_neighbour(mpirun, tmp_path):
+    options = ["--data", SETTINGS["data"], "--algorithm=empirical-bayes", "--transport=async", "--rounds=5"]
+    timing = ["--slow=2:20x", "--pace=0.02", "--stall-warn=0.001"]
+    job = mpirun(3, "-m", "dmtl", "run", *options, *timing, f"--out={tmp_path}")
+    assert re.search(r"rank 0 has waited \d+ s for ranks? (1, )?2 in round [0-4]\.", job.stderr), job.stderr

@@ -9,6 +9,9 @@ let it take ever more steps in one flight. It also takes only ``MAX_STEPS`` step
 behind, so that slow or distant ones take part before the run is over. It waits for the first message of each, or a
 quick Byzantine minority could decide the first vote. A neighbour that claims too high a count is merely not awaited.
 
+With a time limit, that wait for the last third must not cost a rank its schedule. So it ends by a timetable, which
+spreads ``SCHEDULED_STEPS`` steps over the first half of the time, and leaves the second half for what takes longer.
+
 A rank waits for no message that a synchronous round would not need, so ranks cannot wait in a circle.
 For that, a message which an emulated link loses counts as news too, as it ends the wait of a synchronous round.
 
@@ -26,10 +29,12 @@ from math import inf
 from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment.config import Config
 
-__all__ = ["MAX_STEPS", "News", "needs_news"]
+__all__ = ["MAX_STEPS", "SCHEDULED_STEPS", "News", "needs_news"]
 
 MAX_STEPS = 3
 """The number of steps that a rank may take on the same message of a neighbour that is behind."""
+SCHEDULED_STEPS = 60
+"""The usual length of a schedule."""
 _MAX_TIME_OUTS = 2
 
 
@@ -41,8 +46,10 @@ def needs_news(config: Config) -> bool:
 class News:
     """The times at which news of a rank's in-neighbours arrive. A neighbour is named by its row in the mailbox."""
 
-    def __init__(self, neighbour_count: int, is_rushing: bool) -> None:
-        """A rushing attacker receives before it sends, so it needs only the messages of the round before."""
+    def __init__(self, neighbour_count: int, is_rushing: bool, seconds: float = inf, start_time: float = 0.0) -> None:
+        """The run ends ``seconds`` after ``start_time``. A rushing attacker needs only the last round's messages."""
+        self._start_time = start_time
+        self._step_seconds = seconds / 2 / SCHEDULED_STEPS
         self._arrivals: list[list[tuple[float, int]]] = [[] for _ in range(neighbour_count)]
         """The arrival time and the count of each message that no step has used."""
         self._counts = [0] * neighbour_count
@@ -67,7 +74,17 @@ class News:
                 due_times.append(due_time)
                 if self._steps[row] >= MAX_STEPS:
                     news_time = max(news_time, arrivals[0][0] if arrivals else inf)
+        step = min(max(self._needed_count, 1), SCHEDULED_STEPS)
+        news_time = min(news_time, self._start_time + step * self._step_seconds)
         return max(news_time, sorted(due_times)[round(2 * len(due_times) / 3) - 1]) if due_times else -inf
+
+    def list_late_rows(self, now: float) -> list[int]:
+        """Return the neighbours whose message for the next step has not arrived by ``now``."""
+        return [
+            row
+            for row, arrivals in enumerate(self._arrivals)
+            if max([self._counts[row], *(count for time, count in arrivals if time <= now)]) < self._needed_count
+        ]
 
     def record_step(self, now: float) -> None:
         """Use up the news that have arrived by ``now``."""

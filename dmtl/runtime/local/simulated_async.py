@@ -75,7 +75,7 @@ def simulate_async(
         for rank, node in enumerate(nodes)
     ]
     events = sorted((end_time, rank) for rank, end_time in enumerate(end_times))
-    news = [News(len(node.view.sources), node.rushing) for node in nodes]
+    news = [News(len(node.view.sources), node.rushing, until) for node in nodes]
     waiting_states: dict[int, NodeState] = {}
     unrecorded_times: dict[int, float] = {}
 

@@ -32,6 +32,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from os import sched_yield
 from time import monotonic, sleep
 from typing import NamedTuple
@@ -43,7 +44,7 @@ from dmtl.core.node import Node
 from dmtl.core.types import Exchange, Inbox, LostEdge, Outbox
 from dmtl.runtime.links._clock import pause_polling, read_waiting_clock
 from dmtl.runtime.links._news import News
-from dmtl.runtime.links.failures import FLOODS, OnLoss, describe_silence
+from dmtl.runtime.links.failures import FLOODS, OnLoss, describe_silence, log_stall
 from dmtl.runtime.links.pacing import Delay, DelayedSource, Source
 from dmtl.runtime.mpi.remote import Incoming, Outgoing
 from dmtl.runtime.mpi.requests import CHECK_ROUNDS, POLL_SECONDS, Discard
@@ -66,6 +67,8 @@ class Waiting(NamedTuple):
     """The emulated delay of a message, even of a lost one."""
     must_stop: Callable[[], bool]
     """Returns whether a signal or the time limit ends the run."""
+    seconds: float = inf
+    """The time limit of the run."""
 
 
 class Endpoints(NamedTuple):
@@ -200,7 +203,12 @@ class AsynchronousExchange(Exchange):
         self._discard = Discard(comm)
         self._has_left = False
         self._waiting = waiting
-        self._news = News(len(sources), node.rushing)
+        self._news = News(len(sources), node.rushing, waiting.seconds if waiting else inf, monotonic())
+        self.stall_warning = inf
+        """The seconds of waiting for a silent neighbour after which that is logged."""
+        self._stalled_ranks = set[int]()
+        self._timed_out_seconds = 0.0
+        """The length of the latest waits in a row that have timed out."""
 
     def send(self, outbox: Outbox) -> None:
         """Publish this round's messages in place of the last round's."""
@@ -244,9 +252,16 @@ class AsynchronousExchange(Exchange):
                 for row, source in enumerate(self._sources)
             ]
             now = read_waiting_clock()
+            waited_seconds = self._timed_out_seconds + now - start_time
+            if waited_seconds > self.stall_warning:
+                late_ranks = [
+                    self._source_ranks[row] for row in self._news.list_late_rows(read_time) if not has_ended[row]
+                ]
+                self._log_stall(late_ranks, waited_seconds)
             has_timed_out = now - start_time > _TIME_OUT_SHARE * self._patience
             if self._news.find_step_time(has_ended) <= read_time or has_timed_out or waiting.must_stop():
                 self._news.record_step(read_time)
+                self._timed_out_seconds = waited_seconds if has_timed_out else 0.0
                 return renewed_rows
             for _, target in self._endpoints.outgoing:
                 target.progress()
@@ -255,6 +270,12 @@ class AsynchronousExchange(Exchange):
                 self.drain()
             sched_yield()
             pause_polling(now - start_time)
+
+    def _log_stall(self, ranks: list[int], seconds: float) -> None:
+        """Log a long wait, but only the first for each neighbour, because a slow one is late in many rounds."""
+        if not self._stalled_ranks.issuperset(ranks):
+            self._stalled_ranks.update(ranks)
+            log_stall(self._comm.rank, seconds, ranks, self.round)
 
     def _read_news(self, row: int, delay: Delay) -> bool:
         """Read a source into its row, announce what its sender has sent, and return whether a message has arrived."""
@@ -313,6 +334,8 @@ class AsynchronousExchange(Exchange):
                     last_progress_time[rank] = read_waiting_clock()
             for rank in pending_ranks:
                 silent_seconds = read_waiting_clock() - last_progress_time[rank]
+                if silent_seconds > self.stall_warning:
+                    self._log_stall([rank], silent_seconds)
                 if silent_seconds > self._patience:
                     self._give_up(rank, describe_silence(silent_seconds))
             self.drain()
