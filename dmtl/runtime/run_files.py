@@ -48,6 +48,7 @@ from dmtl.results.recorder import (
 )
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.evaluation import Evaluation
+from dmtl.runtime.links._news import needs_news
 from dmtl.runtime.links.failures import format_ranks
 from dmtl.runtime.observers import Observer
 
@@ -116,9 +117,8 @@ class RunFiles(Observer):
         run_ids = {run_id for _, _, run_id, *_ in reports} - {0}
         self._stamp = Stamp(f"{max(run_ids, default=1):x}"[1:])
         rounds = [saved_rounds for _, _, _, *saved_rounds in reports] if len(local_rounds) == 1 else local_rounds
-        min_round = (
-            self._find_min_resume_round(rounds, backend) if any(has_lost_rank for has_lost_rank, *_ in reports) else 0
-        )
+        has_lost_rank = any(has_lost_rank for has_lost_rank, *_ in reports)
+        min_round = self._find_min_resume_round(rounds, backend) if has_lost_rank else 0
         self._check_hosts(rounds, min_round, backend)  # Hosts in another order may also have other data.
 
         def check_files() -> list[str]:
@@ -134,7 +134,29 @@ class RunFiles(Observer):
             run.notify(warning, warning=True)
         for warning in files.describe_other_runs():
             run.notify(warning, warning=True)
+        if has_lost_rank and self._has_missed_schedule(rounds, min_round, backend):
+            reason = "a rank has missed rounds that this method does not repeat"
+            if self._plan.config.asynchronous:
+                text = (
+                    f"{reason}, and may end with its model of learning alone. Start a new run to give it a better one."
+                )
+            else:
+                common_rounds = sorted(set.intersection(*map(set, rounds)), reverse=True)
+                rounds, min_round = [common_rounds] * len(rounds), 0
+                text = f"{reason}, so all ranks go back to round {max(common_rounds, default=0)}."
+            run.notify(text, warning=True, urgent=backend.first)
         return self._choose_resume_round(rounds, local_rounds[0], min_round, backend, run)
+
+    def _has_missed_schedule(self, rounds: list[list[int]], min_round: int, backend: Backend) -> bool:
+        """Return whether an honest rank would resume behind others that have sent what it needs for the last time."""
+        first_round = max(max(saved_rounds, default=0) for saved_rounds in rounds)
+        if not self._plan.config.asynchronous:
+            first_round = choose_resume_round(rounds, min_round)
+        return needs_news(self._plan.config) and any(
+            max(rounds[index], default=0) < first_round
+            for rank, index in self._map_ranks_to_indices(backend).items()
+            if rank not in self._plan.byzantine and rank not in self._plan.conditions.later
+        )
 
     def _check_hosts(self, rounds: list[list[int]], min_round: int, backend: Backend) -> None:
         """Raise ResultsError if ranks lack the round to resume from because their files are on another host.
