@@ -38,6 +38,7 @@ from dmtl.results.folder import locate_run_folder
 from dmtl.runtime.abilities import UnsupportedFeatures
 from dmtl.runtime.groups import Group, Places, TwinExchange
 from dmtl.runtime.signals import StopSignals
+from dmtl.runtime.simulated import has_method_terminated
 
 __all__ = [
     "AgreedError",
@@ -238,6 +239,10 @@ class Backend(ABC):
     def get_virtual_times(self, states: States) -> Sequence[float]:
         """Return the virtual times of the states that are being evaluated, or nothing without a virtual clock."""
         return ()
+
+    def has_terminated(self, states: States) -> bool:
+        """Return whether the method has ended the run of this process."""
+        return has_method_terminated(self.nodes, states)
 
     def find_common_round(self, round: int) -> int:
         """Return the latest round that all ranks must have reached when this process has reached ``round``."""

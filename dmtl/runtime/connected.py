@@ -2,13 +2,16 @@
 
 The twin of an attacked run is its copy with silent Byzantine ranks, which the ``watch`` callback advances after each
 round.
+
+An attacker does not hear its own messages, so it may judge ``--stop`` otherwise than the honest ranks. A process that
+has only attackers is therefore a *follower*: it runs until its honest neighbours have left.
 """
 
 from __future__ import annotations
 
 import hashlib
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from functools import partial
@@ -16,10 +19,13 @@ from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+import numpy as np
+
 from dmtl import __version__
+from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.attacks.omniscient import walk_attacks
-from dmtl.core.errors import CompatibilityError, DmtlError
-from dmtl.core.loop import Stop, run, run_round, run_rushing_round
+from dmtl.core.errors import CompatibilityError, DmtlError, TransportError
+from dmtl.core.loop import Stop, is_record_due, run, run_round, run_rushing_round
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, LostEdge, Needs, ProtocolAttack
 from dmtl.data.collective import Collective
@@ -28,6 +34,7 @@ from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.conditions import ANY_TIME
 from dmtl.results.checkpoints import make_guaranteed_round
 from dmtl.results.folder import EventLog, locate_run_folder
+from dmtl.runtime._node_batches import get_round
 from dmtl.runtime.abilities import Feature, UnsupportedFeatures, check_features, is_feature_supported
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.groups import Group, GroupState, SingleRank, place_ranks
@@ -206,6 +213,29 @@ class Connected(Backend):
         self._breaks_edges = plan.conditions.later or any(isinstance(attack, ProtocolAttack) for attack in attacks)
         # The messages of a twin would spend the privacy budget of a private method a second time.
         self.plays_twin &= not (self._breaks_edges or Needs.CLIPPING in plan.algorithm.needs)
+        self._followers = set[int]()
+        if plan.config.stop and self.nodes[0].message_shape[0] and not self._breaks_edges:
+            attackers = [rank for rank, faults in plan.byzantine.items() if faults.attack]
+            if honest_processes := set(np.delete(plan.process, attackers).tolist()):
+                self._followers = set(plan.process[attackers].tolist()) - honest_processes
+        self._is_follower = self.unit.view.rank in self._followers
+
+    def has_terminated(self, states: States) -> bool:
+        """Return whether the method has ended. A follower without honest neighbours ends with the first to leave."""
+        if not self._is_follower:
+            return super().has_terminated(states)
+        losses = self.exchange.lost
+        honest_neighbours = set(self.unit.view.sources) - self._followers
+        has_ended = honest_neighbours <= losses.keys() and any(map(self._is_end_of_honest_rank, losses.values()))
+        return has_ended and not self.signal
+
+    def _is_end_of_honest_rank(self, loss: LostEdge) -> bool:
+        """Return whether this is a follower, and the loss only shows it the end of the run."""
+        return self._is_follower and find_kind(loss.why) == Kind.LEFT
+
+    def _list_processes_without_twin_link(self) -> Collection[int]:
+        """Return the processes that the twin leaves out. Followers are silent in it, and learn too late of its end."""
+        return range(self.collective.size) if self._is_follower else self._followers
 
     def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
         """Return the group of the silent twin's nodes in this process. The call is collective."""
@@ -270,6 +300,8 @@ class Connected(Backend):
         config = self.plan.config
         before_round = partial(self._call_twin, self.before_round)
         watch = partial(self._call_twin, self.watch)
+        if self._is_follower:
+            return self._follow_honest_ranks(states)
         if isinstance(unit, Group):
             return unit.run(
                 self.exchange, config.rounds, self._evaluate, config.every, states, self.stop, watch, before_round
@@ -288,6 +320,32 @@ class Connected(Backend):
         return [
             run(unit, self.exchange, config.rounds, evaluate_state, config.every, states[0], self.stop, round_function)
         ]
+
+    @np.errstate(over="ignore", invalid="ignore")  # See ``loop.run``.
+    def _follow_honest_ranks(self, states: States) -> States:
+        """Run the rounds of a follower, and return its states after the last round that the honest ranks took."""
+        unit = self.unit
+        is_due = partial(is_record_due, every=self.plan.config.every, rounds=self.plan.config.rounds)
+        while (round := get_round(states)) < self.stop.round:
+            try:
+                if isinstance(unit, Group):
+                    self.stop.state = cast(NodeState, unit.make_state(states))
+                    next_states = unit.run_round(states, self.exchange)
+                else:
+                    self.stop.state = states[0]
+                    next_states = [(run_rushing_round if unit.rushing else run_round)(unit, self.exchange, states[0])]
+            except TransportError:
+                if not self.has_terminated(states):
+                    raise
+            if self.has_terminated(states):
+                if round and not is_due(round):
+                    self._evaluate(states)
+                break
+            states = next_states
+            self._call_twin(self.watch, states)
+            if is_due(round + 1):
+                self._evaluate(states)
+        return states
 
     def _call_twin(self, callback: Callable[..., None] | None, *arguments: States) -> None:
         """Call a callback of the twin, if there is one, and exclude its time from the pacing."""

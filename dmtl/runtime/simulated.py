@@ -9,7 +9,7 @@ If some ranks are in other processes, a ``Border`` carries the messages between 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from math import prod
 from typing import Any, Protocol
@@ -84,15 +84,17 @@ def connect_nodes(nodes: Sequence[Node], states: Sequence[NodeState]) -> JointNo
     return LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
 
 
-def has_method_terminated(nodes: Iterable[Node], states: Iterable[NodeState]) -> bool:
-    """Return whether the method has terminated on all of the ``nodes``."""
+def has_method_terminated(nodes: Collection[Node], states: Iterable[NodeState]) -> bool:
+    """Return whether the method has terminated on all ``nodes`` that do not attack, or on all if all attack."""
     if isinstance(states, States) and states.batched and (first_batch := states.batched[0]).joined is not None:
         try:
-            if not first_batch.batch.node.algorithm.done(first_batch.joined.model):
+            if not (first_batch.batch.node.attack or first_batch.batch.node.algorithm.done(first_batch.joined.model)):
                 return False
         except Exception as error:  # The members may differ, so they are asked one by one below.
             first_batch.batch.log_fallback("the test for termination", error)
-    return all(node.algorithm.done(state.model) for node, state in zip(nodes, states, strict=True))
+    has_honest_node = not all(node.attack for node in nodes)
+    pairs = zip(nodes, states, strict=True)
+    return all(node.algorithm.done(state.model) for node, state in pairs if not (has_honest_node and node.attack))
 
 
 class Border(Protocol):

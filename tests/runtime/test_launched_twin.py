@@ -107,7 +107,39 @@ def test_after_a_death_the_others_finish_without_a_verdict(launch, gate, tmp_pat
     assert "not measured" in read_defence(tmp_path).sentence
 
 
-def test_honest_ranks_that_stop_before_the_attacker_do_not_wait_for_its_twin(launch, tmp_path):
-    options = [*COMMON, "--data", "exam", "--tasks", "0-3", "--test", "0.8", "--topology", "complete"]
-    finish(launch(*options, "--screen", "median", "--attack", "ipm", "--stop", "stalled=10", "--out", tmp_path))
-    assert [rank for rank in range(4) if events(tmp_path, rank)[-1]["event"] == "end"] == [0, 2, 3]
+@pytest.mark.parametrize(
+    ("backend", "attackers", "attack", "rule"),
+    [
+        ("launch", "1,", "ipm", "stalled=10"),
+        pytest.param(4, "0,", "gaussian", "settled=5%", marks=pytest.mark.mpi),
+        pytest.param(3, "2,", "ipm", "stalled=10", marks=pytest.mark.mpi),
+    ],
+)
+def test_attackers_end_with_the_honest_ranks(backend, attackers, attack, rule, launch, request, tmp_path):
+    """By their own checks, the attackers of 'ipm' would never end, and those of 'gaussian' would end alone."""
+    options = [*COMMON[1:], "--topology=complete", "--screen=median", "--rounds=200", f"--stop={rule}"]
+    options += [f"--byzantine={attackers}", f"--attack={attack}", f"--out={tmp_path / 'job'}"]
+    if backend == "launch":
+        printed = finish(launch(*options))
+    else:
+        job = request.getfixturevalue("mpirun")(backend, "-m", "dmtl", "run", *options)
+        printed = job.stderr
+        assert job.returncode == 0, printed
+    assert dmtl("run", *options, f"--out={tmp_path / 'one'}").code == 0
+    (rounds,) = {events(tmp_path / name, rank)[-1]["round"] for name in ("job", "one") for rank in range(4)}
+    assert (rounds < 200) == (f"stopped after {rounds} rounds" in printed) == (attack == "ipm")
+    assert "goes on without" not in printed
+    assert read_influences(tmp_path / "job") == read_influences(tmp_path / "one")
+
+
+def test_after_a_death_a_resumed_mixed_model_gives_every_rank_its_undisturbed_model(launch, gate, tmp_path):
+    options = [*SMALL, "--ranks=4", "--topology=complete", "--algorithm=auto", "--rounds=20"]
+    gate.close(9)
+    job = launch(*options, "--out", tmp_path / "job")
+    wait_for_round(job, tmp_path / "job", range(4), 8)
+    send(tmp_path / "job", signal.SIGKILL, 3)
+    gate.open()
+    finish(job, 4)
+    assert "all ranks go back to round 0" in dmtl("run", "--resume", str(tmp_path / "job")).stderr
+    check_models(tmp_path, options)
+    assert "finished already" in dmtl("run", "--resume", str(tmp_path / "job")).stderr

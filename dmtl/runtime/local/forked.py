@@ -75,6 +75,8 @@ def choose_process_count(plan: Plan) -> int:
         return 1
     if plan.setup:  # Ranks share the work of the set-up within a process, and each process would repeat it.
         return 1
+    if plan.config.stop and any(faults.attack for faults in plan.byzantine.values()):
+        return 1  # An attack may end the ranks in different rounds, which the barrier would take for a failure.
     if not (hasattr(os, "sched_getaffinity") and hasattr(os, "fork")):
         return 1
     max_processes = min(count_cores() // count_threads(), plan.topology.size // _MIN_RANKS_PER_PROCESS)

@@ -9,7 +9,7 @@ process waits for its own sends only if all neighbours have its status. ``close`
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 
 import numpy as np
 from mpi4py import MPI
@@ -33,10 +33,18 @@ class MpiTwinExchange(TwinExchange):
     """The exchange of the silent twin, beside the connections of the real ``run``. Creating it is collective."""
 
     def __init__(
-        self, comm: MPI.Intracomm, group: Group, config: Config, run: Connections, poll: Callable[[], None]
+        self,
+        comm: MPI.Intracomm,
+        group: Group,
+        config: Config,
+        run: Connections,
+        poll: Callable[[], None],
+        unlinked: Container[int],
     ) -> None:
+        """The ``unlinked`` processes get no messages, and count as silent."""
         self._view = group.view._replace(round=run.round)
         self._mailbox = group.mailbox()
+        self._mailbox.clear()
         self._is_framed = not isinstance(group, SingleRank)
         self._run_connections = run
         self._poll_run = poll
@@ -45,14 +53,16 @@ class MpiTwinExchange(TwinExchange):
         self._wire = MpiWire(
             comm, self._view, config.patience, config.stall_warn, lambda *_: None, self._poll, run.first_rank
         )
-        self._status_bytes = {process: np.zeros(1, np.uint8) for process in (*self._view.sources, *self._view.targets)}
+        neighbours = (*self._view.sources, *self._view.targets)
+        self._status_bytes = {process: np.zeros(1, np.uint8) for process in neighbours if process not in unlinked}
 
     def send(self, outbox: Outbox) -> None:
         """Start to send the status byte and the messages of a round."""
         messages = self._list_messages(outbox)
         self._wire.post([*self._status_bytes], np.array([self.has_run_ended], np.uint8))
         for target, message in zip(self._view.targets, messages, strict=True):
-            self._wire.post([target], message)
+            if target in self._status_bytes:
+                self._wire.post([target], message)
 
     def _list_messages(self, outbox: Outbox) -> Sequence[Block]:
         """Return the message for each target."""
@@ -68,6 +78,8 @@ class MpiTwinExchange(TwinExchange):
         Raises TransportError if the run or its twin has lost a neighbour, or if a neighbour's status byte differs.
         """
         self._wait_start_time = read_waiting_clock()
+        if self.has_run_ended:  # Attackers wait until this process has finished.
+            self._run_connections.keep_alive(0)
         if not self._is_framed:
             self._mailbox.clear()
         self._wire.run_round(self._receive_round)
@@ -88,7 +100,7 @@ class MpiTwinExchange(TwinExchange):
         self._wire.collect({source: row for source, row in rows if not self._has_left(source)}, flush=False)
 
     def _has_left(self, process: int) -> bool:
-        return bool(self._status_bytes[process][0] == _LEAVES)
+        return process not in self._status_bytes or bool(self._status_bytes[process][0] == _LEAVES)
 
     def _poll(self) -> None:
         """Keep the real run alive during a wait, so that its neighbours do not take this process for one that hangs."""

@@ -185,7 +185,9 @@ class MpiBackend(Connected):
         """Open the ``twin_exchange``. The call is collective."""
         from dmtl.runtime.mpi._twin_exchange import MpiTwinExchange
 
-        self.twin_exchange = MpiTwinExchange(self.comm, group, self.plan.config, self._connections, self._poll)
+        self.twin_exchange = MpiTwinExchange(
+            self.comm, group, self.plan.config, self._connections, self._poll, self._list_processes_without_twin_link()
+        )
         self._confirm_start()
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
@@ -227,11 +229,14 @@ class MpiBackend(Connected):
             waiting = Waiting(
                 lambda source, count: conditions.wait(count, source, self.comm.rank),
                 lambda: bool(self.signals.number or (self._pacing and monotonic() > self._pacing.deadline)),
+                config.seconds or inf,
             )
-            return connect_async(
+            asynchronous_exchange = connect_async(
                 *(comm, node, config.max_age, False, delay, self._on_loss, config.patience, self._poll),
                 waiting=waiting if self._may_wait_for_news and needs_news(config) else None,
             )
+            asynchronous_exchange.stall_warning = config.stall_warn or inf
+            return asynchronous_exchange
         exchange = connect(
             *(comm, node, states[0], config.patience, self._on_loss),
             stall_warning=config.stall_warn,
@@ -264,7 +269,8 @@ class MpiBackend(Connected):
         failed_processes = {
             process for process, notice in self.notices.peer_notices.items() if notice.status == Status.FAILED
         }
-        return failed_processes.union(self.exchange.lost)
+        losses = self.exchange.lost.items()
+        return failed_processes.union(process for process, loss in losses if not self._is_end_of_honest_rank(loss))
 
     def _open_port(self, stack: ExitStack) -> Arrivals | None:
         """Open a port for neighbours that return or join, or return None if none may. The call is collective.
@@ -546,6 +552,8 @@ class MpiBackend(Connected):
         if isinstance(self.unit, Group):
             loss = self._correct_loss_round(loss)
             cast(dict[int, LostEdge], self.exchange.lost)[neighbour] = loss
+        if self._is_end_of_honest_rank(loss):
+            return
         self.run.note("lost", self._get_ranks(neighbour), round=loss.round, why=loss.why)
         if loss.why != DIED and not self.run.is_halted:
             prefix = f"{self._describe_process(self.comm.rank)} goes on without {self._describe_process(neighbour)}"

@@ -158,6 +158,8 @@ class _Tcp(Connected):
 
         Only the first rank to notice a death warns of it.
         """
+        if self._is_end_of_honest_rank(loss):
+            return
         loss = self._correct_loss_round(loss)
         self.run.note("lost", neighbour=neighbour, round=loss.round, why=loss.why)
         if loss.why == DIED and is_first_to_claim(self.folder, f".rank-{neighbour:04d}.died"):
@@ -253,6 +255,8 @@ class Launched(_Tcp):
         connector = Connector(arrivals.share_port("twin"), START_TIMEOUT)
         edges = connect_all_neighbours(self._twin_node, connector, self.start_round)
         connector.close()
+        for neighbour in edges.keys() & self._list_processes_without_twin_link():
+            edges.pop(neighbour).link.close()
         self._open_twin_exchange = partial(TcpTwinExchange, self._twin_node, connector, edges)
 
     def _connect_neighbours(self) -> tuple[Arrivals, Mapping[int, Edge]]:
