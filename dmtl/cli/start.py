@@ -22,6 +22,7 @@ from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.specs import make_from_spec
 from dmtl.results._new_folder import assign_new_folder
 from dmtl.results.recorder import describe_weakness
+from dmtl.runtime._silence import break_silence
 from dmtl.runtime.backend import AgreedError, Backend, is_minimising_loss
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation
@@ -175,11 +176,12 @@ def start_run(
             from dmtl.runtime.local.backend import Local
             from dmtl.runtime.local.forked import Forked, choose_process_count
 
-            plan = plan_for_runner(parse_config(settings()))
-            processes = choose_process_count(plan)
-            return _execute_plan(
-                plan, Forked(processes) if processes > 1 else Local(), quiet, resume, is_default_method, is_forced
-            )
+            with break_silence(print_notice, not quiet):
+                plan = plan_for_runner(parse_config(settings()))
+                processes = choose_process_count(plan)
+                return _execute_plan(
+                    plan, Forked(processes) if processes > 1 else Local(), quiet, resume, is_default_method, is_forced
+                )
         backend = MpiBackend(True, raw_settings)
     if resume:
         from dmtl.runtime._empty_hosts import SharedSettings  # A new run need not load this module.
@@ -194,14 +196,15 @@ def start_run(
                 return read_settings()
 
     try:
-        code = _execute_plan(
-            backend.plan_together(lambda: parse_config(settings())),
-            backend,
-            quiet,
-            resume,
-            is_default_method,
-            is_forced,
-        )
+        with break_silence(print_notice, backend.first and not quiet):
+            code = _execute_plan(
+                backend.plan_together(lambda: parse_config(settings())),
+                backend,
+                quiet,
+                resume,
+                is_default_method,
+                is_forced,
+            )
     except AgreedError as error:
         if str(error):
             print_notice(f"error: {error}{suggest() if isinstance(backend, MpiBackend) else ''}")
