@@ -103,6 +103,7 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
     from dmtl.results.checkpoints import Saved
     from dmtl.results.ending import read_ending
     from dmtl.runtime.backend import is_minimising_loss
+    from dmtl.runtime.simulated import has_method_terminated
 
     rows: list[dict[str, Any]] = []
     for rank in sorted({*events["round"], *plan.byzantine}):  # A dead attacker still counts in the Byzantine share.
@@ -123,7 +124,7 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
     if events["halted"]:
         unfinished_warning = f"the run has stopped after {rounds} rounds, because a rank went missing."
     elif plan.config.stop and not (
-        finished_nodes[0].algorithm.done(states[0].model) if states else rounds < plan.config.rounds
+        has_method_terminated(finished_nodes, states) if states else rounds < plan.config.rounds
     ):
         unfinished_warning = f"did not terminate within {rounds} rounds: --stop {plan.config.stop} was not reached."
     warnings = [
