@@ -52,14 +52,15 @@ def test_a_long_run_names_its_length_unless_the_user_has(capsys, monkeypatch):
     assert capsys.readouterr().err.count("for up to 10,000 rounds; --rounds") == 1
 
 
-def test_an_ending_has_the_log_loss_of_the_report_and_the_only_guarantee(tmp_path, capsys):
+def test_an_ending_has_the_log_loss_of_the_report_and_leaves_the_guarantee_to_it(tmp_path, capsys):
     rows = [f"s{row % 5},{row % 13},{row % 7},{'yes' if row % 13 == 0 else 'no'}" for row in range(400)]
     (tmp_path / "t.csv").write_text("\n".join(["task,a,b,y", *rows]))
     options = "--algorithm laplacian --topology complete --byzantine 1 --screen auto --rounds 6"
     run_command(f"run --data {tmp_path}/t.csv --target y {options} --out {tmp_path}/run")
     printed = " ".join(capsys.readouterr().err.split())
-    assert printed.count("personalising limits") == 1
+    assert "personalising limits" not in printed
     report = summarise_run(read_run(tmp_path / "run"))
+    assert "personalising limits" in report.defence.guarantee
     ours, alone = map(float, re.search(r"log loss: (\S+); \S+ without personalising; (\S+) alone", printed).groups())
     assert (ours, alone - ours) == pytest.approx((report.classes.log_loss, report.classes.gain), abs=2e-3)
     assert f"before personalising: {report.unpersonalised_error:.3f}".removesuffix(".000") in printed

@@ -26,7 +26,8 @@ def claims_a_defence(name):
 def run(folder, name, data, attack):
     """Return what a run prints, and the honest ranks' test error."""
     rounds = [] if made(name).self_contained else ["--rounds", "20"]
-    done = dmtl(*RUN, "--data", data, "--algorithm", name, *rounds, "--attack", attack, "--out", str(folder))
+    method = "resilient-mtl:warm_up=4" if name == "resilient-mtl" else name  # It uses no message in its warm-up.
+    done = dmtl(*RUN, "--data", data, "--algorithm", method, *rounds, "--attack", attack, "--out", str(folder))
     assert done.code == 0, done.stderr
     return done.stderr, float(re.search(r"honest ranks: ([\d.]+)", done.stderr)[1])
 

@@ -48,7 +48,7 @@ def test_the_warning_names_the_ranks_that_are_cut_off_and_a_graph_of_the_same_de
     ],
 )
 def test_only_a_run_that_expects_an_attack_hears_of_cuts(settings, expected):
-    text = "".join(warn_of_cuts(make_plan(**settings)))
+    text = "".join(warn_of_cuts(make_plan(**settings), is_check=True))
     assert text.startswith(expected)
     assert bool(text) == bool(expected)
 

@@ -13,11 +13,11 @@ from tests.support import commands
 STORED = {"algorithm": {"name": "laplacian"}, "task": {"name": "logistic"}, "personalise": True}
 
 
-@pytest.mark.parametrize("is_attacked", [False, True])
-def test_linear_tasks_are_advised_auto_and_then_empirical_bayes(is_attacked):
-    advice = advise_if_worse_than_alone(STORED, is_attacked, True)
+def test_linear_tasks_are_advised_auto_and_then_empirical_bayes():
+    advice = advise_if_worse_than_alone(STORED, False, True)
     assert advice.endswith("--algorithm auto. If no summary may leave a site, try --algorithm empirical-bayes.")
-    assert "empirical-bayes" not in advise_if_worse_than_alone(STORED, is_attacked, True, is_directed=True)
+    assert "empirical-bayes" not in advise_if_worse_than_alone(STORED, False, True, is_directed=True)
+    assert advise_if_worse_than_alone(STORED, True, True).count("--algorithm") == 1
 
 
 @pytest.mark.parametrize(
@@ -31,7 +31,7 @@ def test_linear_tasks_are_advised_auto_and_then_empirical_bayes(is_attacked):
     ],
 )
 def test_other_runs_are_not(change):
-    assert "empirical-bayes" not in advise_if_worse_than_alone(STORED | change, True, True)
+    assert "empirical-bayes" not in advise_if_worse_than_alone(STORED | change, False, True)
 
 
 REGRESSION = {"algorithm": {"name": "laplacian", "strength": 1.0}, "task": {"name": "least-squares"}}

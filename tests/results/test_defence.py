@@ -60,12 +60,16 @@ def test_terminal_report_and_json_have_the_same_verdict_and_table(options, scree
     assert f"screen {screen}\n" in printed
     ending = printed[printed.index("dmtl: mean test") :]
     assert max(len(line) for line in ending.splitlines() if str(tmp_path) not in line) <= 100
+    report = dmtl("report", str(tmp_path)).stdout
+    assert defence.outcome in " ".join(ending.split())
     for clause in (defence.outcome, defence.guarantee):
         assert clause in defence.sentence
-        assert clause in " ".join(ending.split())
+        assert clause in " ".join(report.split())
     assert ("it could not get past" in ending) == (verdict == "stopped")
-    assert ("dmtl: guarantee: " in ending) == (verdict in ("stopped", "bounded", "harmful"))
-    assert defence.format_table() in dmtl("report", str(tmp_path)).stdout
+    assert ("- guarantee: " in report) == (verdict in ("stopped", "bounded", "harmful"))
+    reasons = re.findall("not bounded|beyond the guarantee|has no defence|believes every", printed)
+    assert len(reasons) == (verdict in ("undefended", "not bounded") or "nan" in options)
+    assert defence.format_table() in report
     stored = json.loads(dmtl("report", str(tmp_path), "--json").stdout)["runs"][0]["defence"]
     assert (stored["verdict"], [one["rank"] for one in stored["ranks"]]) == (verdict, list(range(8)))
 

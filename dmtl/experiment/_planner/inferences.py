@@ -30,7 +30,7 @@ def decide_attack(log: DecisionLog, method: Method) -> DecisionLog:
         return log
     may_sign = config.algorithm["name"] in _SIGNING_METHODS or method._sharing is Sharing.SIGNED_MODELS
     name = "forge" if may_sign else "sign-flip"
-    reason = f"the attack is {name!r}, the default for {config.algorithm['name']!r}; {advise('attack')} sets another."
+    reason = f"the attack is {name!r} by default."
     attack = {"name": name}
     groups = [group if group.attack or group.poison else replace(group, attack=attack) for group in config.byzantine]
     return log.decide("byzantine.attack", name, reason, Notice.LOG).set_without_record(byzantine=groups)

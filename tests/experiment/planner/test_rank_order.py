@@ -118,7 +118,6 @@ def test_the_ending_and_the_report_name_the_sites():
     report = json.loads(run("report run --json").stdout)["runs"][0]["defence"]
     worst = SITES[report["worst_rank"]]
     assert "attacked by Birr, Dublin\n" in ending
-    assert f"largest rise: {worst}, from" in ending
     assert f"worst off is {worst}," in report["sentence"]
 
 

@@ -1,0 +1,148 @@
+"""A verdict says only what the run has shown, and a run has one answer on its guarantee."""
+
+import re
+from dataclasses import dataclass
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl._inputs.kinds import BEYOND_GUARANTEE, find_kind
+from dmtl.core.types import Needs
+from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.results._defence_table import Influence, RankWeight
+from dmtl.results._verdict import Threat, judge_attack
+from dmtl.results.report.formatting import format_number
+from tests.runtime.test_screen_watch import Pull, State
+from tests.support import commands
+
+pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
+
+SMALL = {"data": "synthetic:clusters=1,rows=30,features=3", "ranks": 5, "byzantine": [2]}
+
+
+def simulate(**settings):
+    return dmtl.simulate("complete", **SMALL | {"algorithm": "laplacian", "screen": "median", "rounds": 5} | settings)
+
+
+def plan(**settings):
+    return dmtl.plan(dmtl.load(SMALL | {"topology": "complete", "screen": "median", "rounds": 5} | settings))
+
+
+@pytest.mark.parametrize(
+    ("is_late", "honest_weight", "error", "alone", "verdict", "ending"),
+    [
+        (True, 1, 0.9, 2.0, "no way to act", "it never began"),
+        (False, 0, 1.0, 2.0, "no way to act", "honest messages went unused too"),
+        (False, 0, 3.0, 2.0, "harmful", "did harm"),
+        (False, 1, 1.0, 2.0, "stopped", "the median screen"),
+        (False, 1, 1.0, 0.9, "stopped", "but even silence leaves no gain"),
+        (False, 1, 0.98, 2.0, "bounded", "no more harm than silence"),
+        (False, 1, 0.98, None, "bounded", "no more harm than silence"),
+        (False, 1, 0.98, 1.01, "bounded", "but even silence leaves little gain"),
+        (False, 1, 1.05, 2.0, "bounded", "by 5 %"),
+        (False, 1, 1.05, 1.06, "bounded", "and left little gain"),
+        (False, 1, 1.05, 1.04, "bounded", "and left no gain"),
+    ],
+)
+def test_four_facts_decide_the_verdict(is_late, honest_weight, error, alone, verdict, ending):
+    influence = Influence(abs(error - 1), "test_rmse", error, 1.0, test_rows=100)
+    ranks = RankWeight(0, "", False, honest_weight, "", influence), RankWeight(1, "", True, 0.5, "")
+    threat = Threat("push", "", "", "a bound", False, {0: [1]}, is_late)
+    defence = judge_attack(threat, "median", ranks, {0: {"test_rmse": alone}})
+    assert defence.verdict == verdict
+    assert defence.outcome.endswith(ending)
+
+
+@pytest.mark.parametrize("name", list_component_names("attack"))
+def test_no_attack_earns_praise_for_a_defence_that_shares_nothing(name):
+    attack = {"name": name, **find_component("attack", name).example}
+    deaf = simulate(attack=attack, algorithm="resilient-mtl:warm_up=100", screen="average")
+    assert deaf.defence.verdict == "no way to act"
+    result = simulate(attack=attack)
+    if result.defence.verdict != "no way to act" and result.defence.harm == "none":
+        table = result.summary().query("not byzantine")
+        silent_error = sum(entry.influence.silent_error for entry in result.defence.ranks if entry.influence)
+        has_gain = 1.02 * max(table.test_rmse.sum(), silent_error) < table.alone.sum()
+        assert result.defence.outcome.endswith(" gain") != has_gain
+
+
+@pytest.mark.parametrize("attack", ["sleeper:t0={}", "dual:inner=(sleeper:t0={})"])
+@pytest.mark.parametrize("first_round", [4, 5])
+def test_an_attack_never_began_exactly_if_it_changed_no_model(attack, first_round):
+    result = simulate(attack=attack.format(first_round))
+    is_unchanged = np.array_equal(result.models, simulate(attack=attack.format(99)).models)
+    assert is_unchanged == (first_round == 5) == ("never began" in result.defence.sentence)
+    assert is_unchanged == any("the attack begins" in text for text in result.warnings)
+    assert "with the attackers silent: " in repr(result)
+
+
+@pytest.mark.parametrize(("setting", "text"), [("splits", "0-1|2-4@{}-20"), ("join", "3@{}")])
+def test_a_split_or_join_after_the_last_round_is_announced(setting, text):
+    for round in (4, 5):
+        value = [text.format(round)] if setting == "splits" else text.format(round)
+        assert any("the last round is 4" in warning for warning in plan(**{setting: value}).warnings) == (round == 5)
+
+
+def test_a_continued_run_counts_its_earlier_rounds(tmp_path):
+    tasks = [plan().node(rank).task for rank in range(5)]
+    settings = {"byzantine": {2: "sleeper:t0=6"}, "rounds": 5}
+    first = dmtl.simulate("complete", tasks, "laplacian", **settings)
+    second = dmtl.simulate("complete", tasks, "laplacian", states=first.states, **settings)
+    assert ["attack begins" in str(result.warnings) for result in (first, second)] == [True, False]
+    simulate(attack="sleeper:t0=6,inner=nan", out=str(tmp_path))
+    assert commands.dmtl("run", f"--resume={tmp_path}", "--rounds=7").code == 0
+    whole = simulate(attack="sleeper:t0=6,inner=nan", rounds=7)
+    assert dmtl.load(tmp_path).defence.outcome == whole.defence.outcome
+
+
+@dataclass(frozen=True)
+class Mixing(Pull):
+    raw_share: float = 0.0
+
+    def step(self, state, inbox, mix, task, view):
+        return State(mix() + self.raw_share * (inbox.messages[0, 0] - state.x) - 0.02 * task.grad(state.x))
+
+
+@dataclass(frozen=True)
+class Declared(Mixing):
+    needs = Needs.EDGEWISE
+
+
+@pytest.mark.parametrize("method", [Mixing(), Mixing(raw_share=0.1), Pull(asks_in=0), Declared()], ids=repr)
+def test_only_a_method_that_uses_nothing_but_the_aggregate_has_the_guarantee_of_its_screen(method):
+    assert bool(plan(algorithm=method).guarantee) == (method == Mixing())
+
+
+@pytest.mark.parametrize(
+    ("settings", "has_guarantee"),
+    [
+        ({"ranks": 8, "topology": "erdos-renyi:p=0.6", "byzantine": [6], "screen": "trimmed-mean"}, True),
+        ({"topology": "ring", "screen": "trimmed-mean:b=1"}, False),
+        ({"screen": "smea:f=6", "ranks": 20, "personalise": True, "force": True}, False),
+    ],
+)
+def test_warnings_and_guarantee_agree(settings, has_guarantee):
+    run = plan(**settings)
+    assert run.warnings
+    assert bool(run.guarantee) == has_guarantee != bool(BEYOND_GUARANTEE.intersection(map(find_kind, run.warnings)))
+
+
+@pytest.mark.parametrize("data", [SMALL["data"], "digits"])
+def test_a_stream_is_judged_by_its_online_error_beside_those_of_silence_and_learning_alone(data, tmp_path):
+    settings = {"data": data, "stream": 4, "attack": "constant:value=9", "truthful_scales": True}
+    settings["algorithm"] = "laplacian:step_size=0.05"
+    result = simulate(**settings, screen="average", out=str(tmp_path))
+    silent = simulate(**settings | {"attack": "silent"}, screen="average")
+    alone = simulate(**settings | {"algorithm": "local:best=true"}, screen="average")
+    errors = [np.delete(run.history["online_error"][-1], 2) for run in (result, alone, silent)]
+    table = result.summary().query("not byzantine")
+    np.testing.assert_allclose([table.online_error, table.online_alone], errors[:2])
+    np.testing.assert_allclose(np.delete(result.history["online_alone"][-1], 2), errors[1])
+    error, alone_error, silent_error = (format_number(values.mean()) for values in errors)
+    assert re.search(f"online error.*: {error}; {alone_error} alone.*; {silent_error} with", repr(result))
+    assert f"mean online error is {error}, and {silent_error} with" in result.defence.sentence
+    comparison = f"online error is {error}, against {alone_error} alone"
+    assert comparison in " ".join(commands.dmtl("report", str(tmp_path)).stdout.split())
+    longer = commands.dmtl("run", f"--resume={tmp_path}", "--rounds=6").stderr
+    assert f"{alone_error} alone" not in re.search("online error.*", longer)[0], "that baseline has seen fewer rows"
