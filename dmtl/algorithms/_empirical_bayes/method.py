@@ -30,7 +30,7 @@ from dmtl.algorithms._empirical_bayes.posterior import (
     backtrack,
     compute_local_log_evidence,
 )
-from dmtl.algorithms._empirical_bayes.scaling import RENEWAL_ROUNDS, estimate_first_scales, widen_class_prior
+from dmtl.algorithms._empirical_bayes.scaling import estimate_first_scales, widen_class_prior
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum, find_reflector
 from dmtl.algorithms._empirical_bayes.votes import (
     ABSTAIN,
@@ -41,7 +41,7 @@ from dmtl.algorithms._empirical_bayes.votes import (
     mark_valid_votes,
 )
 from dmtl.algorithms._relay._claim import CHECKED_PRIOR
-from dmtl.algorithms.coupled._feature_scales import LOG_ODDS_OF_KEEPING, estimate_scales_from_centre
+from dmtl.algorithms.coupled._feature_scales import LOG_ODDS_OF_KEEPING
 from dmtl.core._batched.values import each, number
 from dmtl.core._claim import Claim
 from dmtl.core._inference import Caution
@@ -121,9 +121,8 @@ class EmpiricalBayes(Algorithm[State]):
     by their evidence. Its model starts as that of local:best=true, and moves towards this average as far as both the
     evidence and the exact loss of its rows allow. The posterior means of log a, log beta and kappa are its votes, which
     ranks gossip by a clipped mean around the median, in the first 60 rounds.
-    The diagonal S gives each feature a scale, by the rules of 'laplacian:strength=auto'. A rank takes the scales from
-    its neighbours' local models, and in rounds 10 and 20 from the common mean, if the evidence of its rows allows.
-    With 'softmax' it always takes those of the mean, and its variances have a floor.
+    The diagonal S gives each feature a scale. A rank takes the scales from its neighbours' local models, if the
+    evidence of its rows allows. With 'softmax' that check is weak, and the variance of the intercepts has a floor.
 
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,000 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
@@ -153,7 +152,7 @@ class EmpiricalBayes(Algorithm[State]):
     In a user's own loop, ``dmtl.join`` runs 'bounded-pull' under this name, and says so.
 
     Message: all copies and eight votes, f = F (1 + r) + 1 from d = 8 on; 36 by default. With sealed=true also three
-    records of at most 2 d + 66 numbers. Otherwise the first message holds the local model, except with 'softmax'.
+    records of at most 2 d + 66 numbers. Otherwise the first message holds the local model.
     Ours. The model is that of Yu, Tresp and Schwaighofer, "Learning Gaussian processes from multiple tasks", ICML 2005,
     with a covariance of low rank; the bounded duals are those of 'network-lasso'.
     """
@@ -236,7 +235,7 @@ class EmpiricalBayes(Algorithm[State]):
             Spectrum.expand(task, baseline, hyper, spectrum.reflector) if has_other_hessian else spectrum
         )
         first_message = common_part.astype(x0.dtype)
-        if self.hedged and len(spectrum.scores) == 1:
+        if self.hedged:
             first_message[0, 0, :slope_count] = baseline[:slope_count]
         return State(
             x=baseline.astype(x0.dtype),
@@ -291,7 +290,7 @@ class EmpiricalBayes(Algorithm[State]):
             if is_accepted.any():
                 agreed_vote = aggregate_votes(state.vote, votes[is_accepted], len(votes[is_valid]))
                 state = each(_begin_first_stage, state, differences[is_accepted], agreed_vote, task, view)
-                if self.hedged and len(state.spectrum.scores) == 1:
+                if self.hedged:
                     state = each(_choose_first_scales, state, inbox.messages[:, 0][is_accepted], task, fold)
             return state._replace(trust=screen_trust)
         round_in_stage = state.round % STAGE_ROUNDS
@@ -305,8 +304,6 @@ class EmpiricalBayes(Algorithm[State]):
                 )
                 agreed_hyper = each(widen_class_prior, agreed_hyper, state.x.astype(np.float64), task)
             state = _adopt_hyperparameters(state, agreed_hyper, task)
-            if self.hedged and state.round in RENEWAL_ROUNDS:
-                state = each(_renew_scales, state, task, fold)
         differences[~is_valid] = 0
         state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold, self.hedged)
         return _update_posterior(state, task, fold, self.hedged) if round_in_stage == STAGE_ROUNDS - 1 else state
@@ -415,21 +412,9 @@ def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihoo
 
 
 def _choose_first_scales(state: State, local_models: Mat, task: Likelihood, fold: int) -> State:
-    """Return the state after trying the scales of the neighbours' ``local_models`` (k, d)."""
-    slopes = slice(task.dim - task.intercepts)
-    scales = estimate_first_scales(state.alone[slopes], local_models[:, slopes])
-    return _try_scales(state, scales, -LOG_ODDS_OF_KEEPING, task, fold)
-
-
-def _renew_scales(state: State, task: Likelihood, fold: int) -> State:
-    """Return the state after trying the scales of the mean of the ``fold`` that has never seen this rank's rows."""
-    slopes = state.common[fold, 0, : task.dim - task.intercepts].reshape(-1, len(state.spectrum.scores))
-    min_log_gain = LOG_ODDS_OF_KEEPING if slopes.shape[1] == 1 else -np.inf
-    return _try_scales(state, estimate_scales_from_centre(slopes), min_log_gain, task, fold)
-
-
-def _try_scales(state: State, slope_scales: Vec, min_log_gain: float, task: Likelihood, fold: int) -> State:
-    """Return the state with the ``slope_scales`` (p,) if they raise the log evidence by over ``min_log_gain``."""
+    """Return the state with the scales of the neighbours' ``local_models`` (k, d), unless the rows refute them."""
+    slopes = np.vstack((state.alone, local_models))[:, : task.dim - task.intercepts]
+    slope_scales = estimate_first_scales(slopes.reshape(len(slopes), -1, len(state.spectrum.scores)))
     scales = np.append(slope_scales, np.ones(min(task.intercepts, 1)))
     if np.allclose(scales, state.feature_scales):
         return state
@@ -439,7 +424,7 @@ def _try_scales(state: State, slope_scales: Vec, min_log_gain: float, task: Like
     log_gain = trial_posterior.log_evidence - posterior.log_evidence
     # The scales also change the ridge behind the Bayes factor, but the local baseline must keep its evidence.
     trial = trial._replace(alone_log_gain=state.alone_log_gain + trial_log_factor - log_factor - log_gain)
-    return trial if log_gain > min_log_gain else state
+    return trial if log_gain > -LOG_ODDS_OF_KEEPING else state
 
 
 def _update_common_part(
@@ -451,6 +436,8 @@ def _update_common_part(
     # The means without their intercepts are appended, so that one product converts everything.
     extended_part = np.concatenate((state.common, state.common[:, :1]), axis=1)
     extended_part[:, -1, slope_count:] = 0
+    if len(state.spectrum.scores) == 1:  # Tasks may agree on a large slope, so a small scale must not shrink its mean.
+        extended_part[:, -1] *= np.minimum(np.square(state.feature_scales), 1)
     extended_part = _to_frame(state, extended_part)
     common_in_frame = extended_part[:, :-1]
     differences_in_frame = _map_edges(differences, lambda edges: _to_frame(state, differences[edges]))

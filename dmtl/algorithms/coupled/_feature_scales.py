@@ -41,8 +41,11 @@ def estimate_scales_from_spread(own_slopes: Vec, neighbour_slopes: Mat) -> Vec:
     )
 
 
-def estimate_scales_from_centre(slopes: Mat) -> Vec:
-    """Return scales (p,) that are large where the ``slopes`` (p, c) of the screened centre are large."""
+def estimate_scales_from_centre(slopes: Mat, is_noisy: bool = True) -> Vec:
+    """Return scales (p,) that are large where the ``slopes`` (p, c) of the screened centre are large.
+
+    If ``is_noisy`` is false, no difference between the features counts as chance.
+    """
     classes = slopes.shape[1]
     if classes > 1:  # A shift of all classes changes no prediction, so no rows would refute a false one.
         slopes = slopes - slopes.mean(axis=1, keepdims=True)
@@ -50,7 +53,7 @@ def estimate_scales_from_centre(slopes: Mat) -> Vec:
     if not 0 < squares.sum() < np.inf:
         return np.ones(len(squares))
     squares /= squares.mean()
-    usual_square = (1 + _CHANCE_EXCESS / max(classes - 1, 1)) * compute_median(squares)
+    usual_square = (1 + _CHANCE_EXCESS / max(classes - 1, 1)) * compute_median(squares) if is_noisy else 0.0
     return _to_scales(np.maximum(squares, usual_square) + _ADDED_SQUARE)
 
 
