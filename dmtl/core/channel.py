@@ -135,7 +135,7 @@ class Channel:
     schedule : LinkSchedule, optional
         The active links of each round.
     joins : int, default=0
-        The round in which the rank joins. Before it, the rank only receives.
+        The round in which the rank joins. Before it, the rank takes no step, and so repeats its first message.
     compressor : Compressor, optional
         The compression of messages.
     consensus : bool, default=False

@@ -38,8 +38,10 @@ if TYPE_CHECKING:
     from dmtl.algorithms._alone import LocalFits
     from dmtl.attacks._teaching import Backdoor
 
-__all__ = ["NodeFactory", "compute_common_smoothness", "compute_lipschitz_constant"]
+__all__ = ["NodeFactory", "compute_common_smoothness", "compute_lipschitz_constant", "count_repeated_rounds"]
 
+_REPEATED_ROUNDS = 5
+"""The rounds in which error feedback refines a first message. They take one stage from 'empirical-bayes'."""
 _UNDAMPED_METHODS = ("fedavg-gossip", "fedprox-gossip")
 """The consensus methods that the compressor's gamma does not damp if ``own_vector`` is 'copy'."""
 _MAX_TRUSTING_RATIO = 100
@@ -227,7 +229,7 @@ class NodeFactory:
         if conditions.unreliable and not self.config.asynchronous:  # Asynchronous transports drop messages themselves.
             age = conditions.find_age
         rushing_ranks = self._rushing_ranks if shape[0] else frozenset()
-        join_round = conditions.joins.get(view.rank, 0)
+        join_round = conditions.joins.get(view.rank, count_repeated_rounds(self.config, self.compressor))
         if not (age or join_round or self.changing or self.compressor or view.rank in rushing_ranks):
             return None
         return Channel(
@@ -307,6 +309,13 @@ def compute_lipschitz_constant(task: Task, method: Method) -> float:
     if not isinstance(task, Smooth):
         return 0.0
     return task.smoothness * (method.gain(task) if isinstance(method, Algorithm) else 1.0)
+
+
+def count_repeated_rounds(config: Config, compressor: Compressor | None) -> int:
+    """Return how long ranks only repeat their local models, whose rounding would spoil the scales of the features."""
+    method = config.algorithm
+    has_scales = has_learnt_strength(config) or (method["name"] == "empirical-bayes" and method.get("hedged", True))
+    return _REPEATED_ROUNDS if has_scales and compressor and compressor.feedback else 0
 
 
 def compute_common_smoothness(

@@ -6,7 +6,7 @@ import pytest
 
 import dmtl
 from dmtl.formats.table import FORMAT
-from dmtl.results.earlier.corrections import describe_correction
+from dmtl.results.earlier.corrections import CORRECTIONS, describe_correction
 from tests.support import commands
 
 CLASSES = {"data": "digits", "ranks": 3, "topology": "complete"}
@@ -15,6 +15,52 @@ BASELINE_NOTE = "local classifiers weigh"
 
 def describe(**settings):
     return describe_correction(dmtl.plan(dmtl.load(CLASSES | settings)))
+
+
+SCREENED = {"algorithm": "diffusion", "screen": "median"}
+GOSSIP = {"algorithm": "laplacian:strength=auto"}
+AFFECTED_RUNS = [
+    ("own default step", 1, {"algorithm": "diffusion"}),
+    ("shrank the intercepts", 1, {"algorithm": "trace-norm"}),
+    ("weights of the links", 1, {"algorithm": "laplacian", "topology": "weighted.edges"}),
+    ("averages were unstable", 1, {"algorithm": "trace-norm", "topology": "erdos-renyi:p=0.06", "ranks": 100}),
+    ("another graph", 1, {"algorithm": "local", "topology": "erdos-renyi:p=0.007", "ranks": 2049}),
+    ("one step size", 1, {"algorithm": "dmtrl"}),
+    ("looser threshold", 1, {"algorithm": "dsml"}),
+    ("halted all others", 1, {"algorithm": "mgda-ub"}),
+    ("units mattered", 1, {"algorithm": "uncertainty-weighted"}),
+    ("intervals too narrow", 4, {"algorithm": "mixed-model"}),
+    ("trials are longer", 7, {"algorithm": "frank-wolfe", "tune": "radius=1,2"}),
+    ("weakened the screen", 7, SCREENED),
+    ("extreme slopes", 8, {"algorithm": "mixed-model"}),
+    ("logistic and very large", 8, SCREENED | {"data": "synthetic:classes=2", "personalise": True}),
+    ("each component", 9, {"algorithm": "fedem", "screen": "median", "stop": "stalled=50"}),
+    ("spread over all", 9, {"algorithm": "local-gossip", "stop": "stalled=50"}),
+    ("tests of convergence", 9, SCREENED | {"stop": "stalled=50"}),
+    ("not models", 9, {"algorithm": "gradient-tracking", "personalise": True}),
+    ("checks of 'median-pull'", 11, {"algorithm": "median-pull:trust_majority=false"}),
+    ("Distrusted neighbours", 11, {"algorithm": "empirical-bayes"}),
+    ("which features matter", 11, GOSSIP),
+    (BASELINE_NOTE, 11, {"algorithm": "local:best=true", "data": "synthetic:classes=2"}),
+    ("old messages", 12, GOSSIP | {"transport": "async"}),
+    ("old messages", 12, {"algorithm": "empirical-bayes", "transport": "async"}),
+    ("The prior now weighs", 13, {"algorithm": "empirical-bayes"}),
+    ("compressed first message", 13, GOSSIP | {"compressor": "quantise"}),
+]
+"""Words of a correction, the last format that it affects, and the settings of an affected run."""
+
+
+def test_every_correction_has_an_affected_run():
+    assert not [row.sentence for row in CORRECTIONS if not any(run[0] in row.sentence for run in AFFECTED_RUNS)]
+
+
+@pytest.mark.parametrize(("words", "number", "settings"), AFFECTED_RUNS, ids=[run[0] for run in AFFECTED_RUNS])
+def test_a_correction_is_named_until_the_format_that_has_it(words, number, settings, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "weighted.edges").write_text("0 1 2\n1 2 1\n")
+    settings = {"data": "synthetic:rows=30,features=3", "rounds": 60} | settings
+    assert words in describe(**settings, format=number)
+    assert words not in describe(**settings, format=number + 1)
 
 
 def test_no_correction_hides_another():

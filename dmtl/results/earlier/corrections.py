@@ -21,6 +21,7 @@ from dmtl.experiment._checked_run import get_tasks
 from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
 from dmtl.experiment.config import get_true_format
+from dmtl.experiment.nodes import count_repeated_rounds
 from dmtl.experiment.plan import Plan
 from dmtl.formats.table import (
     FIRST_FORMAT_WITH_AWAITED_NEWS,
@@ -29,7 +30,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_FULL_FORWARDING,
     FIRST_FORMAT_WITH_KEPT_VOTES,
     FIRST_FORMAT_WITH_RENEWED_SCALES,
-    FIRST_FORMAT_WITH_SCALED_PRIOR,
+    FIRST_FORMAT_WITH_REVISED_SCALES,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
 )
 
@@ -255,12 +256,17 @@ CORRECTIONS = (
         "Asynchronous ranks could spend their rounds on a few old messages, and now wait for new ones.",
     ),
     Correction(
-        FIRST_FORMAT_WITH_SCALED_PRIOR,
+        FIRST_FORMAT_WITH_REVISED_SCALES,
         lambda plan: (
             _has_method(plan, "empirical-bayes")
             and plan.config.algorithm.get("hedged", True)
             and not plan.config.algorithm.get("sealed")
         ),
-        "The prior now learns in its first rounds which features matter, and is wider for classes.",
+        "The prior now weighs the features in another way, which it learns in the first round.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_REVISED_SCALES,
+        lambda plan: count_repeated_rounds(plan.config, plan.compressor),
+        "A compressed first message could take the gain over learning alone. Only a new run recovers it.",
     ),
 )
