@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
 from typing import NamedTuple
+from weakref import WeakValueDictionary
 
 import numpy as np
 from numpy.typing import NDArray
@@ -31,7 +32,7 @@ from dmtl._mixed.units import Units, find_other_units
 from dmtl._mixed.unseen import compute_attested_sizes, measure_reaches
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["WIDTHS", "Fit", "Prior"]
+__all__ = ["WIDTHS", "Fit", "Prior", "fit_population"]
 
 WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
 """The Dirichlet prior of the shares of ``WIDTHS``."""
@@ -104,9 +105,7 @@ class Fit:
     """
 
     def __init__(self, summaries: Sequence[PseudoRows], design: Design, previous_fit: Fit | None = None) -> None:
-        """Fit the population. A ``previous_fit`` is reused if a group of the tasks has exactly its summaries."""
         self.design = design
-        self._known = previous_fit
         self._means_without: dict[int, tuple[Vec, Mat]] = {}
         raw_tasks = stack_tasks(summaries)
         self._summaries = summaries
@@ -294,13 +293,6 @@ class Fit:
                 groups.append(group)
         return tuple(groups)
 
-    def _fit_members(self, members: NDArray[np.int64]) -> Fit:
-        """Return the fit of these ``members`` only, which is the previous fit if that has the same summaries."""
-        summaries = [self._summaries[task] for task in members]
-        if self._known and list(map(id, summaries)) == list(map(id, self._known._summaries)):
-            return self._known
-        return Fit(summaries, self.design)
-
     @cached_property
     def _clearest_camp(self) -> Mask | None:
         """(n,) Whether each task belongs to the camp with the most evidence, or None if there is no camp."""
@@ -318,7 +310,11 @@ class Fit:
         with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Hostile numbers can break the arithmetic.
             if (is_member := fit._clearest_camp) is not None:
                 parts = sorted((group.members[is_member], group.members[~is_member]), key=len, reverse=True)
-                fits = [self._fit_members(part) for part in parts if len(part) > 1]
+                fits = [
+                    fit_population([self._summaries[task] for task in part], self.design)
+                    for part in parts
+                    if len(part) > 1
+                ]
                 models = np.array(
                     [np.linalg.solve(fit.to_model, part_fit.compute_base_prior(None).mean) for part_fit in fits]
                 )
@@ -389,6 +385,19 @@ class Fit:
             counts = memberships.sum(axis=0) + WIDTH_COUNTS
             shares = counts / counts.sum()
         return shares
+
+
+_living_fits = WeakValueDictionary[tuple[int, ...], Fit]()
+"""Fits by the ``id`` of their design and summaries. A fit holds these objects, so that no ``id`` is reused."""
+
+
+def fit_population(summaries: Sequence[PseudoRows], design: Design) -> Fit:
+    """Return the fit of the ``summaries``, which is computed unless the process still holds one of the same objects.
+
+    The same honest camp recurs in an attacker's trials, and a rank without a majority returns to its first pass.
+    """
+    key = (id(design), *map(id, summaries))
+    return _living_fits.get(key) or _living_fits.setdefault(key, Fit(tuple(summaries), design))
 
 
 def _make_standardising_map(columns: screen.Columns, design: Design) -> Mat:

@@ -15,7 +15,7 @@ import numpy as np
 
 from dmtl._mixed.effect_table import tabulate_effects
 from dmtl._mixed.findings import Findings
-from dmtl._mixed.fit import Fit, Prior
+from dmtl._mixed.fit import Fit, Prior, fit_population
 from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.own_task import MIN_ARRIVED_SHARE, make_class_map
 from dmtl._mixed.summary import Design
@@ -53,7 +53,7 @@ class Conclusions:
         self.fit: Fit | None = None
         """The fit, or None if no summary is valid or if a Byzantine majority has made the arithmetic break down."""
         with suppress(np.linalg.LinAlgError):
-            self.fit = Fit(summaries, design) if summaries else None
+            self.fit = fit_population(summaries, design) if summaries else None
 
     @property
     def arrived_share(self) -> float:

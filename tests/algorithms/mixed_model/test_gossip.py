@@ -103,7 +103,7 @@ def test_neither_the_graph_nor_its_faults_change_a_bit(loss):
 def test_ranks_with_the_same_summaries_share_one_fit(monkeypatch):
     fits = []
     original = conclusions.Fit
-    monkeypatch.setattr(conclusions, "Fit", lambda *arguments: fits.append(1) or original(*arguments))
+    monkeypatch.setattr(conclusions, "fit_population", lambda *arguments: fits.append(1) or original(*arguments))
     run(build(draw_rows(12)))
     assert len(fits) == 1
 

@@ -59,10 +59,11 @@ def test_each_step_of_the_search_for_camps_is_that_of_the_plain_computation(monk
 def test_a_known_fit_stands_for_the_camp_that_has_its_summaries():
     design = Design("gaussian", 6, 1, True)
     summaries = list_pseudo_rows(draw_uneven_tasks("least-squares", 5, 60), design)
-    known = fit.Fit(summaries[:4], design)
-    reusing = fit.Fit(summaries, design, known)
+    expected_prior = fit.Fit(summaries, design).compute_prior(0)
+    known = fit.fit_population(summaries[:4], design)
+    reusing = fit.Fit(summaries, design)
     assert [group.fit is known for group in reusing._groups].count(True) == 1
-    np.testing.assert_equal(reusing.compute_prior(0), fit.Fit(summaries, design).compute_prior(0))
+    np.testing.assert_equal(reusing.compute_prior(0), expected_prior)
 
 
 def test_the_search_of_forge_rehearses_no_length_twice():
