@@ -50,7 +50,6 @@ from dmtl.runtime.observers import History, Message, Observer, Outcome, Reason
 from dmtl.runtime.progress import ProgressBar, show_line
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.signals import find_next_checkpoint
-from dmtl.runtime.simulated import has_method_terminated
 
 __all__ = ["Runner", "describe_target"]
 
@@ -282,7 +281,7 @@ class Runner:
             self.states = self._deaths.roll_back_if_halted(self.backend.run_rounds(self.states))
             if checkpoint_interval and self.round % checkpoint_interval == 0:
                 self.save(self.states)
-            if self.round < next_stop or has_method_terminated(self.nodes, self.states):
+            if self.round < next_stop or self.backend.has_terminated(self.states):
                 break
 
     def finish(self) -> Outcome:
@@ -307,6 +306,10 @@ class Runner:
             if self._finish_models() or self._deaths.halt_reason:
                 self._evaluate(self.states, is_last=True)
             self._deaths.report(self, self.states)
+            if self.plan.config.seconds and reason != "death":
+                from dmtl.runtime._time_limit import report_time_limit  # Other runs need not load it.
+
+                report_time_limit(self.backend, self.states, self.files)
             if self.files:
                 self.files.finish(self.states, influences)
             ending = "" if reason == "death" else self._report_goal()
@@ -371,7 +374,7 @@ class Runner:
         """Return the reason why the run ends. Of several, a death counts first and the method's goal second."""
         if not self.backend.signal and self._deaths.has_halted(self.states):
             return "death"
-        if has_method_terminated(self.nodes, self.states):
+        if self.backend.has_terminated(self.states):
             return "goal"
         if self.round >= self.plan.config.rounds:
             return "rounds"
@@ -393,11 +396,15 @@ class Runner:
 
     def _report_goal(self) -> str:
         """Report and return a sentence on how near the run came to its stopping criterion, or an empty string."""
-        algorithm = self.nodes[0].algorithm
-        model = self.states[0].model
+        index = next((index for index, node in enumerate(self.nodes) if not node.attack), 0)
+        algorithm = self.nodes[index].algorithm
+        model = self.states[index].model
         gap_bound = algorithm.optimality_gap(model)
         has_terminated = algorithm.done(model)
-        if gap_bound is None:
+        if self.nodes[index].attack and has_terminated != self.backend.has_terminated(self.states):
+            has_terminated = not has_terminated
+            goal_status = f"the honest ranks have {'met' if has_terminated else 'not met'} their stopping rule"
+        elif gap_bound is None:
             goal_status = algorithm.ending(model)
         elif isfinite(gap_bound):
             # The models have moved since, and not every method lowers the objective in every round.
