@@ -58,8 +58,9 @@ def find_recovery(method: str) -> Recovery | None:
 
 def _try_plan(method: str, settings: Mapping[str, str]) -> Plan | None:
     """Plan a small run with these settings. Return None if it is refused."""
+    stream = int(method == "hedged-stream")
     try:
-        run = plan(parse_config({**_PROBE_SETTINGS, "algorithm": method, **settings}))
+        run = plan(parse_config({**_PROBE_SETTINGS, "algorithm": method, "stream": stream, **settings}))
         run.node(0)  # This runs the checks that need a task.
     except DmtlError:
         return None

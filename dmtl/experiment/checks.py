@@ -278,7 +278,7 @@ def _check_stream(method: Method, config: Config) -> None:
     if method.step_size is None and not is_best_alone(method):
         raise CompatibilityError(
             f"{name!r} takes its step size from the curvature of all rows, and --stream shows it a few at a time. "
-            f"Give it one, {name}:step_size=0.1/sqrt(t)."
+            f"Give it one, {name}:step_size=0.1/sqrt(t), or use 'auto'."
         )
     if config.stop:
         raise CompatibilityError("--stop needs an objective that stays the same, and --stream adds rows in each round.")

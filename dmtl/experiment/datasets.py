@@ -82,7 +82,8 @@ class Datasets(ScaledRows, HashedRows):
 
         The result is this object or a ``_BaselineData``. The baseline keeps the scale of the run if that scale is part
         of the model, or comes from ``--start-from``. Sites with disclosure limits send no extra statistics, so they
-        have a baseline only if the run uses the common scale and holds out no rows.
+        have a baseline only if the run uses the common scale and holds out no rows. A stream keeps its
+        ``--standardise`` too, because the common scale would show later rows to the baseline alone.
         """
         config = self.config
         if not config.baseline:
@@ -91,7 +92,7 @@ class Datasets(ScaledRows, HashedRows):
         is_linear = (config.task or {}).get("name") in LINEAR_LOSSES
         if not is_linear or config.start_from or is_dictionary(config.features):
             return self
-        if not is_common and is_scale_part_of_model(config.task, config.features):
+        if not is_common and (config.stream or is_scale_part_of_model(config.task, config.features)):
             return self
         has_usual_scale = is_common and not config.held_out
         if has_usual_scale and not any(map(self._has_false_scales, self.byzantine)):

@@ -204,7 +204,7 @@ def _run_method_planner(method: Method, draft: Draft) -> Plan:
 
         return plan_local(cast(Any, method), draft)
     if is_instance_of(method, "dmtl.algorithms.online._hedged_stream:HedgedStream"):
-        # Before assembling, it decides the screen.
+        # It only checks the stream.
         from dmtl.experiment._planner.streams import plan_hedged_stream
 
         return plan_hedged_stream(cast(Any, method), draft)

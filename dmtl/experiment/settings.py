@@ -137,6 +137,8 @@ def mark_stated(settings: Mapping[str, Any], stated_keys: Collection[str]) -> di
     This concerns the ``stated_keys`` in ``_STATED_AS_ZERO``, whose explicit 0 would otherwise look like their default.
     """
     zero_keys = [key for key in _STATED_AS_ZERO if key in stated_keys and _is_zero(settings[key])]
+    if settings.get("stream") and "screen" in stated_keys:  # Here 'auto' replaces only an unstated 'average'.
+        zero_keys.append("screen")
     planning = settings.get("planning", {})
     if isinstance(planning, msgspec.Struct):
         planning = msgspec.to_builtins(planning)

@@ -54,12 +54,12 @@ def choose_baseline(config: Settings) -> dict[str, Any]:
     task = config.get("task") or {}
     if task.get("name") in LINEAR_LOSSES and not config.get("stream"):
         return dict(BEST_ALONE)
+    recipe = {key: config[key] for key in ("rounds", "standardise") if config.get(key)}
     if task.get("name") in _STREAMED_LOSSES:
-        return BEST_ALONE | ({"rounds": config["rounds"]} if config.get("rounds") else {})
+        return BEST_ALONE | recipe
     method = _choose_local_method(config.get("algorithm") or {}, task.get("name"), bool(config.get("stream")))
     if method == {"name": "local"}:  # Gradient descent with the step 1 / L runs until it has converged.
         return {"algorithm": method}
-    recipe = {key: config[key] for key in ("rounds", "standardise") if config.get(key)}
     stop = config.get("stop") or ""
     if stop and not stop.startswith("gap"):  # Only methods with a dual can certify a duality gap.
         recipe["stop"] = stop
@@ -88,9 +88,11 @@ def suggest_fairer_baseline(baseline: Settings, config: Settings | None = None) 
     """
     config = config or baseline
     fair_baseline = choose_baseline(config)
-    is_fair = fair_baseline == BEST_ALONE or choose_baseline(baseline) == fair_baseline
+    is_fair = _is_best_alone(baseline) if fair_baseline == BEST_ALONE else choose_baseline(baseline) == fair_baseline
     if fair_baseline["algorithm"].get("best"):
-        is_fair = is_fair and _is_best_alone(baseline) and baseline.get("stream", 0) == config.get("stream", 0)
+        is_fair = (
+            is_fair and bool(baseline["algorithm"].get("best")) and baseline.get("stream", 0) == config.get("stream", 0)
+        )
     return "" if is_fair else advise_baseline(config)
 
 

@@ -17,6 +17,7 @@ PATIENT = [
     for name in list_component_names("algorithm")
     if Needs.FRESH not in find_component("algorithm", name)().needs
     and not issubclass(find_component("algorithm", name), CentralMethod)
+    and name != "hedged-stream"  # It sees each row once, and has no limit.
     and name != "drom"  # its regret is bounded and it has no limit
     and name not in ("auto", "empirical-bayes")  # its prior is fixed after 60 rounds, by the votes that have arrived
     and name != "mixed-model"  # Its schedule needs the delays declared; mixed_model/test_gossip.py tests that.

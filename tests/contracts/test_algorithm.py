@@ -39,7 +39,8 @@ def made(spec: str):
     return make_from_spec("algorithm", {**find_component("algorithm", chosen["name"]).example, **chosen})
 
 
-ALGORITHMS = [*list_component_names("algorithm"), *VARIANTS]
+ALGORITHMS = [*(name for name in list_component_names("algorithm") if name != "hedged-stream"), *VARIANTS]
+"""'hedged-stream' needs a stream of rows, and has these tests in algorithms/online/test_hedged_stream.py."""
 
 _BY_STRENGTH = (
     "clustered",

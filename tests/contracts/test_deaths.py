@@ -25,6 +25,7 @@ METHODS = [
     name
     for name in list_component_names("algorithm")
     if not issubclass(find_component("algorithm", name), CentralMethod)
+    and name != "hedged-stream"  # It needs a stream.
 ]
 RANKS, TESTED, SLACK = 6, 100, 1.1
 ROWS = {"few": 9, "many": 40}

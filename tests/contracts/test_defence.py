@@ -24,6 +24,7 @@ METHODS = sorted(set(BUILTIN["algorithm"]) - {"local"})
 def plan_run(method, attack="", **settings):
     faults = {"byzantine": [2], "attack": attack} if attack else {}
     rounds = 0 if find_component("algorithm", method)().self_contained else 40  # Such a method knows its own length.
+    settings.setdefault("stream", int(method == "hedged-stream"))
     return plan_for_runner(load({**NETWORK, "algorithm": method, "rounds": rounds, **faults, **settings}))
 
 

@@ -25,8 +25,8 @@ RUN = {
     "baseline": False,
     "force": True,
 }
-STOPPABLE = [name for name in list_component_names("algorithm") if name not in ("auto", "mixed-model")]
-"""The mixed model has a fixed number of rounds, and 'auto' may choose another method for a stopping rule."""
+STOPPABLE = [name for name in list_component_names("algorithm") if name not in ("auto", "mixed-model", "hedged-stream")]
+"""The mixed model and streams have a fixed length, and 'auto' may choose another method for a stopping rule."""
 FAULTS = {
     "none": {},
     "attack": {"byzantine": [2], "attack": "sign-flip"},
@@ -54,6 +54,7 @@ def cross_with_screens(first, second):
 def run_with_suitable_screen(name, is_screened, fault):
     """Return the settings of a method's run, and the models that it reaches unobserved."""
     settings = {"algorithm": {"name": name, **find_component("algorithm", name).example}, **FAULTS[fault]}
+    settings["stream"] = int(name == "hedged-stream")
     settings["screen"] = "loss-weighted" if is_screened else "average"
     try:
         return settings, stack_models(run(settings))

@@ -15,6 +15,7 @@ from dmtl.runtime.simulated import run_nodes
 def test_models_and_messages_stay_in_single_precision(name):
     raw = {"data": "synthetic:rows=12,features=3", "topology": "ring", "ranks": 4, "held_out": 0.25}
     algorithm = {"name": name, **find_component("algorithm", name).example}
+    raw["stream"] = int(name == "hedged-stream")
     made = plan(parse_config({**raw, "algorithm": algorithm, "dtype": "float32"}))
     nodes = [made.node(rank) for rank in range(4)]
     for node, state in zip(nodes, run_nodes(nodes, 6), strict=True):

@@ -21,7 +21,8 @@ OWN = f"{__name__}:Sharing:content="
 PERSONALISABLE = [
     name
     for name in list_component_names("algorithm")
-    if name not in ("auto", "empirical-bayes", "mixed-model", "local") and not name.startswith("central-")
+    if name not in ("auto", "empirical-bayes", "hedged-stream", "mixed-model", "local")
+    and not name.startswith("central-")
 ]
 VARIANTS = [
     *("laplacian-diffusion:polynomial=1 1", "local-gossip:parts=2", "drom:sums=gossip,rounds=2", "drom:sums=exact"),

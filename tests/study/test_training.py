@@ -23,7 +23,7 @@ GRADIENTS_PER_STEP = {"apfl": 2, "ditto": 2, "fedem": 3, "fedspd": 2}
 """These train several models."""
 SOLVERS = """auto central-fista central-ista central-pnopt central-sparsa clustered collaborative dadmm dgsp dinuzzo
     dmtrl dnsp dsml empirical-bayes frank-wolfe joint-sparse laplacian mean-regularised mixed-model mocha pdmm pmtl
-    relationship rmtfl robust-mtl shared-subspace trace-norm"""
+    hedged-stream relationship rmtfl robust-mtl shared-subspace trace-norm"""
 """The only methods whose steps may go uncounted."""
 STEPPED = [name for name in BUILTIN["algorithm"] if "step_size" in get_setting_types("algorithm", name)]
 VARIANTS = ("laplacian:solver=gradient", "trace-norm:solver=gradient", "pfedme:local_rounds=2", "local:epochs=2")
@@ -56,7 +56,8 @@ def observe(monkeypatch, **given):
 @pytest.mark.parametrize(
     "given",
     [
-        *({"algorithm": name} for name in (*BUILTIN["algorithm"], *VARIANTS)),
+        *({"algorithm": name} for name in (*BUILTIN["algorithm"], *VARIANTS) if name != "hedged-stream"),
+        {"algorithm": "hedged-stream", "stream": 1},
         *({"algorithm": f"{name}:step_size=0.001", "task": NETWORK} for name in STEPPED),
         {"algorithm": "fedavg-gossip:optimizer=adam", "task": NETWORK},
         {"algorithm": "fedavg-gossip:step_size=0.001", "task": NETWORK, "private": "head"},

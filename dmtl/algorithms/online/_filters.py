@@ -29,13 +29,13 @@ MAX_FEATURES = 1000
 """With so many features, the covariances of a rank take 64 MB."""
 TINY = 1e-100
 """A positive number that stands for 0 in a divisor."""
-_RIDGES, _FORGETTING = np.array(
-    [(0.01, 0), (3, 0), (20, 0), (200, 0), (0.1, 0.01), (1, 0.001), (30, 0.01), (1000, 0.001)]
-).T
-_INTERCEPT_VARIANCES = 0.3 + 10 / _RIDGES
+_RIDGES = np.array([0.01, 1, 8, 60, 300, 0.3, 5, 50])
+_FORGETTING = np.array([0, 0, 0, 0, 0, 0.01, 0.001, 0.01])
+_INTERCEPT_VARIANCES = np.array([1000, 10, 3, 2, 0.05, 30, 4, 2])
+"""The fifth filter holds its intercept near the centre too, which suits tasks that are nearly equal."""
 _MEMORY = 30
 """The number of rows over which the recent squared error is averaged."""
-_CLASS_RADIUS = 3.0
+_CLASS_RADIUS = 2.0
 """The largest change that another centre may make to the log odds of two classes."""
 
 
@@ -122,8 +122,7 @@ class Filters(NamedTuple):
         own_scores = x @ self.means
         scores = own_scores + (gains[:, None] @ pulls)[:, :, 0]
         predictions = self.weights[:, None] @ scores
-        # A filter is judged halfway between the mixture and itself, which favours filters that complement the others.
-        losses = 2 * rows.compute_losses((predictions + scores) / 2, y)
+        losses = rows.compute_losses(scores, y)
         recent_error = self.recent_error
         if rows.is_squared:
             recent_error = recent_error + (number(np.square(predictions[0, 0, 0] - y[0])) - recent_error) / _MEMORY

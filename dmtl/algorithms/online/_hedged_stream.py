@@ -86,11 +86,11 @@ class HedgedStream(Forecasting[State]):
     Update: eight Kalman filters with different ridges and rates of forgetting are averaged by their past losses. With
     the prior mean 0 they give the model a of 'local:best=true', and with the screened models as prior mean the model b.
     New rows are predicted by a + p k (b - a). The factor k <= 1 limits the change of their scores to the recent RMSE of
-    a, or to 3 in log odds. It is 0 while the summed loss is over 4 % above that of a. AdaHedge gives the share p.
+    a, or to 2 in log odds. It is 0 while the summed loss is over 4 % above that of a. AdaHedge gives the share p.
     Guarantee: whatever the messages are, the summed online loss exceeds that of a by at most 2.7 sqrt(sum B_t^2), where
     B_t is the most by which the limited change can alter the loss of round t. Neither the error rate nor the error of
     the final model on test rows is bounded.
-    Without --screen it takes the median.
+    It takes any screen, and 'auto' gives it the median by default.
 
     Message: b, f = 1. Time for a row, and memory, grow with the square of the number of features.
     Ours.

@@ -6,10 +6,12 @@ from dataclasses import replace
 
 from dmtl.algorithms._mixed_model.method import Auto
 from dmtl.algorithms.online._hedged_stream import HedgedStream
+from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.experiment._checked_run import Plan
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.streams import plan_hedged_stream
+from dmtl.experiment.config import is_stated
 
 __all__ = ["plan_stream"]
 
@@ -22,4 +24,7 @@ def plan_stream(auto: Auto, draft: Draft) -> Plan | None:
         raise CompatibilityError(
             "'auto' has settings of its other methods, and needs none on a stream. Leave them out."
         )
+    if not is_stated(draft.settings.request, "screen"):
+        reason = "'auto' takes the median of the neighbours' models; 'hedged-stream' by itself takes their average."
+        draft = draft._replace(settings=draft.settings.decide("screen", [{"name": "median"}], reason, Notice.LOG))
     return plan_hedged_stream(HedgedStream(), draft)

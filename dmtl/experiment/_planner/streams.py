@@ -7,7 +7,6 @@ from dmtl.algorithms.online._hedged_stream import HedgedStream
 from dmtl.core.errors import CompatibilityError
 from dmtl.experiment._checked_run import Plan
 from dmtl.experiment._planner.draft import Draft
-from dmtl.experiment.config import is_stated
 from dmtl.tasks.least_squares import LeastSquares, LeastSquaresTask
 from dmtl.tasks.logistic import Logistic, LogisticTask
 from dmtl.tasks.softmax import Softmax, SoftmaxTask
@@ -18,15 +17,12 @@ SERVED_TASKS = (LeastSquaresTask, LogisticTask, SoftmaxTask)
 
 
 def plan_hedged_stream(method: HedgedStream, draft: Draft) -> Plan:
-    """Return the plan of 'hedged-stream', with the median unless the user has named a screen."""
+    """Return the plan of 'hedged-stream'; raise CompatibilityError without a stream that it can learn."""
     name = draft.config.algorithm["name"]
     if not draft.config.stream:
         raise CompatibilityError(f"{name!r} learns each row once, as it arrives. Add --stream 1, or use 'auto'.")
     check_stream_tasks(name, draft, "resilient-mtl")
-    log = draft.settings
-    if not is_stated(log.request, "screen"):
-        log = log.decide("screen", [{"name": "median"}], "'hedged-stream' takes the median unless a screen is named.")
-    return draft.plan_method(log, method)
+    return draft.assemble(method)
 
 
 def check_stream_tasks(name: str, draft: Draft, alternative: str) -> None:

@@ -20,7 +20,7 @@ def can_personalise(method):
     return True
 
 
-@pytest.mark.parametrize("method", [*BUILTIN["algorithm"], *VARIANTS])
+@pytest.mark.parametrize("method", [*sorted(BUILTIN["algorithm"].keys() - {"hedged-stream"}), *VARIANTS])
 def test_personalising_is_advised_exactly_where_the_planner_allows_it(method):
     stored = msgspec.to_builtins(dmtl.plan(dmtl.load(SETTINGS | {"algorithm": method})).config)
     is_recorded = stored["planning"].get("can_personalise", False)

@@ -1,0 +1,196 @@
+"""'auto', its baseline and the published methods on streams."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.algorithms.online._filters import Filters, NewRows
+from dmtl.algorithms.online._hedged_stream import AloneOnStream
+from dmtl.core.loop import Stop
+from dmtl.experiment._alone import score_baseline
+from dmtl.formats.host_files import HostFiles
+from dmtl.results.checkpoints import Checkpointer, Saved, flatten_to_arrays, make_checkpoint
+from dmtl.runtime.simulated import run_nodes
+from tests.algorithms.online.test_online_bound import build_task, follow
+from tests.support.commands import dmtl as run_command
+from tests.support.node_batches import compare
+from tests.support.runs import final
+
+RUN = {"data": "synthetic:rows=50,features=8,clusters=1", "ranks": 8, "topology": "complete", "stream": 1}
+ALONE = "local:best=true"
+DIGITS = {"data": "digits", "stream": 2, "rounds": 8}
+
+
+def make_plan(algorithm="auto", **settings):
+    return dmtl.plan(dmtl.load(RUN | {"algorithm": algorithm} | settings))
+
+
+def make_nodes(plan):
+    return [plan.node(rank) for rank in range(plan.topology.size)]
+
+
+def run(algorithm="auto", **settings):
+    plan = make_plan(algorithm, **settings)
+    return [state.model for state in run_nodes(make_nodes(plan), plan.config.rounds)]
+
+
+def test_a_filter_that_does_not_forget_is_ridge_regression_around_any_centre():
+    rng = np.random.default_rng(0)
+    x, y, centres = rng.normal(size=(30, 4)), rng.normal(size=(30, 1)), rng.normal(size=(1, 4, 1))
+    filters = Filters.start(centres, False).learn(NewRows(x, y, True), -centres)
+    for index, ridge in enumerate([0.01, 1, 8, 60]):
+        expected = np.linalg.solve(x.T @ x + ridge * np.eye(4), x.T @ y + ridge * centres[0])
+        np.testing.assert_allclose(filters._replace(weights=np.eye(8)[[index]]).fit(centres)[0], expected)
+
+
+def test_every_filter_stays_at_a_centre_that_fits_all_rows():
+    rng = np.random.default_rng(0)
+    x, centres = rng.normal(size=(30, 4)), rng.normal(size=(1, 4, 1))
+    filters = Filters.start(centres, True).learn(NewRows(x, x @ centres[0], True), 0 * centres)
+    np.testing.assert_allclose(filters.fit(centres), centres)
+
+
+@pytest.mark.parametrize(("noise", "level", "late_sign"), [(0.01, 0, 1), (0.5, 0, -1), (1, 1000, 1), (1e6, 0, 1)])
+def test_learning_alone_nears_the_noise_in_any_units_and_after_a_jump(noise, level, late_sign):
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(600, 5))
+    y = level + np.repeat([1, late_sign], 300) * x.sum(axis=1) + noise * rng.normal(size=600)
+    states = follow(AloneOnStream(best=True), build_task(x, y), rows=5)
+    assert np.sqrt((states[-1].online.wrong - states[-21].online.wrong) / 100) < 1.3 * noise
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"topology": "exponential"},
+        {"link": "drop=0.3,delay=2"},
+        {"time_varying": "matching"},
+        {"screen": "krum"},
+        {"screen": "auto"},
+        {"byzantine": [7], "attack": "nan"},
+        {"byzantine": [7], "attack": "ipm"},
+    ],
+    ids=str,
+)
+def test_auto_gains_on_related_tasks(settings):
+    states = run(**settings)[:7]
+    assert sum(state.online.loss for state in states) < 0.97 * sum(state.inner.baseline.loss for state in states)
+
+
+def test_without_messages_auto_learns_alone():
+    lonely = run(byzantine=[*range(1, 8)], attack="silent", standardise="none")[0]
+    np.testing.assert_allclose(lonely.x, run(ALONE, standardise="none")[0].x)
+
+
+@pytest.mark.parametrize(
+    "settings", [{"test": 0}, {"stream": 3, "rounds": 5}, {"standardise": "none"}, DIGITS], ids=str
+)
+def test_the_baseline_of_any_method_is_the_streamed_best_model(settings):
+    plan = make_plan("dmtc", **settings)
+    scores = score_baseline(plan, make_nodes(plan))
+    for rank, (alone, hedged) in enumerate(zip(run(ALONE, **settings), run(**settings), strict=True)):
+        assert scores[rank]["online_rows"] == alone.online.rows
+        assert scores[rank]["online_loss"] == pytest.approx(alone.online.loss) == hedged.inner.baseline.loss
+
+
+def test_a_costly_stream_does_not_wait_for_its_baseline():
+    plan = make_plan("dmtc", data="synthetic:rows=200,features=900", ranks=2)
+    assert not score_baseline(plan, make_nodes(plan))
+
+
+@pytest.mark.parametrize("settings", [{}, DIGITS], ids=str)
+def test_batches_and_resumed_runs_have_equal_bits_and_a_state_does_not_grow(settings, tmp_path):
+    nodes = make_nodes(make_plan(**settings))
+    (batch,) = compare(nodes, 7)
+    assert batch.rounds == 7 or settings, batch.failure
+    stopped = run_nodes(nodes, 7, stop=Stop(4))
+    Checkpointer(HostFiles(tmp_path, 1), lambda round: round).save(*stopped)
+    resumed = run_nodes(nodes, 7, states=[Saved(tmp_path).load(node, 4) for node in nodes])
+    early, late, whole = (
+        flatten_to_arrays(make_checkpoint(states[0])) for states in (stopped, resumed, run_nodes(nodes, 7))
+    )
+    np.testing.assert_equal(late, whole)
+    assert [*map(np.shape, early.values())] == [*map(np.shape, late.values())]
+
+
+@pytest.mark.mpi
+def test_mpi_ranks_have_the_bits_of_one_process(shared_job, tmp_path):
+    options = "--data exam --tasks 0-8 --stream 1 --rounds 40 --algorithm auto --topology complete --link drop=0.2"
+    command = ["run", "-q", *options.split(), "--byzantine", "2", "--attack", "sign-flip", "--out"]
+    shared_job(3, *command, str(tmp_path / "mpi"))
+    assert run_command(*command, str(tmp_path / "one")).code == 0
+    for rank in range(9):
+        np.testing.assert_array_equal(*(final(tmp_path / name, rank)["model.x"] for name in ("mpi", "one")))
+
+
+def write_table(path, late_shift=0):
+    """Write four interleaved tasks whose column ``position`` counts the rows, and return the settings to read them."""
+    rng = np.random.default_rng(0)
+    lines = [
+        f"{'dbca'[row % 4]},{rng.normal()},{row / 100},{rng.normal() + late_shift * (row >= 100)}" for row in range(200)
+    ]
+    path.write_text("\n".join(["task,x,position,y", *lines]))
+    return {"data": f"{path},target=y,task=task", "ranks": 4, "standardise": "none"}
+
+
+@pytest.mark.parametrize("settings", [{}, {"held_out": 0.3}, {"partition": "iid"}], ids=str)
+def test_rows_keep_the_order_of_the_file(settings, tmp_path):
+    for node in make_nodes(make_plan(**write_table(tmp_path / "rows.csv"), **settings)):
+        assert (np.diff(node.task.parts.train.x[:, 1]) > 0).all()
+
+
+@pytest.mark.parametrize(("standardise", "is_causal"), [("none", True), ("common", False)])
+def test_only_standardising_looks_at_later_rows(standardise, is_causal, tmp_path):
+    settings = {"standardise": standardise, "test": 0, "rounds": 20}
+    first, second = (run(**write_table(tmp_path / f"{shift}.csv", shift) | settings)[0] for shift in (0, 5))
+    assert (first.online.wrong == second.online.wrong) == is_causal
+
+
+def test_a_screen_sees_only_the_latest_rows_that_have_been_predicted():
+    nodes = make_nodes(make_plan(data="synthetic:rows=200,features=2", stream=60))
+    task = nodes[0].algorithm.message_task(run_nodes(nodes, 2)[0].model, nodes[0].task)
+    np.testing.assert_array_equal(task.parts.train.y, nodes[0].task.parts.train.y[20:120])
+
+
+def test_the_median_is_only_a_default():
+    assert make_plan().config.screen == [{"name": "median"}]
+    assert make_plan(screen="average").config.screen == [{"name": "average"}]
+
+
+@pytest.mark.parametrize(
+    ("method", "settings", "message"),
+    [
+        ("auto", {"data": "digits-one-vs-rest", "ranks": 10, "task": "hinge"}, "'auto' takes streams of 'least-sq"),
+        ("auto", {"data": "synthetic:rows=5,features=1001"}, "'auto' takes streams of up to 1,000 features"),
+        (ALONE, {"data": "synthetic:rows=5,features=1001"}, "has 1,001. Use fewer features"),
+        ("auto:folds=3", {}, "needs none on a stream"),
+        ("hedged-stream", {"stream": 0}, "Add --stream 1"),
+        *((method, {}, "'auto'") for method in ("mixed-model", "empirical-bayes", "laplacian:strength=auto")),
+    ],
+)
+def test_a_refusal_names_the_way_out(method, settings, message):
+    with pytest.raises(dmtl.CompatibilityError, match=message):
+        make_plan(method, **settings)
+
+
+def test_only_an_open_warm_up_that_takes_over_half_of_the_stream_is_shortened():
+    for rows, warm_up in ((40, 10), (399, 99), (400, None)):
+        plan = make_plan("resilient-mtl", data=f"synthetic:rows={rows},features=2", test=0)
+        assert plan.method.warm_up == warm_up
+        assert any("warm_up" in note for note in plan.notes) == bool(warm_up)
+    stated = make_plan("resilient-mtl:warm_up=200")
+    assert stated.method.warm_up == 200
+    assert any("learns alone" in note for note in stated.notes)
+
+
+@pytest.mark.parametrize("form", ["sums=exact", "sums=gossip", "sums=local", "cap=1e30"])
+def test_only_a_stated_step_size_of_drom_overshoots(form):
+    def measure_loss(method):
+        return sum(state.online.loss for state in run(method, data="synthetic:rows=15,features=600"))
+
+    assert (
+        measure_loss(f"drom:{form}") < 1.5 * measure_loss("dmtc") < measure_loss(f"drom:{form},step_size=0.1/sqrt(t)")
+    )
