@@ -48,7 +48,6 @@ from dmtl.results.recorder import (
 )
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.links._news import needs_news
 from dmtl.runtime.links.failures import format_ranks
 from dmtl.runtime.observers import Observer
 
@@ -149,6 +148,8 @@ class RunFiles(Observer):
 
     def _has_missed_schedule(self, rounds: list[list[int]], min_round: int, backend: Backend) -> bool:
         """Return whether an honest rank would resume behind others that have sent what it needs for the last time."""
+        from dmtl.runtime.links._news import needs_news  # Most runs need not load it.
+
         first_round = max(max(saved_rounds, default=0) for saved_rounds in rounds)
         if not self._plan.config.asynchronous:
             first_round = choose_resume_round(rounds, min_round)

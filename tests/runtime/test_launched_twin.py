@@ -112,12 +112,12 @@ def test_after_a_death_the_others_finish_without_a_verdict(launch, gate, tmp_pat
     [
         ("launch", "1,", "ipm", "stalled=10"),
         pytest.param(4, "0,", "gaussian", "settled=5%", marks=pytest.mark.mpi),
-        pytest.param(3, "2,", "ipm", "stalled=10", marks=pytest.mark.mpi),
+        pytest.param(3, "3,", "ipm", "stalled=10", marks=pytest.mark.mpi),
     ],
 )
 def test_attackers_end_with_the_honest_ranks(backend, attackers, attack, rule, launch, request, tmp_path):
     """By their own checks, the attackers of 'ipm' would never end, and those of 'gaussian' would end alone."""
-    options = [*COMMON[1:], "--topology=complete", "--screen=median", "--rounds=200", f"--stop={rule}"]
+    options = [*COMMON[1:], "--topology=complete", "--screen=median", "--rounds=200", "--seed=1", f"--stop={rule}"]
     options += [f"--byzantine={attackers}", f"--attack={attack}", f"--out={tmp_path / 'job'}"]
     if backend == "launch":
         printed = finish(launch(*options))

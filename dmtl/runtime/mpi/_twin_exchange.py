@@ -44,7 +44,9 @@ class MpiTwinExchange(TwinExchange):
         """The ``unlinked`` processes get no messages, and count as silent."""
         self._view = group.view._replace(round=run.round)
         self._mailbox = group.mailbox()
-        self._mailbox.clear()
+        for row, source in enumerate(group.view.sources):
+            if source in unlinked:
+                self._mailbox.forget(row)
         self._is_framed = not isinstance(group, SingleRank)
         self._run_connections = run
         self._poll_run = poll
