@@ -23,6 +23,8 @@ PAGES = {
         "widths": "robustness/widths.py",
         "long-tails": "robustness/long_tails.py",
         "missing-messages": "robustness/missing_messages.py",
+        "any-network": "robustness/any_network.py networks",
+        "timed-equivocation": "robustness/any_network.py timing",
     },
     "speed": {
         "growth": "speed/growth.py",

@@ -88,8 +88,8 @@ def measure_draw(settings: dict[str, object]) -> Iterator[tuple[float, float, fl
     alone_error = measure_error(nodes, fit_baseline_models([node.task for node in nodes]))
     synchronous_error = measure_error(nodes, [state.x for state in run_nodes(nodes, rounds)])
     for timing in TIMINGS.values():
-        nodes, rounds = plan_nodes(settings | {"transport": "simulated-async"})
-        error, seconds = run_asynchronously(nodes, rounds, timing)
+        nodes, max_rounds = plan_nodes(settings | {"transport": "simulated-async"})
+        error, seconds = run_asynchronously(nodes, max_rounds, timing)
         synchronous_seconds = compute_synchronous_times([node.view for node in nodes], rounds, timing)[-1, 1:].max()
         kept_gain = (alone_error - error) / (alone_error - synchronous_error)
         yield kept_gain, error / synchronous_error, seconds / synchronous_seconds

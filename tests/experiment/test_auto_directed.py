@@ -1,4 +1,4 @@
-"""``auto`` on directed graphs."""
+"""``auto`` on directed graphs, where something rules out the mixed model."""
 
 import networkx as nx
 import numpy as np
@@ -10,7 +10,8 @@ from tests.support.runs import check_equal
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
 
-DIRECTED = {"algorithm": "auto", "topology": "epidemic", "ranks": 8}
+AUTO = "auto:summaries=false"
+DIRECTED = {"algorithm": AUTO, "topology": "epidemic", "ranks": 8}
 CLASSES = "synthetic:classes=2,rows=20"
 
 
@@ -23,7 +24,9 @@ def plan(**settings):
     [
         ({}, "laplacian", "anchored-median"),
         ({"data": CLASSES, "byzantine": [{"ranks": [1, 2]}]}, "laplacian", "anchored-median"),
-        ({"data": "digits"}, "laplacian", "anchored-median"),
+        ({"algorithm": "auto", "data": "digits"}, "laplacian", "anchored-median"),
+        ({"algorithm": "auto", "personalise": True}, "laplacian", "anchored-median"),
+        ({"algorithm": "auto", "format": 13}, "laplacian", "anchored-median"),
         ({"personalise": False}, "laplacian", "median"),
         ({"stream": 2, "algorithm": "auto:step_size=0.01"}, "median-pull", "average"),
         ({"screen": "median"}, "laplacian", "median"),
@@ -44,7 +47,7 @@ def test_the_run_is_that_of_gossip_with_screen_auto():
 
 def test_ranks_with_a_single_source_gain():
     cycle = nx.cycle_graph(8, nx.DiGraph)
-    ranks = dmtl.simulate(cycle, data="synthetic:clusters=1,rows=30", algorithm="auto", every=10**6).summary()
+    ranks = dmtl.simulate(cycle, data="synthetic:clusters=1,rows=30", algorithm=AUTO, every=10**6).summary()
     assert ranks["test_rmse"].mean() < 0.8 * ranks["alone"].mean()
 
 
@@ -63,20 +66,20 @@ def test_counts_gain_although_their_levels_differ():
         result = dmtl.simulate("epidemic", tasks, algorithm, loss="poisson", test=0.8, every=10**6, **options)
         return result.summary()["test_deviance"].mean()
 
-    assert max(measure_deviance("auto"), measure_deviance("auto", screen="median")) < 0.95 * measure_deviance(
+    assert max(measure_deviance(AUTO), measure_deviance("auto", screen="median")) < 0.95 * measure_deviance(
         "local:best=true"
     )
 
 
 def test_settings_of_the_other_methods_are_not_ignored_in_silence():
     with pytest.raises(dmtl.ConfigError, match="'auto' gossips on the directed graph"):
-        plan(algorithm="auto:certify=1")
-    assert "trust_majority=false is replaced" in plan(algorithm="auto:trust_majority=false").warnings[0]
+        plan(algorithm=f"{AUTO},certify=1")
+    assert "trust_majority=false is replaced" in plan(algorithm=f"{AUTO},trust_majority=false").warnings[0]
 
 
 @pytest.mark.mpi
 def test_mpi_ranks_have_the_bits_of_the_simulator(shared_job, tmp_path):
-    command = ("run", "--algorithm=auto", "--topology=epidemic", "--ranks=10", "--byzantine=1", "--rounds=14")
+    command = ("run", f"--algorithm={AUTO}", "--topology=epidemic", "--ranks=10", "--byzantine=1", "--rounds=14")
     shared_job(3, *command, f"--out={tmp_path / 'ranks'}")
     commands.dmtl(*command, f"--out={tmp_path / 'simulated'}")
     check_equal(tmp_path / "ranks", tmp_path / "simulated", 10)

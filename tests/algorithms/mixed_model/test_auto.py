@@ -21,6 +21,27 @@ def test_summaries_are_preferred_and_the_run_is_stored_under_the_chosen_name(set
     assert job.notes[0].startswith("'auto' chose 'mixed-model'")
 
 
+@pytest.mark.parametrize(
+    "settings",
+    [{"time_varying": "matching"}, {"transport": "simulated-async"}, {"topology": "epidemic"}, {"rounds": 3}],
+)
+def test_on_every_network_the_run_says_that_summaries_leave_and_its_settings_plan_it_again(settings):
+    job = plan(**settings)
+    assert any("sites share summaries" in note and "summaries=false" in note for note in job.notes)
+    assert dmtl.plan(job.config).algorithm.session.schedule == job.algorithm.session.schedule
+
+
+@pytest.mark.parametrize("settings", [{}, {"transport": "simulated-async"}, {"topology": "epidemic"}])
+def test_compression_shortens_the_messages(settings):
+    node = plan(compressor="bfloat16", **settings).node(0)
+    assert node.message_bytes == 2 * node.message_shape[0] * node.message_shape[1]
+
+
+def test_the_hinge_loss_is_refused_in_the_name_that_the_user_gave():
+    with pytest.raises(dmtl.CompatibilityError, match="'auto' needs a likelihood"):
+        plan(data="synthetic:classes=2,rows=20", task="hinge")
+
+
 def test_a_paced_run_and_one_of_more_rounds_gossip_for_all_that_time():
     assert plan().config.rounds < 20
     assert plan(pace=0.1).algorithm.session.schedule.rounds == plan(pace=0.1).config.rounds == 60
@@ -40,9 +61,10 @@ def test_a_configuration_made_in_python_gets_the_same_choice():
         ({"screen": "median", "topology": "complete"}, "a screen"),
         ({"compressor": "bfloat16"}, "compressed"),
         ({"stop": "settled=0.1%"}, "--stop"),
-        ({"time_varying": "matching"}, "graph changes"),
-        ({"transport": "simulated-async"}, "asynchronous"),
-        ({"rounds": 3}, "--rounds gives fewer"),
+        ({"time_varying": "matching", "format": 13}, "earlier release"),
+        ({"transport": "simulated-async", "format": 13}, "earlier release"),
+        ({"rounds": 3, "format": 13}, "--rounds gives fewer"),
+        ({"time_varying": "matching", "topology": "complete", "ranks": 300}, "GB of messages"),
         ({"data": "synthetic:rows=20,features=500"}, "501 parameters is too large"),
         ({"format": 3}, "earlier release"),
     ],
