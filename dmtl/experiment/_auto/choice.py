@@ -166,7 +166,7 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool, role: str = "its
     if is_step_size_unset and has_rows and method.lasting:
         step_size = choose_step_size(plan, auto.trust_majority)
         plan_with_step = draft.assemble(replace(method, step_size=step_size))
-        reason = f"the ranks chose step_size={step_size} by short trials on their own rows."
+        reason = f"the ranks chose step_size={step_size} by short trials."
         log = get_decision_log(plan).decide(METHOD_PREFIX + "step_size", step_size, reason, Notice.LOG)
         log = log.set_without_record(algorithm=plan_with_step.config.algorithm)
         plan = apply_decisions(plan, log, method=plan_with_step.method, algorithm=plan_with_step.algorithm)
