@@ -43,7 +43,6 @@ __all__ = [
     "FIRST_FORMAT_WITH_REUSED_FORGERIES",
     "FIRST_FORMAT_WITH_REVISED_SCALES",
     "FIRST_FORMAT_WITH_SAMPLES",
-    "FIRST_FORMAT_WITH_SCALED_PRIOR",
     "FIRST_FORMAT_WITH_SELECTION",
     "FIRST_FORMAT_WITH_SHARED_ROWS",
     "FIRST_FORMAT_WITH_STATED_TARGETS",
@@ -145,8 +144,6 @@ FIRST_FORMAT_WITH_CHECKED_PRIVACY = 13
 """Before this format, a run with an epsilon accepted settings that void it. Such a run goes on with a warning."""
 FIRST_FORMAT_WITH_AWAITED_NEWS = 13
 """Before this format, asynchronous ranks never waited, even if their method had a schedule."""
-FIRST_FORMAT_WITH_SCALED_PRIOR = 13
-"""Before this format, the prior of 'empirical-bayes' treated all features alike."""
 FIRST_FORMAT_WITH_BOUNDED_FITS = 13
 """Before this format, only memory limited the mixed model's sample, whose summaries are part of a checkpoint."""
 FIRST_FORMAT_WITH_TRUTH_WORDS = 14
