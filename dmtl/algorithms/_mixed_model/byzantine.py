@@ -14,7 +14,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._linear.numerics import normalise_log_weights
-from dmtl._mixed.fit import Fit, Prior
+from dmtl._mixed.fit import Fit, Prior, fit_population
 from dmtl._mixed.groups import pack_sums, unpack_sums
 from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.own_task import fit_own_tasks, make_tasks_from_sums
@@ -103,7 +103,7 @@ class FitRehearsal(Rehearsal):
         self._own_tasks = (
             make_tasks_from_sums([summary for summary, _ in valid_pairs], design) if design.is_exact else []
         )
-        self._clean_fit = Fit(self._honest, design)
+        self._clean_fit = fit_population(self._honest, design)
         population = self._clean_fit.compute_prior(None)
         self.mean = population.mean
         self.noise = population.noise
@@ -145,7 +145,7 @@ class FitRehearsal(Rehearsal):
             for rank, true_summary in self._own.items()
         )
         forged_rows = [rows for rows in (factorise(summary, self._design) for summary in forged_summaries) if rows]
-        fit = Fit([*self._honest, *forged_rows], self._design, previous_fit=self._clean_fit)
+        fit = Fit([*self._honest, *forged_rows], self._design)
         changes = self._fit_honest_models(fit) - self._clean_models
         harm = float(np.vecdot(changes @ self.curvature, changes).mean())
         self._max_harm = max(self._max_harm, harm)
