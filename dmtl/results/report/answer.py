@@ -57,10 +57,12 @@ def advise_on_baselines(runs: Sequence[Run], summaries: Sequence[RunReport]) -> 
     configs = {summary.name: run.config for run, summary in zip(runs, summaries, strict=True)}
     for run, summary in zip(runs, summaries, strict=True):
         if summary.baseline in configs and (options := suggest_fairer_baseline(configs[summary.baseline], run.config)):
-            is_linear = choose_baseline(run.config) == BEST_ALONE
+            is_linear = choose_baseline(run.config)["algorithm"] == BEST_ALONE["algorithm"]
             fault = "is not the best that a rank can do alone" if is_linear else f"is not trained as {summary.name} is"
             if is_linear and configs[summary.baseline]["algorithm"].get("best"):
                 fault = "does not use all training rows on the common scale"
+                if run.config.get("stream") or configs[summary.baseline].get("stream"):
+                    fault = f"does not see its rows as {summary.name} does"
             alone_error = average_known(rank.alone.get(summary.metric) for rank in run.scored)
             recorded_note = (
                 f" That has the error {format_number(alone_error)}, and counts if you leave out {summary.baseline}."
