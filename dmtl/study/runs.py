@@ -20,7 +20,7 @@ from typing import Any
 from dmtl._inputs.files import open_regular
 from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.formats._reading import skip_if_absent
-from dmtl.formats.table import FIRST_FORMAT_WITH_COMPETING_GRAPHS
+from dmtl.formats.table import FIRST_FORMAT_WITH_COMPETING_GRAPHS, FIRST_FORMAT_WITH_FAIR_STREAMS
 from dmtl.results.folder import translate_write_errors
 from dmtl.study._mpi_run import run_on_mpi
 from dmtl.study._single_run import (
@@ -65,6 +65,12 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
         and choose_defence_rules(get_true_format(config)).honours_held_out
     ):
         text += " no held-out rows"  # The same value, left open, allows the planner to hold rows out.
+    if (
+        config.algorithm["name"] == "auto"
+        and config.stream
+        and get_true_format(config) >= FIRST_FORMAT_WITH_FAIR_STREAMS
+    ):
+        text += f" stated screen: {is_stated(config, 'screen')}"  # An unstated 'average' becomes the median.
     if config.ranks and get_true_format(config) >= FIRST_FORMAT_WITH_COMPETING_GRAPHS:
         text += f" {config.ranks} ranks"
     return hashlib.sha256(text.encode() + hash_files(select_result_settings(config))).hexdigest()
