@@ -30,7 +30,7 @@ from dmtl.algorithms._empirical_bayes.posterior import (
     backtrack,
     compute_local_log_evidence,
 )
-from dmtl.algorithms._empirical_bayes.scaling import estimate_first_scales, widen_class_prior
+from dmtl.algorithms._empirical_bayes.scaling import compute_ridge_factors, estimate_first_scales, widen_class_prior
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum, find_reflector
 from dmtl.algorithms._empirical_bayes.votes import (
     ABSTAIN,
@@ -436,8 +436,9 @@ def _update_common_part(
     # The means without their intercepts are appended, so that one product converts everything.
     extended_part = np.concatenate((state.common, state.common[:, :1]), axis=1)
     extended_part[:, -1, slope_count:] = 0
-    if len(state.spectrum.scores) == 1:  # Tasks may agree on a large slope, so a small scale must not shrink its mean.
-        extended_part[:, -1] *= np.minimum(np.square(state.feature_scales), 1)
+    if is_hedged and len(state.spectrum.scores) == 1:
+        hyper = Hyperparameters(*state.relation)
+        extended_part[:, -1] *= compute_ridge_factors(extended_part[:, -1], state.feature_scales, hyper)
     extended_part = _to_frame(state, extended_part)
     common_in_frame = extended_part[:, :-1]
     differences_in_frame = _map_edges(differences, lambda edges: _to_frame(state, differences[edges]))

@@ -14,6 +14,7 @@ from math import log
 
 import numpy as np
 
+from dmtl.algorithms._empirical_bayes.numbers import exp
 from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
 from dmtl.algorithms.coupled._feature_scales import (
     MIN_LEVEL_VARIANCE,
@@ -21,9 +22,9 @@ from dmtl.algorithms.coupled._feature_scales import (
     estimate_scales_from_spread,
 )
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Block, Vec
+from dmtl.core.types import Block, Mat, Vec
 
-__all__ = ["estimate_first_scales", "widen_class_prior"]
+__all__ = ["compute_ridge_factors", "estimate_first_scales", "widen_class_prior"]
 
 _MIN_SPREAD_MODELS = 3
 """Among fewer neighbours one alone decides the spread, so the lower median of the slopes' sizes takes its place."""
@@ -50,6 +51,17 @@ def estimate_first_scales(slopes: Block) -> Vec:
     else:  # With several scores a size rests on many slopes, which leaves little to chance.
         scales[is_known] = estimate_scales_from_centre(median_sizes[:, None], is_noisy=has_one_score)
     return scales
+
+
+def compute_ridge_factors(means: Mat, scales: Vec | float, hyper: Hyperparameters) -> Mat:
+    """Return the factors (F, d), at most 1, on the ridge that the ``scales`` (d,) put on the common ``means`` (F, d).
+
+    Tasks may agree on a large slope, whose spread and scale are then small. So the prior variance of its mean is at
+    least its square, up to the variance without scales.
+    """
+    relative_squares = np.minimum(np.square(means) / exp(hyper.log_local_var + hyper.log_noise_var), 1)
+    factors: Mat = np.square(scales) / np.maximum(np.square(scales), relative_squares)
+    return factors
 
 
 def widen_class_prior(hyper: Hyperparameters, model: Vec, task: Likelihood) -> Hyperparameters:

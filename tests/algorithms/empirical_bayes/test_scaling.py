@@ -9,7 +9,7 @@ from scipy.linalg import block_diag
 
 import dmtl
 from dmtl.algorithms._empirical_bayes import method
-from dmtl.algorithms._empirical_bayes.scaling import estimate_first_scales, widen_class_prior
+from dmtl.algorithms._empirical_bayes.scaling import compute_ridge_factors, estimate_first_scales, widen_class_prior
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum, find_reflector
 from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
 from dmtl.study.kept import build_linear_task
@@ -78,7 +78,7 @@ def test_only_accepted_messages_reach_the_scales(screen, has_valid_votes, is_rej
 def test_a_small_scale_does_not_shrink_the_mean_of_a_slope_on_which_the_tasks_agree():
     rng = np.random.default_rng(0)
     rows = [
-        replace(data, y=data.x[:, :2] @ [rank - 3, 0.4] + rng.normal(size=12))
+        replace(data, y=data.x[:, :2] @ [2 * (rank - 3), 1.0] + rng.normal(size=12))
         for rank, data in enumerate(drawn(rows=12, ranks=7))
     ]
     tasks = [build_linear_task(data) for data in rows]
@@ -89,6 +89,13 @@ def test_a_small_scale_does_not_shrink_the_mean_of_a_slope_on_which_the_tasks_ag
     design = np.c_[np.concatenate([data.x[:, 1:] for data in rows]), own_slopes]
     pooled_slope = np.linalg.lstsq(design, np.concatenate([data.y for data in rows]))[0][0]
     assert 2 / 3 < np.mean([state.common[:, 0, 1] for state in states]) / pooled_slope < 1
+
+
+def test_the_prior_variance_of_a_mean_is_its_square_between_the_scaled_and_the_unscaled_variance():
+    hyper = HYPER._replace(log_local_var=np.log(8), log_noise_var=np.log(0.5))
+    scales = np.array([0.1, 0.1, 0.1, 3.0])
+    factors = compute_ridge_factors(np.array([[0.1, -1.0, 1e6, 1e6]]), scales, hyper)
+    np.testing.assert_allclose(4 * scales**2 / factors, [[0.04, 1, 4, 36]])
 
 
 def test_the_variances_of_classes_follow_the_squared_slopes_and_ignore_a_shift_of_all_classes():
