@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
+_FIGURE_WORDS = "figure|png|pdf|read_files|iterdir"
+"""A test with one of these in its code may look at the figure of a study."""
+
 pytest_plugins = ["tests.support.mpi", "tests.support.tiers"]
 
 # One BLAS thread, set before numpy is imported: the simulator and MPI ranks must compute the same products.
@@ -40,7 +43,7 @@ def _without_unread_figures(request):
     write_figure = _outputs.write_table_figure
 
     def write_if_mentioned(*arguments, **options):
-        if request.path.parent.name == "docs" or re.search("figure|png|pdf", inspect.getsource(request.function)):
+        if request.path.parent.name == "docs" or re.search(_FIGURE_WORDS, inspect.getsource(request.function)):
             write_figure(*arguments, **options)
 
     with pytest.MonkeyPatch.context() as patch:

@@ -22,6 +22,7 @@ from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.settings import merge_options
 from dmtl.runtime._own_process import prepare_own_process
+from dmtl.runtime._silence import break_silence
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.memory import keep_freed_memory
 from dmtl.runtime.mpi.backend import MpiBackend
@@ -70,12 +71,17 @@ STEPS = (
 )
 
 
+def print_progress(text: str) -> None:
+    print(f"demonstration: {text}", file=sys.stderr, flush=True)
+
+
 def run_steps(out: Path, seed: int, quiet: bool = False) -> None:
     """Run all steps, each into its folder; under mpirun all ranks call this together."""
     options: dict[str, Any] = {"config": str(SETTINGS), "seed": seed}
+    shows_progress = not quiet and (not is_rank() or start_mpi().rank == 0)
     for step in STEPS:
-        if not quiet and (not is_rank() or start_mpi().rank == 0):
-            print(f"demonstration: {step.name}", file=sys.stderr, flush=True)
+        if shows_progress:
+            print_progress(step.name)
         options |= step.change
         settings = merge_options(options | {"name": step.name, "out": str(out / step.name), "overwrite": True})
         backend = MpiBackend(True, settings) if is_rank() else Local()
@@ -84,7 +90,8 @@ def run_steps(out: Path, seed: int, quiet: bool = False) -> None:
             if isinstance(backend, MpiBackend)
             else plan(parse_config(settings))
         )
-        Runner(planned, backend, files=RunFiles(planned), progress=False).run(judge=False)
+        with break_silence(print_progress, shows_progress):
+            Runner(planned, backend, files=RunFiles(planned), progress=False).run(judge=False)
 
 
 def read_steps(out: Path) -> tuple[list[Run], list[RunReport], list[str]]:

@@ -104,7 +104,7 @@ class Fit:
     coordinates of the ranks' models, to whose intercept ``origin`` (d,) is added.
     """
 
-    def __init__(self, summaries: Sequence[PseudoRows], design: Design, previous_fit: Fit | None = None) -> None:
+    def __init__(self, summaries: Sequence[PseudoRows], design: Design) -> None:
         self.design = design
         self._means_without: dict[int, tuple[Vec, Mat]] = {}
         raw_tasks = stack_tasks(summaries)
