@@ -338,7 +338,7 @@ class Rejoining(_Tcp):
         if config.algorithm.get("flooding") == "processes":
             raise CompatibilityError(
                 f"no rank can return to the run in {folder}, whose processes relay all summaries in one round. Resume "
-                "it as a whole, or start a new job with a process for each rank and mpirun --with-ft ulfm."
+                "it as a whole, or start a new job with mixed-model:flooding=ranks, under mpirun --with-ft ulfm."
             )
         answers = read_answers(folder)
         self.plan = plan = self.take(make_plan(config, seat=Recalled(answers, rank) if answers else None))
