@@ -352,7 +352,6 @@ def _tabulate_online_runs(summaries: Sequence[RunReport]) -> list[Column]:
             Column(head, list(map(format_number, values)))
             for head, values in zip(heads, zip(*rows, strict=True), strict=True)
         ),
-        _make_number_column("error\nalone", (stream.alone for _, stream in streams)),
     ]
 
 
