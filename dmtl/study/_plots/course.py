@@ -14,7 +14,8 @@ import numpy as np
 from dmtl._inputs.files import read_text
 from dmtl.core.errors import DmtlError
 from dmtl.core.message_status import DESCRIPTIONS
-from dmtl.core.types import Mat, Vec
+from dmtl.core.node import NodeState
+from dmtl.core.types import Algorithm, Mat, Vec
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
 from dmtl.experiment.user_code import guard_imports
@@ -23,6 +24,7 @@ from dmtl.results.recorder import collect_diagnostics
 from dmtl.results.report.hindsight import refuse_code
 from dmtl.results.report.metrics import compute_series
 from dmtl.results.report.reader import Run
+from dmtl.runtime._node_batches import States
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer, TrustLog
 
@@ -141,10 +143,14 @@ class CourseLog(Observer):
         self._has_members = plan.topology.size <= MAX_DRAWN_RANKS and not plan.config.seed
         self.objectives: dict[int, float] = {}
         """The objective of each round in which all honest ranks were evaluated."""
-        self.models: dict[int, Vec] = {}
-        """The newest model of each honest rank."""
+        self._newest_states: dict[int, tuple[Sequence[NodeState], int]] = {}
         self.last_evaluation: Evaluation | None = None
         """The last evaluation, which a study need not compute again."""
+
+    @property
+    def models(self) -> dict[int, Vec]:
+        """The newest model of each honest rank. Batched states are unpacked only now, since that is slow."""
+        return {rank: states[index].x for rank, (states, index) in self._newest_states.items()}
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Record the metrics and models of the honest ranks, and the objective once all of them have been evaluated.
@@ -153,14 +159,17 @@ class CourseLog(Observer):
         """
         self.last_evaluation = evaluation
         round = evaluation.round
-        bound = evaluation.nodes[0].algorithm.optimality_gap(evaluation.states[0].model)
+        states = evaluation.states if isinstance(evaluation.states, States) else [*evaluation.states]
+        method = evaluation.nodes[0].algorithm
+        has_bound = type(method).optimality_gap is not Algorithm.optimality_gap
+        bound = method.optimality_gap(states[0].model) if has_bound else None
         common_metrics = {"rounds": round} | ({} if bound is None else {"bound": bound})
-        for node, state, metrics in zip(evaluation.nodes, evaluation.states, evaluation.numbers, strict=True):
+        for index, (node, metrics) in enumerate(zip(evaluation.nodes, evaluation.numbers, strict=True)):
             if (rank := node.view.rank) not in self._plan.byzantine:
                 self._rows[rank][round] = {**metrics, **common_metrics, "bytes": node.bytes_sent(round)}
-                self.models[rank] = state.x
+                self._newest_states[rank] = states, index
                 if self._objective:
-                    self._pending_models[round][rank] = np.array(state.x, float)
+                    self._pending_models[round][rank] = np.array(states[index].x, float)
         if self._objective and len(self._pending_models[round]) + len(self._plan.byzantine) == self._plan.topology.size:
             models = self._pending_models.pop(round)
             self.objectives[round] = self._objective(np.column_stack([models[rank] for rank in sorted(models)]))

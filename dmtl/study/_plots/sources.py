@@ -123,8 +123,8 @@ class Source:
         disagreement = DisagreementLog(plan)
         runner = Runner(plan, observers=[log, disagreement], progress=False)
         runner.run(judge=False)
-        models = [log.models[rank] for rank in sorted(log.models)]
-        losses = [runner.nodes[rank].task.loss(log.models[rank]) for rank in sorted(log.models)]
+        models = [model for _, model in sorted(log.models.items())]
+        losses = [runner.nodes[rank].task.loss(model) for rank, model in sorted(log.models.items())]
         tolerance = np.finfo(config.dtype).eps ** 0.5
         if len(losses) != len(self.losses) or not np.allclose(losses, np.array(self.losses, float), tolerance, 1e-14):
             raise ConfigError(
