@@ -374,7 +374,7 @@ def _draw_points(table: Table, width: float) -> Figure:
     if any(cell.pairs for cell in table.cells.values()):  # A line at 1 replaces the rows of learning alone.
         parts = {title: part._replace(rows=tuple(filterfalse(is_alone, part.rows))) for title, part in parts.items()}
     heights = [
-        0.7 + 0.2 * bool(title) + len(part.rows) * max(0.18, 0.1 * len(part.columns)) for title, part in parts.items()
+        0.7 + 0.2 * bool(title) + len(part.rows) * max(0.2, 0.15 * len(part.columns)) for title, part in parts.items()
     ]
     figure = make_empty_figure(width, sum(heights))
     for index, (title, part) in enumerate(parts.items(), 1):

@@ -52,7 +52,7 @@ def test_the_data_set_that_needs_the_slowest_solver_decides():
 
 def test_a_range_of_strengths_is_planned_once(monkeypatch):
     planned = []
-    plan = _shared_solver.plan
-    monkeypatch.setattr(_shared_solver, "plan", lambda config: planned.append(config) or plan(config))
+    plan = _shared_solver.plan_connected_draw
+    monkeypatch.setattr(_shared_solver, "plan_connected_draw", lambda config: planned.append(config) or plan(config))
     _shared_solver.choose_solvers(FIXED | {"algorithm": f"laplacian:strength={strength}"} for strength in (0.1, 1, 10))
     assert len(planned) == 1

@@ -49,7 +49,7 @@ def list_findings(*arguments):
         ),
         (
             f"{ATTACKED} --topology complete --over attack=none,sleeper:t0=1000,sign-flip",
-            ["The values none and sleeper:t0=1000 of attack give identical results."],
+            ["For attack=sleeper:t0=1000, the attack had no way to act"],
         ),
         (
             f"{ATTACKED} --topology complete --screen median --over attack=sign-flip,nan",

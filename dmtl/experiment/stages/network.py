@@ -172,7 +172,9 @@ def keep_former_reading(generator: Any, config: Config) -> Any:
     """Return the generator, or for a stored run or study that took a false keyword as true, a copy that does so."""
     if config.topology["name"] != "networkx" or get_true_format(config) >= FIRST_FORMAT_WITH_TRUTH_WORDS:
         return generator
-    return generator._misread_keywords()
+    from dmtl.network.generators._networkx import misread_keywords  # Other runs need not load it.
+
+    return misread_keywords(generator)
 
 
 def generate_graph(generator: GraphGenerator, ranks: int, config: Config) -> Graph:

@@ -17,7 +17,7 @@ from dmtl.network.generators.common import MAX_RANKS, GraphGenerator, check_rank
 if TYPE_CHECKING:
     import networkx as nx
 
-__all__ = ["Networkx", "suggest_generator"]
+__all__ = ["Networkx", "misread_keywords", "suggest_generator"]
 
 _CONSTANTS = {"True": "true|yes|on|t|y", "False": "false|no|off|f|n", "None": "none"}
 """The words that stand for each constant of Python, in any case."""
@@ -58,12 +58,6 @@ class Networkx(GraphGenerator):
             )
         return from_edges(size, links, is_directed)
 
-    def _misread_keywords(self) -> Networkx:
-        """Return the generator as format 13 read it, which understood no word for false but a single 'false'."""
-        pattern = rf"(?i)(?!false$).*\b({_CONSTANTS['False']})\b"
-        keywords = tuple((key, "true" if re.match(pattern, text) else text) for key, text in self.keywords)
-        return self if keywords == self.keywords else Networkx(self.generator, keywords)
-
     def _check_keywords(self, title: str) -> set[str]:
         """Raise ConfigError for an unknown name, or a wrong or missing keyword. Return the keywords left out."""
         if (function := list_generators().get(self.generator)) is None:
@@ -86,6 +80,13 @@ class Networkx(GraphGenerator):
             additions = "".join(f",{key}=VALUE" for key in missing_keys)
             raise ConfigError(f"topology {title!r} needs {' and '.join(missing_keys)}. Add {additions!r}.")
         return omitted_keys
+
+
+def misread_keywords(generator: Networkx) -> Networkx:
+    """Return the generator as format 13 read it, which understood no word for false but a single 'false'."""
+    pattern = rf"(?i)(?!false$).*\b({_CONSTANTS['False']})\b"
+    keywords = tuple((key, "true" if re.match(pattern, text) else text) for key, text in generator.keywords)
+    return generator if keywords == generator.keywords else Networkx(generator.generator, keywords)
 
 
 def suggest_generator(name: str) -> str:
