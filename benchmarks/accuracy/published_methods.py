@@ -27,7 +27,6 @@ TASKS = 20
 TEST_SHARES = {"school": 0.8, "computer-survey": 0.6, "landmine": 0.9}
 PENALTIES = ("trace-norm", "joint-sparse", "clustered", "dinuzzo", "dmtrl", "mocha", "pmtl", "network-lasso")
 TUNED_SETTINGS = dict.fromkeys((*PENALTIES, "laplacian"), "strength") | dict.fromkeys(("dsml", "fedem"), "l2")
-ONLINE_METHODS = ("resilient-mtl", "dmtc", "drom")
 
 
 def measure_errors(name: str, seed: int, method: str, **settings: Any) -> np.ndarray:
@@ -61,13 +60,12 @@ def measure_cell(name: str, seed: int, method: str, **settings: Any) -> tuple[st
 
 def measure_row(method: str, names: Sequence[str], seed: int) -> list[str]:
     """Return the three ratios on each data set, and the longest times of a default and of a tuned run."""
-    stream = {"stream": 1} if method in ONLINE_METHODS else {}
     attackers = sorted(np.random.default_rng(seed).permutation(TASKS)[: TASKS // 5].tolist())
     variants = (
-        stream,
+        {},
         {"tune": TUNED_SETTINGS[method]} if method in TUNED_SETTINGS else None,
         # The attack cannot reach the models of 'auto', and would test nothing.
-        None if method == "auto" else {**stream, "byzantine": attackers, "attack": "alie", "screen": "auto"},
+        None if method == "auto" else {"byzantine": attackers, "attack": "alie", "screen": "auto"},
     )
     runs = [
         [("", 0.0) if settings is None else measure_cell(name, seed, method, **settings) for settings in variants]
@@ -81,7 +79,7 @@ def measure_row(method: str, names: Sequence[str], seed: int) -> list[str]:
 def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--sets", nargs="+", default=list(TEST_SHARES))
-    flags.add_argument("--methods", nargs="+", default=["auto", *TUNED_SETTINGS, *ONLINE_METHODS])
+    flags.add_argument("--methods", nargs="+", default=["auto", *TUNED_SETTINGS])
     flags.add_argument("--seed", type=int, default=101)
     options = flags.parse_args()
     warnings.simplefilter("ignore")  # Many of these runs are beyond any guarantee.

@@ -23,7 +23,8 @@ SECTIONS = {
 SHORT = {
     "accuracy/against_lme4": "--sets sleepstudy --seeds 11",
     "figures/demonstration": "--seeds 1 --out demonstration.png",
-    "accuracy/published_methods": "--sets synthetic:tasks=20 --methods dinuzzo dmtc",
+    "accuracy/published_methods": "--sets synthetic:tasks=20 --methods dinuzzo",
+    "accuracy/streams": "--sets synthetic:tasks=10,rows=100 --methods auto --seeds 1",
     "robustness/promise": "--scenarios 2 --worst 1 --repeats 2 --jobs 1 --fix model=narrow",
     "speed/costs": "--rounds 50 --blocks Laplacian",
     "speed/round_cost": "--ranks 2 --dims 10 --repeats 1 --seconds 0.01",

@@ -147,7 +147,9 @@ class Filters(NamedTuple):
         covariances = -factors[..., None] * factors[:, None]
         covariances += self.covariances
         covariances *= kept
-        covariances.reshape(len(kept), -1)[:, :: len(x) + 1] += _FORGETTING[:, None] * self.priors
+        # A margin for rounding errors keeps P positive definite, even if a feature is as large as a timestamp.
+        margin = 4 * len(x) * np.finfo(float).eps * self.covariances.reshape(len(kept), -1)[:, :: len(x) + 1]
+        covariances.reshape(len(kept), -1)[:, :: len(x) + 1] += _FORGETTING[:, None] * self.priors + margin
         return Filters(self.priors, covariances, means, weights, recent_error, self.rows + 1)
 
 

@@ -63,6 +63,9 @@ def warn_of_ignored_ridge(method: Method, config: Config, tasks: Sequence[Task])
     elif config.algorithm["name"] == "local" and getattr(method, "best", False):
         learner = "local:best=true"
         alternative = "local"
+    elif config.algorithm["name"] == "hedged-stream":
+        learner = "hedged-stream"
+        alternative = "resilient-mtl"
     else:
         return []
     ridges = [config.task.get("l2")] if config.task and config.task["name"] in PERSONALISABLE_LOSSES else []

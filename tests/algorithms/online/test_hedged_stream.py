@@ -194,3 +194,19 @@ def test_only_a_stated_step_size_of_drom_overshoots(form):
     assert (
         measure_loss(f"drom:{form}") < 1.5 * measure_loss("dmtc") < measure_loss(f"drom:{form},step_size=0.1/sqrt(t)")
     )
+
+
+def test_earlier_formats_keep_the_warm_up_and_the_step_size():
+    assert make_plan("resilient-mtl", format=13).method.warm_up is None
+    assert make_plan("drom", format=13).method.step_size == "0.1/sqrt(t)"
+
+
+def test_a_stated_ridge_is_not_ignored_in_silence():
+    assert any("l2" in warning for warning in make_plan(task="least-squares:l2=5").warnings)
+
+
+def test_an_unscaled_timestamp_does_not_break_the_filters():
+    rng = np.random.default_rng(0)
+    x = np.column_stack((rng.normal(size=(300, 3)), 1.7e9 + 60 * np.arange(300)))
+    last = follow(AloneOnStream(best=True), build_task(x, x[:, :3].sum(axis=1) + rng.normal(size=300)))[-1]
+    assert last.online.wrong / 300 < 1.5
