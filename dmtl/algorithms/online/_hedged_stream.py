@@ -149,11 +149,15 @@ class HedgedStream(Forecasting[State]):
         state = State(state.x, alone, change, centres, filters, gram, hedge, baseline)
         return state._replace(x=_add_change(state, hedge.share * _limit_on_rows(state, rows)))
 
-    def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """Return the share of the cooperative model, and the online loss and error of learning alone."""
+    def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
+        """Return the task's metrics, and the online loss and error of learning alone."""
         baseline = state.baseline.compute_metrics()
         metrics = {f"alone_{name}": baseline[name] for name in ("online_loss", "online_error") if name in baseline}
-        return {"cooperation": state.hedge.share, **metrics}
+        return {**task.evaluate(state.x), **metrics}
+
+    def metrics(self, state: State, view: View) -> Mapping[str, Any]:
+        """Return the share of the cooperative model."""
+        return {"cooperation": state.hedge.share}
 
 
 def _limit_on_rows(state: State, rows: NewRows) -> float:

@@ -210,3 +210,9 @@ def test_an_unscaled_timestamp_does_not_break_the_filters():
     x = np.column_stack((rng.normal(size=(300, 3)), 1.7e9 + 60 * np.arange(300)))
     last = follow(AloneOnStream(best=True), build_task(x, x[:, :3].sum(axis=1) + rng.normal(size=300)))[-1]
     assert last.online.wrong / 300 < 1.5
+
+
+def test_the_history_of_auto_has_learning_alone_in_every_row():
+    settings = {"data": "exam", "tasks": "0-3", "stream": 1, "rounds": 6, "every": 2, "baseline": False}
+    hedged, alone = (dmtl.simulate("ring", algorithm=method, **settings).history for method in ("auto", ALONE))
+    np.testing.assert_allclose(hedged["alone_online_error"], alone["online_error"])
