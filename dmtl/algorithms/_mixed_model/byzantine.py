@@ -121,19 +121,18 @@ class FitRehearsal(Rehearsal):
         self._max_harm = 0.0
 
     def choose_forgeries(self, conduct: Conduct, seed: int, earlier: ChosenForgeries | None) -> ChosenForgeries:
-        """Return the ``earlier`` choice for similar rows if one trial confirms its harm, and otherwise search.
+        """Return the ``earlier`` choice for similar rows if one trial confirms its harm, or if a search finds less.
 
         The trial is needed because a good forgery barely passes the screen, so that a few other rows may expose it.
         """
-        if (
-            earlier
-            and tuple(earlier.by_rank) == self.colluders
-            and 0 < MIN_KEPT_HARM * earlier.harm <= self.measure_harm(earlier.by_rank)
-        ):
-            return earlier
+        kept_harm = 0.0
+        if earlier and earlier.harm and tuple(earlier.by_rank) == self.colluders:
+            kept_harm = self.measure_harm(earlier.by_rank)
+            if kept_harm >= MIN_KEPT_HARM * earlier.harm:
+                return earlier
         self._max_harm = 0.0
         forgeries = conduct.forge(self, seed)
-        return ChosenForgeries(forgeries, self._max_harm)
+        return earlier if earlier and kept_harm > self._max_harm else ChosenForgeries(forgeries, self._max_harm)
 
     def measure_harm(self, forgeries: Mapping[int, Forgery]) -> float:
         """Return the mean of c'Hc over the changes c that the ``forgeries`` cause in the honest ranks' models.
