@@ -134,11 +134,27 @@ def plan_deadlines(
     links = selection.links
     slots = min(passes * selection.count, _count_affordable_slots(links, record_bytes))
     depth = _estimate_depth(links, selection.reach)
-    flooding_rounds = changing._count_flooding_rounds() if changing else 2 * depth + max([1, *conditions.slow.values()])
+    flooding_rounds = _count_flooding_rounds(changing) if changing else 2 * depth + max([1, *conditions.slow.values()])
     arriving_share = (1 - min(conditions.link.drop, MAX_LOSS_RATE)) * slots / (passes * selection.count)
     period = ceil((2 * flooding_rounds - log(MISS_PROBABILITY)) / arriving_share)
     needed_readiness = 0 if changing else max(depth * links.directed, 1)
     return Schedule(slots, passes, period, _find_last_outage(conditions), needed_readiness=needed_readiness)
+
+
+def _count_flooding_rounds(changing: ChangingGraph, patience: int = 1000) -> int:
+    """Return the rounds in which news of up to 64 ranks reach all, or stop spreading for ``patience`` rounds."""
+    origins = np.arange(0, changing.size, ceil(changing.size / 64))
+    news = np.zeros(changing.size, np.int64)  # Each origin has one bit.
+    news[origins] = 1 << np.arange(len(origins))
+    round = flooding_rounds = 0
+    while (news != news[0]).any() and round < flooding_rounds + patience:
+        links = changing.links[changing.active(round)]
+        sources, targets = (links if changing.directed else np.vstack((links, links[:, ::-1]))).T
+        round += 1
+        if (news[sources] & ~news[targets]).any():
+            flooding_rounds = round
+        np.bitwise_or.at(news, targets, news[sources])
+    return flooding_rounds
 
 
 def _count_affordable_slots(links: Links, record_bytes: int, is_former: bool = False) -> int:

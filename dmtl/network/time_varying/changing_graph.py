@@ -151,21 +151,6 @@ class ChangingGraph(LinkSchedule):
             matrix[rank, [rank, *sources]] = self.row(rank, round).weights
         return matrix
 
-    def _count_flooding_rounds(self, patience: int = 1000) -> int:
-        """Return the rounds in which news of up to 64 ranks reach all, or stop spreading for ``patience`` rounds."""
-        origins = np.arange(0, self.size, ceil(self.size / 64))
-        news = np.zeros(self.size, np.int64)  # Each origin has one bit.
-        news[origins] = 1 << np.arange(len(origins))
-        round = flooding_rounds = 0
-        while (news != news[0]).any() and round < flooding_rounds + patience:
-            links = self.links[self.active(round)]
-            sources, targets = (links if self.directed else np.vstack((links, links[:, ::-1]))).T
-            round += 1
-            if (news[sources] & ~news[targets]).any():
-                flooding_rounds = round
-            np.bitwise_or.at(news, targets, news[sources])
-        return flooding_rounds
-
     def _encode_links(self, source: Indices, target: Indices) -> Indices:
         """Return an integer key for each link, which increases in the order of ``links``."""
         if not self.directed:
