@@ -17,7 +17,7 @@ from dmtl.data.optional import import_optional_module
 from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan
 from dmtl.results._closing import list_closing_lines
-from dmtl.results._metric import ONLINE_ERROR, get_online_error_alone
+from dmtl.results._metric import ALONE_ONLINE_ERROR, ONLINE_ERROR, get_online_error_alone
 from dmtl.results._model.flagged import describe_flagged, read_model_summary
 from dmtl.results.ending import describe_errors, read_ending
 from dmtl.results.recorder import describe_weakness
@@ -60,7 +60,7 @@ class Display(NamedTuple):
                 "log_loss": outcome.log_loss,
                 "log_loss_gain": outcome.log_loss_gain,
                 ONLINE_ERROR: rank.get_last(ONLINE_ERROR),
-                "online_alone": get_online_error_alone(rank.alone, rank.get_last("online_rows")),
+                ALONE_ONLINE_ERROR: get_online_error_alone(rank.alone, rank.get_last),
             }
             for outcome, rank in zip(report.outcomes, self.run.ranks, strict=True)
         ]
@@ -69,11 +69,11 @@ class Display(NamedTuple):
 
     def add_online_baseline(self, history: Mapping[str, NDArray[Any]]) -> Mapping[str, NDArray[Any]]:
         """Return the history, for a stream with the online error of learning alone in its last evaluation."""
-        if ONLINE_ERROR not in history:
+        if ONLINE_ERROR not in history or ALONE_ONLINE_ERROR in history:
             return history
         errors = np.full_like(history[ONLINE_ERROR], np.nan)
-        errors[-1] = [get_online_error_alone(rank.alone, rank.get_last("online_rows")) for rank in self.run.ranks]
-        return {**history, "online_alone": errors}
+        errors[-1] = [get_online_error_alone(rank.alone, rank.get_last) for rank in self.run.ranks]
+        return {**history, ALONE_ONLINE_ERROR: errors}
 
     def draw(self, kind: str | None) -> Figure:
         """Return the report's figure of this ``kind``. The default is the errors, or the curves without test rows."""

@@ -29,8 +29,8 @@ from dmtl.core.task import TaskSettings
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
 from dmtl.experiment._alone import score_baseline
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
-from dmtl.experiment._defence.powerless import warn_of_late_faults
 from dmtl.experiment._planner.inferences import log_inferences
+from dmtl.experiment._planner.rounds import warn_of_late_faults
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.generators.common import GraphGenerator
@@ -68,7 +68,7 @@ class Result:
         The learning curves. ``"round"`` has the shape (n_evaluations,). ``"loss"`` and each metric of the tasks have
         the shape (n_evaluations, n_ranks), with NaN where a task lacks the metric. If a neural network was scored on
         samples before the last round, ``"sampled_rows"`` has their size, and 0 for evaluations on all rows.
-        A stream adds ``"online_error"``, and in the last evaluation that of learning alone, ``"online_alone"``.
+        A stream adds ``"online_error"``, and ``"alone_online_error"`` at least in the last evaluation.
     states : tuple of NodeState
         The final states of the method, not personalised. Pass them to `simulate` as ``states`` to continue the run.
     message_bytes : int
@@ -117,7 +117,7 @@ class Result:
             ``loss``, and its test error under the name of the metric. Where the run has measured them, it also has the
             error of learning ``alone``, the ``gain`` over that, and the ``log_loss`` with its gain. The row of a
             Byzantine rank describes its own honest model, so leave it out of means. A stream adds its
-            ``online_error`` and that of learning alone, ``online_alone``.
+            ``online_error`` and that of learning alone, ``alone_online_error``.
         """
         return self._get_display().tabulate()
 

@@ -40,6 +40,8 @@ class Influence:
     """Whether all ranks have the same test rows, so that their errors are not independent evidence."""
     online: Influence | None = None
     """The influence on the predictions of a stream, by which its run is judged. Its rows count as test rows."""
+    alone_online_error: float | None = None
+    """The online error of learning alone, if the method measures it."""
 
     def as_reported(self) -> Influence:
         """Return this influence in terms of the error that a run prints, which for a classifier is its error rate."""

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import Any
 
 __all__ = [
+    "ALONE_ONLINE_ERROR",
     "AUC",
     "METRICS",
     "METRIC_SYNONYMS",
@@ -26,6 +27,7 @@ METRIC_SYNONYMS = {"auc": AUC, "log_loss": "test_loss", "calibration_error": "te
 """The stored name of each metric that ``--metric`` also takes by a shorter one."""
 ONLINE_ERROR = "online_error"
 """The error rate or mean squared error on the rows of a stream, each predicted before it is learnt from."""
+ALONE_ONLINE_ERROR = "alone_online_error"
 WORSE_THAN_ALONE_RATIO = 1.02
 """A run counts as worse than learning alone if the ratio of their errors exceeds this."""
 _RARE_CLASS_SHARE = 0.2
@@ -58,6 +60,8 @@ def describe_rarity(minority_share: float) -> str:
     return f"only {100 * minority_share:.2g} % of the test rows lie outside the most frequent class"
 
 
-def get_online_error_alone(baseline: Mapping[str, Any], rows: float | None) -> float | None:
-    """Return the online error in a rank's recorded baseline, or None unless it covers the same number of ``rows``."""
-    return baseline.get(ONLINE_ERROR) if baseline.get("online_rows") == rows else None
+def get_online_error_alone(baseline: Mapping[str, Any], get_metric: Callable[[str], float | None]) -> float | None:
+    """Return a rank's online error alone: from its last metrics, or else from a baseline that has as many rows."""
+    if (error := get_metric(ALONE_ONLINE_ERROR)) is not None:
+        return error
+    return baseline.get(ONLINE_ERROR) if baseline.get("online_rows") == get_metric("online_rows") else None

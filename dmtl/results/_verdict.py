@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_tasks
 from dmtl.results._harm import Harm, assess_harm, average_influences
-from dmtl.results._metric import ONLINE_ERROR, WORSE_THAN_ALONE_RATIO, get_online_error_alone
+from dmtl.results._metric import ALONE_ONLINE_ERROR, ONLINE_ERROR, WORSE_THAN_ALONE_RATIO, get_online_error_alone
 from dmtl.results.report.formatting import format_number, name_metric
 
 __all__ = ["Threat", "judge_attack", "list_influences"]
@@ -132,7 +132,8 @@ def _describe_lost_gain(
     for rank, influence in influences.items():
         reported = influence.as_reported()
         baseline = baselines.get(rank, {})
-        alone = get_online_error_alone(baseline, reported.test_rows) if metric == ONLINE_ERROR else baseline.get(metric)
+        stream = {"online_rows": influence.test_rows, ALONE_ONLINE_ERROR: influence.alone_online_error}
+        alone = get_online_error_alone(baseline, stream.get) if metric == ONLINE_ERROR else baseline.get(metric)
         if isinstance(alone, float) and reported.metric == metric:
             errors.append((reported.error, reported.silent_error, alone))
     if not errors:

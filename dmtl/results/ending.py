@@ -335,7 +335,7 @@ def _compare_online_errors(
     alone = {}
     for rank, event in events.items():
         baseline = read_baseline_metrics(first_evaluations.get(rank, {}))
-        if (error := get_online_error_alone(baseline, event.get("online_rows"))) is not None:
+        if (error := get_online_error_alone(baseline, event.get)) is not None:
             alone[rank] = error
     unit = " (MSE)" if any("test_rmse" in event for event in events.values()) else ""
     is_worse = sum(errors[rank] for rank in alone) > WORSE_THAN_ALONE_RATIO * sum(alone.values())

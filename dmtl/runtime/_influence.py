@@ -108,10 +108,11 @@ def _compare_online(
     if not rows or rows != twin_metrics["online_rows"]:
         return None
     errors = _make_finite(metrics["online_error"]), _make_finite(twin_metrics["online_error"])
+    alone = metrics.get("alone_online_error")
     if not has_classes:
-        return Influence(shift, "online_error", *errors, test_rows=rows)
+        return Influence(shift, "online_error", *errors, test_rows=rows, alone_online_error=alone)
     losses = _make_finite(metrics["online_loss"] / rows), _make_finite(twin_metrics["online_loss"] / rows)
-    return Influence(shift, "online_loss", *losses, test_rows=rows, error_rates=errors)
+    return Influence(shift, "online_loss", *losses, test_rows=rows, error_rates=errors, alone_online_error=alone)
 
 
 def _list_test_losses(node: Node, state: NodeState) -> Any:

@@ -137,8 +137,8 @@ def test_a_stream_is_judged_by_its_online_error_beside_those_of_silence_and_lear
     alone = simulate(**settings | {"algorithm": "local:best=true"}, screen="average")
     errors = [np.delete(run.history["online_error"][-1], 2) for run in (result, alone, silent)]
     table = result.summary().query("not byzantine")
-    np.testing.assert_allclose([table.online_error, table.online_alone], errors[:2])
-    np.testing.assert_allclose(np.delete(result.history["online_alone"][-1], 2), errors[1])
+    np.testing.assert_allclose([table.online_error, table.alone_online_error], errors[:2])
+    np.testing.assert_allclose(np.delete(result.history["alone_online_error"][-1], 2), errors[1])
     error, alone_error, silent_error = (format_number(values.mean()) for values in errors)
     assert re.search(f"online error.*: {error}; {alone_error} alone.*; {silent_error} with", repr(result))
     assert f"mean online error is {error}, and {silent_error} with" in result.defence.sentence
@@ -146,3 +146,13 @@ def test_a_stream_is_judged_by_its_online_error_beside_those_of_silence_and_lear
     assert comparison in " ".join(commands.dmtl("report", str(tmp_path)).stdout.split())
     longer = commands.dmtl("run", f"--resume={tmp_path}", "--rounds=6").stderr
     assert f"{alone_error} alone" not in re.search("online error.*", longer)[0], "that baseline has seen fewer rows"
+
+
+def test_auto_keeps_its_own_record_of_learning_alone_on_a_longer_stream(tmp_path):
+    settings = {"algorithm": "auto", "stream": 1, "attack": "nan"}
+    simulate(**settings, rounds=2, out=str(tmp_path))
+    whole = simulate(**settings, rounds=3)
+    errors = np.delete(whole.history["alone_online_error"][1:], 2, axis=1).mean(axis=1)
+    assert np.isfinite(errors).all()
+    assert f"; {format_number(errors[-1])} alone" in commands.dmtl("run", f"--resume={tmp_path}", "--rounds=3").stderr
+    assert dmtl.load(tmp_path).defence.outcome == whole.defence.outcome

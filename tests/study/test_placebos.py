@@ -47,7 +47,7 @@ def list_means(options: str, folder, capsys) -> list[float]:
 
 @pytest.fixture(autouse=True)
 def _draw_nothing(monkeypatch):
-    monkeypatch.setattr("dmtl.study._outputs.write_table_figure", lambda *_: None)
+    monkeypatch.setattr("dmtl.study._outputs.write_table_figure", lambda *_, **__: None)
 
 
 @pytest.mark.parametrize("axis", PLACEBOS)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from math import ceil
 
+from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.algorithms.common.solvers import is_accelerated, is_asynchronous
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._needs import Sharing
@@ -21,6 +22,7 @@ from dmtl.experiment._checked_run import (
     count_tuning_rounds,
     get_decision_log,
 )
+from dmtl.experiment._defence.powerless import find_first_attack_round
 from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment._planner.images import is_cnn
 from dmtl.experiment._planner.situation import RunFacts
@@ -38,7 +40,7 @@ from dmtl.legacy._unrecorded_plans import is_possibly_from_auto
 from dmtl.network.conditions import DEFAULT_ROUND_SECONDS, Conditions
 from dmtl.network.topology import Topology
 
-__all__ = ["agree_on_rounds", "decide_relay_rounds", "decide_rounds"]
+__all__ = ["agree_on_rounds", "decide_relay_rounds", "decide_rounds", "warn_of_late_faults"]
 
 EXTRA_ROUNDS_PER_RANK = 200
 """The extra rounds per rank for a method with exact averages, each of which may take a round per rank."""
@@ -108,6 +110,22 @@ def agree_on_rounds(plan: Plan, facts: RunFacts) -> Plan:
             reason = f"the trials of --tune take {tuning_rounds} rounds, and the final run takes {training_rounds}."
         log = log.decide("rounds", tuning_rounds + training_rounds, reason, revises=True)
     return apply_decisions(plan, log, last_third=tuning_rounds + 2 * training_rounds // 3)
+
+
+def warn_of_late_faults(plan: Plan) -> list[str]:
+    """Return a warning for each attack, split and join that lies after the last round of a method with messages."""
+    rounds = plan.config.rounds
+    faults = [
+        (Kind.OTHER if group.poison else Kind.POWERLESS, "the attack begins", find_first_attack_round(group.attack))
+        for group in plan.config.byzantine
+    ]
+    faults += [(Kind.OTHER, "the split begins", split.first) for split in plan.conditions.splits]
+    faults += [(Kind.OTHER, f"rank {rank} joins", round) for rank, round in plan.conditions.joins.items()]
+    return [
+        tag_sentence(kind, f"{event} in round {round}, but the last round is {rounds - 1}. Give an earlier round.")
+        for kind, event, round in dict.fromkeys(faults)
+        if round >= rounds > 0 and plan.method._sharing.has_messages
+    ]
 
 
 def _find_fixed_length(config: Config, method: Method, facts: RunFacts, expects_attack: bool) -> tuple[int, str] | None:

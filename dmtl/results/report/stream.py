@@ -25,7 +25,7 @@ def summarise_stream(run: Run) -> Online | None:
     best_losses = compute_hindsight_losses(run, rows)
     errors = {rank.rank: value for rank in ranks if (value := rank.get_last("online_error")) is not None}
     worst_rank = max(errors, key=lambda rank: (np.isnan(errors[rank]), errors[rank]), default=None)
-    baselines = {rank.rank: get_online_error_alone(rank.alone, rank.get_last("online_rows")) for rank in ranks}
+    baselines = {rank.rank: get_online_error_alone(rank.alone, rank.get_last) for rank in ranks}
     alone_errors = {rank: error for rank, error in baselines.items() if error is not None and rank in errors}
     return Online(
         rows=sum(rows.values()),
