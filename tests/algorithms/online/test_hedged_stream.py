@@ -214,5 +214,5 @@ def test_an_unscaled_timestamp_does_not_break_the_filters():
 
 def test_the_history_of_auto_has_learning_alone_in_every_row():
     settings = {"data": "exam", "tasks": "0-3", "stream": 1, "rounds": 6, "every": 2, "baseline": False}
-    hedged, alone = (dmtl.simulate("ring", algorithm=method, **settings).history for method in ("auto", ALONE))
+    hedged, alone = (dmtl.simulate("complete", algorithm=method, **settings).history for method in ("auto", ALONE))
     np.testing.assert_allclose(hedged["alone_online_error"], alone["online_error"])
