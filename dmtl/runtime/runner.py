@@ -304,7 +304,9 @@ class Runner:
             self.note("timeline", **timeline)
         if is_finished:
             if self._finish_models() or self._deaths.halt_reason:
-                self._evaluate(self.states, is_last=True)
+                # An evaluation has one round, and asynchronous ranks are in different ones.
+                for states in ([state] for state in self.states) if self.plan.config.asynchronous else [self.states]:
+                    self._evaluate(states, is_last=True)
             self._deaths.report(self, self.states)
             if self.plan.config.seconds and reason != "death":
                 from dmtl.runtime._time_limit import report_time_limit  # Other runs need not load it.
