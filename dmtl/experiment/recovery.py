@@ -21,7 +21,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms import wrappers
-from dmtl.algorithms.consensus.census import Census, compute_link_capacity
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.coupled.local import Local
 from dmtl.core.errors import DmtlError
@@ -72,6 +71,8 @@ def choose_failure_handling(plan: Plan, node: Node) -> Handling:
     name = repr(config.algorithm["name"])
     if recovery is Recovery.STOPS:
         return Handling(stops=True, obstacle=f"{name} cannot start again with these settings")
+    from dmtl.algorithms.consensus.census import compute_link_capacity  # Most runs never regroup.
+
     obstacles = {
         "with Byzantine ranks": plan.byzantine,
         "with a screen": not plan.screen.linear,
@@ -100,6 +101,8 @@ def enable_regrouping(plan: Plan, nodes: Sequence[Node]) -> None:
 
 def count_rounds_for_rejoin(plan: Plan, round: int) -> int:
     """Return the total rounds that a run needs to regroup and catch up, if a rank rejoins in ``round``."""
+    from dmtl.algorithms.consensus.census import Census
+
     return (
         Census.begin(round, round).compute_end_round(plan.info.diameter, 1)
         + 1

@@ -35,7 +35,6 @@ from dmtl.core.node import Node
 from dmtl.experiment._defence.twin_plan import is_twin_needed
 from dmtl.experiment.plan import Plan
 from dmtl.results._sites import Site, find_gaps, name_sites
-from dmtl.results.earlier.corrections import describe_correction
 from dmtl.runtime._node_batches import get_round, start_nodes
 from dmtl.runtime._screen_watch import ScreenWatch
 from dmtl.runtime._silence import break_silence
@@ -240,8 +239,11 @@ class Runner:
 
     def _report_plan_notes(self) -> None:
         """Pass the plan's notes and warnings about the data and the settings to the observers."""
-        if self.backend.first and (correction_warning := describe_correction(self.plan)):
-            self.notify(correction_warning, warning=True, urgent=True)
+        if self.backend.first:
+            from dmtl.results.earlier.corrections import describe_correction  # Other processes need not load it.
+
+            if correction_warning := describe_correction(self.plan):
+                self.notify(correction_warning, warning=True, urgent=True)
         graph_file_note = getattr(self.plan.topology.given, "graph", {}).get("as_read")
         for note in filter(None, [graph_file_note, *self.plan.pool.notes[:-1], describe_target(self.plan)]):
             self.notify(note)

@@ -14,11 +14,12 @@ does not use a screen. A study sets the budget in these cases too.
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Any, cast
 
-from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._decision import Notice
 from dmtl.core.errors import ConfigError
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Method, Needs
 from dmtl.experiment._defence.bounds import count_byzantine_neighbours
 from dmtl.experiment._planner.decisions import DecisionLog
@@ -121,8 +122,8 @@ def find_screened_needs(method: Method, info: GraphInfo) -> Needs:
 
 def bind_screened(method: Method, info: GraphInfo) -> Method:
     """Return a method with the defaults that it has under a screen, bound to the graph unless that is directed."""
-    if isinstance(method, BoundedForce):
-        method = method.defended(True, 0)
+    if is_instance_of(method, "dmtl.algorithms.common.forces:BoundedForce"):
+        method = cast(Any, method).defended(True, 0)
     if not info.topology.directed:
         method = method._bind_to_graph(info)
     return method

@@ -23,7 +23,6 @@ from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.specs import make_from_spec
 from dmtl.experiment.termination import GAP, parse_stop
-from dmtl.experiment.tuning import DEFAULT_HELD_OUT as TUNED_ON
 from dmtl.experiment.wrappers import apply_wrappers
 from dmtl.formats.table import FIRST_FORMAT_WITH_HEEDED_SETTINGS
 
@@ -59,7 +58,9 @@ def decide_held_out(log: DecisionLog, method: Method, screen: Screen, facts: Run
     elif method.holds_out:
         return log.decide("held_out", HELD_OUT, f"{config.algorithm['name']!r} judges models on held-out rows.")
     if config.tune and (log.config.tune_folds or 1) == 1:
-        return log.decide("held_out", TUNED_ON, "--tune compares its trials on held-out rows.")
+        from dmtl.experiment.tuning import DEFAULT_HELD_OUT  # Other runs need not load it.
+
+        return log.decide("held_out", DEFAULT_HELD_OUT, "--tune compares its trials on held-out rows.")
     return log
 
 

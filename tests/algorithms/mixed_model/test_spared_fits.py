@@ -105,3 +105,6 @@ def test_forgeries_that_have_lost_their_harm_or_a_colluder_are_searched_again():
     for change in ({"harm": 1.2 * choice.harm}, {"harm": 0.0}, {"by_rank": {0: choice.by_rank[0]}}):
         new_choice = rehearsal.choose_forgeries(conduct, 0, choice._replace(**change))
         assert (new_choice.harm, list(new_choice.by_rank)) == (choice.harm, [0, 1])
+    faded_choice = choice._replace(harm=2 * choice.harm)
+    idle_conduct = Conduct(lambda *_: {}, "drop")
+    assert rehearsal.choose_forgeries(idle_conduct, 0, faded_choice) is faded_choice  # It still beats this search.
