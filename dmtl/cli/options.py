@@ -65,8 +65,8 @@ class Sectioned(click.Command):
             return super().parse_args(ctx, replace_option_synonyms(args, valid_flags))
         except click.NoSuchOption as error:
             if error.option_name.startswith("--async") and "--transport" in valid_flags:
-                error.message += " Give --transport async under mpirun, or else --transport simulated-async."
-                error.possibilities = None
+                advice = "Give --transport async under mpirun, or else --transport simulated-async."
+                raise click.NoSuchOption(error.option_name, f"{error.message.rstrip('.')}. {advice}", ctx=ctx) from None
             raise
 
     def invoke(self, ctx: click.Context) -> Any:
