@@ -32,7 +32,6 @@ from dmtl.data.partition import MoreTasksError
 from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_decision_log
 from dmtl.experiment._defence.budget import decide_budgets
 from dmtl.experiment._defence.choice import decide_screen
-from dmtl.experiment._defence.powerless import warn_of_late_faults
 from dmtl.experiment._defence.precedence import decide_screened_form
 from dmtl.experiment._own_components import explain_stale_inboxes
 from dmtl.experiment._planner.decisions import DecisionLog, has_auto_screen, list_reasons, name_method_and_screen
@@ -42,7 +41,7 @@ from dmtl.experiment._planner.exact_local import decide_exact_local
 from dmtl.experiment._planner.images import decide_step_size
 from dmtl.experiment._planner.inferences import decide_attack, list_explanations
 from dmtl.experiment._planner.personalising import can_personalise, decide_personalising
-from dmtl.experiment._planner.rounds import agree_on_rounds, decide_rounds
+from dmtl.experiment._planner.rounds import agree_on_rounds, decide_rounds, warn_of_late_faults
 from dmtl.experiment._planner.scales import decide_scales
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment._planner.strength import decide_strength
