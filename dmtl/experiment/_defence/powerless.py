@@ -1,4 +1,4 @@
-"""Attacks that have no way to act on a method, and faults that come too late, so that a run with them tests nothing.
+"""Attacks that have no way to act on a method or begin too late, so that a run with them tests no defence.
 
 If a method signs its models or seals its summaries, receivers discard an altered message, which then acts as silence.
 """
@@ -6,7 +6,7 @@ If a method signs its models or seals its summaries, receivers discard an altere
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.attacks.silent import Silent
@@ -15,10 +15,7 @@ from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Method
 from dmtl.experiment.stages.network import Byzantine
 
-if TYPE_CHECKING:
-    from dmtl.experiment._checked_run import Plan
-
-__all__ = ["find_first_attack_round", "find_powerless_attackers", "warn_of_late_faults", "warn_of_powerless_attacks"]
+__all__ = ["find_first_attack_round", "find_powerless_attackers", "warn_of_powerless_attacks"]
 
 _FORGE = "dmtl.attacks.forge:Forge"
 _REMEDIES = {Sharing.SEALED_SUMMARIES: "'forge' or a dmtl.SummaryAttack", Sharing.SIGNED_MODELS: "'forge'"}
@@ -62,19 +59,3 @@ def find_first_attack_round(attack: Any) -> int:
         return 0
     first_round = attack.get("t0") if attack.get("name") == "sleeper" else 0
     return max(first_round if isinstance(first_round, int) else 0, find_first_attack_round(attack.get("inner")))
-
-
-def warn_of_late_faults(plan: Plan) -> list[str]:
-    """Return a warning for each attack, split and join that lies after the last round of a method with messages."""
-    rounds = plan.config.rounds
-    faults = [
-        (Kind.OTHER if group.poison else Kind.POWERLESS, "the attack begins", find_first_attack_round(group.attack))
-        for group in plan.config.byzantine
-    ]
-    faults += [(Kind.OTHER, "the split begins", split.first) for split in plan.conditions.splits]
-    faults += [(Kind.OTHER, f"rank {rank} joins", round) for rank, round in plan.conditions.joins.items()]
-    return [
-        tag_sentence(kind, f"{event} in round {round}, but the last round is {rounds - 1}. Give an earlier round.")
-        for kind, event, round in dict.fromkeys(faults)
-        if round >= rounds > 0 and plan.method._sharing.has_messages
-    ]
