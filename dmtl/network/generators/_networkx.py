@@ -69,9 +69,7 @@ class Networkx(GraphGenerator):
         for key, text in self.keywords:
             if key not in parameters:
                 raise make_unknown_name_error(f"keyword of topology {title!r}:", key, parameters)
-            if isinstance(parameters[key].default, bool) and "'" in repr(
-                _parse_value(text)
-            ):  # Any text counts as true.
+            if _is_unknown_truth_word(self.generator, key, text):
                 raise ConfigError(f"topology {title!r} has {key}={text}, which is no truth value. Write true or false.")
         omitted_keys = parameters.keys() - dict(self.keywords)
         if missing_keys := sorted(
@@ -85,8 +83,18 @@ class Networkx(GraphGenerator):
 def misread_keywords(generator: Networkx) -> Networkx:
     """Return the generator as format 13 read it, which understood no word for false but a single 'false'."""
     pattern = rf"(?i)(?!false$).*\b({_CONSTANTS['False']})\b"
-    keywords = tuple((key, "true" if re.match(pattern, text) else text) for key, text in generator.keywords)
+    keywords = tuple(
+        (key, "true" if re.match(pattern, text) or _is_unknown_truth_word(generator.generator, key, text) else text)
+        for key, text in generator.keywords
+    )
     return generator if keywords == generator.keywords else Networkx(generator.generator, keywords)
+
+
+def _is_unknown_truth_word(name: str, key: str, text: str) -> bool:
+    """Return whether a generator would get a string, which counts as true, in place of a truth value."""
+    function = list_generators().get(name)
+    parameter = inspect.signature(function).parameters.get(key) if function else None
+    return parameter is not None and isinstance(parameter.default, bool) and "'" in repr(_parse_value(text))
 
 
 def suggest_generator(name: str) -> str:
