@@ -26,8 +26,8 @@ def make_plan(ranks=12, **settings):
 def test_the_warning_names_the_ranks_that_are_cut_off_and_a_graph_of_the_same_degree_that_holds():
     faults = {"byzantine": [4, 5], "attack": "alie"}
     (warning,) = warn_of_cuts(make_plan(10, topology=nx.barbell_graph(5, 0), **faults))
-    assert "honest ranks 6, 7, 8, 9 can" in warning
-    recommended = re.search(r"topology (\S+), with the same degree", warning)[1]
+    assert "honest ranks 6, 7, 8, 9. Try the topology random-regular:d=4." in warning
+    recommended = re.search(r"topology (\S+)\.$", warning)[1]
     graph = make_plan(10, topology=recommended, **faults).topology.graph
     assert nx.is_connected(graph.subgraph(set(graph) - {4, 5}))
     assert nx.node_connectivity(graph) > 2
@@ -79,7 +79,7 @@ def test_honest_tasks_that_were_cut_off_are_not_flagged_and_count_in_the_error()
     assert [task.name for task in summary.flagged] == ["0", "3"]
     assert summary.validation.tasks == 8
     said = " ".join(str(warning.message) for warning in caught)
-    assert "cut the graph: honest ranks 1, 2 can" in said
+    assert "cut the graph, isolating honest ranks 1, 2." in said
     assert "tasks '1', '2' were cut off" in said
 
 

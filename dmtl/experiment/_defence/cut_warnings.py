@@ -37,10 +37,8 @@ def warn_of_cuts(plan: Plan, is_check: bool = False) -> list[str]:
     If the Byzantine ranks are known, only ``dmtl check``, with ``is_check``, names others that could cut the graph.
     """
     if cut_off_ranks := find_cut_off_ranks(plan):
-        return [
-            f"the Byzantine ranks cut the graph: honest {_format_ranks(cut_off_ranks)} can reach the largest group "
-            f"only through them. {_recommend_graph(plan, plan.byzantine)}"
-        ]
+        advice = _recommend_graph(plan, plan.byzantine)
+        return [f"the Byzantine ranks cut the graph, isolating honest {_format_ranks(cut_off_ranks)}. {advice}"]
     links = plan.topology.mixing.links
     topology_name = plan.config.topology["name"]
     expects_attack = is_check if plan.byzantine else not plan.screen.linear
@@ -78,10 +76,5 @@ def _recommend_graph(plan: Plan, removed_ranks: Collection[int]) -> str:
                     continue
         except ConfigError:
             continue
-        verb_phrase = "stays" if size <= _MAX_TESTED_RANKS else "very likely stays"
-        degree_phrase = "the same degree" if degree == mean_degree else f"degree {degree} instead of {mean_degree}"
-        return (
-            f"The topology random-regular:d={degree}, with {degree_phrase}, {verb_phrase} connected without "
-            f"these ranks."
-        )
+        return f"Try the topology random-regular:d={degree}."
     return "The topology 'complete' cannot be cut."

@@ -152,12 +152,12 @@ def _assess_method(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
             and plan.byzantine
             and len(find_connected_parts(plan.topology.mixing.links, plan.byzantine)) > 1
         ):
-            return Guarantee(weakness=f"in a part of the cut graph, {residual_defence}")
+            return Guarantee(weakness="the graph is cut")
         return Guarantee(claim.describe())
     if not attacker_counts:
         return Guarantee(NO_INFLUENCE.describe())
     if not (limit := plan.method._force_limit):
-        return _deny_guarantee(f"{name!r} states no bound over a run")
+        return _deny_guarantee(f"{name!r} has a defence, but no bound")
     if plan.config.tune:
         return _deny_guarantee(f"--tune may change the settings on which the bound of {name!r} rests")
     if not limit.force(np.ones(1)):
