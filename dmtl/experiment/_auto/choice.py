@@ -212,7 +212,7 @@ def _find_obstacle_in_settings(auto: Auto, config: Config, is_directed: bool) ->
         has_bayes_settings = bool(config.algorithm.keys() & {"", "directions", "folds"})
     is_plain_network = not (is_directed or config.time_varying or config.asynchronous)
     first_format = FIRST_FORMAT_WITH_SUMMARIES if is_plain_network else FIRST_FORMAT_WITH_ANY_NETWORK
-    needs_gossip = config.tune or config.private or config.personalise or auto.step_size is not None
+    needs_gossip = config.tune or config.private or config.personalise or config.start_from
     obstacles = {
         "summaries=false keeps summaries at their sites": not auto.summaries,
         "directions and folds are settings of 'empirical-bayes'": has_bayes_settings,
@@ -220,7 +220,7 @@ def _find_obstacle_in_settings(auto: Auto, config: Config, is_directed: bool) ->
         "a screen of messages was given": config.screen not in ([{"name": "average"}], [{"name": "auto"}]),
         "sealed summaries cannot be compressed": config.compressor,
         "--stop watches models round by round": config.stop,
-        "the mixed model takes no --tune, --personalise or step size": is_directed and needs_gossip,
+        "the mixed model takes no --tune, --personalise or --start-from": is_directed and needs_gossip,
         "ranks may join at any time": "@any" in config.join,
     }
     return next((clause for clause, is_present in obstacles.items() if is_present), "")
