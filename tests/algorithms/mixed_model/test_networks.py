@@ -69,6 +69,20 @@ def test_the_network_changes_no_bit(settings, inbox_bytes, monkeypatch):
     assert np.array_equal(run(loss=loss, **settings).models, fit_on_perfect_links(loss))
 
 
+def test_a_neighbour_that_reads_every_tenth_message_gets_all_ten_records(monkeypatch):
+    monkeypatch.setattr(schedule, "INBOX_BYTES", 1)
+    nodes = dmtl.plan(dmtl.load({"algorithm": "auto", "ranks": 10} | ASYNC)).nodes(range(10))
+    state, *other_states = (node.start().model for node in nodes)
+    state = state._replace(store=state.store.add(other.store.records[0] for other in other_states), sent=10)
+    views = (nodes[0].view._replace(round=round) for round in range(0, 1000, 10))
+    assert len({nodes[0].algorithm.send(state, view).tobytes() for view in views}) == 10
+
+
+def test_on_a_directed_cycle_no_rank_ends_before_it_can_know_that_its_target_is_done():
+    result = run(ONE_WAY, loss="least-squares", **ASYNC)
+    assert min(state.view.round for state in result.states) >= 2 * nx.diameter(ONE_WAY)
+
+
 def test_the_rounds_suffice_for_links_that_are_rarely_active():
     result = run(loss="least-squares", time_varying="activation:p=0.03")
     assert np.array_equal(result.models, fit_on_perfect_links("least-squares"))
