@@ -50,7 +50,7 @@ def plan_local(local: Local, draft: Draft) -> Plan:
     if local.best and draft.config.stream:
         from dmtl.experiment._planner.streams import check_stream_tasks  # Other runs need not load it.
 
-        check_stream_tasks("local:best=true", draft, "local:step_size=0.1/sqrt(t)")
+        draft = check_stream_tasks("local:best=true", draft, "local:step_size=0.1/sqrt(t)")
     if local.best and (is_neural_network or loss == "hinge"):
         raise CompatibilityError("'local' has best=true, which is not for networks or hinge. Leave it out.")
     if is_neural_network and local == Local() and not draft.config.stream:

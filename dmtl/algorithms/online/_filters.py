@@ -35,6 +35,8 @@ _INTERCEPT_VARIANCES = np.array([1000, 10, 3, 2, 0.05, 30, 4, 2])
 """The fifth filter holds its intercept near the centre too, which suits tasks that are nearly equal."""
 _MEMORY = 30
 """The number of rows over which the recent squared error is averaged."""
+_NOISE_MARGIN = 10
+"""The noise is at most this multiple of the latest squared errors, so that one huge error freezes no weights."""
 _CLASS_RADIUS = 2.0
 """The largest change that another centre may make to the log odds of two classes."""
 
@@ -77,9 +79,10 @@ class Filters(NamedTuple):
     """(s, e, q, c) The means m. For classes they differ between the centres, by the points of expansion."""
     weights: Mat
     """(s, e) The weights of the filters."""
-    recent_error: float
+    recent_error: float = 0.0
     """For least squares, the moving average of the first centre's squared errors, which starts at 0."""
-    rows: int
+    max_noise: float = 0.0
+    rows: int = 0
 
     @classmethod
     def start(cls, centres: Block, has_intercept: bool) -> Filters:
@@ -89,9 +92,7 @@ class Filters(NamedTuple):
         if has_intercept:
             priors[:, -1] = _INTERCEPT_VARIANCES
         weights = np.full((count, len(priors)), 1 / len(priors))
-        return cls(
-            priors, priors[:, None] * np.eye(columns), np.zeros((*weights.shape, columns, scores)), weights, 0.0, 0
-        )
+        return cls(priors, priors[:, None] * np.eye(columns), np.zeros((*weights.shape, columns, scores)), weights)
 
     def fit(self, centres: Block) -> Block:
         """Return the model (s, q, c) for each of the ``centres`` (s, q, c)."""
@@ -124,9 +125,13 @@ class Filters(NamedTuple):
         predictions = self.weights[:, None] @ scores
         losses = rows.compute_losses(scores, y)
         recent_error = self.recent_error
+        max_noise = self.max_noise
         if rows.is_squared:
-            recent_error = recent_error + (number(np.square(predictions[0, 0, 0] - y[0])) - recent_error) / _MEMORY
-            losses = losses * ((1 - each(pow, 1 - 1 / _MEMORY, self.rows + 1)) / (recent_error + TINY))
+            error = number(np.square(predictions[0, 0, 0] - y[0]))
+            recent_error = recent_error + (error - recent_error) / _MEMORY
+            max_noise = (max_noise + _NOISE_MARGIN * error) / 2
+            noise = np.minimum(recent_error / (1 - each(pow, 1 - 1 / _MEMORY, self.rows + 1)), max_noise)
+            losses = losses / (noise + TINY)
             curvature = 1.0
             residuals = y - own_scores
         else:
@@ -150,7 +155,7 @@ class Filters(NamedTuple):
         # A margin for rounding errors keeps P positive definite, even if a feature is as large as a timestamp.
         margin = 4 * len(x) * np.finfo(float).eps * self.covariances.reshape(len(kept), -1)[:, :: len(x) + 1]
         covariances.reshape(len(kept), -1)[:, :: len(x) + 1] += _FORGETTING[:, None] * self.priors + margin
-        return Filters(self.priors, covariances, means, weights, recent_error, self.rows + 1)
+        return Filters(self.priors, covariances, means, weights, recent_error, max_noise, self.rows + 1)
 
 
 def _log_sum_exp(scores: Block) -> Block:

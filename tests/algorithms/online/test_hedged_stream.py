@@ -216,3 +216,18 @@ def test_the_history_of_auto_has_learning_alone_in_every_row():
     settings = {"data": "exam", "tasks": "0-3", "stream": 1, "rounds": 6, "every": 2, "baseline": False}
     hedged, alone = (dmtl.simulate("complete", algorithm=method, **settings).history for method in ("auto", ALONE))
     np.testing.assert_allclose(hedged["alone_online_error"], alone["online_error"])
+
+
+def test_a_distant_level_costs_only_the_first_rows():
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(70, 5))
+    last = follow(AloneOnStream(best=True), build_task(x, 500 + x.sum(axis=1) + rng.normal(size=70)))[-1]
+    assert np.linalg.norm(last.x - [1, 1, 1, 1, 1, 500]) < 0.7
+
+
+@pytest.mark.parametrize("method", ["auto", ALONE])
+@pytest.mark.parametrize("target", ["y", "position"])
+def test_sorted_targets_get_a_warning(method, target, tmp_path):
+    settings = write_table(tmp_path / "rows.csv")
+    settings["data"] = settings["data"].replace("target=y", f"target={target}")
+    assert any("sorted" in warning for warning in make_plan(method, **settings).warnings) == (target == "position")
