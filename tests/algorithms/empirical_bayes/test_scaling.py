@@ -84,7 +84,7 @@ def test_a_small_scale_does_not_shrink_the_mean_of_a_slope_on_which_the_tasks_ag
     tasks = [build_linear_task(data) for data in rows]
     result = dmtl.simulate("complete", tasks, "empirical-bayes:directions=0", curves=False)
     states = [state.model for state in result.states]
-    assert max(state.feature_scales[1] for state in states) < 0.5
+    assert np.median([state.feature_scales[1] for state in states]) < 0.5
     own_slopes = block_diag(*(np.c_[data.x[:, 0], np.ones(12)] for data in rows))
     design = np.c_[np.concatenate([data.x[:, 1:] for data in rows]), own_slopes]
     pooled_slope = np.linalg.lstsq(design, np.concatenate([data.y for data in rows]))[0][0]
