@@ -31,11 +31,11 @@ def find_powerless_attackers(method: Method, byzantine: Mapping[int, Byzantine])
         if sharing is Sharing.NOTHING or (sharing is Sharing.ROWS and not poison):
             reasons[rank] = "no messages are sent"
         elif attack and has_summaries and not attack._conduct_with_summaries():
-            reasons[rank] = "summaries are sealed, so an attack on messages is only silence"
+            reasons[rank] = "summaries are sealed, so an attack on messages is at most silence"
         elif attack and not (poison or has_summaries or attack._alters_messages):
             reasons[rank] = "the attack forges summaries, and this method sends none"
         elif attack and attack._alters_messages and is_signed and not is_instance_of(attack, _FORGE):
-            reasons[rank] = "models are signed, so an attack on messages is only silence"
+            reasons[rank] = "models are signed, so an attack on messages is at most silence"
     return reasons
 
 
