@@ -45,7 +45,7 @@ PUBLISHED = {
 
 
 def draw_tasks(name: str, seed: int) -> list[Any]:
-    """Return standardised tasks. Their rows are shuffled, because some files are sorted by class."""
+    """Return standardised tasks with shuffled rows, so that the test rows resemble those of the stream."""
     pool = dmtl.plan(dmtl.load({"data": name, "algorithm": "local"})).pool
     rng = np.random.default_rng(seed)
     chosen = rng.choice(np.flatnonzero(np.bincount(pool.task) >= ROWS + TEST_ROWS), TASKS, replace=False)
@@ -143,6 +143,11 @@ def measure(name: str, seed: int, methods: Sequence[str]) -> dict[str, float]:
                 score(tasks, [surround(task, threshold) for task in tasks[:HONEST]]) for threshold in (0, 0.1, 0.4, 0.9)
             ],
         }
+        # Two attackers dictate most plain averages, and strike when no row is left to refute them.
+        ambush = f"sleeper:t0={ROWS - 1},inner=(sign-flip:scale=100)"
+        runs["`auto --screen average`, attacked at the end"] = [
+            run("auto", screen="average", byzantine=[*range(HONEST, TASKS)], attack=ambush)
+        ]
         for label, errors in runs.items():
             ratios[label], ratios[f"{label}: final model"] = np.max(errors, axis=0) / alone
     if "river" in methods and find_spec("river"):

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from dmtl.algorithms._mixed_model.method import Auto
 from dmtl.algorithms.online._hedged_stream import HedgedStream
-from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.experiment._checked_run import Plan
 from dmtl.experiment._planner.draft import Draft
@@ -26,5 +25,5 @@ def plan_stream(auto: Auto, draft: Draft) -> Plan | None:
         )
     if not is_stated(draft.settings.request, "screen"):
         reason = "'auto' takes the median of the neighbours' models; 'hedged-stream' by itself takes their average."
-        draft = draft._replace(settings=draft.settings.decide("screen", [{"name": "median"}], reason, Notice.LOG))
+        draft = draft._replace(settings=draft.settings.decide("screen", [{"name": "median"}], reason))
     return plan_hedged_stream(HedgedStream(), draft)
