@@ -39,6 +39,7 @@ PAGES = {
     "accuracy": {
         "against-lme4": "accuracy/against_lme4.py",
         "published-methods": "accuracy/published_methods.py",
+        "streams": "accuracy/streams.py",
         "certified": 'effects/certified.py --draws 40 --sites 10 20 100 --lies "shift 3" "shift 2, wide column"',
     },
 }
