@@ -54,6 +54,13 @@ _DEFAULTS = {"screen": "average", "weights": "auto", "dtype": "float64", "stop":
 """
 
 
+class _DefaultName(str):
+    """A default that can be told from the same name given by the caller."""
+
+
+_AVERAGE = _DefaultName("average")
+
+
 @dataclass(frozen=True, repr=False)
 class Result:
     """The outcome of `simulate`, which prints as the last lines of ``dmtl run``.
@@ -209,7 +216,7 @@ def simulate(
     tasks: Any = None,
     algorithm: Method | str | None = None,
     *,
-    screen: Screen | str = "average",
+    screen: Screen | str = _AVERAGE,
     byzantine: Mapping[Any, Attack | str] | Iterable[Any] | float | str | None = None,
     attack: Attack | str | None = None,
     rounds: int = 0,
@@ -251,6 +258,7 @@ def simulate(
         The learning method, which must be given.
     screen : Screen or str, default="average"
         The rule that aggregates the neighbours' messages. The plain average has no defence against Byzantine ranks.
+        On a stream, ``"auto"`` takes the median unless a screen is given.
     byzantine : mapping of int to Attack or str, iterable of int, int, float or str, optional
         The Byzantine ranks: a mapping from ranks to their attacks, a list of ranks, or a number or share of ranks to
         draw at random, such as ``2``, ``0.2`` or ``"20%"``. ``"20%@hubs"`` takes those with the most neighbours, and
@@ -369,7 +377,7 @@ def simulate(
     settings: dict[str, Any] = {
         "topology": graph,
         "algorithm": algorithm,
-        "screen": screen,
+        "screen": "average" if screen is _AVERAGE else screen,
         "byzantine": byzantine,
         "attack": attack,
         "weights": weights,
@@ -390,6 +398,8 @@ def simulate(
         # The planner must know which settings the caller has not stated.
         arguments = {key: value for key, value in settings.items() if not _is_default(key, value)}
         arguments |= {"task": loss, "test": test, "target": target, "task_column": task}
+        if options.get("stream") and screen is not _AVERAGE:  # 'auto' replaces only an unstated average.
+            arguments["screen"] = screen
         return _simulate_data(build_experiment_settings(data, tasks, arguments, options), curves)
     if tasks is None:
         raise ConfigError("simulate has no rows. Give data='produc', a data frame, or tasks=[(X0, y0), (X1, y1), ...].")

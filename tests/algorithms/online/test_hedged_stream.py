@@ -155,6 +155,14 @@ def test_a_screen_sees_only_the_latest_rows_that_have_been_predicted():
     np.testing.assert_array_equal(task.parts.train.y, nodes[0].task.parts.train.y[20:120])
 
 
+def test_a_simulation_takes_the_average_if_it_is_named():
+    def simulate(algorithm, **screen):
+        return dmtl.simulate("complete", data=RUN["data"], algorithm=algorithm, stream=1, rounds=5, **screen).models
+
+    np.testing.assert_array_equal(simulate("auto", screen="average"), simulate("hedged-stream"))
+    np.testing.assert_array_equal(simulate("auto"), simulate("hedged-stream", screen="median"))
+
+
 def test_the_median_is_only_a_default():
     assert make_plan().config.screen == [{"name": "median"}]
     assert make_plan(screen="average").config.screen == [{"name": "average"}]
