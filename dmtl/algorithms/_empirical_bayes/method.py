@@ -64,6 +64,8 @@ MAX_NOISE_RATIO = 10.0
 """
 MAX_AGREED_MEAN_SCALE = 1.2
 """Honest ranks rarely agree on a larger factor of the mean, which would magnify what attackers have done to it."""
+_MAX_SOFTMAX_SHARE = 0.8
+"""The largest weight of a softmax posterior beside the local model. Its evidence favours priors that are too narrow."""
 _MAX_CACHED_NUMBERS = 2**16
 """Larger arrays of all edges, and their intermediate results, do not fit into the processor's cache."""
 _ROUNDING_SHARE = 1e-28
@@ -122,7 +124,8 @@ class EmpiricalBayes(Algorithm[State]):
     evidence and the exact loss of its rows allow. The posterior means of log a, log beta and kappa are its votes, which
     ranks gossip by a clipped mean around the median, in the first 60 rounds.
     The diagonal S gives each feature a scale. A rank takes the scales from its neighbours' local models, if the
-    evidence of its rows allows. With 'softmax' that check is weak, and the variance of the intercepts has a floor.
+    evidence of its rows allows. With 'softmax' that check is weak, the variance of the intercepts has a floor, and
+    the local model keeps at least a fifth of the weight.
 
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,000 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
@@ -497,6 +500,7 @@ def _mix_with_baseline(state: State, posterior_model: Vec, cooperation: float, t
     saved_dof = state.alone_dof - count_dof(state.spectrum)
     if len(state.spectrum.scores) > 1:  # Factorised counts are too rough to reject a posterior that fits as well.
         saved_dof = each(max, saved_dof, 0.0)
+        cooperation = each(min, cooperation, _MAX_SOFTMAX_SHARE)
     share = each(min, cooperation, choose_posterior_share(task, state.alone, posterior_model, noise_var, saved_dof))
     model: Vec = state.alone + share * (posterior_model - state.alone)
     return model

@@ -143,7 +143,7 @@ def test_degrees_of_freedom_do_not_reject_a_softmax_posterior_that_fits_better()
     task, state = run_with_one_useful_feature(1, classes=3)
     model = state.spectrum.at
     state = state._replace(alone=0.9 * model, alone_dof=-100.0)
-    np.testing.assert_allclose(method._mix_with_baseline(state, model, 1.0, task), model)
+    np.testing.assert_allclose(method._mix_with_baseline(state, model, 1.0, task), 0.8 * model + 0.2 * state.alone)
 
 
 @pytest.mark.parametrize(("features", "convert"), [(8, np.asarray), (205, np.asarray), (205, sparse.csr_array)])
