@@ -16,6 +16,7 @@ PAGES = {
         "empirical-bayes": "robustness/empirical_bayes.py",
         "learnt-strength": "robustness/learnt_strength.py",
         "feature-scales": "robustness/feature_scales.py",
+        "compression": "robustness/compression.py",
         "demonstration": "figures/demonstration.py --out docs/images/demonstration.png",
     },
     "guarantees": {
