@@ -38,6 +38,7 @@ from tests.releases.store import (
     RUNS,
     SITES,
     STORED,
+    STREAM_RUNS,
     STUDY,
     TRUSTING_RUNS,
     models,
@@ -123,6 +124,7 @@ def test_every_release_has_all_runs():
     assert set(known("0.10.0")["runs"]) == set(known("0.9.0")["runs"]) == set(known("0.8.0")["runs"])
     assert set(known("0.11.0")["runs"]) == {*known("0.10.0")["runs"], *LEARNT_RUNS}
     assert set(known("0.13.0")["runs"]) == set(known("0.12.0")["runs"]) == set(known("0.11.0")["runs"])
+    assert set(known("0.14.0")["runs"]) == {*known("0.13.0")["runs"], *STREAM_RUNS}
     assert {*FITS, *FORMULAS} <= set(known("0.5.0"))
 
 
