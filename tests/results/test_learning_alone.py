@@ -104,7 +104,10 @@ def test_a_run_that_loses_names_a_setting_that_helps(method, advice, remedy):
     assert after < 0.85 * before
 
 
-@pytest.mark.parametrize("change", [{"task": "mlp"}, {"stream": 1}, {"algorithm": "local:best=true,steps=2"}])
+@pytest.mark.parametrize(
+    "change",
+    [{"task": "mlp"}, {"task": "hinge", "data": "synthetic:classes=2"}, {"algorithm": "local:best=true,steps=2"}],
+)
 def test_the_best_model_is_refused_where_there_is_none(change):
     with pytest.raises(ConfigError, match="has best=true"):
         plan(parse_config({"algorithm": "local:best=true", "ranks": 3} | change)).node(0).start()
