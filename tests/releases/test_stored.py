@@ -163,7 +163,7 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
         # In release 0.8.0 the rounding of the processor decided which rows MOCHA drew.
         tolerance = 0.01 if (release, name) == ("0.8.0", "learned-relations") else 1e-8
         if name == "auto-attacked" and release in ("0.10.0", "0.11.0", "0.12.0"):
-            assert "The prior now learns" in said[0]
+            assert "The prior now weighs" in said[0]
             tolerance = 0.02
         for folder in ("again", name):
             assert_models(folder, wanted, tolerance)
