@@ -146,15 +146,15 @@ class Filters(NamedTuple):
         weights = weights * ((1 - share) / weights.sum(axis=1, keepdims=True)) + share / len(_RIDGES)
 
         damping = 1 / (1 + curvature * np.abs(gains @ x))[:, None]
-        kept = 1 - _FORGETTING[:, None, None]
-        means = kept * (self.means + (damping * gains)[..., None] * residuals[:, :, None])
+        retention = 1 - _FORGETTING[:, None, None]
+        means = retention * (self.means + (damping * gains)[..., None] * residuals[:, :, None])
         factors = np.sqrt(curvature * damping) * gains
         covariances = -factors[..., None] * factors[:, None]
         covariances += self.covariances
-        covariances *= kept
+        covariances *= retention
         # A margin for rounding errors keeps P positive definite, even if a feature is as large as a timestamp.
-        margin = 4 * len(x) * np.finfo(float).eps * self.covariances.reshape(len(kept), -1)[:, :: len(x) + 1]
-        covariances.reshape(len(kept), -1)[:, :: len(x) + 1] += _FORGETTING[:, None] * self.priors + margin
+        margin = 4 * len(x) * np.finfo(float).eps * self.covariances.reshape(len(_RIDGES), -1)[:, :: len(x) + 1]
+        covariances.reshape(len(_RIDGES), -1)[:, :: len(x) + 1] += _FORGETTING[:, None] * self.priors + margin
         return Filters(self.priors, covariances, means, weights, recent_error, max_noise, self.rows + 1)
 
 
