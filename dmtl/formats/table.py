@@ -56,7 +56,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 14
+FORMAT = 15
 """The format that this version writes."""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """Before this format, a rank of a large mixed model kept its nearest tasks and no common sample."""
@@ -249,6 +249,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     12: {},
     13: {},
     14: {},
+    15: {},
 }
 """The value that each added setting had in all earlier formats.
 
@@ -284,5 +285,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     ),
     13: ("*.feature_scales",),
     14: (),
+    15: (),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""
