@@ -43,6 +43,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_REUSED_FORGERIES",
     "FIRST_FORMAT_WITH_REVISED_SCALES",
     "FIRST_FORMAT_WITH_SAMPLES",
+    "FIRST_FORMAT_WITH_SEALED_LIES",
     "FIRST_FORMAT_WITH_SELECTION",
     "FIRST_FORMAT_WITH_SHARED_ROWS",
     "FIRST_FORMAT_WITH_STATED_TARGETS",
@@ -156,6 +157,8 @@ FIRST_FORMAT_WITH_FAIR_STREAMS = 14
 """Before this format, an open warm-up could outlast a stream, and the open step size of 'drom' could overshoot."""
 FIRST_FORMAT_WITH_ANY_NETWORK = 14
 """Before this format, 'auto' chose the mixed model only for synchronous rounds on a fixed, undirected graph."""
+FIRST_FORMAT_WITH_SEALED_LIES = 15
+"""Before this format, an attack on models altered the bytes of sealed or signed records, which receivers discarded."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {
