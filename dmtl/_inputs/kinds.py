@@ -1,14 +1,16 @@
 """Tags for the warnings and errors on which code branches, so that their wording is free to change.
 
-A sentence is the text of one warning or error.
+A sentence is the text of one warning or error. Joining it to another string drops its tags, so that it is printed
+whole.
 """
 
 from __future__ import annotations
 
 import enum
 import re
+from typing import NamedTuple
 
-__all__ = ["BEYOND_GUARANTEE", "Kind", "find_kind", "tag_sentence"]
+__all__ = ["BEYOND_GUARANTEE", "Change", "Kind", "add_remedy", "drop_remedy", "find_kind", "get_remedy", "tag_sentence"]
 
 
 class Kind(enum.StrEnum):
@@ -59,17 +61,53 @@ _RELEASED_PATTERNS = {
 """The patterns that recognise an untagged sentence, which an earlier release has stored or a job has printed."""
 
 
+class Change(enum.IntEnum):
+    """What a remedy changes. An attacked run prints one remedy, the first in this order."""
+
+    ATTACK = enum.auto()
+    DEFENCE = enum.auto()
+    BUDGET = enum.auto()
+    METHOD = enum.auto()
+    GRAPH = enum.auto()
+    OTHER = enum.auto()
+
+
+class Remedy(NamedTuple):
+    """The advice with which a sentence ends."""
+
+    change: Change
+    text: str
+
+
 class _Marked(str):
-    """A sentence that is tagged with its kind."""
+    """A sentence that is tagged with its kind, and perhaps with its remedy."""
 
     kind: Kind
+    remedy: Remedy | None = None
 
 
-def tag_sentence(kind: Kind, sentence: str) -> str:
-    """Return a string that equals the sentence and is tagged with its kind."""
+def tag_sentence(kind: Kind, sentence: str, remedy: Remedy | None = None) -> str:
+    """Return a string that equals the sentence, and is tagged with its kind and the remedy with which it ends."""
     tagged_sentence = _Marked(sentence)
     tagged_sentence.kind = kind
+    tagged_sentence.remedy = remedy
     return tagged_sentence
+
+
+def add_remedy(finding: str, change: Change, advice: str, kind: Kind = Kind.OTHER) -> str:
+    """Return a tagged sentence in which the advice, if there is any, follows the finding."""
+    return tag_sentence(kind, f"{finding} {advice}", Remedy(change, advice)) if advice else tag_sentence(kind, finding)
+
+
+def get_remedy(sentence: str) -> Remedy | None:
+    """Return the remedy with which a sentence is tagged, or None."""
+    return sentence.remedy if isinstance(sentence, _Marked) else None
+
+
+def drop_remedy(sentence: str) -> str:
+    """Return a sentence without the remedy with which it is tagged."""
+    remedy = get_remedy(sentence)
+    return sentence.removesuffix(remedy.text).rstrip(" .;") + "." if remedy else sentence
 
 
 def find_kind(sentence: str) -> Kind:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from dmtl._inputs.kinds import Kind, tag_sentence
+from dmtl._inputs.kinds import Change, Kind, add_remedy
 from dmtl.attacks.silent import Silent
 from dmtl.core._needs import Sharing
 from dmtl.core.lazy import is_instance_of
@@ -49,8 +49,8 @@ def warn_of_powerless_attacks(method: Method, byzantine: Mapping[int, Byzantine]
     remedy = _REMEDIES.get(method._sharing, "an attack on messages")
     active_attackers = {rank: faults for rank, faults in byzantine.items() if not isinstance(faults.attack, Silent)}
     reasons = dict.fromkeys(find_powerless_attackers(method, active_attackers).values())
-    sentences = (f"the attack has no way to act: {reason}. Use {remedy}." for reason in reasons)
-    return [tag_sentence(Kind.POWERLESS, sentence) for sentence in sentences]
+    findings = (f"the attack has no way to act: {reason}." for reason in reasons)
+    return [add_remedy(finding, Change.ATTACK, f"Use {remedy}.", Kind.POWERLESS) for finding in findings]
 
 
 def find_first_attack_round(attack: Any) -> int:
