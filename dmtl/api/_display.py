@@ -18,7 +18,7 @@ from dmtl.experiment._defence.cut_warnings import warn_of_cuts
 from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan
 from dmtl.results._closing import list_closing_lines
-from dmtl.results._metric import ALONE_ONLINE_ERROR, ONLINE_ERROR, get_online_error_alone
+from dmtl.results._metric import ALONE_ONLINE_ERROR, AUC, ONLINE_ERROR, get_online_error_alone
 from dmtl.results._model.flagged import describe_flagged, read_model_summary
 from dmtl.results.ending import describe_errors, read_ending
 from dmtl.results.recorder import describe_weakness
@@ -60,6 +60,9 @@ class Display(NamedTuple):
                 "gain": outcome.gain,
                 "log_loss": outcome.log_loss,
                 "log_loss_gain": outcome.log_loss_gain,
+                AUC: outcome.auc,
+                "alone_auc": rank.alone.get(AUC),
+                "auc_gain": outcome.auc_gain,
                 ONLINE_ERROR: rank.get_last(ONLINE_ERROR),
                 ALONE_ONLINE_ERROR: get_online_error_alone(rank.alone, rank.get_last),
             }
@@ -112,7 +115,8 @@ def read_display(plan: Plan, outcome: Outcome, folder: Path) -> tuple[Display, l
     ending = read_ending(folder, plan.topology.size, plan.byzantine, plan.last_third, is_minimising_loss(plan))
     run = read_run(folder)
     report = _summarise_without_regret(run)
-    site_warnings = [*ending.sites, *describe_flagged(read_model_summary(folder, run.algorithm))]
+    attackers = {plan.label(rank) for rank in plan.byzantine}
+    site_warnings = [*ending.sites, *describe_flagged(read_model_summary(folder, run.algorithm), attackers)]
     lines = [outcome.ending, *(f"warning: {text}" for text in site_warnings)]
     lines += [] if ending.error else [_describe_loss(run)]
     lines += list_closing_lines(folder, ending, report.defence)

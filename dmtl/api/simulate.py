@@ -124,7 +124,8 @@ class Result:
             ``loss``, and its test error under the name of the metric. Where the run has measured them, it also has the
             error of learning ``alone``, the ``gain`` over that, and the ``log_loss`` with its gain. The row of a
             Byzantine rank describes its own honest model, so leave it out of means. A stream adds its
-            ``online_error`` and that of learning alone, ``alone_online_error``.
+            ``online_error`` and that of learning alone, ``alone_online_error``. A classifier on ``data`` adds
+            ``test_auc``, ``alone_auc`` and ``auc_gain``, which judge it if classes are rare.
         """
         return self._get_display().tabulate()
 

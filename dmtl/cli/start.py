@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from dmtl._inputs.kinds import Kind, find_kind
+from dmtl._inputs.kinds import Change, Kind, add_remedy, drop_remedy, find_kind, get_remedy, tag_sentence
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import DmtlError
 from dmtl.experiment._defence.choice import AUTO_SCREEN_NOTE
@@ -50,11 +50,6 @@ _EXPLANATION = r", (because|its method for|so \S+ rejects) [^.]*(?=\. |\.?$)| (I
 """The parts of notes that an attacked run leaves to ``dmtl check`` and ``dmtl report``."""
 _REPETITION = rf"{AUTO_SCREEN_NOTE} |'auto' chose \S+$|the attack is \S+ by default|(\S+) runs as the poison \1:"
 """The beginnings of the notes that name what the first line or the verdict of an attacked run names."""
-_ADVICE = (
-    r"(?<=\.) (Try|Use|Add|Lower|Raise|Give it|--screen auto|"
-    r"The (nearest|topology)|A steady|For (four|more)) .*?\.(?!\S)|; try --\w+ auto"
-)
-"""A sentence of advice in a warning. An attacked run prints one at most, and ``dmtl check`` prints all."""
 
 
 def describe_method(plan: Plan) -> str:
@@ -73,7 +68,7 @@ class Console(Observer):
         self._quiet = quiet
         self._is_default_method = is_default_method
         self.has_advised = False
-        self._needs_other_method = False
+        self._advising_warning = ""
         self._total_rounds_text = "" if plan.config.stop else f" of {plan.config.rounds}"
         self._last_print_time = monotonic()
         self._time_left = TimeLeft(plan.config.rounds, bool(plan.config.stop), bool(plan.config.personalise))
@@ -105,33 +100,35 @@ class Console(Observer):
                 f"this run plans {config.rounds:,} rounds so that its models can converge; --rounds sets fewer."
             )
         advice = plan.several_tasks and advise_on_one_model(msgspec.structs.asdict(config), plan.topology.directed)
+        warnings = []
         if advice and self._is_default_method and make_from_spec("data", config.data).own:
-            self.has_advised = True
-            finding = "the default method trains one model for all tasks"
-            print_notice(f"{finding}; you probably mean --algorithm auto or 'dmtl fit'.", warning=True)
-        elif advice and not plan.byzantine:
-            print_notice(advice)
-        # A better graph does not help a run that needs a screen, or a model for each task. Its end says what does.
-        advice = advice or advise_on_neural_network(msgspec.structs.asdict(config))
-        self._needs_other_method = bool(advice or (weakness and name_defence(plan) == "average"))
+            finding = "the default method trains one model for all tasks;"
+            warnings.append(add_remedy(finding, Change.METHOD, "you probably mean --algorithm auto or 'dmtl fit'."))
+        elif advice and not plan.byzantine:  # A run that is compared with learning alone advises at its end.
+            print_notice(drop_remedy(advice) if config.baseline and config.test else advice)
         weaknesses = [plan.weakness, *(text for text in plan.warnings if find_kind(text) is Kind.UNBOUNDED)]
         prefix = BEYOND_GUARANTEE if any(repeats_cut(plan, text) for text in weaknesses) else ""
-        for warning in warn_of_cuts(plan):
-            self.on_message(Message(prefix + warning, True, False))
+        warnings += [tag_sentence(Kind.OTHER, prefix + text, get_remedy(text)) for text in warn_of_cuts(plan)]
+        # A better graph does not help a run that needs a screen, or a model for each task. Its end says what does.
+        lacks_screen = weakness and name_defence(plan) == "average"
+        is_advised_later = lacks_screen or advice or advise_on_neural_network(msgspec.structs.asdict(config))
+        last_change = Change.METHOD if is_advised_later else Change.OTHER
+        changes = {
+            text: remedy.change
+            for text in (*warnings, *plan.warnings)
+            if (remedy := get_remedy(text)) and remedy.change <= last_change and not repeats_cut(plan, text)
+        }
+        self._advising_warning = min(changes, key=changes.__getitem__, default="")
+        self.has_advised = any(change < Change.OTHER for change in changes.values())
+        for warning in warnings:
+            self.on_message(Message(warning, True, False))
 
     def on_message(self, message: Message) -> None:
-        """Print a message of the run. In quiet mode, print only urgent ones."""
+        """Print a message of the run, in quiet mode only if it is urgent. An attacked run prints its best remedy."""
         text = message.text
-        if self._plan.byzantine and message.warning and not (message.urgent or repeats_cut(self._plan, text)):
-            text = re.sub(_ADVICE, self._advise_once, text.removeprefix("the attack has no way to act: "))
         if message.urgent or not (self._quiet or repeats_cut(self._plan, text)):
-            print_notice(text, message.warning)
-
-    def _advise_once(self, advice: re.Match[str]) -> str:
-        """Return the advice if it is the one that this run gives, or else an empty string."""
-        is_chosen = not self.has_advised and ("auto" in advice[0] or not self._needs_other_method)
-        self.has_advised |= is_chosen
-        return advice[0] if is_chosen else ""
+            is_whole = not self._plan.byzantine or text == self._advising_warning
+            print_notice(text if is_whole else drop_remedy(text), message.warning)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Print a plain line of progress every few seconds, unless a terminal shows a progress bar.

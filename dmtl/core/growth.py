@@ -58,5 +58,9 @@ class Growth:
             return
         self._least = min(self._least, loss)
         if loss >= _GROWTH_FACTOR * self._least or (view.round >= self._rounds and loss > last_loss):
-            fault = f"whose loss has grown to {loss:.0e}"
-            raise make_divergence_error(self._algorithm, view.rank, view.round, fault)
+            self.check_limit(view.rank, view.round)
+
+    def check_limit(self, rank: int, round: int) -> None:
+        """Raise DivergedError if the last loss of an honest rank is beyond the limit, even if it no longer grows."""
+        if self._limit is not None and self._last >= self._limit:
+            raise make_divergence_error(self._algorithm, rank, round, f"whose loss has grown to {self._last:.0e}")

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.kinds import Change, add_remedy
 from dmtl._inputs.text import join_first_items
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import TaskSettings
@@ -50,10 +51,11 @@ def warn_of_task_level_columns(
         return []
     names = [repr(pool.features[column]) if pool.features else f"number {column}" for column in columns]
     name_list = join_first_items(names, _MAX_LISTED_NAMES)
-    return [
-        f"the coefficients of columns that are constant within each task are too small: {name_list}. Use --algorithm "
-        f"mixed-model to estimate them, since 'empirical-bayes' leaves their effect in the intercepts."
-    ]
+    finding = f"the coefficients of columns that are constant within each task are too small: {name_list}."
+    advice = (
+        "Use --algorithm mixed-model to estimate them, since 'empirical-bayes' leaves their effect in the intercepts."
+    )
+    return [add_remedy(finding, Change.OTHER, advice)]
 
 
 def _find_constant_values(x: Any) -> Vec:

@@ -13,7 +13,7 @@ from typing import Any, cast
 
 import numpy as np
 
-from dmtl._inputs.kinds import Kind, tag_sentence
+from dmtl._inputs.kinds import Kind, get_remedy, tag_sentence
 from dmtl.algorithms import wrappers
 from dmtl.algorithms.wrappers.until import SETTLED
 from dmtl.core._needs import Sharing
@@ -94,7 +94,7 @@ def check_run(
 
     ``is_auto`` says whether ``--screen auto`` has chosen the screen.
     """
-    warnings = _check_method_on_graph(method, screen, topology, byzantine, config)
+    warnings = _check_method_on_graph(method, screen, topology, byzantine, config, is_auto)
     warnings += warn_of_exposure(method, screen, byzantine, config, is_auto)
     warnings += _check_links(method, conditions, config)
     if changing:
@@ -119,7 +119,7 @@ def has_plain_links(topology: Topology, is_time_varying: bool, compressor: Compr
 
 
 def _check_method_on_graph(
-    method: Method, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config
+    method: Method, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config, is_auto: bool
 ) -> list[str]:
     """Check method, screen and graph against each other, and return the warnings."""
     name = config.algorithm["name"]
@@ -140,11 +140,11 @@ def _check_method_on_graph(
     warnings = []
     if Needs.UNSCREENED not in method.needs:
         warnings = _raise_unless_forced(list_graph_objections(screen, topology, byzantine, config), config)
-        shortfalls = describe_shortfalls(method, screen, topology, byzantine, config)
+        shortfalls = describe_shortfalls(method, screen, topology, byzantine, config, is_auto)
         if byzantine and is_sure_to_personalise(config):
             warnings += shortfalls
         elif byzantine:  # A user who injects more attackers than a screen withstands is measuring its breakdown.
-            warnings += [tag_sentence(Kind.UNBOUNDED, BEYOND_GUARANTEE + shortfall) for shortfall in shortfalls]
+            warnings += [tag_sentence(Kind.UNBOUNDED, BEYOND_GUARANTEE + text, get_remedy(text)) for text in shortfalls]
         else:
             warnings += _raise_unless_forced(shortfalls, config)
     return [*warnings, *_check_stability(method, topology, config)]

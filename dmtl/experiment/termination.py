@@ -155,10 +155,10 @@ def advise_on_rounds(
     rows ever better while such an attack ruins it on all others.
     """
     if is_unbounded:
-        return "More rounds can do harm."
+        return "Under attack, add rounds only while the test error falls."
     if is_private:
         usual_advice = "More updates would raise the total epsilon."
-    return "Under attack, more rounds can add to the harm." if is_attacked and change > 0 else usual_advice
+    return "Strengthen the defence: more rounds can add to the harm." if is_attacked and change > 0 else usual_advice
 
 
 def has_active_attack(config: Mapping[str, Any]) -> bool:

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.wrappers.until import SETTLED
 from dmtl.core._needs import Sharing
 from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
@@ -87,7 +88,7 @@ def advise_on_one_model(config: Mapping[str, Any], is_directed: bool) -> str:
     note = f"{method!r} trains one model for all tasks"
     if is_directed or not _can_use_empirical_bayes(config):
         return f"{note}, even if they differ."
-    return f"{note}; if they differ, try --algorithm auto."
+    return add_remedy(f"{note};", Change.METHOD, "if they differ, try --algorithm auto.")
 
 
 def _trains_one_model(algorithm: Mapping[str, Any]) -> bool:

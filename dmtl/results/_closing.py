@@ -8,13 +8,13 @@ lines and 120 words in all, so its guarantee and the evidence for its verdict ar
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from statistics import fmean
 
 from dmtl.results._advice import advise_on_neural_network
 from dmtl.results._defence import describe_isolated_ranks
-from dmtl.results._defence_table import Defence, name_tasks
+from dmtl.results._defence_table import Defence, Influence, name_tasks
 from dmtl.results._following import STAYED_ALONE
 from dmtl.results._harm import average_influences
 from dmtl.results._verdict import NO_MESSAGE_USED, list_influences
@@ -40,7 +40,7 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None, ha
     if ending.online and silent_errors:
         ending = ending._replace(online=f"{ending.online}; {format_number(fmean(silent_errors))} with silent attackers")
     texts = [
-        *ending.list_error_lines(),
+        *ending.list_error_lines(_describe_silent_error(influences)),
         *(_describe_defence(defence) if defence else ()),
         isolation if defence and STAYED_ALONE not in following else following or isolation,
         f"warning: {warning}" if warning else "",
@@ -57,15 +57,18 @@ def _is_harm_suspected(defence: Defence | None) -> bool:
     return defence.harm == "harmful" or (is_unbounded and defence.harm == "unknown")
 
 
+def _describe_silent_error(influences: Collection[Influence]) -> str:
+    """Return the line with the mean error under silent attackers, or an empty string if it was not measured."""
+    if not influences:
+        return ""
+    mean = average_influences([influence.as_reported() for influence in influences])
+    training_loss_text = f"mean training loss: {format_number(mean.error)}; " if mean.metric == "loss" else ""
+    return f"{training_loss_text}with the attackers silent: {format_number(mean.silent_error)}"
+
+
 def _describe_defence(defence: Defence) -> Iterator[str]:
-    """Yield the closing lines on an attack: the error with silent attackers, their names, and the outcome."""
+    """Yield the closing lines on an attack: the names of the attackers, and the outcome."""
     labels = {entry.rank: entry.task for entry in defence.ranks}
-    if influences := list_influences(defence.ranks):
-        mean_influence = average_influences([influence.as_reported() for influence in influences.values()])
-        training_loss_text = (
-            f"mean training loss: {format_number(mean_influence.error)}; " if mean_influence.metric == "loss" else ""
-        )
-        yield f"{training_loss_text}with the attackers silent: {format_number(mean_influence.silent_error)}"
     if attackers := [entry.rank for entry in defence.ranks if entry.byzantine]:
         yield f"attacked by {_name_attackers(attackers, labels)}"
     yield defence.outcome

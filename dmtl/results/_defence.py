@@ -32,6 +32,7 @@ from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_
 from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, Defence, Influence, RankWeight, name_tasks
 from dmtl.results._model.fit_record import read_fit_record
 from dmtl.results._model.summary import FitSummary
+from dmtl.results._ranking import read_ranking, select_deciding_aucs
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
 from dmtl.results._verdict import Threat, judge_attack
@@ -85,6 +86,7 @@ class Event(msgspec.Struct):
     influence: Influence | None = None
     alone: Any = None
     """The metrics of learning alone in a 'start' event. A user's method may log anything under this name."""
+    test_ranking: Any = None
 
 
 class _Tally(NamedTuple):
@@ -311,7 +313,8 @@ def _assess_defence(
         is_late=bool(ends) and 0 < logs.last_round <= first_round,
     )
     baselines = {rank: start.alone for rank, start in starts.items() if isinstance(start.alone, Mapping)}
-    defence = judge_attack(threat, screen, tuple(rank_weights), baselines)
+    rankings = {rank: read_ranking(msgspec.structs.asdict(ends[rank])) for rank in ends if not starts[rank].byzantine}
+    defence = judge_attack(threat, screen, tuple(rank_weights), baselines, select_deciding_aucs(rankings))
     isolation = _describe_isolation(logs)
     clauses = [defence.sentence, isolation]
     if cut_off_count := sum(start.cut_off for start in starts.values()):

@@ -10,10 +10,18 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.types import Task, Vec
+from dmtl.results._metric import are_classes_rare, compute_minority_share
 from dmtl.results._model.class_scores import score_classes
 from dmtl.tasks.rows import RowTask, compute_weighted_sum
 
-__all__ = ["Ranking", "count_test_classes", "get_test_labels", "measure_margin_auc", "read_ranking"]
+__all__ = [
+    "Ranking",
+    "count_test_classes",
+    "get_test_labels",
+    "measure_margin_auc",
+    "read_ranking",
+    "select_deciding_aucs",
+]
 
 
 class Ranking(msgspec.Struct, frozen=True):
@@ -34,6 +42,13 @@ def read_ranking(end: Mapping[str, Any]) -> Ranking:
         return msgspec.convert(end.get("test_ranking") or end.get("test_classes", {}), Ranking)
     except msgspec.ValidationError:
         return Ranking()
+
+
+def select_deciding_aucs(rankings: Mapping[int, Ranking]) -> dict[int, float]:
+    """Return the known AUCs by rank if classes are so rare that they judge the run, and otherwise nothing."""
+    if not are_classes_rare(compute_minority_share(ranking.counts for ranking in rankings.values())):
+        return {}
+    return {rank: ranking.auc for rank, ranking in rankings.items() if ranking.auc is not None}
 
 
 def get_test_labels(task: RowTask) -> NDArray[np.int64]:

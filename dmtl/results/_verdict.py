@@ -5,7 +5,7 @@ Byzantine ranks that send nothing. The weight of a rank is the share of its mess
 
 ``judge_attack`` decides from four facts: whether the attack acted, whether honest messages were used, the error of the
 silent run, and that of learning alone. Silence is an attack too, so equal errors do not show that a defence works.
-A stream is judged by its online error.
+A stream is judged by its online error. If classes are rare, the gain is judged by the AUC, which the silent run lacks.
 
 The effect is not measured after a lost rank, in asynchronous runs or under ``dmtl launch``. Nor is it under ``mpirun``
 with privacy noise, an attack on the transport, or an attack that makes ranks stop in different rounds. The use of
@@ -16,11 +16,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from math import nan
 from typing import Any, NamedTuple
 
 from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_tasks
 from dmtl.results._harm import Harm, assess_harm, average_influences
-from dmtl.results._metric import ALONE_ONLINE_ERROR, ONLINE_ERROR, WORSE_THAN_ALONE_RATIO, get_online_error_alone
+from dmtl.results._metric import ALONE_ONLINE_ERROR, AUC, ONLINE_ERROR, WORSE_THAN_ALONE_RATIO, get_online_error_alone
 from dmtl.results.report.formatting import format_number, name_metric
 
 __all__ = ["NO_MESSAGE_USED", "Threat", "judge_attack", "list_influences"]
@@ -51,7 +52,11 @@ class Threat(NamedTuple):
 
 
 def judge_attack(
-    threat: Threat, screen: str, ranks: tuple[RankWeight, ...], baselines: Mapping[int, Mapping[str, Any]]
+    threat: Threat,
+    screen: str,
+    ranks: tuple[RankWeight, ...],
+    baselines: Mapping[int, Mapping[str, Any]],
+    aucs: Mapping[int, float],
 ) -> Defence:
     """Return the verdict on an attack, given each rank's weight, the influence on it, and its metrics alone."""
     attack = f"the attack {threat.name!r}"
@@ -82,7 +87,7 @@ def judge_attack(
         labels = {entry.rank: entry.task for entry in ranks}
         evidence = _describe_errors(harm, influences, threat.sources[harm.worst_rank], attackers, labels)
     if harm and harm.level == "none":
-        outcome += _describe_lost_gain(influences, baselines, harm.mean.metric)
+        outcome += _describe_lost_gain(influences, baselines, harm.mean.metric, aucs)
     if threat.weakness and verdict != "stopped":
         is_unchecked = screen in UNSCREENED and min(attacker_weights, default=0) > 1 - NEGLIGIBLE_WEIGHT
         verdict = "undefended" if is_unchecked else "not bounded"
@@ -126,7 +131,10 @@ def _explain_inaction(
 
 
 def _describe_lost_gain(
-    influences: Mapping[int, Influence], baselines: Mapping[int, Mapping[str, Any]], metric: str
+    influences: Mapping[int, Influence],
+    baselines: Mapping[int, Mapping[str, Any]],
+    metric: str,
+    aucs: Mapping[int, float],
 ) -> str:
     """Return a clause to append if the ranks with a baseline have not clearly beaten it, or an empty string."""
     errors = []
@@ -135,7 +143,10 @@ def _describe_lost_gain(
         baseline = baselines.get(rank, {})
         stream = {"online_rows": influence.test_rows, ALONE_ONLINE_ERROR: influence.alone_online_error}
         alone = get_online_error_alone(baseline, stream.get) if metric == ONLINE_ERROR else baseline.get(metric)
-        if isinstance(alone, float) and reported.metric == metric:
+        if aucs and metric != ONLINE_ERROR:
+            if rank in aucs and isinstance(baseline.get(AUC), float):
+                errors.append((1 - aucs[rank], nan, 1 - baseline[AUC]))
+        elif isinstance(alone, float) and reported.metric == metric:
             errors.append((reported.error, reported.silent_error, alone))
     if not errors:
         return ""

@@ -42,7 +42,7 @@ from dmtl.results._metric import (
     get_online_error_alone,
 )
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
-from dmtl.results._ranking import read_ranking
+from dmtl.results._ranking import read_ranking, select_deciding_aucs
 from dmtl.results._sites import has_ended, list_site_warnings
 from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
 from dmtl.results.files import has_recorded_weakness, parse_event, parse_line_rank, read_first_start, read_settings
@@ -103,9 +103,9 @@ class Ending(NamedTuple):
     online: str = ""
     """The line with the online error of a stream, and that of learning alone."""
 
-    def list_error_lines(self) -> list[str]:
-        """Return the lines with the errors of the run and of its baselines."""
-        lines = self.online, self.error, self.unpersonalised, self.alone, self.log_loss, self.auc, self.absent
+    def list_error_lines(self, silent: str = "") -> list[str]:
+        """Return the lines with the errors of the run and of its baselines, such as that with ``silent`` attackers."""
+        lines = self.online, self.error, self.unpersonalised, self.alone, silent, self.log_loss, self.auc, self.absent
         return [*filter(None, lines)]
 
     def list_lines(self) -> list[tuple[str, bool]]:
@@ -295,9 +295,9 @@ def judge_losses(
         return Ending()
     models = "before personalising, the models had" if config.get("personalise") else "the models have"
     change = measure_change(losses)
-    finding = f"{models} {NOT_CONVERGED}: the losses {describe_change(change)} after round {earlier_round}."
+    evidence = "" if is_unbounded else f": the losses {describe_change(change)} after round {earlier_round}"
     advice = advise_on_rounds(change, is_attacked, is_unbounded=is_unbounded, is_private=is_private)
-    return Ending(falling=f"{finding} {advice}")
+    return Ending(falling=f"{models} {NOT_CONVERGED}{evidence}. {advice}")
 
 
 def _find_unfinished_ranks(folder: Path, ranks: int) -> set[int]:
@@ -318,9 +318,9 @@ def _align_losses(*evaluations: Losses) -> list[Any]:
 def _compare_aucs(first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]) -> tuple[str, bool]:
     """Return a line with the mean AUC if classes are rare, and whether it is worse than that of learning alone."""
     rankings = {rank: read_ranking(event) for rank, event in last_evaluations.items()}
-    aucs = {rank: ranking.auc for rank, ranking in rankings.items() if ranking.auc is not None}
+    aucs = select_deciding_aucs(rankings)
     share = compute_minority_share(ranking.counts for ranking in rankings.values())
-    if not (aucs and share and choose_default_metric([AUC], share) == AUC):
+    if not (aucs and share):
         return "", False
     baselines = {rank: read_baseline_metrics(first_evaluations.get(rank, {})) for rank in aucs}
     alone = {rank: metrics[AUC] for rank, metrics in baselines.items() if AUC in metrics}

@@ -127,11 +127,10 @@ class Plateau:
         plateau_start = plateau[-1][0]
         if len(plateau) < _MIN_PLATEAU_EVALUATIONS or 2 * plateau_start > last_round:
             return ""
-        sentence = (
+        return (
             f"{self._subject} has stopped moving: within {100 * _PLATEAU_TOLERANCE:g} % of {last_error:.3g} "
-            f"since round {plateau_start}"
+            f"since round {plateau_start}."
         )
-        return f"{sentence}; --rounds {plateau_start} would end there." if plateau_start else f"{sentence}."
 
 
 class ProgressBar(Observer):

@@ -311,6 +311,10 @@ class Runner:
                 # An evaluation has one round, and asynchronous ranks are in different ones.
                 for states in ([state] for state in self.states) if self.plan.config.asynchronous else [self.states]:
                     self._evaluate(states, is_last=True)
+            # Only an attack that nothing bounds during the rounds explains a huge loss that has stopped growing.
+            if not self.plan.byzantine or (self.plan.guarantee and not self.plan.config.personalise):
+                for rank in self._last_losses:
+                    self._growth[rank].check_limit(rank, self.round)
             self._deaths.report(self, self.states)
             if self.plan.config.seconds and reason != "death":
                 from dmtl.runtime._time_limit import report_time_limit  # Other runs need not load it.

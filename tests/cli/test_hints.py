@@ -32,7 +32,8 @@ def begin(capsys, **settings):
 
 
 def test_one_model_for_several_tasks_is_announced(capsys):
-    assert "one model for all tasks; if they differ, try --algorithm auto" in begin(capsys)[2]
+    assert "one model for all tasks." in begin(capsys)[2]
+    assert "if they differ, try --algorithm auto" in begin(capsys, baseline=False)[2]
     for settings in ({"algorithm": "laplacian"}, {"personalise": True}, {"partition": "iid"}):
         assert "one model" not in begin(capsys, **settings)[2]
 

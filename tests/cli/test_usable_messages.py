@@ -20,7 +20,7 @@ def test_the_named_attackers_can_be_given_to_byzantine_and_the_report_has_the_ve
     assert f"verdict on run: {read_defence(tmp_path / 'run').verdict}." in dmtl("report", str(tmp_path / "run")).stdout
 
 
-@pytest.mark.parametrize(("ranks", "advice"), [(4, "Add edges"), (7, "Raise b or add edges")])
+@pytest.mark.parametrize(("ranks", "advice"), [(4, "Try --screen auto."), (7, "Raise b;")])
 def test_a_higher_budget_is_advised_only_if_the_graph_allows_it(ranks, advice):
     settings = {"ranks": ranks, "topology": "complete", "screen": "trimmed-mean:b=1", "byzantine": "2", "force": True}
     assert f"has 2. {advice}" in " ".join(plan(parse_config(settings)).warnings)

@@ -49,4 +49,4 @@ def test_falling_losses_are_no_reason_for_more_rounds_under_an_unbounded_attack(
     texts.append(" ".join(str(dmtl.simulate("complete", data="synthetic", byzantine={1: attack}, **settings)).split()))
     for text in texts:
         assert ("Try more" in text) == (attack == "silent")
-        assert ("can do harm" in text) == (attack == "drag")
+        assert ("only while the test error falls" in text) == (attack == "drag")

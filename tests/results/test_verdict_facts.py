@@ -49,7 +49,7 @@ def test_four_facts_decide_the_verdict(is_late, honest_weight, error, alone, ver
     influence = Influence(abs(error - 1), "test_rmse", error, 1.0, test_rows=100)
     ranks = RankWeight(0, "", False, honest_weight, "", influence), RankWeight(1, "", True, 0.5, "")
     threat = Threat("push", "", "", "a bound", False, {0: [1]}, is_late)
-    defence = judge_attack(threat, "median", ranks, {0: {"test_rmse": alone}})
+    defence = judge_attack(threat, "median", ranks, {0: {"test_rmse": alone}}, {})
     assert defence.verdict == verdict
     assert defence.outcome.endswith(ending)
 

@@ -52,7 +52,7 @@ def test_a_flat_error_of_the_honest_ranks_is_told_once_after_twice_its_rounds(ca
     lines = shown(capsys, monkeypatch, curve=lambda round: 1 / min(round, 20), byzantine=[0, 2])
     (index,) = [index for index, line in enumerate(lines) if "stopped moving" in line]
     assert lines[index - 1].startswith("dmtl: round 44 ")
-    assert "test RMSE has stopped moving: within 1 % of 0.05 since round 20; --rounds 20" in lines[index]
+    assert "test RMSE has stopped moving: within 1 % of 0.05 since round 20." in lines[index]
 
 
 def test_a_process_that_lacks_an_honest_rank_advises_no_fewer_rounds(capsys, monkeypatch):

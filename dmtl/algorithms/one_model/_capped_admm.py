@@ -11,6 +11,7 @@ from typing import Any, NamedTuple, cast
 
 import numpy as np
 
+from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.common.ball import project_onto_balls
 from dmtl.algorithms.common.forces import compute_radii
 from dmtl.algorithms.lifts.intercepts import exclude_lift_intercepts
@@ -71,7 +72,8 @@ class CappedADMM(Algorithm[State]):
 
     def exposure(self) -> str:
         """Return a warning if the cap is infinite, and otherwise an empty string."""
-        return "" if self.cap < np.inf else "has duals that an attack can move without bound. Give it a finite cap."
+        weakness = "has duals that an attack can move without bound."
+        return "" if self.cap < np.inf else add_remedy(weakness, Change.DEFENCE, "Give it a finite cap.")
 
     def broken_sum(self) -> str:
         """Return an empty string, because the error in the sum of the duals is bounded by their caps."""

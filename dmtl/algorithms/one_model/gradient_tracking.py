@@ -11,6 +11,7 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
+from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.common.ball import project_onto_ball
 from dmtl.algorithms.common.smoothness import choose_step_size, compute_local_smoothness, merge_smoothness
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
@@ -125,16 +126,15 @@ class GradientTracking(Algorithm[State], GraphMethod):
         """Return a warning about a leak without a cap. Without a leak, ``broken_sum`` gives the warning."""
         if not self.leak or (self.cap is not None and self.cap < np.inf):
             return ""
-        return "with a leak recovers from attacks on its trackers, and does not bound them. Give it a cap as well."
+        weakness = "with a leak recovers from attacks on its trackers, and does not bound them."
+        return add_remedy(weakness, Change.DEFENCE, "Give it a cap as well.")
 
     def broken_sum(self) -> str:
         """Return a warning that the trackers' sum can break for good, or an empty string with a leak."""
         if self.leak:
             return ""
-        return (
-            "keeps a sum over all ranks that a malicious message or a screen breaks, and the error stays. Give it a "
-            "leak and a cap, gradient-tracking:leak=0.1,cap=1."
-        )
+        weakness = "keeps a sum over all ranks that a malicious message or a screen breaks, and the error stays."
+        return add_remedy(weakness, Change.DEFENCE, "Give it a leak and a cap, gradient-tracking:leak=0.1,cap=1.")
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (2, d), for the adapted model and the tracker."""

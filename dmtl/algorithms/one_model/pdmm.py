@@ -7,6 +7,7 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common.ball import project_onto_balls
 from dmtl.algorithms.common.forces import Capped, compute_radii
@@ -107,7 +108,8 @@ class PDMM(Algorithm[State], Capped):
         """Return a warning if the method has no cap, and otherwise an empty string."""
         if self.largest < np.inf:
             return ""
-        return "has duals that an attack can move without bound. Give it a cap, pdmm:cap=0.1, or use 'network-lasso'."
+        weakness = "has duals that an attack can move without bound."
+        return add_remedy(weakness, Change.DEFENCE, "Give it a cap, pdmm:cap=0.1, or use 'network-lasso'.")
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with the duals of consensus at ``x0``, and solve the local problem once."""

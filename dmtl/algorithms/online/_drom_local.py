@@ -13,6 +13,7 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
+from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.common.ball import project_onto_ball
 from dmtl.algorithms.online._dual_averaging import DualAveraging, draw_common_vector
 from dmtl.core._needs import Payload
@@ -63,7 +64,12 @@ class Near(Algorithm[State]):
 
     def exposure(self) -> str:
         """Return a warning unless there is a clip, without which an a_j of any size is used in full."""
-        return "" if self.clip is not None else "uses messages of any size. Give it a clip, drom:sums=local,clip=1."
+        weakness = "uses messages of any size."
+        return (
+            ""
+            if self.clip is not None
+            else add_remedy(weakness, Change.DEFENCE, "Give it a clip, drom:sums=local,clip=1.")
+        )
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, with no gradients and the identity as the relation."""

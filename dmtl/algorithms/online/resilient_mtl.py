@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Literal, NamedTuple, get_args
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.online._cautious import find_step_factor
 from dmtl.algorithms.online._reputation import (
     Memory,
@@ -222,7 +223,7 @@ class ResilientMTL(Algorithm[State]):
             "distance": "with rule=distance has no defence: a message close to the victim's model weighs most.",
             "distance-f": "with rule=distance-f leaves out f neighbours, and does not bound the others' influence.",
         }.get(self.rule, "")
-        return f"{weakness} Use rule=loss." if weakness else ""
+        return add_remedy(weakness, Change.DEFENCE, "Use rule=loss.") if weakness else ""
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` without a gradient step, so that the first batch is new to all models."""

@@ -13,6 +13,7 @@ from typing import ClassVar, Literal, NamedTuple, cast
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common.ball import project_onto_balls
 from dmtl.algorithms.common.forces import Capped, compute_radii
@@ -164,7 +165,8 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
         """Return a warning that the method is open to attack, or an empty string if it has a cap."""
         if self.largest < np.inf:
             return ""
-        return "has duals that an attack can move without bound. Give it a cap, mocha:cap=0.1, or use 'network-lasso'."
+        weakness = "has duals that an attack can move without bound."
+        return add_remedy(weakness, Change.DEFENCE, "Give it a cap, mocha:cap=0.1, or use 'network-lasso'.")
 
     def lacks(self, task: Task) -> str:
         """Return the requirement of a certificate that is not met, or an empty string."""

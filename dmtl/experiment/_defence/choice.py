@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
+from dmtl._inputs.kinds import Change, Kind, add_remedy, find_kind, get_remedy, tag_sentence
 from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method, Needs
@@ -46,18 +46,18 @@ def decide_screen(
     if not is_screen_auto(log.request):
         plan = complete_plan(log)
         guarantee = assess_guarantee(plan) if plan.byzantine or has_auto_screen(log.request) else Guarantee()
-        advice = _advise_on_neural_network(plan) or "--screen auto looks for one that holds."
-        return _add_guarantee(plan, confirm_guarantee(plan, guarantee), advice)
+        advice = "--screen auto looks for one that holds."
+        return _add_guarantee(plan, confirm_guarantee(plan, guarantee), Change.DEFENCE, advice)
     if parts := choose_neural_screen(log.config, method, facts):
         plan = complete_plan(log.set_without_record(screen=[*log.config.screen[:-1], *parts]))
         guarantee = assess_guarantee(plan)
-        advice = _advise_on_neural_network(plan) or "For a neural network, --screen auto chooses by measured errors."
+        advice = "For a neural network, --screen auto chooses by measured errors."
     else:
         can_judge = facts.can_hold_out and Needs.CLIPPING not in method.needs  # Exact losses are not private.
         judging = Judging.SOUND if can_judge else Judging.IMPOSSIBLE
         screen, plan, guarantee = _try_candidates(log, method, facts, judging, complete_plan)
         parts = [screen]
-        advice = _advise_on_neural_network(plan) or "No other screen has a bound here."
+        advice = "No other screen has a bound here."
     guarantee = confirm_guarantee(plan, guarantee)
     if parts[-1]["name"] == "average":
         log = get_decision_log(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
@@ -65,7 +65,7 @@ def decide_screen(
         log = get_decision_log(plan).decide(
             "screen", plan.config.screen, _explain_choice(parts, guarantee), Notice.NOTE
         )
-    return _add_guarantee(apply_decisions(plan, log), guarantee, advice)
+    return _add_guarantee(apply_decisions(plan, log), guarantee, Change.OTHER, advice)
 
 
 def _try_candidates(
@@ -112,7 +112,7 @@ def _try_candidates(
     return unbounded_outcomes[0]
 
 
-def _add_guarantee(plan: Plan, guarantee: Guarantee, advice: str) -> Plan:
+def _add_guarantee(plan: Plan, guarantee: Guarantee, change: Change, advice: str) -> Plan:
     """Return the plan with its guarantee. With Byzantine ranks it also gets the guarantee's warning, if there is one.
 
     Otherwise, if only single rounds of the attack are bounded, it gets a warning that ends with ``advice``. If the
@@ -121,12 +121,17 @@ def _add_guarantee(plan: Plan, guarantee: Guarantee, advice: str) -> Plan:
     warnings = plan.warnings
     if guarantee.bound:
         warnings = tuple(
-            text.removeprefix(BEYOND_GUARANTEE) if find_kind(text) is Kind.UNBOUNDED else text for text in warnings
+            tag_sentence(Kind.OTHER, text.removeprefix(BEYOND_GUARANTEE), get_remedy(text))
+            if find_kind(text) is Kind.UNBOUNDED
+            else text
+            for text in warnings
         )
     elif plan.byzantine and guarantee.warning:
         warnings += (guarantee.warning,)
     elif plan.byzantine and guarantee.weakness and guarantee.holds_per_round:
-        warnings += (tag_sentence(Kind.UNBOUNDED, f"{BEYOND_GUARANTEE}{guarantee.weakness}. {advice}"),)
+        method_advice = _advise_on_neural_network(plan)
+        remedy = (Change.METHOD, method_advice) if method_advice else (change, advice)
+        warnings += (add_remedy(f"{BEYOND_GUARANTEE}{guarantee.weakness}.", *remedy, Kind.UNBOUNDED),)
     return copy_plan(plan, warnings=warnings, guarantee=guarantee.bound, weakness=guarantee.weakness)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Sequence
 
+from dmtl._inputs.kinds import Change, add_remedy
 from dmtl._inputs.text import join_first_items
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
@@ -38,8 +39,8 @@ def warn_of_cuts(plan: Plan, is_check: bool = False) -> list[str]:
     If the Byzantine ranks are known, only ``dmtl check``, with ``is_check``, names others that could cut the graph.
     """
     if cut_off_ranks := find_cut_off_ranks(plan):
-        advice = _recommend_graph(plan, plan.byzantine)
-        return [f"the Byzantine ranks cut the graph, isolating honest {_format_ranks(cut_off_ranks)}. {advice}"]
+        finding = f"the Byzantine ranks cut the graph, isolating honest {_format_ranks(cut_off_ranks)}."
+        return [add_remedy(finding, Change.GRAPH, _recommend_graph(plan, plan.byzantine))]
     links = plan.topology.mixing.links
     topology_name = plan.config.topology["name"]
     expects_attack = is_check if plan.byzantine else not plan.screen.linear

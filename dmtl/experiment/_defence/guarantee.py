@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
-from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
+from dmtl._inputs.kinds import Change, Kind, add_remedy, find_kind, tag_sentence
 from dmtl.algorithms.common.solvers import can_take_proximal_steps
 from dmtl.core._claim import NO_INFLUENCE, Claim, Evidence, ForceLimit
 from dmtl.core.task import Smooth, Task
@@ -192,9 +192,10 @@ def _assess_force(plan: Plan, limit: ForceLimit, attacker_counts: Mapping[int, i
         )
         return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; assumes that the run converges", Evidence.PROVED).describe())
     weakness = _describe_vacuous_ball(widest_ball)
-    setting = "algorithm" if has_auto_screen(plan.request or plan.config) else "screen"
-    warning = f"this run has no guarantee, because {weakness}; try --{setting} auto."
-    return Guarantee(weakness=weakness, warning=tag_sentence(Kind.VOID_BOUND, warning))
+    is_auto = has_auto_screen(plan.request or plan.config)
+    remedy = (Change.METHOD, "try --algorithm auto.") if is_auto else (Change.DEFENCE, "try --screen auto.")
+    warning = add_remedy(f"this run has no guarantee, because {weakness};", *remedy, Kind.VOID_BOUND)
+    return Guarantee(weakness=weakness, warning=warning)
 
 
 def _describe_vacuous_ball(ball: Ball) -> str:

@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 
+from dmtl._inputs.kinds import Change, add_remedy, drop_remedy, get_remedy
 from dmtl.algorithms import wrappers
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.lazy import is_instance_of
@@ -63,7 +64,12 @@ def list_graph_objections(
 
 
 def describe_shortfalls(
-    method: Method, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config
+    method: Method,
+    screen: Screen,
+    topology: Topology,
+    byzantine: Collection[int],
+    config: Config,
+    is_auto: bool = False,
 ) -> Iterator[str]:
     """Yield a message for the first honest rank that has too few neighbours or too many attackers for the screen.
 
@@ -72,12 +78,22 @@ def describe_shortfalls(
     screen_label, budget_name = _name_screen(screen)
     min_neighbours = screen.least_neighbours()
     sources_by_rank = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine}
+
+    def advise(rank: int, budget_advice: str, suffix: str = ".") -> tuple[Change, str]:
+        can_add_edges = len(sources_by_rank[rank]) < topology.size - 1
+        if budget_advice:
+            return Change.BUDGET, f"{budget_advice}{' or add edges' if can_add_edges else ''}{suffix}"
+        if can_add_edges:
+            return Change.GRAPH, f"Add edges{suffix}"
+        return Change.DEFENCE, "" if is_auto else "Try --screen auto."
+
     short_rank = next((rank for rank, sources in sources_by_rank.items() if len(sources) < min_neighbours), None)
     if short_rank is not None:
-        yield (
+        can_lower = budget_name and _allows_budget(screen, budget_name, 1, len(sources_by_rank[short_rank]))
+        yield add_remedy(
             f"{screen_label} needs {min_neighbours} neighbours; rank {short_rank} has "
-            f"{len(sources_by_rank[short_rank])} in {config.topology['name']}. "
-            f"{f'Lower {budget_name} or add' if budget_name else 'Add'} edges."
+            f"{len(sources_by_rank[short_rank])} in {config.topology['name']}.",
+            *advise(short_rank, f"Lower {budget_name}" if can_lower else ""),
         )
     if short_rank is not None or screen.linear or Needs.EDGEWISE in method.needs:
         return
@@ -95,10 +111,10 @@ def describe_shortfalls(
             is_budget_too_low = budget_name and describe_screen(screen)[-1][budget_name] == capacity
             min_degree = min(map(len, sources_by_rank.values()))
             can_raise = is_budget_too_low and _allows_budget(screen, budget_name, attacker_count, min_degree)
-            yield (
+            yield add_remedy(
                 f"{screen_label} withstands {capacity} Byzantine of {len(sources)} neighbours, and rank {rank} has "
-                f"{attacker_count}. {f'Raise {budget_name} or add' if can_raise else 'Add'} edges; 'dmtl "
-                f"check' shows all ranks."
+                f"{attacker_count}.",
+                *advise(rank, f"Raise {budget_name}" if can_raise else "", "; 'dmtl check' shows all ranks."),
             )
             return
 
@@ -143,11 +159,12 @@ def warn_of_low_degrees(
     if not short_ranks:
         return []
     schedule = (config.time_varying or {})["name"]
-    return [
+    finding = (
         f"{config.screen[-1]['name']!r} needs {min_neighbours} neighbours, and {schedule!r} gives rank "
         f"{short_ranks[0]} at most {max_degrees[short_ranks[0]]} in any of the first {rounds} rounds: that rank may "
-        f"learn alone. Lower b, or have more links active."
-    ]
+        f"learn alone."
+    )
+    return [add_remedy(finding, Change.BUDGET, "Lower b, or have more links active.")]
 
 
 def warn_of_small_draws(screen: Screen, topology: Topology, changing: ChangingGraph, config: Config) -> list[str]:
@@ -218,17 +235,22 @@ def warn_of_exposure(
 
     ``is_auto`` says whether the user has asked for ``--screen auto``.
     """
-    name = config.algorithm["name"]
+
+    def warn(weakness: str, prefix: str = "") -> str:
+        own_remedy = get_remedy(weakness)
+        advice = f"{own_remedy.text if own_remedy else ''}{_advise_defence(config, is_auto)}".lstrip()
+        return add_remedy(f"{prefix}{config.algorithm['name']!r} {drop_remedy(weakness)}", Change.DEFENCE, advice)
+
     if (byzantine or is_auto) and (exposure := method.exposure()):
         prefix = "" if byzantine else "despite --screen auto, "
         if is_sure_to_personalise(config):
             prefix = "until the last step personalises its models, "
-        yield f"{prefix}{name!r} {exposure}{_advise_defence(config, is_auto)}"
+        yield warn(exposure, prefix)
     if Needs.UNSCREENED in method.needs and not screen.linear:
         screen_name = config.screen[-1]["name"]
-        yield f"{name!r} asks no screen, so {screen_name!r} has no effect.{_advise_defence(config, is_auto)}"
+        yield warn(f"asks no screen, so {screen_name!r} has no effect.")
     if (byzantine or not screen.linear) and (broken_invariant := method.broken_sum()):
-        yield f"{name!r} {broken_invariant}{_advise_defence(config, is_auto)}"
+        yield warn(broken_invariant)
 
 
 def _advise_defence(config: Config, is_auto: bool) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from math import ceil
 
-from dmtl._inputs.kinds import Kind, tag_sentence
+from dmtl._inputs.kinds import Change, Kind, add_remedy
 from dmtl.algorithms.common.solvers import is_accelerated, is_asynchronous
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._needs import Sharing
@@ -121,8 +121,9 @@ def warn_of_late_faults(plan: Plan) -> list[str]:
     ]
     faults += [(Kind.OTHER, "the split begins", split.first) for split in plan.conditions.splits]
     faults += [(Kind.OTHER, f"rank {rank} joins", round) for rank, round in plan.conditions.joins.items()]
+    advice = "Give an earlier round."
     return [
-        tag_sentence(kind, f"{event} in round {round}, but the last round is {rounds - 1}. Give an earlier round.")
+        add_remedy(f"{event} in round {round}, but the last round is {rounds - 1}.", Change.ATTACK, advice, kind)
         for kind, event, round in dict.fromkeys(faults)
         if round >= rounds > 0 and plan.method._sharing.has_messages
     ]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from msgspec.structs import replace
 
-from dmtl._inputs.kinds import Kind, tag_sentence
+from dmtl._inputs.kinds import Change, Kind, add_remedy
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Attack, Compressor
@@ -234,11 +234,8 @@ def _warn_of_degenerate_lattice(spec: Spec, topology: Topology) -> list[str]:
     cause = f"{ranks} is prime" if ranks != 4 else "its sides are 2"
     remedy = "For four neighbours, use random-regular:d=4." if ranks > 4 else "For more neighbours, use complete."
     actual_shape = "ring" if degrees.min() == 2 else "path"
-    return [
-        tag_sentence(
-            Kind.DEGENERATE, f"a {spec['name']} of {ranks} ranks is a {actual_shape}, because {cause}. {remedy}"
-        )
-    ]
+    finding = f"a {spec['name']} of {ranks} ranks is a {actual_shape}, because {cause}."
+    return [add_remedy(finding, Change.GRAPH, remedy, Kind.DEGENERATE)]
 
 
 def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
