@@ -43,6 +43,7 @@ from dmtl.study._plots.sources import arrange_study
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study._scored_ranks import restrict_to_common_ranks
 from dmtl.study._setup import describe_setup
+from dmtl.study._suite import expand_suite
 from dmtl.study.grid import Study, name_setting, parse_over, read_study
 from dmtl.study.page import write_page
 from dmtl.study.runs import (
@@ -73,7 +74,7 @@ def parse_study(file: str, over: Sequence[str], seeds: int | None, **flags: Any)
     stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
     if file:  # Somebody else's file may name code.
         require_code_consent([Path(file)], [*map(str, stated_options.values()), *over], has_consent)
-    return read_study(file, stated_options, parse_over(over), seeds), out
+    return expand_suite(read_study(file, stated_options, parse_over(over), seeds)), out
 
 
 def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **options: Any) -> int:

@@ -28,6 +28,7 @@ from dmtl.study._outputs import describe_failures, make_table, write_outputs
 from dmtl.study._planning import backfill_weaknesses, plan_study, read_finished_runs
 from dmtl.study._results import Grid, read_format
 from dmtl.study._stated import format_setup
+from dmtl.study._suite import expand_suite
 from dmtl.study.grid import Study, name_setting, read_study
 from dmtl.study.runs import RUNS_FILE, Done, compute_and_store_runs, run_once, show_progress
 from dmtl.study.statistics import Layout, Table
@@ -192,7 +193,8 @@ def run_study(
     over : mapping of str to list or mapping
         The values to compare for each option, such as ``{"screen": ["average", "median"], "byzantine": [0, "20%"]}``.
         A mapping in place of the list gives the values their names in the table, as in ``{"roads": graph}``. The value
-        None leaves an option out, and ``"laplacian/median"`` is a method with its screen.
+        None leaves an option out, and ``"laplacian/median"`` is a method with its screen. The attack ``"standard"``
+        stands for a fixed suite, of which the table shows the worst.
     seeds : int, default=5
         The number of seeds of each combination.
     out : str or pathlib.Path, optional
@@ -280,7 +282,7 @@ def _build_study(over: Any, seeds: int, options: Mapping[str, Any]) -> Study:
     if repeated_options := fixed_options.keys() & values_by_label.keys():
         raise ConfigError(f"{min(repeated_options)} is given in over and as a keyword. Leave out one of them.")
     study = read_study("", fixed_options, {name: [*values] for name, values in values_by_label.items()}, seeds)
-    return study._replace(labelled=values_by_label)
+    return expand_suite(study._replace(labelled=values_by_label))
 
 
 def _get_option_name(keyword: str) -> str:

@@ -7,7 +7,7 @@ a cell with a run beyond the guarantee of its screen or method.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -66,6 +66,7 @@ _MARKERS = "osD^vPX"
 _AMOUNT = re.compile(r"[\d.]+ ?%?|none")
 """A value of ``byzantine`` that says how many ranks attack, and not which."""
 _PERSONALISED_SUFFIX = " (personalised)"
+_POWERLESS_LABEL = "the attack could not act"
 _SEED_STYLE: Mapping[str, Any] = {"s": 9, "alpha": 0.45, "linewidths": 0}
 _UNIT_SETTINGS = ("data", "target", "targets", "task", "loss")
 """The settings that can change the unit of a metric."""
@@ -100,6 +101,7 @@ def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> F
     import_optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
 
+    table = table.by_attack or table
     with rc_context(PAPER_STYLE):
         if can_rank_over_data_sets(table):
             return _draw_mean_places(table, WIDTHS[columns])
@@ -169,6 +171,7 @@ def has_common_unit(metric: str, varied_settings: Iterable[str]) -> bool:
 
 def compose_caption(table: Table) -> str:
     """Return the caption, which says what is drawn, gives the table's notes, and names the cells with a caveat."""
+    table = table.by_attack._replace(notes_file=table.notes_file) if table.by_attack else table
     layout = table.layout
     settings = ", ".join(filter(None, (*layout.rows, layout.columns)))
     ranks_text = "Worst honest rank of each run" if layout.worst_rank else "Means over honest ranks"
@@ -373,6 +376,10 @@ def _draw_points(table: Table, width: float) -> Figure:
     parts = table.parts or {"": table}
     if any(cell.pairs for cell in table.cells.values()):  # A line at 1 replaces the rows of learning alone.
         parts = {title: part._replace(rows=tuple(filterfalse(is_alone, part.rows))) for title, part in parts.items()}
+    legend_title = table.layout.columns
+    if legend_title == "attack" and len(table.columns) > len(COLOURS):
+        parts = {title: panel for part in parts.values() for title, panel in _transpose_groups(part)}
+        legend_title = ""
     heights = [
         0.7 + 0.2 * bool(title) + len(part.rows) * max(0.2, 0.15 * len(part.columns)) for title, part in parts.items()
     ]
@@ -382,8 +389,17 @@ def _draw_points(table: Table, width: float) -> Figure:
         axes.set_title(escape_label(title), fontsize=8)
         _draw_point_panel(axes, part, width)
     if not (table.parts and table.layout.columns == "data"):
-        add_legend(figure, table.layout.columns)
+        add_legend(figure, legend_title)
     return figure
+
+
+def _transpose_groups(table: Table) -> Iterator[tuple[str, Table]]:
+    """Yield a title and a table for each group of competing rows, which become its columns."""
+    layout = table.layout
+    for group in dict.fromkeys(map(layout.get_group, table.rows)):
+        labels = {row: _name_line(layout.rows, row) for row in table.rows if layout.get_group(row) == group}
+        cells = {((column,), labels[row]): cell for (row, column), cell in table.cells.items() if row in labels}
+        yield ", ".join(group), table._replace(rows=tuple(zip(table.columns)), columns=(*labels.values(),), cells=cells)
 
 
 def _draw_point_panel(axes: Axes, table: Table, width: float) -> None:
@@ -403,6 +419,8 @@ def _draw_point_panel(axes: Axes, table: Table, width: float) -> None:
         )
         rings = np.array([cell.beyond for cell in cells])
         draw_rings(axes, means[rings], heights[rings], colour)
+        if idle := [position for position, cell in enumerate(cells) if cell.powerless]:
+            axes.plot(means[idle], heights[idle], "kx", markersize=7, markeredgewidth=0.7, label=_POWERLESS_LABEL)
         edge_style: dict[str, Any] = {"transform": axes.get_yaxis_transform(), "color": colour}
         for cell, height, is_hidden in zip(cells, heights, is_off_scale, strict=True):
             if ratios := _list_seed_ratios([cell], ceiling):
@@ -411,7 +429,13 @@ def _draw_point_panel(axes: Axes, table: Table, width: float) -> None:
             if note := value if is_hidden else describe_shortfall(cell, table.seeds):
                 axes.text(0.99, height, note, ha="right", va="center", fontsize=6, **edge_style)
     visible_means = [cell.mean for cell in table.cells.values() if abs(cell.mean) < ceiling]
+    axes.locator_params(axis="x", nbins=round(1.5 * width))
     if ratios := _list_seed_ratios(table.cells.values(), ceiling):
+        # The intervals of two seeds, and those nearly as large as their mean, would squeeze all points.
+        whole_cells = [
+            cell for cell in table.cells.values() if cell.seeds > 2 and 2 * cell.spread < cell.mean < ceiling
+        ]
+        ratios += [cell.mean + side * cell.spread for cell in whole_cells for side in (-1, 1)]
         axes.axvline(1, **ALONE_LINE)
         _scale_ratios(axes, ratios, "x")
     elif visible_means and 0 < 5 * min(visible_means) < max(visible_means):

@@ -107,6 +107,9 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
         ]
     check_layout(layout, grid.over, with_reference=bool(grid.references))
     may_join_graphs = not layout.rows and format_version >= FIRST_FORMAT_WITH_COMPETING_GRAPHS
+    is_attack_open = not (layout.columns or layout.worst or "attack" in (*layout.rows, *layout.where, *layout.against))
+    is_condensed = grid.has_suite and is_attack_open and "byzantine" not in grid.over
+    layout = layout._replace(columns="attack") if is_condensed else layout
     layout = _complete_layout(grid, layout, bool(choose_metrics_by_data(results, layout)))
     table = summarise_results(results, grid.over, layout, format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS)
     if may_join_graphs:
@@ -115,11 +118,31 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
     if grid.corrections:
         notes.append(Note(f"An earlier release began this study. {_CORRECTED_STUDY}"))
     table = table._replace(notes=[*notes, *table.notes])
+    if is_condensed:
+        table = _condense_attacks(table, layout._replace(rows=table.layout.rows), grid, results)
+    if grid.has_suite and table.layout.worst == "attack":
+        return table._replace(names_worst=True)
     return (
         restore_former_stars(table, results)
         if format_version < FIRST_FORMAT_WITH_T_TESTS and not table.parts
         else table
     )
+
+
+def _condense_attacks(table: Table, layout: Layout, grid: Grid, results: Sequence[Result]) -> Table:
+    """Return a table with a column for no attack and one for the worst, given one with a column for each attack."""
+    no_attack, *attacks = grid.over["attack"]
+    scenarios = {no_attack: "no attack"} | dict.fromkeys(attacks, "worst attack")
+    condensed = summarise_results(
+        [run._replace(settings={**run.settings, "scenario": scenarios[run.settings["attack"]]}) for run in results],
+        {**grid.over, "scenario": ["no attack", "worst attack"]},
+        layout._replace(columns="scenario", worst="attack"),
+    )
+    others = {
+        name: [value for value in values if (name, value) != ("attack", no_attack)]
+        for name, values in condensed.others.items()
+    }
+    return condensed._replace(others=others, notes=table.notes, by_attack=table)
 
 
 def _let_graphs_compete(table: Table, layout: Layout, grid: Grid, results: Sequence[Result]) -> Table:
@@ -221,7 +244,7 @@ def _complete_layout(grid: Grid, layout: Layout, has_several_metrics: bool) -> L
     threat = next((name for name in THREATS if name in varied_settings), "")
     compares_data = "data" in varied_settings and bool(has_several_metrics or grid.references)
     compares_defences = grid.references and not grid.over.keys().isdisjoint((*THREATS, "screen"))
-    is_grouped = compares_data or compares_defences or (threat and len(varied_settings) > 2)
+    is_grouped = grid.has_suite or compares_data or compares_defences or (threat and len(varied_settings) > 2)
     if "byzantine" not in grid.over and not layout.rows and is_grouped:
         groups = [name for name in varied_settings if name not in METHOD_SETTINGS]
         columns = (

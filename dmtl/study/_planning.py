@@ -180,7 +180,7 @@ def plan_study(
     asked = drop_common_settings(requested_outlines)
     corrections = _collect_corrections(runs.values()) if format_version < FORMAT else []
     cell_digests = hash_cells(study, read_options, mpi)
-    grid = Grid(grid_values, labels_by_run, references, runs, asked, notes, cell_digests, corrections)
+    grid = Grid(grid_values, labels_by_run, references, runs, asked, notes, cell_digests, corrections, study.has_suite)
     return StudyPlan(grid, inferences, refusals, unplanned_runs, max_ranks)
 
 

@@ -113,6 +113,8 @@ class Grid(NamedTuple):
     """A digest of the stated settings of each combination. Releases up to 0.11.0 did not store them."""
     corrections: Sequence[str] = ()
     """Sentences on those corrections since the study's format that affect any of its runs."""
+    has_suite: bool = False
+    """Whether the attacks include the suite 'standard', so that the table shows and names the worst."""
 
     def relabel(self, labels: Mapping[str, str]) -> Grid:
         """Return the grid with each value of a varied setting replaced by its entry in ``labels``."""

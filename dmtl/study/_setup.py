@@ -40,6 +40,8 @@ def describe_setup(results: Sequence[Result], over: Mapping[str, Sequence[str]])
         if len(over.get(key, ())) > 1:
             labels = dict.fromkeys(result.settings[key] for result in results)
             return " or ".join(labels) if key in ("data", "topology") else ""
+        if key == "poison" and len({setup.get(key) for setup in setups if "byzantine" in setup}) > 1:
+            return ""  # Some values of a varied attack have run as poisons.
         values = dict.fromkeys(setup[key] for setup in setups if key in setup)
         return " or ".join(shorten_name(value, _MAX_LENGTH) for value in values)
 

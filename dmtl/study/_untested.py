@@ -17,6 +17,7 @@ from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.results.report.formatting import join_names
 from dmtl.study._comparison import Note, name_affected_cells
 from dmtl.study._results import Result
+from dmtl.study._suite import STANDARD_ATTACKS
 
 __all__ = ["describe_untested_cells"]
 
@@ -100,7 +101,8 @@ def _describe_identical_cells(runs: Sequence[Result], setting: str) -> Iterator[
         subject = join_names(values, len(values))
         unaffected_contexts = [dict(context) for context in compared_contexts if context not in contexts]
         scope = f" for {name_affected_cells(map(dict, contexts), unaffected_contexts)}" if unaffected_contexts else ""
-        yield Note(f"The values {subject} of {setting} {predicate}{scope}.")
+        is_suite = {run.settings[setting] for run in runs} >= {*STANDARD_ATTACKS}  # Its attacks often coincide.
+        yield Note(f"The values {subject} of {setting} {predicate}{scope}.", is_essential=not is_suite)
 
 
 def _group_values(cells: Mapping[str, _Seeds], is_same: Callable[[Result, Result], bool]) -> list[tuple[str, ...]]:

@@ -29,6 +29,7 @@ class Study(NamedTuple):
     seeds: int
     labelled: Mapping[str, Mapping[str, Any]] = MappingProxyType({})
     """For some options, the value that each of their labels in ``over`` stands for."""
+    has_suite: bool = False
 
     def get_value(self, option: str, label: Any) -> Any:
         """Return the value of an option that has this label."""
@@ -59,6 +60,8 @@ def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[
     varied_options = {name_setting(key): [str(value) for value in values] for key, values in file_grid.items()} | dict(
         over
     )
+    if fixed_options.get("attack") == "standard":
+        varied_options.setdefault("attack", ["standard"])
     if not varied_options:
         raise ConfigError("the study compares nothing. Write --over algorithm=local,laplacian.")
     if reserved_key := next((key for key in _RESERVED_SETTINGS if key in fixed_options or key in varied_options), ""):

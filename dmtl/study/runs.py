@@ -15,6 +15,7 @@ import json
 import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from time import monotonic
 from typing import Any
 
 from dmtl._inputs.files import open_regular
@@ -49,6 +50,7 @@ __all__ = [
 
 RUNS_FILE = "runs.jsonl"
 """The file in the folder of a study that has a line for each run."""
+_PROGRESS_SECONDS = 15.0
 
 
 def compute_run_key(raw_config: Mapping[str, Any]) -> str:
@@ -120,10 +122,21 @@ def compute_and_store_runs(
 
 
 def show_progress(runs: Iterator[Done], count: int, quiet: bool = False) -> Iterator[Done]:
-    """Return the ``runs`` with a progress bar up to ``count``, unless ``quiet`` is set or there is no terminal."""
-    if quiet or not count or not sys.stderr.isatty():
+    """Return the ``runs`` with a progress bar up to ``count``, or with lines of progress if there is no terminal."""
+    if quiet or not count:
         return runs
+    if not sys.stderr.isatty():
+        return _log_progress(runs, count)
     from rich.console import Console
     from rich.progress import track
 
     return iter(track(runs, "runs", count, console=Console(stderr=True), transient=True))
+
+
+def _log_progress(runs: Iterator[Done], count: int) -> Iterator[Done]:
+    start_time = last_time = monotonic()
+    for finished_count, run in enumerate(runs, 1):
+        if monotonic() - last_time >= _PROGRESS_SECONDS:
+            last_time = monotonic()
+            print(f"dmtl: finished run {finished_count} of {count} ({last_time - start_time:.0f} s)", file=sys.stderr)
+        yield run

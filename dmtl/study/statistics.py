@@ -94,6 +94,10 @@ class Cell(NamedTuple):
     """The value of each finished run and that of learning alone, by the run's seed and its averaged settings."""
     online: tuple[float, float] | None = None
     """The online error of its streams and that of learning alone, if the table shows its default metric."""
+    is_worst_distinct: bool = False
+    """Whether the values of ``Layout.worst`` differ in their results, so that naming one says something."""
+    powerless: bool = False
+    """Whether the attack had no way to act in any of its runs."""
 
     def average_pairs(self) -> NDArray[np.float64]:
         """Return the mean (2, seeds) of each seed's runs, and below it that of learning alone."""
@@ -169,6 +173,10 @@ class Table(NamedTuple):
     """The table of each data set, if these differ in their metric. ``layout.metric`` then lists all metrics."""
     long_form: Table | None = None
     """If only graphs compete, the table that programs read, which lists the method and the baseline for each graph."""
+    names_worst: bool = False
+    """Whether each cell prints its worst attack."""
+    by_attack: Table | None = None
+    """The table with a column for each attack, which is drawn in place of this one."""
 
     def get_metric(self, row: Row, column: str) -> str:
         """Return the metric of a cell."""
@@ -510,7 +518,11 @@ def _compute_cells(
                 if key in baseline and not np.isinf(value)
             }
             cells[position] = compute_mean_interval(infinite_values[:1] or means)._replace(
-                worst=worst_value, seeds=len(means), pairs=pairs
+                worst=worst_value,
+                seeds=len(means),
+                pairs=pairs,
+                is_worst_distinct=not is_alone(position[0])
+                and any(other != sample for other in candidates[position].values()),
             )
             if not infinite_values:
                 seed_means[position] = means
@@ -520,9 +532,12 @@ def _compute_cells(
     counts = Counter(layout.locate(result.settings) for result in results)
     positions_beyond_guarantee = {layout.locate(result.settings) for result in results if result.beyond}
     unconverged_positions = {layout.locate(result.settings) for result in results if result.unconverged}
+    tested_positions = {layout.locate(result.settings) for result in results if not result.powerless}
     for position, cell in cells.items():
         marked_cell = cell._replace(
-            beyond=position in positions_beyond_guarantee, unconverged=position in unconverged_positions
+            beyond=position in positions_beyond_guarantee,
+            unconverged=position in unconverged_positions,
+            powerless=position in counts and position not in tested_positions,
         )
         cells[position] = marked_cell._replace(failed=failures[position], runs=counts[position])
     return cells, is_partial

@@ -194,6 +194,8 @@ def list_table_notes(table: Table) -> list[str]:
     for name, values in table.others.items():
         if name in table.averaged:
             notes.append(Note(f"Averaged over {name}: {'; '.join(values)}."))
+        elif len(values) > 1 and table.names_worst:
+            notes.append(Note(f"The worst attack is chosen by its mean over the seeds, from: {'; '.join(values)}."))
         elif len(values) > 1:
             notes.append(Note(f"Each value is that of the worst {name} of: {'; '.join(values)}."))
         elif name in layout.where or name == layout.worst:
@@ -254,14 +256,15 @@ class _CellText(NamedTuple):
     shortfall: str = ""
     marks: tuple[str, ...] = ()
     alone: str = ""
+    worst: str = ""
 
     def join(self, sign: str = "+-") -> str:
         """Return the mean with its interval."""
         return f"{self.mean} {sign} {self.spread}" if self.spread else self.mean
 
-    def list_remarks(self) -> list[str]:
+    def list_remarks(self, escape_text: Callable[[str], str] = texts.escape_controls) -> list[str]:
         """Return the texts after the interval: the unpersonalised mean, the missing runs and the marks, if any."""
-        gaps = [f"({text})" for text in (self.shortfall, self.alone) if text]
+        gaps = [f"({text})" for text in (escape_text(self.worst), self.shortfall, self.alone) if text]
         return [*[f"[{self.own}]"] * bool(self.own), *gaps, *self.marks]
 
 
@@ -275,14 +278,15 @@ def _format_cells(table: Table) -> list[list[_CellText]]:
             return _CellText("failed" if cell else "-")
         marks = tuple(sign for field, sign in signs.items() if getattr(cell, field))
         shortfall = describe_shortfall(cell, table.seeds)
+        worst = cell.worst if table.names_worst and cell.is_worst_distinct else ""
         if isinf(cell.mean):
-            return _CellText("diverged", shortfall=shortfall, marks=marks)
+            return _CellText("diverged", shortfall=shortfall, marks=marks, worst=worst)
         mean = _format_number(cell.mean)
         unpersonalised_mean = "" if cell.own is None else _format_number(cell.own)
         has_own_baseline = shortfall and not isnan(cell.alone) and cell.alone not in shown_baselines
         alone = f"{ALONE}: {_format_number(cell.alone)}" if has_own_baseline else ""
         return _CellText(
-            mean, _format_spread(cell.spread, mean), cell.best, unpersonalised_mean, shortfall, marks, alone
+            mean, _format_spread(cell.spread, mean), cell.best, unpersonalised_mean, shortfall, marks, alone, worst
         )
 
     return [[format_cell(table.cells.get((row, column))) for column in table.columns] for row in table.rows]
@@ -306,7 +310,7 @@ def _list_lines(
     """Return the header and the rows as lists of texts, with escaped labels and formatted means."""
     head = [*table.layout.rows, *(_name_column(table, column) for column in table.columns)]
     rows = [
-        [*map(escape_text, row), *(" ".join([format_mean(cell), *cell.list_remarks()]) for cell in cells)]
+        [*map(escape_text, row), *(" ".join([format_mean(cell), *cell.list_remarks(escape_text)]) for cell in cells)]
         for row, cells in zip(table.rows, _format_cells(table), strict=True)
     ]
     return [[*map(escape_text, head)], *rows]
@@ -489,7 +493,7 @@ def _format_latex_cell(cell: _CellText) -> str:
     else:
         text = rf"$\mathbf{{{figure}}}$" if cell.is_best else f"${figure}$"
     text += f" [${typeset_exponents(cell.own)}$]" * bool(cell.own)
-    text += "".join(f" ({remark})" for remark in (cell.shortfall, cell.alone) if remark)
+    text += "".join(f" ({remark})" for remark in (texts.escape_latex(cell.worst), cell.shortfall, cell.alone) if remark)
     return text + "".join(rf"\,{_LATEX_SIGNS[sign]}" for sign in cell.marks)
 
 

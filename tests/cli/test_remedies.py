@@ -48,9 +48,8 @@ def test_a_plain_run_recommends_auto_once(tmp_path):
 def test_an_explosion_is_a_divergence_however_often_it_is_evaluated(every, tmp_path):
     (tmp_path / "jump.py").write_text(JUMP)
     method = f"{tmp_path}/jump.py:Jump"
-    dmtl(
-        *f"run --rounds 4 --eval-every {every}".split(), "--algorithm", method, "--out", str(tmp_path / "run"), expect=3
-    )
+    code, _, _ = dmtl(*f"run --rounds 4 --eval-every {every} --algorithm {method} --out {tmp_path}/run".split())
+    assert code == 3
     with pytest.raises(DivergedError):
         simulate("ring", data="synthetic", algorithm=method, rounds=4, every=every)
 

@@ -13,7 +13,9 @@ __all__ = ["leaderboard", "reproduce", "study"]
 
 @click.command(cls=Sectioned, rare=("seed", "overwrite"))
 @click.argument("file", required=False, default="", metavar="[STUDY.toml]")
-@click.option("--over", multiple=True, metavar="SETTING=A,B,..", help="Compare these values of a setting.")
+@click.option(
+    "--over", multiple=True, metavar="SETTING=A,B,..", help="Compare these values; attack=standard is a suite."
+)
 @click.option("--seeds", type=int, help="Seeds of each combination. Default: 5.")
 @click.option("--jobs", type=click.IntRange(min=0), default=0, help="Runs side by side. Default: one for each core.")
 @click.option("--part", default="", metavar="K/N", help="Compute the K-th of N shares, in a job array.")

@@ -1,0 +1,84 @@
+"""The value ``attack=standard``, and the table and figure of the worst attack."""
+
+import pytest
+
+from dmtl import ConfigError, run_study
+from dmtl.cli._docstrings import read_page
+from dmtl.cli.show import KNOWLEDGE, read_knowledge
+from dmtl.cli.study import parse_study
+from dmtl.experiment.registry import list_component_names
+from dmtl.study import runs
+from dmtl.study._suite import STANDARD_ATTACKS
+from tests.support.commands import dmtl
+
+pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
+
+SMALL = {"data": "synthetic:clusters=1,rows=20,features=2", "ranks": 5, "topology": "complete", "rounds": 3}
+IDLE = "sleeper:t0=9"
+
+
+@pytest.fixture(scope="module")
+def study():
+    return run_study({"attack": ["standard", IDLE], "screen": ["average", "median"]}, byzantine=1, seeds=3, **SMALL)
+
+
+def test_the_suite_is_small_and_knows_no_victims_rows():
+    assert len(STANDARD_ATTACKS) <= 12
+    for name in {spec.partition(":")[0] for spec in STANDARD_ATTACKS} - {*list_component_names("poison")}:
+        assert read_knowledge(read_page("attack", name)) in (KNOWLEDGE["own"], KNOWLEDGE["rushing"])
+
+
+@pytest.mark.parametrize("text", ["attack = 'standard'", "[over]\nattack = ['alie', 'standard', 'none']"])
+def test_a_file_names_the_suite_and_no_attack_runs_twice(text, tmp_path):
+    (tmp_path / "study.toml").write_text(text)
+    assert parse_study(str(tmp_path / "study.toml"), (), 1)[0].over["attack"] == ["none", *STANDARD_ATTACKS]
+
+
+def test_labels_neither_call_up_the_suite_nor_replace_its_attacks():
+    assert {*run_study({"attack": {"standard": "ipm"}}, byzantine=1, seeds=1, **SMALL).runs.attack} == {"standard"}
+    with pytest.raises(ConfigError, match="another label"):
+        run_study({"attack": {"all": "standard", "alie": "ipm"}}, byzantine=1, **SMALL)
+
+
+@pytest.mark.parametrize("screen", ["average", "median"])
+def test_a_row_has_no_attack_and_the_worst_by_the_mean_over_seeds(study, screen):
+    rows = study.runs[study.runs.screen == screen]
+    means = rows[~rows.groupby(["seed", "rank"]).byzantine.transform("any")].groupby("attack").test_rmse.mean()
+    worst = means.drop("none").idxmax()
+    assert study.summary().set_index("screen").loc[screen, "mean"].tolist() == pytest.approx(
+        means[["none", worst]].tolist()
+    )
+    for form in ("text", "latex"):
+        assert f"({worst})" in study.table(format=form)
+    assert "(" not in next(line for line in str(study).splitlines() if line.startswith("alone"))
+    assert "(none)" not in str(study)
+    assert "identical" not in str(study)
+
+
+def test_the_notes_do_not_ascribe_one_poison_to_all_cells(study):
+    assert "Attack: byzantine=1." in " ".join(study.notes)
+
+
+def test_the_figure_has_all_attacks_and_marks_those_that_could_not_act(study):
+    (axes,) = study.plot().axes
+    labels = [label.get_text() for label in axes.get_yticklabels()]
+    assert labels == ["none", *STANDARD_ATTACKS, IDLE]
+    marks = [height for line in axes.lines if "not act" in line.get_label() for height in line.get_ydata()]
+    assert [labels[round(height)] for height in marks] == [IDLE, IDLE]
+
+
+def test_the_axis_holds_the_intervals_of_three_seeds(study):
+    (axes,) = study.plot("test_rmse", where={"attack": "none", "screen": "average"}).axes
+    (low, _), (high, _) = axes.containers[0][2][0].get_segments()[0]
+    assert axes.get_xlim()[0] < low < high < axes.get_xlim()[1]
+
+
+def test_varied_attackers_gain_a_column_without_any_and_a_log_shows_progress(tmp_path, monkeypatch):
+    monkeypatch.setattr(runs, "_PROGRESS_SECONDS", 0)
+    options = [f"--{name}={value}" for name, value in (SMALL | {"out": tmp_path, "seeds": 1, "jobs": 1}).items()]
+    done = dmtl("study", *options, "--over", "attack=standard", "--over", "byzantine=1")
+    assert "finished run 2 of" in done.stderr
+    head, _, row, *_ = done.stdout.splitlines()
+    assert head.split() == ["algorithm", "byzantine=0", "byzantine=1"]
+    assert sum(row.count(f"({name})") for name in STANDARD_ATTACKS) == 1
+    assert dmtl("report", str(tmp_path)).stdout == done.stdout
