@@ -461,6 +461,7 @@ class Plan:
         return NodeFactory(
             self.config,
             self.info,
+            method,
             self.algorithm if method is self.method else bind_and_wrap(method, self.config, self.info),
             self.screen,
             {rank: None if rank in dishonest_algorithms else faults.attack for rank, faults in self.byzantine.items()},

@@ -13,6 +13,7 @@ import numpy as np
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import Reach
 from dmtl.algorithms.consensus.typical import compute_robust_maximum
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.algorithms.wrappers.until import MIN_STEPS_BEFORE_CHECK, SETTLED, Until
 from dmtl.attacks.omniscient import Knowledge, bind_knowledge, walk_attacks
 from dmtl.core._batched.values import RankSet
@@ -24,10 +25,11 @@ from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, View
-from dmtl.experiment._defence.bounds import has_learnt_strength, has_local_start
+from dmtl.experiment._defence.bounds import has_local_start
 from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment.checks import check_rank
 from dmtl.experiment.config import Config, get_true_format
+from dmtl.experiment.specs import find_builtin_method
 from dmtl.experiment.termination import MAX_TRIAL_ROUNDS, is_gap_criterion, parse_stop
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
@@ -54,6 +56,7 @@ class NodeFactory:
 
     config: Config
     info: GraphInfo
+    method: Method
     algorithm: Algorithm[Any]
     screen: Screen
     byzantine: Mapping[int, Attack | None]
@@ -104,7 +107,7 @@ class NodeFactory:
             attack = bind_knowledge(attack, self._make_knowledge(rank))
         channel = self._make_channel(view, shape, method.consensus and not self.screen.anchored)
         if channel and channel.compressor and self.config.own_vector == "copy":
-            is_damped = method.consensus and self.config.algorithm["name"] not in _UNDAMPED_METHODS
+            is_damped = method.consensus and find_builtin_method(self.method) not in _UNDAMPED_METHODS
             channel.gamma = channel.compressor.step if is_damped else 1.0
         if add_tuning:
             method = add_tuning(method, task)
@@ -122,7 +125,7 @@ class NodeFactory:
         """
         check_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
         method = self._central_algorithms[rank] if self._is_central else self._apply_common_step(task)
-        if has_learnt_strength(self.config):
+        if has_auto_strength(self.method):
             method = self._method_with_shared_fits
         if not self.config.stop or is_gap_criterion(
             self.config.stop
@@ -151,13 +154,13 @@ class NodeFactory:
             self.config.rounds,
             self.info.topology.size,
             self.local_fits,
-            has_local_start(self.config, self.screen) and not is_tuned,  # The final run's settings have no --tune.
+            has_local_start(self.config, self.method, self.screen) and not is_tuned,  # A final run has no --tune.
             has_twin=bool(self.byzantine and self.config.twin),
             # No metric of a run depends on a Byzantine rank's final model, and for a wide task the step takes seconds.
             skips_last_step=rank in self.byzantine and task.dim > MAX_MIXED_PARAMETERS,
             reads_models=self._payload is not Payload.OTHER,
             group_step=choose_group_step(get_true_format(self.config)),
-            keeps_model=has_learnt_strength(self.config),
+            keeps_model=has_auto_strength(self.method),
         )
 
     @cached_property
@@ -229,7 +232,7 @@ class NodeFactory:
         if conditions.unreliable and not self.config.asynchronous:  # Asynchronous transports drop messages themselves.
             age = conditions.find_age
         rushing_ranks = self._rushing_ranks if shape[0] else frozenset()
-        join_round = conditions.joins.get(view.rank, count_repeated_rounds(self.config, self.compressor))
+        join_round = conditions.joins.get(view.rank, count_repeated_rounds(self.method, self.compressor))
         if not (age or join_round or self.changing or self.compressor or view.rank in rushing_ranks):
             return None
         return Channel(
@@ -311,11 +314,12 @@ def compute_lipschitz_constant(task: Task, method: Method) -> float:
     return task.smoothness * (method.gain(task) if isinstance(method, Algorithm) else 1.0)
 
 
-def count_repeated_rounds(config: Config, compressor: Compressor | None) -> int:
+def count_repeated_rounds(method: Method, compressor: Compressor | None) -> int:
     """Return how long ranks only repeat their local models, whose rounding would spoil the scales of the features."""
-    method = config.algorithm
-    has_scales = has_learnt_strength(config) or (method["name"] == "empirical-bayes" and method.get("hedged", True))
-    return _REPEATED_ROUNDS if has_scales and compressor and compressor.feedback else 0
+    if not (compressor and compressor.feedback):
+        return 0
+    is_hedged = find_builtin_method(method) == "empirical-bayes" and cast(Any, method).hedged
+    return _REPEATED_ROUNDS if is_hedged or has_auto_strength(method) else 0
 
 
 def compute_common_smoothness(

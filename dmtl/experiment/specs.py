@@ -22,7 +22,7 @@ import numpy as np
 from dmtl._inputs.files import NESTING
 from dmtl.algorithms.penalties.penalty import Linked, Penalty
 from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
-from dmtl.core.types import Attack, Screen
+from dmtl.core.types import Attack, Method, Screen
 from dmtl.experiment.registry import BUILTIN, find_component, get_component_name, list_component_names, look_up_alias
 from dmtl.experiment.user_code import is_import_path
 from dmtl.legacy import rename_keywords
@@ -42,6 +42,7 @@ __all__ = [
     "convert_setting",
     "describe_as_spec",
     "describe_screen",
+    "find_builtin_method",
     "get_setting_types",
     "make_from_spec",
     "make_optional",
@@ -225,6 +226,17 @@ def describe_as_spec(kind: str, component: Any) -> Spec:
     if getattr(component, "_has_open_keywords", False):
         values.update(values.pop("keywords"))
     return {"name": name, **{key: _describe_value(value) for key, value in values.items()}}
+
+
+def find_builtin_method(method: Method | Spec) -> str:
+    """Return the name of the nearest built-in method among a method's class and its bases, or an empty string.
+
+    A spec must be the user's request, because the class in a planned one need not be importable.
+    """
+    method = method.component if isinstance(method, Given) else method
+    method_class = find_component("algorithm", method["name"]) if isinstance(method, dict) else type(method)
+    paths = (f"{base.__module__}:{base.__qualname__}" for base in method_class.__mro__)
+    return next((name for path in paths for name, own_path in BUILTIN["algorithm"].items() if own_path == path), "")
 
 
 def _describe_value(value: Any) -> Any:

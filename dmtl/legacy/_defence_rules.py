@@ -35,7 +35,7 @@ class _Format8(_Format9):
     def is_personalising_preferred(self, config: Config, tasks_differ: bool) -> bool:
         return tasks_differ
 
-    def choose_fixed_screen(self, config: Config) -> Spec | None:
+    def choose_fixed_screen(self, config: Config, method: Method) -> Spec | None:
         return None
 
     def choose_budget(self, network: Network) -> int:

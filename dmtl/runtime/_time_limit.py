@@ -30,7 +30,7 @@ def report_time_limit(backend: Backend, states: States, files: RunFiles | None) 
     count = f"{fewest:,}" if fewest == highest else f"{fewest:,} to {highest:,}"
     others = "" if len(states) == plan.topology.size else ", and perhaps others too"
     text = f"--seconds has ended {name_sites([*rounds], {})} after {count} of {config.rounds:,} rounds{others}."
-    if get_decision_log(plan).request.rounds and not (needs_news(config) and fewest < SCHEDULED_STEPS):
+    if get_decision_log(plan).request.rounds and not (needs_news(plan.method) and fewest < SCHEDULED_STEPS):
         backend.run.notify(text)
     elif not files or files.is_first_to_report("time"):
         backend.run.notify(f"{text} Such models may be unfinished, so give more time.", warning=True, urgent=True)

@@ -153,7 +153,7 @@ class RunFiles(Observer):
         first_round = max(max(saved_rounds, default=0) for saved_rounds in rounds)
         if not self._plan.config.asynchronous:
             first_round = choose_resume_round(rounds, min_round)
-        return needs_news(self._plan.config) and any(
+        return needs_news(self._plan.method) and any(
             max(rounds[index], default=0) < first_round
             for rank, index in self._map_ranks_to_indices(backend).items()
             if rank not in self._plan.byzantine and rank not in self._plan.conditions.later

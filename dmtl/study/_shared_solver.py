@@ -17,11 +17,10 @@ from dmtl.algorithms.common.solvers import allows_fast_solver
 from dmtl.core._decision import METHOD_PREFIX
 from dmtl.core.errors import CompatibilityError
 from dmtl.experiment._defence.auto_screen import is_screen_auto
-from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.families import is_screened_variant
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
+from dmtl.experiment.specs import describe_as_spec, find_builtin_method, make_from_spec, parse_spec
 from dmtl.study._common_plans import plan_connected_draw
 
 __all__ = ["apply_shared_solver", "choose_solvers", "describe_solvers", "has_own_solver"]
@@ -37,9 +36,10 @@ def has_own_solver(raw_config: Settings, plan_cell: Callable[[Settings], Config 
     Such a cell has ``laplacian:strength=auto``, by its settings or by the choice of ``--screen auto``.
     """
     config = parse_config(raw_config)
-    if config.algorithm["name"] == "laplacian" and is_screen_auto(config):
+    is_laplacian = find_builtin_method(config.algorithm) == "laplacian"
+    if is_laplacian and is_screen_auto(config):
         config = plan_cell(raw_config) or (run.config if (run := _try_plan(raw_config)) else config)
-    return has_learnt_strength(config)
+    return is_laplacian and config.algorithm.get("strength") == "auto"
 
 
 def choose_solvers(cells: Iterable[Settings]) -> Solvers:

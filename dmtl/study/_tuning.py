@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core.errors import CompatibilityError
-from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.experiment.tuning import has_tunable_setting
@@ -58,7 +58,7 @@ def _list_tunable_parts(run: Mapping[str, Any]) -> list[str]:
     except CompatibilityError:  # The study reports the error when it runs the cell.
         return parts
     is_best_alone = BEST_ALONE["algorithm"].items() <= untuned.config.algorithm.items()
-    if untuned.method.self_contained or has_learnt_strength(untuned.config) or is_best_alone:
+    if untuned.method.self_contained or has_auto_strength(untuned.method) or is_best_alone:
         return []
     return [part for part in parts if has_tunable_setting(part.partition("=")[0].strip(), untuned.method, untuned.task)]
 

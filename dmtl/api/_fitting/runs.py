@@ -35,7 +35,7 @@ from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment._row_subsets import list_test_weights, unscale_test_targets
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.saved_models import Model
-from dmtl.experiment.specs import Given, Spec
+from dmtl.experiment.specs import Given, Spec, find_builtin_method
 from dmtl.results._model.fit_record import FitRecord, write_fit_record
 from dmtl.results._model.validation import (
     HeldOut,
@@ -247,9 +247,9 @@ def read_run_settings(request: Request) -> dict[str, Any]:
 def _add_subset_settings(method: Spec, folds: int) -> Spec:
     """Return the method's spec with the settings that make the mixed model fit the folds and the complete rows."""
     changes: Spec = {"validation_folds": folds}
-    if method["name"] == "mixed-model":
+    if (name := find_builtin_method(method)) == "mixed-model":
         changes["complete_rows"] = True
-    elif method["name"] != "auto":
+    elif name != "auto":
         return method
     if isinstance(method, Given):
         return Given(method | changes, dataclasses.replace(method.component, **changes))

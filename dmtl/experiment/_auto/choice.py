@@ -12,6 +12,7 @@ from statistics import median_high
 from dmtl._inputs.advice import advise
 from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
 from dmtl.algorithms._mixed_model.method import Auto, MixedModel
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
@@ -20,7 +21,6 @@ from dmtl.core.task import Task
 from dmtl.experiment._auto.mixed_setup import try_mixed_model
 from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, has_sparse_models, plan_empirical_bayes
 from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_datasets, get_decision_log, get_tasks
-from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.config import Config, get_true_format, is_stated
 from dmtl.experiment.registry import find_component
@@ -113,7 +113,7 @@ def _plan_directed(auto: Auto, draft: Draft, obstacle: str) -> Plan:
     from dmtl.experiment._auto.directed import plan_directed_gossip  # Other runs need not load its methods.
 
     if plan := plan_directed_gossip(auto, draft):
-        name = "'laplacian:strength=auto'" if has_learnt_strength(plan.config) else "'diffusion'"
+        name = "'laplacian:strength=auto'" if has_auto_strength(plan.method) else "'diffusion'"
         defence = "a screen and personalising" if plan.config.personalise else "a screen"
         return _record_choice(
             plan, f"'auto' chose {name} with {defence}, because the graph is directed and {obstacle}."

@@ -24,7 +24,7 @@ from dmtl.experiment._defence.budget import bind_screened
 from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config
-from dmtl.experiment.specs import Spec
+from dmtl.experiment.specs import Spec, find_builtin_method
 from dmtl.experiment.stages.network import Network
 from dmtl.tasks.rows import NetworkTask
 
@@ -47,7 +47,7 @@ def choose_neural_screen(config: Config, method: Method, facts: RunFacts) -> lis
     if not (facts.rules.clips_neural_networks and _is_neural(config, facts)):
         return []
     network = facts.network._replace(byzantine={})
-    if config.algorithm["name"] in _UNSUITED_METHODS or not _is_model_averaging(method, facts, network):
+    if find_builtin_method(method) in _UNSUITED_METHODS or not _is_model_averaging(method, facts, network):
         return []
     pre_screen_names = {spec["name"] for spec in config.screen[:-1]}
     parts = [spec for spec in _choose_screen_for_graph(network) if spec["name"] not in pre_screen_names]

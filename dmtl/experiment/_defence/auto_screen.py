@@ -26,11 +26,11 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core._needs import Payload
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Method, Needs, Screen, Vec
-from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment._defence.budget import bind_screened, fill_budgets, find_screened_needs
 from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
 from dmtl.experiment._defence.screen_checks import (
@@ -41,7 +41,7 @@ from dmtl.experiment._defence.screen_checks import (
 )
 from dmtl.experiment._rank_tasks import RankTasks
 from dmtl.experiment.config import Config
-from dmtl.experiment.specs import Spec, make_screen
+from dmtl.experiment.specs import Spec, find_builtin_method, make_screen
 from dmtl.experiment.stages.network import Network
 
 __all__ = [
@@ -125,7 +125,7 @@ class DefenceRules:
         info = self.describe_graph(network)
         if not can_take_screen(method, info):
             return [{"name": "average"}]
-        screen = self.choose_fixed_screen(config)
+        screen = self.choose_fixed_screen(config, method)
         if self.checks_payload:  # An anchor would add the first gradient to every later one.
             bound_method = bind_screened(method, info)
             if config.personalise and find_payload(bound_method, network.topology) is not Payload.MODELS:
@@ -146,12 +146,12 @@ class DefenceRules:
             {"name": "median"}
         ]
 
-    def choose_fixed_screen(self, config: Config) -> Spec | None:
+    def choose_fixed_screen(self, config: Config, method: Method) -> Spec | None:
         """Return the screen that the settings determine by themselves, or None if candidates must be tried."""
-        if config.personalise and has_learnt_strength(config):  # Its steps shrink, so a tie would soon dominate them.
+        if config.personalise and has_auto_strength(method):  # Its steps shrink, so a tie would soon dominate them.
             return {"name": "anchored-median", "tie": 0.0}
         if config.personalise:
-            is_loose = self.solves_locally and config.algorithm["name"] == "laplacian"
+            is_loose = self.solves_locally and find_builtin_method(method) == "laplacian"
             return {"name": "anchored-median", "tie": _LOOSE_TIE} if is_loose else {"name": "anchored-median"}
         if config.test_set == "common" and _has_heterogeneous_rows(config):
             return {"name": "geometric-median"}  # A median of each parameter loses the classes that few ranks have.

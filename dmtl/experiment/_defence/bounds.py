@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from dmtl.core.types import Screen
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
+from dmtl.core.types import Method, Screen
 from dmtl.experiment.config import Config
 from dmtl.network.topology import Topology
 
-__all__ = ["count_byzantine_neighbours", "has_learnt_strength", "has_local_start", "is_sure_to_personalise"]
+__all__ = ["count_byzantine_neighbours", "has_local_start", "is_sure_to_personalise"]
 
 
 def is_sure_to_personalise(config: Config) -> bool:
@@ -19,18 +20,13 @@ def is_sure_to_personalise(config: Config) -> bool:
     return bool(config.personalise) and not config.seconds
 
 
-def has_local_start(config: Config, screen: Screen) -> bool:
+def has_local_start(config: Config, method: Method, screen: Screen) -> bool:
     """Return whether every rank starts at the model that it learns from its own rows alone.
 
     This model has seen all of the rank's rows, so it would invalidate the cross-validation of ``--tune``.
     """
-    is_wanted = screen._starts_alone or has_learnt_strength(config)
+    is_wanted = screen._starts_alone or has_auto_strength(method)
     return bool(config.personalise) and is_wanted and not (config.tune or config.start_from)
-
-
-def has_learnt_strength(config: Config) -> bool:
-    """Return whether the planned method is 'laplacian' with strength=auto."""
-    return config.algorithm["name"] == "laplacian" and config.algorithm.get("strength") == "auto"
 
 
 def count_byzantine_neighbours(topology: Topology, byzantine: Collection[int]) -> dict[int, int]:

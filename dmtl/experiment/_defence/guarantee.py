@@ -34,13 +34,13 @@ import numpy as np
 
 from dmtl._inputs.kinds import Change, Kind, add_remedy, find_kind, tag_sentence
 from dmtl.algorithms.common.solvers import can_take_proximal_steps
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core._claim import NO_INFLUENCE, Claim, Evidence, ForceLimit
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Needs, Vec
 from dmtl.experiment._checked_run import Plan, get_tasks
 from dmtl.experiment._defence.bounds import (
     count_byzantine_neighbours,
-    has_learnt_strength,
     has_local_start,
     is_sure_to_personalise,
 )
@@ -98,7 +98,7 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     if exposure := method.exposure() or method.broken_sum():
         return Guarantee(weakness=f"{name!r} {exposure.partition('. ')[0].rstrip('.')}")
     if is_sure_to_personalise(plan.config) and (has_built_in_screen(plan) or not plan.screen.linear):
-        is_by_groups = has_local_start(plan.config, plan.screen) and not has_learnt_strength(plan.config)
+        is_by_groups = has_local_start(plan.config, plan.method, plan.screen) and not has_auto_strength(plan.method)
         return Guarantee((PERSONALISED_BY_GROUPS_CLAIM if is_by_groups else PERSONALISED_CLAIM).describe())
 
     topology = plan.topology
@@ -257,7 +257,7 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
         return Guarantee(weakness="the screen bounds single rounds, but their effects can add up")
     if bind_method(plan)._amplifies:
         return Guarantee(weakness=f"{plan.config.algorithm['name']!r} can amplify what passes the screen")
-    if has_learnt_strength(plan.config):
+    if has_auto_strength(plan.method):
         return Guarantee(weakness="attackers may slowly shift coefficients that a rank's rows cannot check")
     resistance = _gather_resistance(plan)
     for rank in attacker_counts:

@@ -14,7 +14,7 @@ from dmtl.core.types import Method
 from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.settings import SPEC_KEYS
-from dmtl.experiment.specs import Explained
+from dmtl.experiment.specs import Explained, find_builtin_method
 from dmtl.formats.table import FIRST_FORMAT_WITH_HONEST_RANK
 
 __all__ = ["check_honest_rank", "decide_attack", "list_explanations", "log_inferences"]
@@ -28,7 +28,7 @@ def decide_attack(log: DecisionLog, method: Method) -> DecisionLog:
     config = log.config
     if all(group.attack or group.poison for group in config.byzantine):
         return log
-    may_sign = config.algorithm["name"] in _SIGNING_METHODS or method._sharing is Sharing.SIGNED_MODELS
+    may_sign = find_builtin_method(method) in _SIGNING_METHODS or method._sharing is Sharing.SIGNED_MODELS
     name = "forge" if may_sign else "sign-flip"
     reason = f"the attack is {name!r} by default."
     attack = {"name": name}

@@ -33,6 +33,7 @@ from dmtl.experiment.config import get_true_format
 from dmtl.experiment.families import is_capped
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
+from dmtl.experiment.specs import find_builtin_method
 from dmtl.formats._population_file import name_population_file, read_population_file
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
 from dmtl.results._model._tensors import pack_tensors
@@ -155,7 +156,7 @@ def _assemble_model(
 
         model = record_count_limits(model, node.task)
     # A compressor may add noise for privacy, which exact moments would undo.
-    has_moments = facts.method in ("mixed-model", "empirical-bayes") and not config.compressor
+    has_moments = find_builtin_method(plan.method) in ("mixed-model", "empirical-bayes") and not config.compressor
     if not has_moments:
         return model
     from dmtl.results._model._extrapolation import record_training_moments

@@ -13,16 +13,17 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from dmtl.algorithms.consensus.roots import compute_averaging_roots
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.core._needs import Payload
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Needs, Task
 from dmtl.experiment._checked_run import get_tasks
-from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
 from dmtl.experiment.config import get_true_format
 from dmtl.experiment.nodes import count_repeated_rounds
 from dmtl.experiment.plan import Plan
+from dmtl.experiment.specs import find_builtin_method
 from dmtl.formats.table import (
     FIRST_FORMAT_WITH_AWAITED_NEWS,
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
@@ -83,7 +84,7 @@ def describe_correction(plan: Plan) -> str:
 
 
 def _has_method(plan: Plan, name: str) -> bool:
-    return bool(plan.config.algorithm["name"] == name)
+    return find_builtin_method(plan.method) == name
 
 
 def _has_loss(plan: Plan, *names: str) -> bool:
@@ -240,7 +241,7 @@ CORRECTIONS = (
     ),
     Correction(
         FIRST_FORMAT_WITH_RENEWED_SCALES,
-        lambda plan: has_learnt_strength(plan.config),
+        lambda plan: has_auto_strength(plan.method),
         "Gossip with strength=auto now learns in its first rounds which features matter.",
     ),
     Correction(
@@ -251,7 +252,7 @@ CORRECTIONS = (
     Correction(
         FIRST_FORMAT_WITH_AWAITED_NEWS,
         lambda plan: (
-            plan.config.asynchronous and (_has_method(plan, "empirical-bayes") or has_learnt_strength(plan.config))
+            plan.config.asynchronous and (_has_method(plan, "empirical-bayes") or has_auto_strength(plan.method))
         ),
         "Asynchronous ranks could spend their rounds on a few old messages, and now wait for new ones.",
     ),
@@ -266,7 +267,7 @@ CORRECTIONS = (
     ),
     Correction(
         FIRST_FORMAT_WITH_REVISED_SCALES,
-        lambda plan: count_repeated_rounds(plan.config, plan.compressor),
+        lambda plan: count_repeated_rounds(plan.method, plan.compressor),
         "A compressed first message could take the gain over learning alone. Only a new run recovers it.",
     ),
 )

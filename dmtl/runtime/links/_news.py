@@ -26,8 +26,9 @@ from bisect import insort
 from collections.abc import Sequence
 from math import inf
 
-from dmtl.experiment._defence.bounds import has_learnt_strength
-from dmtl.experiment.config import Config
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
+from dmtl.core.types import Method
+from dmtl.experiment.specs import find_builtin_method
 
 __all__ = ["MAX_STEPS", "SCHEDULED_STEPS", "News", "needs_news"]
 
@@ -38,9 +39,9 @@ SCHEDULED_STEPS = 60
 _MAX_TIME_OUTS = 2
 
 
-def needs_news(config: Config) -> bool:
+def needs_news(method: Method) -> bool:
     """Return whether the planned method has a schedule."""
-    return config.algorithm["name"] in ("empirical-bayes", "mixed-model") or has_learnt_strength(config)
+    return find_builtin_method(method) in ("empirical-bayes", "mixed-model") or has_auto_strength(method)
 
 
 class News:

@@ -64,7 +64,7 @@ class Local(Backend):
                 config.every,
                 time_limit,
                 self.stop,
-                timing.wait if needs_news(config) else None,
+                timing.wait if needs_news(self.plan.method) else None,
             )
         evaluate = self.run.evaluate
         return run_nodes(self.nodes, config.rounds, None, config.every, states, self.stop, evaluate, self.watch)

@@ -233,7 +233,7 @@ class MpiBackend(Connected):
             )
             asynchronous_exchange = connect_async(
                 *(comm, node, config.max_age, False, delay, self._on_loss, config.patience, self._poll),
-                waiting=waiting if self._may_wait_for_news and needs_news(config) else None,
+                waiting=waiting if self._may_wait_for_news and needs_news(self.plan.method) else None,
             )
             asynchronous_exchange.stall_warning = config.stall_warn or inf
             return asynchronous_exchange
