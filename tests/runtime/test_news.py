@@ -11,6 +11,7 @@ import pytest
 
 import dmtl
 from dmtl.experiment.plan import plan_for_runner
+from dmtl.network.conditions import Conditions
 from dmtl.runtime.links._news import MAX_STEPS, News
 from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 from dmtl.runtime.runner import Runner
@@ -102,11 +103,11 @@ def test_a_rank_that_waits_at_the_time_limit_records_its_last_state():
 
 
 def test_a_neighbour_is_not_awaited_after_two_time_outs_until_it_sends_again():
-    news = News(1, is_rushing=False)
-    for _ in range(2):
+    news = News(1, is_rushing=False, time_out=0.25)
+    for now in (0.25, 0.5):
         assert news.find_step_time([False]) == inf
-        news.record_step(0.0)
-    assert news.find_step_time([False]) == -inf
+        news.record_step(now)
+    assert news.find_step_time([False]) <= 0.5
     news.announce(0, 1.0, 1)
     news.record_step(1.0)
     assert news.find_step_time([False]) == inf
@@ -139,3 +140,72 @@ def test_real_ranks_name_a_slow_neighbour(shared_job, tmp_path):
     timing = ["--slow=2:20x", "--pace=0.02", "--stall-warn=0.001"]
     job = shared_job(3, "run", *options, *timing, f"--out={tmp_path}")
     assert re.search(r"rank 0 has waited \d+ s for ranks? (1, )?2 in round [0-4]\.", job.stderr), job.stderr
+
+
+@pytest.mark.parametrize("jitter", [0, 50])
+def test_the_first_step_reads_the_first_message_of_each_neighbour(jitter):
+    timing = By(
+        lambda rank, round: 1.0 if rank else 9.0, lambda *key: jitter * np.random.default_rng(key).random() ** 8
+    )
+    sent_rounds = []
+
+    def record(rank, state, now):
+        if state.view.round == 1:
+            sent_rounds.extend(state.inbox.messages[:, 0, 1])
+
+    simulate_async(stamps(nx.cycle_graph(20)), 5, timing, 0, record, news_delay=timing.delay)
+    assert sent_rounds == [0] * 40
+
+
+def read_after_three_messages(network, seconds):
+    from mpi4py import MPI
+
+    from dmtl.runtime.mpi.asynchronous import Waiting, connect_async
+
+    def delay(source, count):
+        return 0.0 if count else seconds
+
+    comm = MPI.COMM_WORLD
+    node = stamps(nx.complete_graph(3))[comm.rank]
+    waiting = Waiting(delay, lambda: False)
+    exchange = connect_async(comm, node, network=network, delay=delay if seconds else None, waiting=waiting)
+    for number in (1.0, 2.0, 3.0):
+        exchange.send((np.full(2, number),))
+    comm.Barrier()
+    numbers = [exchange.receive().messages[:, 0, 0].tolist() for _ in range(2)]
+    exchange.close()
+    return numbers
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("network", [False, True], ids=["one machine", "several"])
+@pytest.mark.parametrize("seconds", [0.0, 0.01])
+def test_real_ranks_read_first_messages_that_others_have_followed(shared_job, network, seconds):
+    for first_numbers, second_numbers in shared_job(3, read_after_three_messages, network, seconds):
+        assert first_numbers == [1, 1]
+        assert max(second_numbers) > 1
+
+
+def test_the_timetable_holds_for_a_late_neighbour_until_its_silence_is_that_of_two_time_outs():
+    news = News(3, is_rushing=False, seconds=120, time_out=5)
+    for row, count in enumerate((99, 99, 1)):
+        news.announce(row, 0.0, count)
+    times = [2.0]
+    for _ in range(20):
+        news.record_step(times[-1])
+        times.append(max(times[-1], news.find_step_time([False] * 3)))
+    assert sorted(set(times)) == [2, *range(4, 13)]
+
+
+@pytest.mark.parametrize("topology", ["complete", "ring"])
+def test_a_rank_that_is_late_by_under_half_of_the_time_changes_no_mixed_model(topology, monkeypatch):
+    settings = {
+        "algorithm": "auto",
+        "data": "synthetic:classes=2,rows=30,features=2",
+        "ranks": 10,
+        "topology": topology,
+    }
+    expected = [state.x for state in run(**settings)]
+    monkeypatch.setattr(Conditions, "cost", lambda self, rank, round: 28.0 if (rank, round) == (2, 0) else 0.01)
+    states = run(**settings, transport="simulated-async", seconds=60)
+    np.testing.assert_array_equal([state.x for state in states], expected)

@@ -9,15 +9,20 @@ let it take ever more steps in one flight. It also takes only ``MAX_STEPS`` step
 behind, so that slow or distant ones take part before the run is over. It waits for the first message of each, or a
 quick Byzantine minority could decide the first vote. A neighbour that claims too high a count is merely not awaited.
 
+The first step reads only first messages, however many have followed, because these alone hold the local models.
+
 With a time limit, that wait for the last third must not cost a rank its schedule. So it ends by a timetable, which
 spreads ``SCHEDULED_STEPS`` steps over the first half of the time, and leaves the second half for what takes longer.
+
+The mixed model waits too, but it is a *relay*: it reads the newest messages from the start, and needs few steps once
+all ranks have sent. A step without news would only use up its rounds, so it waits for the whole first half of the time.
 
 A rank waits for no message that a synchronous round would not need, so ranks cannot wait in a circle.
 For that, a message which an emulated link loses counts as news too, as it ends the wait of a synchronous round.
 
 A neighbour that has finished or died is not awaited. One that hangs is not awaited either, once the transport has ended
 ``_MAX_TIME_OUTS`` waits for it, and until it sends again. One time-out would not do, because a healthy neighbour may be
-waiting for the same rank.
+waiting for the same rank. Waits that the timetable has ended only take a neighbour out of the two thirds.
 """
 
 from __future__ import annotations
@@ -30,7 +35,7 @@ from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core.types import Method
 from dmtl.experiment.specs import find_builtin_method
 
-__all__ = ["MAX_STEPS", "SCHEDULED_STEPS", "News", "needs_news"]
+__all__ = ["MAX_STEPS", "SCHEDULED_STEPS", "News", "is_relay", "needs_news"]
 
 MAX_STEPS = 3
 """The number of steps that a rank may take on the same message of a neighbour that is behind."""
@@ -44,13 +49,31 @@ def needs_news(method: Method) -> bool:
     return find_builtin_method(method) in ("empirical-bayes", "mixed-model") or has_auto_strength(method)
 
 
+def is_relay(method: Method) -> bool:
+    """Return whether the method's result depends on what arrives, and not on the round in which it does."""
+    return find_builtin_method(method) == "mixed-model"
+
+
 class News:
     """The times at which news of a rank's in-neighbours arrive. A neighbour is named by its row in the mailbox."""
 
-    def __init__(self, neighbour_count: int, is_rushing: bool, seconds: float = inf, start_time: float = 0.0) -> None:
+    def __init__(
+        self,
+        neighbour_count: int,
+        is_rushing: bool,
+        seconds: float = inf,
+        start_time: float = 0.0,
+        time_out: float = inf,
+        relays: bool = False,
+    ) -> None:
         """The run ends ``seconds`` after ``start_time``. A rushing attacker needs only the last round's messages."""
         self._start_time = start_time
-        self._step_seconds = seconds / 2 / SCHEDULED_STEPS
+        self._scheduled_steps = 1 if relays else SCHEDULED_STEPS
+        self._step_seconds = seconds / 2 / self._scheduled_steps
+        self._max_silence = _MAX_TIME_OUTS * time_out
+        self._heard_times = [start_time] * neighbour_count
+        self.needs_first_messages = not (relays or is_rushing)
+        """Whether the transport must hold back all later messages."""
         self._arrivals: list[list[tuple[float, int]]] = [[] for _ in range(neighbour_count)]
         """The arrival time and the count of each message that no step has used."""
         self._counts = [0] * neighbour_count
@@ -61,6 +84,8 @@ class News:
 
     def announce(self, row: int, arrival_time: float, count: int) -> None:
         """Record that a neighbour's message number ``count`` has arrived, or is in flight on an emulated link."""
+        if self.needs_first_messages and self._arrivals[row]:
+            arrival_time = max(arrival_time, self._arrivals[row][0][0])
         insort(self._arrivals[row], (arrival_time, count))
 
     def find_step_time(self, has_ended: Sequence[bool]) -> float:
@@ -75,9 +100,11 @@ class News:
                 due_times.append(due_time)
                 if self._steps[row] >= MAX_STEPS:
                     news_time = max(news_time, arrivals[0][0] if arrivals else inf)
-        step = min(max(self._needed_count, 1), SCHEDULED_STEPS)
+            elif not has_ended[row]:
+                news_time = max(news_time, arrivals[0][0] if arrivals else self._heard_times[row] + self._max_silence)
+        step = min(max(self._needed_count, 1), self._scheduled_steps)
         news_time = min(news_time, self._start_time + step * self._step_seconds)
-        return max(news_time, sorted(due_times)[round(2 * len(due_times) / 3) - 1]) if due_times else -inf
+        return max(news_time, sorted(due_times)[round(2 * len(due_times) / 3) - 1]) if due_times else news_time
 
     def list_late_rows(self, now: float) -> list[int]:
         """Return the neighbours whose message for the next step has not arrived by ``now``."""
@@ -94,4 +121,7 @@ class News:
             del arrivals[: len(counts)]
             self._counts[row] = max([self._counts[row], *counts])
             self._steps[row] = 1 if counts or self._counts[row] >= self._needed_count else self._steps[row] + 1
+            if self._steps[row] == 1:
+                self._heard_times[row] = now
         self._needed_count += 1
+        self.needs_first_messages = False

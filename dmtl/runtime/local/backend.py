@@ -17,7 +17,7 @@ from dmtl.network.conditions import Conditions
 from dmtl.runtime._node_batches import get_round
 from dmtl.runtime.abilities import ONE_PROCESS, VIRTUAL_CLOCK, UnsupportedFeatures
 from dmtl.runtime.backend import Backend, Run, States, describe_shape_mismatch
-from dmtl.runtime.links._news import needs_news
+from dmtl.runtime.links._news import is_relay, needs_news
 from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 from dmtl.runtime.simulated import run_nodes
 
@@ -65,6 +65,7 @@ class Local(Backend):
                 time_limit,
                 self.stop,
                 timing.wait if needs_news(self.plan.method) else None,
+                is_relay(self.plan.method),
             )
         evaluate = self.run.evaluate
         return run_nodes(self.nodes, config.rounds, None, config.every, states, self.stop, evaluate, self.watch)

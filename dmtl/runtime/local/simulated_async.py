@@ -49,6 +49,7 @@ def simulate_async(
     until: float = math.inf,
     stop: Stop | None = None,
     news_delay: Callable[[int, int, int], float] | None = None,
+    relays: bool = False,
 ) -> list[NodeState]:
     """Run all ranks asynchronously for ``rounds`` rounds or until virtual time ``until``, and return their states.
 
@@ -61,7 +62,7 @@ def simulate_async(
     DivergedError as ``loop.run`` does.
 
     A rank waits before its step only if ``news_delay`` is given, which is ``timing.delay`` without the loss of
-    messages. It then follows the rule of ``News``.
+    messages. It then follows the rule of ``News``, which explains ``relays``.
     """
     links = {(node.view.rank, target): _Link() for node in nodes for target in node.view.targets}
     exchanges = [_VirtualExchange(node, links, timing, rounds - 1, max_age) for node in nodes]
@@ -75,7 +76,7 @@ def simulate_async(
         for rank, node in enumerate(nodes)
     ]
     events = sorted((end_time, rank) for rank, end_time in enumerate(end_times))
-    news = [News(len(node.view.sources), node.rushing, until) for node in nodes]
+    news = [News(len(node.view.sources), node.rushing, until, relays=relays) for node in nodes]
     waiting_states: dict[int, NodeState] = {}
     unrecorded_times: dict[int, float] = {}
 
@@ -112,6 +113,7 @@ def simulate_async(
                 if step_time < math.inf:
                     heappush(events, (step_time, rank))
                 continue
+            exchange.reads_first_messages = news[rank].needs_first_messages
             news[rank].record_step(now)
         if node.rushing:
             states[rank] = run_rushing_round(node, exchange, state)
@@ -145,13 +147,16 @@ class _Message(NamedTuple):
 class _Link:
     """One directed edge: the messages in flight that may still be received, in the order of arrival."""
 
-    __slots__ = ("in_flight",)
+    __slots__ = ("first", "in_flight")
 
     def __init__(self) -> None:
         self.in_flight: deque[_Message] = deque()
+        self.first: _Message | None = None
 
     def send(self, message: _Message, now: float) -> None:
         """Put a message in flight, and drop those that a newer one overtakes."""
+        if not message.round:
+            self.first = message
         while self.in_flight and self.in_flight[-1].arrival >= message.arrival:
             self.in_flight.pop()
         self.in_flight.append(message)
@@ -159,10 +164,11 @@ class _Link:
         while len(self.in_flight) > 1 and self.in_flight[1].arrival <= now:
             self.in_flight.popleft()
 
-    def receive(self, now: float) -> _Message | None:
-        """Return the newest message that has arrived since the last call, or None."""
-        message = None
-        while self.in_flight and self.in_flight[0].arrival <= now:
+    def receive(self, now: float, only_first: bool = False) -> _Message | None:
+        """Return the newest message that has arrived since the last call, or only that of round 0, or None."""
+        message = self.first if only_first and self.first and self.first.arrival <= now else None
+        self.first = None
+        while self.in_flight and self.in_flight[0].arrival <= now and not (only_first and self.in_flight[0].round):
             message = self.in_flight.popleft()
         return message
 
@@ -184,6 +190,7 @@ class _VirtualExchange(Exchange):
         self.mailbox.clear()
         self.now = 0.0
         self.round = 0
+        self.reads_first_messages = False
         self.incoming_links = [links[source, self.rank] for source in node.view.sources]
         self.outgoing_links = [(target, links[self.rank, target]) for target in node.view.targets]
         self.arrival_rounds = np.zeros(len(self.incoming_links), dtype=np.int64)
@@ -205,7 +212,7 @@ class _VirtualExchange(Exchange):
     def receive(self) -> Inbox:
         """Return the newest message of each in-neighbour with its age. One older than ``max_age`` is missing."""
         for row, link in enumerate(self.incoming_links):
-            message = link.receive(self.now)
+            message = link.receive(self.now, self.reads_first_messages)
             if message:
                 self.mailbox.received[row] = message.vectors
                 self.arrival_rounds[row] = self.round

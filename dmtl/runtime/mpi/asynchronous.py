@@ -69,6 +69,7 @@ class Waiting(NamedTuple):
     """Returns whether a signal or the time limit ends the run."""
     seconds: float = inf
     """The time limit of the run."""
+    relays: bool = False
 
 
 class Endpoints(NamedTuple):
@@ -77,7 +78,7 @@ class Endpoints(NamedTuple):
     memory: SharedMemory | None = None
     writer: Writer | None = None
     """The writer for all targets on this machine, or None if there are no such targets."""
-    sources: tuple[Source, ...] = ()
+    sources: tuple[Reader | Incoming, ...] = ()
     """One source for each in-neighbour."""
     remote: frozenset[int] = frozenset()
     """The in-neighbours on other machines."""
@@ -111,9 +112,9 @@ def connect_async(
         private_comm = comm.Dup()
         private_comm.Set_errhandler(MPI.ERRORS_RETURN)  # Otherwise the death of a neighbour would end this rank too.
         f, d = node.message_format[0]
-        endpoints = _open_endpoints(private_comm, node, network, 2 if waiting else 1) if f * d else Endpoints()
+        endpoints = _open_endpoints(private_comm, node, network, waiting) if f * d else Endpoints()
     register_revocable(private_comm)
-    sources = endpoints.sources
+    sources: tuple[Source, ...] = endpoints.sources
     if delay and sources:  # A method without messages has no sources.
         sources = tuple(
             DelayedSource(source, partial(delay, rank)) for rank, source in zip(node.view.sources, sources, strict=True)
@@ -121,8 +122,10 @@ def connect_async(
     return AsynchronousExchange(private_comm, node, endpoints, sources, max_age, on_loss, patience, poll, waiting)
 
 
-def _open_endpoints(comm: MPI.Intracomm, node: Node, network: bool, lanes: int) -> Endpoints:
+def _open_endpoints(comm: MPI.Intracomm, node: Node, network: bool, waiting: Waiting | None) -> Endpoints:
     """Return this rank's endpoints, which use shared memory on this machine unless ``network`` is true."""
+    lanes = 2 if waiting else 1
+    slots = 3 if waiting and not waiting.relays else 2
     sources = node.view.sources
     targets = node.view.targets
     message_format = node.message_format
@@ -134,14 +137,14 @@ def _open_endpoints(comm: MPI.Intracomm, node: Node, network: bool, lanes: int) 
     local_readers = dict[int, Reader]()
     if not network:
         rows = _count_messages(node)
-        memory = SharedMemory(comm, compute_segment_size(rows, *message_format))
+        memory = SharedMemory(comm, compute_segment_size(rows, *message_format, slots))
         if any(rank in memory.local_rank for rank in targets):
-            writer = Writer(memory.view_segment(comm.rank), rows, *message_format, memory.fence)
+            writer = Writer(memory.view_segment(comm.rank), rows, *message_format, memory.fence, slots)
         memory.barrier()  # A reader needs the layout that the writer has stored in its segment.
         for rank in sources:
             if rank in memory.local_rank:
                 local_readers[rank] = Reader(
-                    memory.view_segment(rank), int(indices[rank]), *message_format, memory.fence
+                    memory.view_segment(rank), int(indices[rank]), *message_format, memory.fence, slots
                 )
     remote_sources = {
         rank: Incoming(comm, rank, *message_format, lanes) for rank in sources if rank not in local_readers
@@ -203,7 +206,8 @@ class AsynchronousExchange(Exchange):
         self._discard = Discard(comm)
         self._has_left = False
         self._waiting = waiting
-        self._news = News(len(sources), node.rushing, waiting.seconds if waiting else inf, monotonic())
+        seconds, relays = (waiting.seconds, waiting.relays) if waiting else (inf, False)
+        self._news = News(len(sources), node.rushing, seconds, monotonic(), _TIME_OUT_SHARE * self._patience, relays)
         self.stall_warning = inf
         """The seconds of waiting for a silent neighbour after which that is logged."""
         self._stalled_ranks = set[int]()
@@ -242,6 +246,7 @@ class AsynchronousExchange(Exchange):
     def _wait_for_news(self, waiting: Waiting) -> set[int]:
         """Read messages until the rank may step, must stop or has timed out, and return the rows that got one."""
         renewed_rows = set[int]()
+        self._select_messages()
         start_time = poll_time = read_waiting_clock()
         while True:
             read_time = monotonic()  # It precedes the reading, so that no news count before their message is read.
@@ -261,6 +266,7 @@ class AsynchronousExchange(Exchange):
             has_timed_out = now - start_time > _TIME_OUT_SHARE * self._patience
             if self._news.find_step_time(has_ended) <= read_time or has_timed_out or waiting.must_stop():
                 self._news.record_step(read_time)
+                self._select_messages()
                 self._timed_out_seconds = waited_seconds if has_timed_out else 0.0
                 return renewed_rows
             for _, target in self._endpoints.outgoing:
@@ -270,6 +276,11 @@ class AsynchronousExchange(Exchange):
                 self.drain()
             sched_yield()
             pause_polling(now - start_time)
+
+    def _select_messages(self) -> None:
+        """Let the sources give only their first messages before the first step, and their newest after it."""
+        for source in self._endpoints.sources:
+            source.only_first = self._news.needs_first_messages
 
     def _log_stall(self, ranks: list[int], seconds: float) -> None:
         """Log a long wait, but only the first for each neighbour, because a slow one is late in many rounds."""

@@ -221,7 +221,7 @@ class MpiBackend(Connected):
         conditions = self.plan.conditions
         node = cast(Node, self.unit)
         if config.asynchronous:
-            from dmtl.runtime.links._news import needs_news
+            from dmtl.runtime.links._news import is_relay, needs_news
             from dmtl.runtime.mpi.asynchronous import Waiting, connect_async
 
             has_delays = bool(conditions.link.delay or conditions.link.jitter or conditions.link.drop)
@@ -230,6 +230,7 @@ class MpiBackend(Connected):
                 lambda source, count: conditions.wait(count, source, self.comm.rank),
                 lambda: bool(self.signals.number or (self._pacing and monotonic() > self._pacing.deadline)),
                 config.seconds or inf,
+                is_relay(self.plan.method),
             )
             asynchronous_exchange = connect_async(
                 *(comm, node, config.max_age, False, delay, self._on_loss, config.patience, self._poll),

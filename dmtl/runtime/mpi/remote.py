@@ -109,6 +109,8 @@ class Incoming:
         self._source = source
         self._frame = Frame(shape, dtype)
         self.last_counter = 0
+        self.only_first = False
+        """Whether all messages but the first are left for later."""
         self._violation = ""
         self._request: MPI.Request | None = None
         """The request of the message that is being received, if any."""
@@ -135,7 +137,7 @@ class Incoming:
 
     def _poll_frame(self) -> bool:
         """Advance the receipt of the next message, and return whether the frame now holds a complete one."""
-        if self.finished or self._violation:
+        if self.finished or self._violation or (self.only_first and self.last_counter):
             return False
         try:
             if self._request is None:

@@ -10,7 +10,7 @@ It is a sequence lock (Lamport, "Concurrent reading and writing", Communications
 the slot, and the counter ``whole`` after the slot is full. A reader copies the slot of message ``whole`` and then reads
 ``begun``: if the writer has begun message ``whole`` + 2 meanwhile, it was writing into that slot and the copy may be
 torn, so the reader tries again. Differences from the paper: with two slots a reader is disturbed only by a writer that
-sends two messages during one copy.
+sends two messages during one copy. A third slot, if there is one, keeps message 1 for readers that must not miss it.
 
 Invariants: a header and its slots have one writer; a full memory barrier separates every access to a counter from the
 accesses to the slots, on both sides, or a processor might reorder them.
@@ -50,32 +50,40 @@ TRIES = 8
 """The number of torn copies after which a reader leaves a message for its next round."""
 
 
-def compute_segment_size(rows: int, shape: tuple[int, int], dtype: DTypeLike) -> int:
-    """Return the bytes of a header and two slots of ``rows`` messages of ``shape`` (f, d), in whole cache lines."""
-    size = HEADER_BYTES + 2 * rows * shape[0] * shape[1] * np.dtype(dtype).itemsize
+def compute_segment_size(rows: int, shape: tuple[int, int], dtype: DTypeLike, slots: int = 2) -> int:
+    """Return the bytes of a header and its slots of ``rows`` messages of ``shape`` (f, d), in whole cache lines."""
+    size = HEADER_BYTES + slots * rows * shape[0] * shape[1] * np.dtype(dtype).itemsize
     return -(-size // HEADER_BYTES) * HEADER_BYTES
 
 
-def _view_slots(segment: NDArray[np.uint8], rows: int, shape: tuple[int, int], dtype: DTypeLike) -> NDArray[Any]:
-    """Return a view (2, rows, f, d) of the two slots of a segment."""
-    size = compute_segment_size(rows, shape, dtype) - HEADER_BYTES
-    element_count = 2 * rows * shape[0] * shape[1]
-    return segment[HEADER_BYTES : HEADER_BYTES + size].view(dtype)[:element_count].reshape(2, rows, *shape)
+def _view_slots(
+    segment: NDArray[np.uint8], rows: int, shape: tuple[int, int], dtype: DTypeLike, slots: int = 2
+) -> NDArray[Any]:
+    """Return a view (slots, rows, f, d) of the slots of a segment."""
+    size = compute_segment_size(rows, shape, dtype, slots) - HEADER_BYTES
+    element_count = slots * rows * shape[0] * shape[1]
+    return segment[HEADER_BYTES : HEADER_BYTES + size].view(dtype)[:element_count].reshape(slots, rows, *shape)
 
 
 class Writer:
     """Publishes a rank's messages in its segment of shared memory. Each segment has only one writer."""
 
     def __init__(
-        self, segment: NDArray[np.uint8], rows: int, shape: tuple[int, int], dtype: DTypeLike, fence: Fence
+        self,
+        segment: NDArray[np.uint8],
+        rows: int,
+        shape: tuple[int, int],
+        dtype: DTypeLike,
+        fence: Fence,
+        slots: int = 2,
     ) -> None:
-        """``segment`` has ``compute_segment_size(rows, shape, dtype)`` bytes. ``rows`` is 1 or the target count."""
+        """``segment`` has the bytes of ``compute_segment_size``. ``rows`` is 1 or the target count."""
         self.count = 0
         """The number of messages sent."""
         self._header = (
             segment[:HEADER_BYTES].view(np.int64).data
         )  # A memoryview reads one number quicker than an array.
-        self._slots = _view_slots(segment, rows, shape, dtype)
+        self._slots = _view_slots(segment, rows, shape, dtype, slots)
         self._fence = fence
         self._slots[0, :, -1, -1] = make_silence_marker(dtype)  # ``finish`` repeats this if nothing was ever sent.
         for index, number in enumerate((0, 0, 0, rows, os.getpid(), get_pid_namespace())):
@@ -87,6 +95,8 @@ class Writer:
         self._header[_BEGUN] = self.count
         self._fence()  # The counter must be visible before the slot changes, and the slot before the next counter.
         self._slots[self.count & 1] = messages
+        if self.count == 1:
+            self._slots[2:] = messages
         self._fence()
         self._header[_WHOLE] = self.count
 
@@ -100,7 +110,13 @@ class Reader:
     """Reads the messages in another process's segment of shared memory. It implements ``Source``."""
 
     def __init__(
-        self, segment: NDArray[np.uint8], index: int, shape: tuple[int, int], dtype: DTypeLike, fence: Fence
+        self,
+        segment: NDArray[np.uint8],
+        index: int,
+        shape: tuple[int, int],
+        dtype: DTypeLike,
+        fence: Fence,
+        slots: int = 2,
     ) -> None:
         """``index`` is the row that is meant for this reader, if the writer has one row per target."""
         self._header = segment[:HEADER_BYTES].view(np.int64).data
@@ -108,16 +124,19 @@ class Reader:
         self._process = watch_process(self._header[_PID]) if is_same_namespace else None
         self.last_counter = 0
         """The number of the message that was read last."""
+        self.only_first = False
+        """Whether all messages but the first are left for later. That needs three slots."""
         self.finished = False
         """Whether the message that was read last was the writer's last."""
         rows = self._header[_ROWS]
-        self._is_malformed = not (rows == 1 or rows > index) or compute_segment_size(rows, shape, dtype) > len(segment)
+        size = compute_segment_size(rows, shape, dtype, slots)
+        self._is_malformed = not (rows == 1 or rows > index) or size > len(segment)
         """Whether the layout of the segment differs from that of an honest writer."""
         if self._is_malformed:  # An empty segment is read instead, so that no method needs a special case.
-            segment = np.zeros(compute_segment_size(1, shape, dtype), np.uint8)
+            segment = np.zeros(compute_segment_size(1, shape, dtype, slots), np.uint8)
             rows = 1
             self._header = segment[:HEADER_BYTES].view(np.int64).data
-        self._slots = _view_slots(segment, rows, shape, dtype)[:, index if rows > 1 else 0]
+        self._slots = _view_slots(segment, rows, shape, dtype, slots)[:, index if rows > 1 else 0]
         self._copy = np.empty(shape, dtype)
         self._fence = fence
 
@@ -128,14 +147,14 @@ class Reader:
         row.
         """
         for _ in range(TRIES):
-            counter = self._header[_WHOLE]
+            counter = min(self._header[_WHOLE], 1) if self.only_first else self._header[_WHOLE]
             if counter == self.last_counter:
                 return False
             self._fence()
-            self._copy[...] = self._slots[counter & 1]  # The copy may be torn, so it does not go to ``out``.
+            self._copy[...] = self._slots[2 if self.only_first else counter & 1]  # A torn copy must not reach ``out``.
             self._fence()
             # Message counter + 1 goes to the other slot, so only message counter + 2 overwrites the copied one.
-            if self._header[_BEGUN] < counter + 2:
+            if self.only_first or self._header[_BEGUN] < counter + 2:
                 out[...] = self._copy
                 self.last_counter = counter
                 self.finished = self._header[_LAST] == counter
