@@ -30,6 +30,8 @@ __all__ = ["ROWS", "Collective", "OwnRanks", "Recalled"]
 
 T = TypeVar("T")
 
+_OPTIONAL_TOPIC = "trials of a simulated attacker"
+"""Jobs up to release 0.13.0 have not stored these lists. Given empty ones, an attacker makes its own trials."""
 ROWS = "rows"
 """The topic under which the ranks exchange the hashes of their rows."""
 _SAME_COMMAND_ADVICE = "Start all ranks with the same command."
@@ -213,6 +215,8 @@ class Recalled(Collective):
         Raise ConfigError if the topic was not recorded for all ranks, or if it is ``ROWS`` and this rank's hash has
         changed.
         """
+        if topic.startswith(_OPTIONAL_TOPIC):
+            self._answers.setdefault(topic, [msgspec.msgpack.encode([])] * self.size)
         answers = [msgspec.msgpack.encode([answer]) for answer in self._answers.get(topic, ())]
         # Only the hash must be the same: computed numbers may differ in their last bits on another machine.
         if len(answers) != self.size or (topic == ROWS and answers[self.rank] != fact):
