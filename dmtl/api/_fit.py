@@ -207,7 +207,9 @@ def fit(
     summary = trained.summary()
     if fit_result.plan.byzantine:
         trained.defence = judge_events(fit_result.plan, events, summary)
-    issue_warnings([*describe_flagged(summary), *([] if summary.converged else [NOT_CONVERGED_NOTE])])
+    issue_warnings(
+        [*describe_flagged(summary), *([] if summary.converged or summary.unfinished else [NOT_CONVERGED_NOTE])]
+    )
     issue_warnings([note for note in summary.notes if note.startswith(EXCESSIVE_COUNTS_PREFIX)])
     return trained
 

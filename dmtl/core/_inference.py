@@ -160,7 +160,7 @@ class Inference(NamedTuple):
     effect_table: Mat = np.zeros((0, 0))
     """An ``EffectRow`` for each effect of the summary. It is empty unless features are columns on one scale."""
     converged: float = 1.0
-    """0 if the optimiser of the classical model has stopped short of the maximum, and otherwise 1."""
+    """-1 if passes are missing, 0 if the classical model's optimiser has stopped short of the maximum, or else 1."""
     dispersion: float = 0.0
     """Counts with the mean mu have the variance mu + dispersion mu^2.
 

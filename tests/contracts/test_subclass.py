@@ -14,6 +14,8 @@ OWN_DEFAULTS = ("drom", "resilient-mtl")
 """These methods choose some settings only for their own class, since a subclass may take other steps."""
 METHODS = {name: (name, {}) for name in list_component_names("algorithm") if name not in OWN_DEFAULTS}
 METHODS["laplacian:strength=auto"] = ("laplacian", {"strength": "auto"})
+# --screen auto leaves a subclass its default strength, because strength=auto would bypass its own steps.
+METHODS["laplacian"] = ("laplacian", {"strength": 0.5})
 CONDITIONS = {
     "plain": {},
     "delay": {"transport": "simulated-async", "link": "delay=0.05"},

@@ -20,6 +20,7 @@ from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.own_task import MIN_ARRIVED_SHARE, make_class_map
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed_model.records import Record
+from dmtl.algorithms._relay.schedule import count_passes
 from dmtl.core._inference import Caution, Flag, Inference
 from dmtl.core.arrays import Mat
 
@@ -92,6 +93,12 @@ class Conclusions:
             Caution.CAMPS: fit.camps,
         }
         return next((reason for reason, applies in reasons.items() if applies), Caution.REJECTED)
+
+    @property
+    def _is_unfinished(self) -> bool:
+        """Whether most summaries, or any of a classical fit, are those of a pass before the last."""
+        early_count = sum(record.pass_number + 1 < count_passes(self._design) for record in self._chosen.values())
+        return early_count > (0 if self._design.is_classical else len(self._chosen) / 2)
 
     @cached_property
     def _sealed_conclusions(self) -> Conclusions:
@@ -183,7 +190,7 @@ class Conclusions:
             flags=flags,
             flagged_columns=flagged_columns,
             effect_table=tabulate_effects(findings, int(np.count_nonzero(flags == Flag.MISSING))),
-            converged=float(fit.estimate.converged),
+            converged=-1.0 if self._is_unfinished else float(fit.estimate.converged),
             dispersion=fit.dispersion,
             is_sandwich=float(not design.is_classical),
             camps=camps if fit.camps else None,

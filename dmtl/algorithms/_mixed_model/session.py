@@ -13,6 +13,7 @@ alone.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from math import inf
 from typing import cast
 
 from dmtl._mixed.fit import Prior
@@ -73,8 +74,9 @@ class Session:
         self._first_headers: set[bytes] = set()
         self._reachable: dict[int, frozenset[int]] = {}
         self._conclusions: dict[tuple[frozenset[bytes], frozenset[int]], list[Conclusions]] = {}
+        self._least_share = inf
         self._best_informed = (0.0, 0)
-        """The arrived share and the negated index of the last rank that has kept the inference on all tasks."""
+        """The arrived share and the negated index of the best rank that has kept the inference on all tasks."""
 
     @property
     def own_tasks(self) -> dict[int, OwnTask]:
@@ -230,13 +232,15 @@ class Session:
         """Return whether a rank keeps the inference on all tasks, whose size grows with their number.
 
         In a large run, an honest rank keeps it only if more summaries have reached it than any earlier rank of its
-        process, with ties going to the lower rank. The call records the best such rank.
+        process, with ties going to the lower rank, or fewer, so that the summary can warn. The call records both.
         """
         size = self.to_classes.shape[0]
         population_bytes = 24 * size**2 + (8 * size + 44) * self.selection.count
         if len(self.own_tasks) == 1 or self.selection.links.size * population_bytes <= MAX_POPULATION_BYTES:
             return True
-        if rank in self.byzantine or (conclusions.arrived_share, -rank) < self._best_informed:
+        share = conclusions.arrived_share
+        if rank in self.byzantine or ((share, -rank) < self._best_informed and share >= self._least_share):
             return False
-        self._best_informed = (conclusions.arrived_share, -rank)
+        self._best_informed = max(self._best_informed, (share, -rank))
+        self._least_share = min(self._least_share, share)
         return True

@@ -7,7 +7,13 @@ from pathlib import Path
 
 from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.formats._reading import skip_if_incomplete
-from dmtl.results._model.summary import MISSING_REASON, FitSummary, describe_cut_off, describe_overdispersion
+from dmtl.results._model.summary import (
+    MISSING_REASON,
+    FitSummary,
+    describe_cut_off,
+    describe_overdispersion,
+    describe_unfinished_fit,
+)
 
 __all__ = ["describe_flagged", "read_model_summary"]
 
@@ -33,7 +39,7 @@ def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("m
 def describe_flagged(summary: FitSummary | None, named_tasks: Collection[str] = ()) -> list[str]:
     """Return a sentence for each reason why tasks were flagged, with the rarest reason first.
 
-    Sentences on tasks that were cut off, and on overdispersion, follow. Other lines cover the ``named_tasks``.
+    Sentences on tasks that were cut off, and on faults of the fit, follow. Other lines cover the ``named_tasks``.
     """
     names_by_reason: dict[str, list[str]] = {}
     tasks = [task for task in summary.tasks if task.name not in named_tasks] if summary else []
@@ -43,7 +49,7 @@ def describe_flagged(summary: FitSummary | None, named_tasks: Collection[str] = 
     sentences = [_describe_group(reason, names) for reason, names in groups[:_MAX_SENTENCES]]
     if remaining_names := [name for _, names in groups[_MAX_SENTENCES:] for name in names]:
         sentences.append(_describe_group("'dmtl summary' gives the reason", remaining_names))
-    return sentences + describe_cut_off(tasks) + describe_overdispersion(summary)
+    return sentences + describe_cut_off(tasks) + describe_unfinished_fit(summary) + describe_overdispersion(summary)
 
 
 def _describe_group(reason: str, names: Sequence[str]) -> str:

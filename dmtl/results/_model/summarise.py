@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from itertools import compress
 from math import pi, sqrt
 
 import numpy as np
@@ -50,6 +51,7 @@ from dmtl.results._model.summary import (
     TaskSummary,
     Validation,
     describe_overdispersion,
+    describe_unfinished_fit,
 )
 from dmtl.results._model.summary_display import DisplayedSummary
 from dmtl.results._model.term_tests import list_term_tests
@@ -117,7 +119,20 @@ def summarise_models(models: Mapping[str, Model], record: FitRecord) -> Displaye
         reason = "have too few complete rows" if model.complete_population else "are too small"
         note = f"Tasks that {reason} to send a summary only learn from the others: {list_names(small_tasks, 5)}."
         summary = replace(summary, notes=(*summary.notes, note))
-    return _finish_summary(summary, models, record)
+    return _finish_summary(_mark_lacking_tasks(summary, models, population), models, record)
+
+
+def _mark_lacking_tasks(summary: FitSummary, models: Mapping[str, Model], population: Population) -> FitSummary:
+    """Return the summary with a mark on each honest task that has fitted without an honest one of ``population``."""
+    byzantine_names = {name for name, model in models.items() if model.facts.byzantine}
+    honest_names = {*compress(population.names, population.rows)} - byzantine_names
+    tasks = list(summary.tasks)
+    for index, task in enumerate(tasks):
+        own_fit = models[task.name].population if task.name in models else None
+        if own_fit and own_fit is not population and not (task.cut_off or task.name in byzantine_names):
+            missing_names = compress(own_fit.names, own_fit.flags == Flag.MISSING)
+            tasks[index] = replace(task, lacks_summaries=not honest_names.isdisjoint(missing_names))
+    return replace(summary, tasks=tuple(tasks))
 
 
 def is_summary_complete(models: Mapping[str, Model]) -> bool:
@@ -257,7 +272,8 @@ def _add_population(
 
     ``model`` is the model that stores this population.
     """
-    notes = []
+    summary = replace(summary, unfinished=population.converged < 0, converged=population.converged >= 0)
+    notes = [sentence[0].upper() + sentence[1:] for sentence in describe_unfinished_fit(summary)]
     if len(population.names) < model.facts.ranks and model.facts.has_sample:
         summary = replace(summary, sampled_tasks=len(population.names))
         notes.append("Only the tasks of the sample were compared with the others, so no other task can be flagged.")
@@ -296,7 +312,7 @@ def _add_population(
         between=_compute_between_variation(model.facts, contrasts, centre_contrast, population),
         tasks=tuple(tasks),
         notes=(*notes, *caveats),
-        converged=bool(population.converged),
+        converged=population.converged > 0,
     )
 
 

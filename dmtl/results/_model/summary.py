@@ -32,6 +32,7 @@ __all__ = [
     "Validation",
     "describe_cut_off",
     "describe_overdispersion",
+    "describe_unfinished_fit",
 ]
 
 MISSING_REASON = "its summary never arrived, or it has too few rows to send one"
@@ -195,6 +196,8 @@ class TaskSummary(msgspec.Struct, frozen=True):
     """Whether the task has too few rows, or too few without missing values, to send its sufficient statistics."""
     own_features: tuple[str, ...] = ()
     """The features on which this task relies and hardly any other does. They are listed from 100 features on."""
+    lacks_summaries: bool = False
+    """Whether its model is known to lack honest tasks on which the population rests."""
 
 
 class SharedFeature(msgspec.Struct, frozen=True):
@@ -267,6 +270,8 @@ class FitSummary(msgspec.Struct, frozen=True, kw_only=True):
     """
     caution: str = ""
     """Whether and why a task follows the others only as far as its own rows confirm. It is empty if unknown."""
+    unfinished: bool = False
+    """Whether the run ended before the tasks had sent their last summaries. The fit has then not converged."""
 
     @property
     def flagged(self) -> tuple[TaskSummary, ...]:
@@ -305,8 +310,23 @@ def describe_overdispersion(summary: FitSummary | None) -> list[str]:
 
 
 def describe_cut_off(tasks: Sequence[TaskSummary]) -> list[str]:
-    """Return a sentence on the honest tasks whose statistics never reached the largest group of tasks, if any."""
+    """Return sentences on the honest tasks whose statistics never reached the largest group, or that lack others'."""
     names = [repr(task.name) for task in tasks if task.cut_off]
     subject = f"task {names[0]} was" if len(names) == 1 else f"tasks {join_first_items(names, 6)} were"
     sentence = f"{subject} cut off from the largest group, on which the population figures rest."
-    return [escape_controls(sentence)] if names else []
+    sentences = [sentence] if names else []
+    if names := [repr(task.name) for task in tasks if task.lacks_summaries]:
+        sentences.append(
+            f"some summaries are missing from the models of at least these tasks: {join_first_items(names, 6)}. "
+            "Run again with more rounds, time or patience."
+        )
+    return [*map(escape_controls, sentences)]
+
+
+def describe_unfinished_fit(summary: FitSummary | None) -> list[str]:
+    """Return a sentence if the fit rests on the summaries of early passes."""
+    sentence = (
+        "the fit is unfinished: it ended before the last summaries had arrived, so its estimates and intervals may be "
+        "wrong. Run again with more rounds or time."
+    )
+    return [sentence] if summary and summary.unfinished else []
