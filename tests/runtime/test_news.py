@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl.core.types import Outbox
 from dmtl.experiment.plan import plan_for_runner
 from dmtl.network.conditions import Conditions
 from dmtl.runtime.links._news import MAX_STEPS, News
@@ -170,7 +171,7 @@ def read_after_three_messages(network, seconds):
     waiting = Waiting(delay, lambda: False)
     exchange = connect_async(comm, node, network=network, delay=delay if seconds else None, waiting=waiting)
     for number in (1.0, 2.0, 3.0):
-        exchange.send((np.full(2, number),))
+        exchange.send(Outbox((np.full(2, number),)))
     comm.Barrier()
     numbers = [exchange.receive().messages[:, 0, 0].tolist() for _ in range(2)]
     exchange.close()

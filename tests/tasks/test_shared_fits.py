@@ -5,7 +5,8 @@ import pandas as pd
 import pytest
 
 import dmtl
-from dmtl.tasks import _evidence, _fits
+from dmtl.data.pool import Dataset
+from dmtl.tasks import Poisson, _evidence, _fits
 
 
 @pytest.mark.filterwarnings("ignore::UserWarning")
@@ -30,3 +31,14 @@ def test_equal_rows_are_fitted_once_with_equal_bits(monkeypatch, loss):
     pd.testing.assert_frame_equal(shared_runs, separate_runs, check_exact=True)
     assert 0 < shared_count <= separate_count - 3 * 2  # The second cell fits no task on either seed.
     assert not _fits.FITS._by_rows
+
+
+def test_tasks_that_differ_only_in_their_targets_share_no_fit():
+    x = np.arange(8.0).reshape(4, 2)
+    y = np.array([1.0, 0, 2, 3])
+    tasks = [Poisson().build(Dataset(x, targets, x, y, x, y)) for targets in (y, 3 - y, y)]
+    cache = _fits._FitCache()
+    with cache.share():
+        clean_fit, poisoned_fit, repeated_fit = (cache.fit_once(task, "key", object) for task in tasks)
+    assert repeated_fit is clean_fit
+    assert poisoned_fit is not clean_fit

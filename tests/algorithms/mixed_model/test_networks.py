@@ -155,3 +155,26 @@ def test_a_run_of_too_few_rounds_can_be_completed(tmp_path):
 def test_mpi_ranks_have_the_bits_of_perfect_links(flags, shared_job, tmp_path):
     shared_job(3, *COMMAND, *flags, f"--out={tmp_path / 'run'}")
     check_models(tmp_path)
+
+
+@pytest.mark.mpi
+def test_a_run_that_its_time_limit_has_ended_resumes_with_more_time(shared_job, tmp_path):
+    job = shared_job(3, *COMMAND, "--transport=async", "--seconds=1e-9", f"--out={tmp_path / 'run'}")
+    assert "unfinished" in job.stderr
+    job = shared_job(3, "run", f"--resume={tmp_path / 'run'}", "--seconds=600")
+    assert "unfinished" not in job.stderr
+    check_models(tmp_path)
+
+
+def test_a_rank_is_ready_only_once_it_has_relayed_all_records(monkeypatch):
+    monkeypatch.setattr(schedule, "INBOX_BYTES", 1)
+    nodes = dmtl.plan(dmtl.load({"algorithm": "auto", "ranks": 4} | ASYNC)).nodes(range(4))
+    state, *other_states = (node.start().model for node in nodes)
+    state = state._replace(store=state.store.add(other.store.records[0] for other in other_states))
+    mailbox = nodes[0].mailbox()
+    mailbox.clear()
+    readiness = []
+    for _ in range(4):
+        state = nodes[0].algorithm.step(state, mailbox.open(), None, nodes[0].task, nodes[0].view)
+        readiness.append(state.readiness[0])
+    assert readiness == [0, 0, 0, 1]
