@@ -116,7 +116,12 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "--shift", metavar="SHIFT", help="Change the features differently on each rank. Default: no change."
         ),
         click.option(
-            "--stream", type=int, metavar="ROWS", help="Learn online, from so many new rows a round. Default: all rows."
+            "--stream",
+            type=int,
+            metavar="[ROWS]",
+            is_flag=False,
+            flag_value=1,
+            help="Learn online, from one new row a round, or from so many.",
         ),
     ],
     "Method": [

@@ -14,7 +14,14 @@ from dmtl.core.task import Task
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import GAP, parse_stop
 
-__all__ = ["apply_wrappers", "as_shared", "can_train_private_layers", "is_best_alone", "list_private_layers"]
+__all__ = [
+    "apply_wrappers",
+    "as_shared",
+    "can_train_private_layers",
+    "has_stream_filters",
+    "is_best_alone",
+    "list_private_layers",
+]
 
 _MEDIAN_PULL = "dmtl.algorithms._median_pull.method:MedianPull"
 
@@ -63,3 +70,9 @@ def as_shared(task: Task, config: Config) -> Task:
     Without ``--private``, the task is returned unchanged.
     """
     return wrappers.make_initial_shared_task(task, list_private_layers(config), config.seed) if config.private else task
+
+
+def has_stream_filters(method: Any, config: Config) -> bool:
+    """Return whether Kalman filters learn a stream. They cannot go on from a model, which lacks their covariances."""
+    is_hedged = is_instance_of(method, "dmtl.algorithms.online._hedged_stream:HedgedStream")
+    return bool(config.stream) and (is_hedged or is_best_alone(method))

@@ -47,6 +47,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_SELECTION",
     "FIRST_FORMAT_WITH_SHARED_ROWS",
     "FIRST_FORMAT_WITH_STATED_TARGETS",
+    "FIRST_FORMAT_WITH_STREAM_LEVELS",
     "FIRST_FORMAT_WITH_SUMMARIES",
     "FIRST_FORMAT_WITH_TASK_DIGESTS",
     "FIRST_FORMAT_WITH_TRUST",
@@ -157,6 +158,8 @@ FIRST_FORMAT_WITH_FAIR_STREAMS = 14
 """Before this format, an open warm-up could outlast a stream, and the open step size of 'drom' could overshoot."""
 FIRST_FORMAT_WITH_ANY_NETWORK = 14
 """Before this format, 'auto' chose the mixed model only for synchronous rounds on a fixed, undirected graph."""
+FIRST_FORMAT_WITH_STREAM_LEVELS = 15
+"""Before this format, the filters of a stream forgot the level of its targets, and its rounds counted test rows."""
 FIRST_FORMAT_WITH_SEALED_LIES = 15
 """Before this format, an attack on models altered the bytes of sealed or signed records, which receivers discarded."""
 
@@ -288,6 +291,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     ),
     13: ("*.feature_scales",),
     14: (),
-    15: (),
+    15: ("*.filters.level_column", "*.filters.totals.*", "*.used_change"),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""

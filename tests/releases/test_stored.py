@@ -145,6 +145,11 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
     assert said[0] == said[1]
     if (release, name) in CORRECTED:
         assert all(len(text.splitlines()) == 1 and "format 1" in text for text in said)
+    elif (release, name) == ("0.14.0", "stream"):
+        assert "spoil its final model" in said[0]
+        wanted = known(release)["runs"][name]
+        for folder in ("again", name):
+            assert np.linalg.norm(np.subtract(models(Path(folder)), wanted)) < 0.1 * np.linalg.norm(wanted)
     elif name in ("held-out", "trusting-network", "cautious-network") and release in WITH_LOST_VOTES:
         assert all(len(text.splitlines()) == 1 and "most of the votes" in text for text in said)
         wanted = known(release)["runs"][name]

@@ -7,7 +7,8 @@ Theory of operation
 Each filter has a normal prior with a diagonal covariance P0, in units of the noise variance. After each row it moves
 its mean m and covariance P back towards that prior by its rate of forgetting, so that it can follow drift. The mean is
 kept for the centre 0. With the centre b it would be m + P P0^-1 b, and both steps preserve this identity. So all
-centres share the covariances, and a centre may change in every round.
+centres share the covariances, and a centre may change in every round. For least squares, the intercept of a centre
+moves towards the mean of the targets if it misses that by far, since forgetting would otherwise pull the level away.
 
 The loss of classes is replaced by its quadratic expansion at the predicted scores, with one curvature for all classes.
 The filters are averaged by exponential weights with a fixed share, which lets a filter that has failed return.
@@ -20,7 +21,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 
 from dmtl.core._batched.values import each, number
-from dmtl.core.types import Block, Mat, Task
+from dmtl.core.types import Block, Mat, Task, Vec
 from dmtl.data.sparse import is_sparse, to_dense
 
 __all__ = ["MAX_FEATURES", "TINY", "Filters", "NewRows"]
@@ -37,6 +38,8 @@ _MEMORY = 30
 """The number of rows over which the recent squared error is averaged."""
 _NOISE_MARGIN = 10
 """The noise is at most this multiple of the latest squared errors, so that one huge error freezes no weights."""
+_LEVEL_MARGIN = 4.0
+"""A centre may miss the mean target by this multiple of the recent RMSE, which is taken as 1 before the second row."""
 _CLASS_RADIUS = 2.0
 """The largest change that another centre may make to the log odds of two classes."""
 
@@ -68,6 +71,15 @@ class NewRows(NamedTuple):
         return cast(Mat, _log_sum_exp(scores)[..., 0] - (scores * y).sum(axis=-1))
 
 
+class Totals(NamedTuple):
+    """The sums of the features (q,), the targets (c,) and the first centre's losses over some rows."""
+
+    x: Vec
+    y: Vec
+    loss: float = 0.0
+    rows: int = 0
+
+
 class Filters(NamedTuple):
     """The state of the filters. Nothing that belongs to the first centre depends on the other centres."""
 
@@ -79,29 +91,43 @@ class Filters(NamedTuple):
     """(s, e, q, c) The means m. For classes they differ between the centres, by the points of expansion."""
     weights: Mat
     """(s, e) The weights of the filters."""
+    level_column: Mat
+    """(q, 1) It is 1 at the intercept of least squares, and otherwise 0."""
+    totals: Totals
     recent_error: float = 0.0
     """For least squares, the moving average of the first centre's squared errors, which starts at 0."""
     max_noise: float = 0.0
     rows: int = 0
 
     @classmethod
-    def start(cls, centres: Block, has_intercept: bool) -> Filters:
+    def start(cls, centres: Block, has_intercept: bool, is_squared: bool = True) -> Filters:
         """Return the filters for ``centres`` (s, q, c) before the first row."""
         count, columns, scores = centres.shape
         priors = np.ones(columns) / _RIDGES[:, None]
+        level_column = np.zeros((columns, 1))
         if has_intercept:
+            level_column[-1] = is_squared
             priors[:, -1] = _INTERCEPT_VARIANCES
         weights = np.full((count, len(priors)), 1 / len(priors))
-        return cls(priors, priors[:, None] * np.eye(columns), np.zeros((*weights.shape, columns, scores)), weights)
+        means = np.zeros((*weights.shape, columns, scores))
+        totals = Totals(np.zeros(columns), np.zeros(scores))
+        return cls(priors, priors[:, None] * np.eye(columns), means, weights, level_column, totals)
 
     def fit(self, centres: Block) -> Block:
         """Return the model (s, q, c) for each of the ``centres`` (s, q, c)."""
-        models = self.means + self.covariances @ (centres[:, None] / self.priors[..., None])
+        models = self.means + self.covariances @ self._compute_pulls(centres)
         return (self.weights[:, None] @ models.reshape(*self.weights.shape, -1)).reshape(centres.shape)
 
     def estimate_forgetting(self) -> float:
         """Return the mean rate of forgetting, under the weights of the first centre."""
         return number(self.weights[0] @ _FORGETTING)
+
+    def measure_hindsight(self, model: Vec, task: Task) -> dict[str, float]:
+        """Return the loss of ``model`` on the rows so far over their online loss, or 0 before the tenth row."""
+        if self.totals.rows < 10:
+            return {"hindsight_ratio": 0.0}
+        loss, _ = cast(Any, task).window(0, self.rows).surprise(model)
+        return {"hindsight_ratio": loss * self.totals.rows / (self.totals.loss + TINY)}
 
     def compute_radius(self, is_squared: bool) -> float:
         """Return the largest change of a prediction that another centre may cause."""
@@ -110,10 +136,16 @@ class Filters(NamedTuple):
     def learn(self, rows: NewRows, centres: Block) -> Filters:
         """Return the filters after they have predicted and learnt the rows, one after the other."""
         filters = self
-        pulls = centres[:, None] / self.priors[..., None]
         for index in range(len(rows.y)):
-            filters = filters._learn_row(rows, index, pulls)
+            filters = filters._learn_row(rows, index, filters._compute_pulls(centres))
         return filters
+
+    def _compute_pulls(self, centres: Block) -> Block:
+        """Return the products P0^-1 b (s, e, q, c), after moving each centre b towards the level of the targets."""
+        offsets = (self.totals.y - self.totals.x @ centres) / (self.totals.rows + TINY)
+        margin = _LEVEL_MARGIN**2 * (self.recent_error + 1 / np.square(np.maximum(self.rows, 1.0)))
+        shifts = offsets * np.maximum(0, 1 - margin / (np.square(offsets) + TINY))
+        return cast(Block, (centres + self.level_column * shifts[:, None])[:, None] / self.priors[..., None])
 
     def _learn_row(self, rows: NewRows, index: int, pulls: Block) -> Filters:
         """Return the filters after one row. ``pulls`` (s, e, q, c) are the products P0^-1 b."""
@@ -124,10 +156,14 @@ class Filters(NamedTuple):
         scores = own_scores + (gains[:, None] @ pulls)[:, :, 0]
         predictions = self.weights[:, None] @ scores
         losses = rows.compute_losses(scores, y)
+        # A first target far from 0 shows the level, and not the noise. Its error would widen the radius for long.
+        is_counted = (self.rows > 0) | (np.abs(y[0]) < _LEVEL_MARGIN)
+        loss = number(is_counted * rows.compute_losses(predictions[0], y)[0])
+        totals = Totals(self.totals.x + x, self.totals.y + y, self.totals.loss + loss, self.totals.rows + 1)
         recent_error = self.recent_error
         max_noise = self.max_noise
         if rows.is_squared:
-            error = number(np.square(predictions[0, 0, 0] - y[0]))
+            error = 2 * loss
             recent_error = recent_error + (error - recent_error) / _MEMORY
             max_noise = (max_noise + _NOISE_MARGIN * error) / 2
             noise = np.minimum(recent_error / (1 - each(pow, 1 - 1 / _MEMORY, self.rows + 1)), max_noise)
@@ -155,7 +191,9 @@ class Filters(NamedTuple):
         # A margin for rounding errors keeps P positive definite, even if a feature is as large as a timestamp.
         margin = 4 * len(x) * np.finfo(float).eps * self.covariances.reshape(len(_RIDGES), -1)[:, :: len(x) + 1]
         covariances.reshape(len(_RIDGES), -1)[:, :: len(x) + 1] += _FORGETTING[:, None] * self.priors + margin
-        return Filters(self.priors, covariances, means, weights, recent_error, max_noise, self.rows + 1)
+        return Filters(
+            self.priors, covariances, means, weights, self.level_column, totals, recent_error, max_noise, self.rows + 1
+        )
 
 
 def _log_sum_exp(scores: Block) -> Block:

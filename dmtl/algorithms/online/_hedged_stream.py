@@ -38,7 +38,7 @@ class AloneState(NamedTuple):
     def start(cls, x0: Vec, task: Task) -> AloneState:
         """Return the state before the first row."""
         centres = x0.astype(np.float64).reshape(1, NewRows.read(task).x.shape[1], -1)
-        return cls(x0, centres, Filters.start(centres, bool(task.intercepts)))
+        return cls(x0, centres, Filters.start(centres, bool(task.intercepts), NewRows.read(task).is_squared))
 
     def learn(self, task: Task) -> AloneState:
         """Return the state after the training rows of ``task``."""
@@ -58,12 +58,16 @@ class AloneOnStream(Local):
         """Learn the rows of this round."""
         return state.learn(task)
 
+    def evaluate(self, state: Any, task: Task) -> Mapping[str, float]:
+        """Return the task's metrics, and how well the model suits the earlier rows."""
+        return {**task.evaluate(state.x), **state.filters.measure_hindsight(state.x, task)}
+
 
 class State(NamedTuple):
     """Both models of a rank, and their record."""
 
     x: Vec
-    """(d,) The model for rows outside the stream, which is the prediction for the last round's features."""
+    """(d,) The model for rows outside the stream, which is ``alone`` plus ``used_change``."""
     alone: Mat
     """(q, c) The model of learning alone."""
     change: Mat
@@ -76,6 +80,8 @@ class State(NamedTuple):
     hedge: Hedge
     baseline: Online
     """The performance of ``alone``."""
+    used_change: Mat
+    """(q, c) The mean of the changes that predictions have used. The weight of round t is about t^3."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +93,7 @@ class HedgedStream(Forecasting[State]):
     the prior mean 0 they give the model a of 'local:best=true', and with the screened models as prior mean the model b.
     New rows are predicted by a + p k (b - a). The factor k <= 1 limits the change of their scores to the recent RMSE of
     a, or to 2 in log odds. It is 0 while the summed loss is over 4 % above that of a. AdaHedge gives the share p.
+    The final model is a plus a mean of the changes that predictions have used, in which later rounds count more.
     Guarantee: whatever the messages are, the summed online loss exceeds that of a by at most 2.7 sqrt(sum B_t^2), where
     B_t is the most by which the limited change can alter the loss of round t. Neither the error rate nor the error of
     the final model on test rows is bounded.
@@ -112,9 +119,11 @@ class HedgedStream(Forecasting[State]):
         """Start both models at ``x0``."""
         model = x0.astype(np.float64).reshape(NewRows.read(task).x.shape[1], -1)
         centres = np.stack((model, model))
-        filters = Filters.start(centres, bool(task.intercepts))
+        filters = Filters.start(centres, bool(task.intercepts), NewRows.read(task).is_squared)
         gram = np.zeros((len(model), len(model)))
-        return State(x0, model, np.zeros_like(model), centres, filters, gram, Hedge(), Online.start())
+        return State(
+            x0, model, np.zeros_like(model), centres, filters, gram, Hedge(), Online.start(), np.zeros_like(model)
+        )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the cooperative model."""
@@ -130,31 +139,38 @@ class HedgedStream(Forecasting[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Judge both models by the new rows, learn these rows, and fit both models again."""
+        return self._learn(state, mix(), inbox.valid.any(), task, view.round)
+
+    def _learn(self, state: State, screened: Vec, has_messages: bool | np.bool_, task: Task, round: int) -> State:
+        """Return the state after a round in which the screen has given the model ``screened`` (d,)."""
         rows = NewRows.read(task)
         scores = rows.x @ state.alone
-        moves = _limit_on_rows(state, rows) * (rows.x @ state.change)
+        factor = _limit_on_rows(state, rows)
+        moves = factor * (rows.x @ state.change)
         losses = rows.compute_losses(np.stack((scores, scores + moves, scores + state.hedge.share * moves)), rows.y)
         hedge = each(Hedge.update, state.hedge, *map(number, losses.sum(axis=1)))
-        baseline = state.baseline.score(cast(Windowed, task), state.alone.ravel().astype(state.x.dtype), view.round)
+        baseline = state.baseline.score(cast(Windowed, task), state.alone.ravel().astype(state.x.dtype), round)
         filters = state.filters.learn(rows, state.centres)
         gram = each(pow, 1 - filters.estimate_forgetting(), len(rows.y)) * state.gram + rows.x.T @ rows.x
 
-        centre = mix().reshape(state.alone.shape)
-        is_usable = inbox.valid.any() & (np.abs(centre).max() <= MAX_NORM[4])  # This is false for NaN too.
+        centre = screened.reshape(state.alone.shape)
+        is_usable = has_messages & (np.abs(centre).max() <= MAX_NORM[4])  # This is false for NaN too.
         centres = np.stack((state.centres[0], np.where(is_usable, centre, state.centres[1])))
         alone, cooperative = filters.fit(centres)
         change = cooperative - alone
         # Over the rows so far, the scores may move by about as much as the estimation of d parameters moves them.
         size = np.sqrt(np.abs((change * (gram @ change + change)).sum()) / change.size)
         change = change * np.minimum(1, filters.compute_radius(rows.is_squared) / (size + TINY))
-        state = State(state.x, alone, change, centres, filters, gram, hedge, baseline)
-        return state._replace(x=_add_change(state, hedge.share * _limit_on_rows(state, rows)))
+        weight = 4 / (hedge.rounds + 3)
+        used = (1 - weight) * state.used_change + weight * state.hedge.share * factor * state.change
+        x = (alone + used).ravel().astype(state.x.dtype)
+        return State(x, alone, change, centres, filters, gram, hedge, baseline, used)
 
     def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
         """Return the task's metrics, and the online loss and error of learning alone."""
         baseline = state.baseline.compute_metrics()
         metrics = {f"alone_{name}": baseline[name] for name in ("online_loss", "online_error") if name in baseline}
-        return {**task.evaluate(state.x), **metrics}
+        return {**task.evaluate(state.x), **metrics, **state.filters.measure_hindsight(_add_change(state, 0.0), task)}
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the share of the cooperative model."""

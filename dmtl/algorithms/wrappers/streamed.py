@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.wrappers.wrapped import Wrapped
+from dmtl.core._batched.values import number
 from dmtl.core.task import Windowed
 from dmtl.core.types import Algorithm, Inbox, Method, Mix, S, Task, Vec, View
 
@@ -131,7 +132,10 @@ class Streamed(Wrapped[State]):
 
     def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
         """Return the method's evaluation and the online metrics."""
-        return {**self.inner.evaluate(state.inner, task), **state.online.compute_metrics()}
+        metrics = {**self.inner.evaluate(state.inner, task), **state.online.compute_metrics()}
+        if "online_error" in metrics and getattr(task, "classes", None) == 0:
+            metrics["online_rmse"] = number(np.sqrt(metrics["online_error"]))
+        return metrics
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the online metrics and the method's metrics. The trust is NaN on a rank that ignores messages."""

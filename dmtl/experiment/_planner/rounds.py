@@ -1,8 +1,8 @@
 """Decide the length of a run. ``termination`` has the stopping criteria, and explains when ranks can apply one.
 
-``decide_rounds`` serves most runs. Two lengths are known only once the tasks have been built, and then replace its
+``decide_rounds`` serves most runs. Some lengths are known only once the tasks have been built, and then replace its
 estimate: the length of a method that relays signed records (each task's model or summary, passed on from rank to rank),
-and the length on which the ranks of an attacked run agree.
+that of a stream, and the length on which the ranks of an attacked run agree.
 """
 
 from __future__ import annotations
@@ -14,19 +14,21 @@ from dmtl.algorithms.common.solvers import is_accelerated, is_asynchronous
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._needs import Sharing
 from dmtl.core.types import Method, Needs, Screen
+from dmtl.data.split import HELD_OUT, TEST
 from dmtl.experiment._checked_run import (
     Plan,
     apply_decisions,
     choose_rounds,
     copy_plan,
     count_tuning_rounds,
+    get_datasets,
     get_decision_log,
 )
 from dmtl.experiment._defence.powerless import find_first_attack_round
 from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment._planner.images import is_cnn
 from dmtl.experiment._planner.situation import RunFacts
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.experiment.termination import (
     DEFAULT_STOP,
@@ -36,6 +38,7 @@ from dmtl.experiment.termination import (
     MIN_FIXED_ROUNDS,
     describe_unreliability,
 )
+from dmtl.formats.table import FIRST_FORMAT_WITH_STREAM_LEVELS
 from dmtl.legacy._unrecorded_plans import is_possibly_from_auto
 from dmtl.network.conditions import DEFAULT_ROUND_SECONDS, Conditions
 from dmtl.network.topology import Topology
@@ -51,6 +54,7 @@ This suffices for about four correct digits.
 """
 TUNING_ROUNDS_FACTOR = 5
 """The factor by which tuning raises the limit on the rounds, for each fold."""
+_STREAM_REASON = "the run ends with the longest stream."
 
 
 def decide_rounds(log: DecisionLog, method: Method, screen: Screen, facts: RunFacts) -> DecisionLog:
@@ -68,7 +72,7 @@ def decide_rounds(log: DecisionLog, method: Method, screen: Screen, facts: RunFa
         return _decide_stop(log, method) if tests_convergence else log
     if config.stream:
         rounds = max(1, ceil(facts.data.longest / config.stream))
-        return log.decide("rounds", rounds, "the run ends with the longest stream.")
+        return log.decide("rounds", rounds, _STREAM_REASON)
     if not config.stop and (fixed_length := _find_fixed_length(config, method, facts, expects_attack)):
         return log.decide("rounds", *fixed_length)
     averages_per_step = method._convergence.averages_per_step if config.tune else 1
@@ -92,7 +96,7 @@ def decide_relay_rounds(plan: Plan, requested_rounds: int, needed_rounds: int) -
 def agree_on_rounds(plan: Plan, facts: RunFacts) -> Plan:
     """Let the ranks agree on the length of a run that has no requested length and no stopping criterion.
 
-    A stream, or a method with a length of its own, leaves the plan unchanged.
+    A stream ends with its last training row. A method with a length of its own leaves the plan unchanged.
 
     The plan also records the round at which the last third of the training begins. The call is collective.
     """
@@ -100,6 +104,9 @@ def agree_on_rounds(plan: Plan, facts: RunFacts) -> Plan:
     config = plan.config
     if log.request.rounds == config.planning.chosen_rounds > 0 and not config.stop:
         return copy_plan(plan, last_third=config.planning.last_third)
+    if config.stream and not log.request.rounds and get_true_format(config) >= FIRST_FORMAT_WITH_STREAM_LEVELS:
+        rounds = max(1, ceil(_count_longest_stream(plan, facts) / config.stream))
+        return apply_decisions(plan, log.decide("rounds", rounds, _STREAM_REASON, revises=True))
     if log.request.rounds or config.stream or config.stop or _get_method_rounds(plan.method):
         return plan
     is_fixed = _is_stop_vote_distrusted(log.request, plan.screen, facts)
@@ -127,6 +134,19 @@ def warn_of_late_faults(plan: Plan) -> list[str]:
         for kind, event, round in dict.fromkeys(faults)
         if round >= rounds > 0 and plan.method._sharing.has_messages
     ]
+
+
+def _count_longest_stream(plan: Plan, facts: RunFacts) -> int:
+    """Return the largest number of training rows of any rank. The call is collective."""
+    if facts.tasks:
+        return max(task.training_rows for task in facts.tasks)
+
+    def count_rows(rank: int) -> int:
+        parts = get_datasets(plan).parts(rank)
+        return int(((parts != TEST) & (parts != HELD_OUT)).sum())
+
+    counts = plan.own.ask("streamed rows", count_rows, int) if plan.own else map(count_rows, range(len(plan.rows)))
+    return min(max(counts), facts.data.longest)
 
 
 def _find_fixed_length(config: Config, method: Method, facts: RunFacts, expects_attack: bool) -> tuple[int, str] | None:

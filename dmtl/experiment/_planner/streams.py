@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from dmtl.algorithms.online._filters import MAX_FEATURES
 from dmtl.algorithms.online._hedged_stream import HedgedStream
+from dmtl.algorithms.online._raw_columns import CHECKED_ROWS, describe_raw_columns, find_raw_columns
 from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
+from dmtl.data.sparse import to_dense
 from dmtl.experiment._checked_run import Plan
+from dmtl.experiment._data_warnings import get_column_name
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config
@@ -17,8 +22,6 @@ from dmtl.tasks.softmax import Softmax, SoftmaxTask
 __all__ = ["check_stream_tasks", "find_obstacle_to_filters", "plan_hedged_stream"]
 
 _SERVED_TASKS = (LeastSquaresTask, LogisticTask, SoftmaxTask)
-_MIN_SORTED_ROWS = 20
-"""Fewer targets may be in order by chance."""
 
 
 def plan_hedged_stream(method: HedgedStream, draft: Draft) -> Plan:
@@ -47,24 +50,23 @@ def find_obstacle_to_filters(config: Config, facts: RunFacts) -> str:
 def check_stream_tasks(name: str, draft: Draft, alternative: str) -> Draft:
     """Raise CompatibilityError, in the ``name`` of a method, if the Kalman filters cannot learn the run's tasks.
 
-    The result is the draft, with a warning if most tasks are sorted by their targets. The call is collective.
+    The result is the draft, with a warning of features that stay far from the scale 1. The call is collective.
     """
     if obstacle := find_obstacle_to_filters(draft.config, draft.facts):
         raise CompatibilityError(f"{name!r} takes {obstacle}, or {alternative!r}.")
     data = draft.facts.data
+    if draft.config.standardise != "none" or draft.config.features or not data.pool.x.shape[1]:
+        return draft
 
-    def describe_order(rank: int) -> str:
-        if draft.facts.tasks or len(data.rows[rank]) < max(_MIN_SORTED_ROWS, data.pool.min_count):
-            return "unknown"
-        y = data.pool.y[data.rows[rank]]
-        return "sorted" if (y[1:] > y[:-1]).any() != (y[1:] < y[:-1]).any() else "unsorted"
+    def find_columns(rank: int) -> list[int]:
+        rows = data.rows[rank][: max(CHECKED_ROWS, data.pool.min_count)]
+        return find_raw_columns(to_dense(data.pool.x[rows], "a stream")) if len(rows) >= data.pool.min_count else []
 
     own = data.own if data.local_rows_only else None
-    orders = own.ask("order of targets", describe_order, str) if own else [*map(describe_order, range(len(data.rows)))]
-    if orders.count("sorted") <= orders.count("unsorted"):
+    found = own.ask("raw columns", find_columns, list[int]) if own else map(find_columns, range(len(data.rows)))
+    counts = Counter(column for columns in found for column in set(columns))
+    columns = [column for column in range(data.pool.x.shape[1]) if 2 * counts[column] >= len(data.rows)]
+    if not columns:
         return draft
-    warning = (
-        "most tasks are sorted by their targets, so the online error is too good, and the final model suits only the "
-        "last rows. Shuffle the rows, unless they really arrive in this order."
-    )
+    warning = describe_raw_columns([get_column_name(data.pool, column) for column in columns])
     return draft._replace(settings=draft.settings.decide("stream", draft.config.stream, warning, Notice.WARNING))

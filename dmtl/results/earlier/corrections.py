@@ -24,6 +24,7 @@ from dmtl.experiment.config import get_true_format
 from dmtl.experiment.nodes import count_repeated_rounds
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import find_builtin_method
+from dmtl.experiment.wrappers import has_stream_filters
 from dmtl.formats.table import (
     FIRST_FORMAT_WITH_AWAITED_NEWS,
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
@@ -32,6 +33,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_KEPT_VOTES,
     FIRST_FORMAT_WITH_RENEWED_SCALES,
     FIRST_FORMAT_WITH_REVISED_SCALES,
+    FIRST_FORMAT_WITH_STREAM_LEVELS,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
 )
 
@@ -269,5 +271,10 @@ CORRECTIONS = (
         FIRST_FORMAT_WITH_REVISED_SCALES,
         lambda plan: count_repeated_rounds(plan.method, plan.compressor),
         "A compressed first message could take the gain over learning alone. Only a new run recovers it.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_STREAM_LEVELS,
+        lambda plan: has_stream_filters(plan.method, plan.config),
+        "A stream could forget the level of its targets, and its last messages could spoil its final model.",
     ),
 )

@@ -132,3 +132,12 @@ def test_a_last_message_hardly_moves_the_model_of_a_long_stream():
     task = build_task(x, x.sum(axis=1) + rng.normal(size=400))
     last = follow(HedgedStream(), task, forge=lambda state, round: truth * (1e6 if round == 399 else 1))[-1].inner
     assert 0.05 < np.linalg.norm(last.change) < 0.3
+
+
+def test_the_final_model_is_a_mean_of_the_changes_that_predictions_have_used():
+    task = draw_task(3, 20, 0)
+    states = [state.inner for state in follow(HedgedStream(), task, forge=lambda state, round: 2 * state.x)]
+    changes = [HedgedStream()._forecast(states[t], task.window(t, t + 1)) - states[t].alone.ravel() for t in range(20)]
+    mean = np.average(changes, axis=0, weights=[t * (t + 1) * (t + 2) for t in range(1, 21)])
+    assert np.abs(mean).max() > 0.01
+    np.testing.assert_allclose(states[-1].x, states[-1].alone.ravel() + mean)
