@@ -39,6 +39,7 @@ from dmtl.results._defence_table import Defence
 from dmtl.results._following import collect_following_metrics, describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
 from dmtl.results._model.trained import Trained
+from dmtl.results._streams import HINDSIGHT_RATIO, describe_forgetting
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import TrustLog, Warner, issue_warnings
 from dmtl.runtime.run_files import RunFiles
@@ -430,6 +431,9 @@ def _simulate_data(settings: Mapping[str, Any], curves: bool) -> Result:
         runner = Runner(plan, Local(), [Warner(), NoteLogger()], files=files, history=curves)
         outcome = runner.run(judge=False)
         display, final_warnings, following = read_display(plan, outcome, files.folder)
+    if HINDSIGHT_RATIO in outcome.history:
+        ratios = np.delete(outcome.history[HINDSIGHT_RATIO][-1], [*plan.byzantine])
+        final_warnings += filter(None, [describe_forgetting(ratios)])
     issue_warnings(final_warnings)
     result = Result(
         models=np.array([state.x for state in outcome.states]),

@@ -182,6 +182,9 @@ def _print_tables(
     run_test_sets = [summary.test_set for summary in summaries if summary.metric]
     test_sets = f"{describe_test_sets(run_test_sets)} {describe_left_out_ranks(summaries)}" if run_test_sets else ""
     main_grid = error_grid if len(summaries) > MANY_RUNS else None
+    if not main_grid and (online_columns := _tabulate_online_runs(summaries)):
+        print_columns(online_columns if everything else online_columns[:-2])  # The last two are the regrets.
+        output.print()
     print_columns(_tabulate_grid(main_grid) if main_grid else _tabulate_overview(summaries))
     output.print()
     if not main_grid and any(summary.classes for summary in summaries):
@@ -211,7 +214,6 @@ def _print_tables(
     details = (
         _tabulate_errors(summaries),
         _tabulate_traffic(summaries, with_trust),
-        _tabulate_online_runs(summaries),
         _tabulate_message_status(shares),
     )
     for columns in (*details, _tabulate_grid(error_grid) if error_grid else []):
@@ -343,11 +345,12 @@ def _tabulate_online_runs(summaries: Sequence[RunReport]) -> list[Column]:
     streams = [(summary.name, summary.online) for summary in summaries if summary.online]
     if not streams:
         return []
-    heads = ("error", "worst", "last 50\nrounds", "regret,\ncommon model", "regret,\nmodel per rank")
+    heads = ("online\nerror", "worst", "last 50\nrounds", "regret,\ncommon model", "regret,\nmodel per rank")
     rows = [(stream.error, stream.worst, stream.recent, stream.regret, stream.regret_local) for _, stream in streams]
     return [
         Column("new rows", [wrap_name(name) for name, _ in streams], left=True),
         Column("rows", [str(stream.rows) for _, stream in streams]),
+        Column("unit", [stream.unit for _, stream in streams], left=True),
         *(
             Column(head, list(map(format_number, values)))
             for head, values in zip(heads, zip(*rows, strict=True), strict=True)

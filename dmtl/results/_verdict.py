@@ -200,8 +200,10 @@ def _describe_errors(
     """Return clauses on the errors with and without the attack; ``sources`` are the neighbours of the worst rank."""
     mean = harm.mean
     worst_case = influences[harm.worst_rank].as_reported()
+    unit = " (error rate)" if influences[harm.worst_rank].error_rates else " (MSE)"
+    measure = name_metric(mean.metric) + (unit if mean.metric == ONLINE_ERROR else "")
     clauses = [
-        f"the honest ranks' mean {name_metric(mean.metric)} is {format_number(mean.error)}, "
+        f"the honest ranks' mean {measure} is {format_number(mean.error)}, "
         f"and {format_number(mean.silent_error)} with the Byzantine ranks silent"
     ]
     if worst_case.rise > 0:

@@ -44,6 +44,7 @@ from dmtl.results._metric import (
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
 from dmtl.results._ranking import read_ranking, select_deciding_aucs
 from dmtl.results._sites import has_ended, list_site_warnings
+from dmtl.results._streams import HINDSIGHT_RATIO, describe_forgetting, name_online_unit
 from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
 from dmtl.results.files import has_recorded_weakness, parse_event, parse_line_rank, read_first_start, read_settings
 from dmtl.results.report.formatting import format_number, name_metric
@@ -155,7 +156,7 @@ def read_ending(
     ]
     auc_line, has_worse_auc = _compare_aucs(first_evaluations, last_evaluations)
     alone_line, has_worse_error = _compare_with_alone(first_evaluations, last_evaluations, bool(auc_line))
-    online_line, has_worse_online_error = _compare_online_errors(first_evaluations, last_evaluations)
+    online_line, has_worse_online_error = _compare_online_errors(config, first_evaluations, last_evaluations)
     is_worse_than_alone = has_worse_online_error if online_line else has_worse_auc or has_worse_error
     ending = Ending()
     if should_judge_losses:
@@ -190,11 +191,12 @@ def read_ending(
         error_line += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
     site_sentences = list_site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
     following_clause, majority_warning = describe_following(event.get for event in last_evaluations.values())
+    order_warning = describe_forgetting(event.get(HINDSIGHT_RATIO) for event in last_evaluations.values())
     limit_warning = describe_limited_predictions(event.get(LIMITED_SHARE) for event in last_evaluations.values())
     return ending._replace(
         error=error_line,
         absent=_describe_absent(absent_ranks) if error_line or should_judge_losses else "",
-        sites=tuple(filter(None, [*site_sentences, majority_warning, limit_warning])),
+        sites=tuple(filter(None, [*site_sentences, majority_warning, limit_warning, order_warning])),
         alone=alone_line,
         following=following_clause,
         advice=advice,
@@ -211,7 +213,7 @@ def describe_errors(
 ) -> list[str]:
     """Return the lines with the test errors in the last evaluations of the honest ranks, for a run without files."""
     error_line, _ = _describe_mean_error(_collect_errors(last_evaluations), (), config, ranks, byzantine, set())
-    online, _ = _compare_online_errors({}, last_evaluations)
+    online, _ = _compare_online_errors(config, {}, last_evaluations)
     return Ending(
         error_line, unpersonalised=_describe_unpersonalised(last_evaluations), online=online
     ).list_error_lines()
@@ -330,7 +332,7 @@ def _compare_aucs(first_evaluations: Mapping[int, Any], last_evaluations: Mappin
 
 
 def _compare_online_errors(
-    first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]
+    config: Mapping[str, Any], first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]
 ) -> tuple[str, bool]:
     """Return a line with the mean online error of a stream, and whether it is worse than that of learning alone."""
     events = {rank: event for rank, event in last_evaluations.items() if ONLINE_ERROR in event}
@@ -342,9 +344,9 @@ def _compare_online_errors(
         baseline = read_baseline_metrics(first_evaluations.get(rank, {}))
         if (error := get_online_error_alone(baseline, event.get)) is not None:
             alone[rank] = error
-    unit = " (MSE)" if any("test_rmse" in event for event in events.values()) else ""
+    unit = name_online_unit(config, next(iter(events.values())))
     is_worse = sum(errors[rank] for rank in alone) > WORSE_THAN_ALONE_RATIO * sum(alone.values())
-    return f"mean online error{unit}: {_format_comparison(errors, alone, is_worse)}", is_worse
+    return f"mean online error ({unit}): {_format_comparison(errors, alone, is_worse)}", is_worse
 
 
 def _format_comparison(values: Mapping[int, float], alone: Mapping[int, float], is_worse: bool) -> str:

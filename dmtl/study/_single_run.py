@@ -14,6 +14,7 @@ from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.experiment.families import is_screened_variant
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
+from dmtl.results._streams import HINDSIGHT_RATIO, describe_forgetting
 from dmtl.results.folder import to_json_value
 from dmtl.study._comparison import NO_OUTLINE, Outline, outline_run
 from dmtl.study._metrics import hash_graph, measure_minority_share, measure_ranks
@@ -159,9 +160,9 @@ def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None)
     following_metrics = collect_following_metrics(last_evaluation.nodes, last_evaluation.states, plan.byzantine)
     _, following_warning = describe_following(rank.get for rank in following_metrics)
     limited_tests_warning = describe_limited_predictions(row.get(LIMITED_SHARE) for row in rows if not row["byzantine"])
-    warnings = [
-        *dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged, following_warning, limited_tests_warning]))
-    ]
+    order_warning = describe_forgetting(row.get(HINDSIGHT_RATIO) for row in rows if not row["byzantine"])
+    final_warnings = outcome.unconverged, following_warning, limited_tests_warning, order_warning
+    warnings = [*dict.fromkeys(filter(None, [*outcome.warnings, *final_warnings]))]
     result = Done(
         key, rows, "", warnings, weakness, following_metrics, is_variant=is_screened_variant(plan.config.algorithm)
     )

@@ -30,6 +30,7 @@ from typing import NamedTuple
 
 from dmtl._inputs import text as texts
 from dmtl.core.errors import ConfigError
+from dmtl.results._streams import name_online_unit
 from dmtl.results.folder import to_json_value
 from dmtl.results.report.formatting import (
     describe_test_sets,
@@ -132,7 +133,10 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
     ]
     sentences = []
     if online_errors:
-        sentences.append(f"Online error: {texts.join_first_items(online_errors, 12)}. See --metric online_error.")
+        unit = name_online_unit({}, [table.layout.metric])
+        sentences.append(
+            f"Online error ({unit}): {texts.join_first_items(online_errors, 12)}. See --metric online_error."
+        )
     if can_rank_over_data_sets(table):
         ranking = compute_mean_places(table)
         order = ", ".join(f"{name} {mean_rank:.2f}" for name, mean_rank in ranking.mean.items())

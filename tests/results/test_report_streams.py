@@ -17,6 +17,7 @@ from scipy.optimize import linprog, minimize
 from dmtl.cli.start import start_run
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
+from dmtl.results._streams import describe_forgetting
 from dmtl.results.report.hindsight import compute_hindsight_losses, compute_minimum_loss, count_stream_rows
 from dmtl.results.report.metrics import compare_runs, summarise_run
 from dmtl.results.report.reader import read_run
@@ -176,7 +177,9 @@ def test_tables_json_and_page_have_the_results_of_the_stream(attacked: Path, tmp
     assert float(row[-1]) == pytest.approx(stream["regret_local"], rel=0.01)
     assert float(row[-2]) == pytest.approx(stream["regret"], rel=0.01)
     assert stream["loss"] > stream["regret_local"] > stream["regret"]
-    assert "Online learning" in (tmp_path / "report.html").read_text("utf-8")
+    opening = (tmp_path / "report.html").read_text("utf-8").partition("<details>")[0]
+    assert "Online learning" in opening
+    assert "<td>error rate</td>" in opening
     assert (tmp_path / "stream.png").is_file()
 
 
@@ -215,3 +218,8 @@ def test_the_figure_has_the_mean_and_the_range_of_the_ranks(attacked: Path) -> N
         figure = plot_stream_errors(runs)
         assert figure is not None
         assert len(render_png(figure)) > 4000
+
+
+@pytest.mark.parametrize(("ratios", "is_warned"), [([0.2, 1.5, 1.9, None], True), ([0.9, 1.1, 50.0], False)])
+def test_the_typical_rank_decides_on_the_warning_of_forgetting(ratios: list[float], is_warned: bool) -> None:
+    assert bool(describe_forgetting(ratios)) == is_warned

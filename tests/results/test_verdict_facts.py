@@ -141,8 +141,9 @@ def test_a_stream_is_judged_by_its_online_error_beside_those_of_silence_and_lear
     np.testing.assert_allclose(np.delete(result.history["alone_online_error"][-1], 2), errors[1])
     error, alone_error, silent_error = (format_number(values.mean()) for values in errors)
     assert re.search(f"online error.*: {error}; {alone_error} alone.*; {silent_error} with", repr(result))
-    assert f"mean online error is {error}, and {silent_error} with" in result.defence.sentence
-    comparison = f"online error is {error}, against {alone_error} alone"
+    unit = "error rate" if data == "digits" else "MSE"
+    assert f"mean online error ({unit}) is {error}, and {silent_error} with" in result.defence.sentence
+    comparison = f"online error ({unit}) is {error}, against {alone_error} alone"
     assert comparison in " ".join(commands.dmtl("report", str(tmp_path)).stdout.split())
     longer = commands.dmtl("run", f"--resume={tmp_path}", "--rounds=6").stderr
     assert f"{alone_error} alone" not in re.search("online error.*", longer)[0], "that baseline has seen fewer rows"

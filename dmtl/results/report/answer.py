@@ -75,10 +75,11 @@ def _list_findings(summary: RunReport) -> list[str]:
     """Return the clauses on the gains of a run, its defence and its backdoor; some may be empty."""
     success = summary.backdoor_success
     backdoor = "" if success is None else f"the success of the backdoor is {success:.1%}"
+    gains = _describe_gains(summary)
     return [
         _describe_online_error(summary.online) if summary.online else "",
         *_describe_auc(summary),
-        _describe_gains(summary),
+        f"on test rows, {gains}" if summary.online and gains else gains,
         summary.following,
         *_split_verdict(summary.defence),
         _describe_message_shares(summary.defence) if summary.defence and summary.defence.guarantee else "",
@@ -89,7 +90,7 @@ def _list_findings(summary: RunReport) -> list[str]:
 
 def _describe_online_error(online: Online) -> str:
     """Return a clause with the online error of a stream, and that of learning alone or the gain over it if known."""
-    text = f"the mean online error is {format_number(online.error)}"
+    text = f"the mean online error ({online.unit}) is {format_number(online.error)}"
     if online.alone is not None:
         return f"{text}, against {format_number(online.alone)} alone"
     return text if online.gain is None else f"{text}, with a gain of {format_number(online.gain)} on a sample of ranks"

@@ -231,7 +231,7 @@ def plot_stream_errors(summaries: Sequence[RunReport]) -> Figure | None:
             axes.fill_between(spread.rounds, lows, highs, color=style["color"], alpha=0.15, linewidth=0)
         choose_scale(axes)
         axes.set_title(title, fontsize=10)
-        axes.set_xlabel("round")
+        axes.set(xlabel="round", ylabel=", ".join(sorted({online.unit for _, _, online in stream_runs})))
     add_legend(figure)
     return figure
 

@@ -29,6 +29,7 @@ from dmtl.results._metric import AUC, METRICS, choose_default_metric, compute_mi
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results._sampled_rows import SAMPLED_ROWS
 from dmtl.results._sites import list_site_warnings
+from dmtl.results._streams import HINDSIGHT_RATIO, describe_forgetting
 from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
 from dmtl.results.report.formatting import join_names
 from dmtl.results.report.message_status import count_status
@@ -105,6 +106,8 @@ def compare_runs(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[R
     for name, run in runs_by_name.items():
         if limit_warning := describe_limited_predictions(rank.get_last(LIMITED_SHARE) for rank in run.honest):
             warnings.append(f"{name}: {limit_warning}")
+        if order_warning := describe_forgetting(rank.get_last(HINDSIGHT_RATIO) for rank in run.honest):
+            warnings.append(f"{name}: {order_warning}")
         if sampled_count := sum((rank.get_last(SAMPLED_ROWS) or 0) > 0 for rank in run.honest):
             warnings.append(
                 f"{name}: the errors of {sampled_count} of {len(run.honest)} honest ranks are scored on samples of the "

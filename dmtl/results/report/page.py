@@ -49,7 +49,7 @@ class Picture:
     """A rendered figure with its title, alternative text and caption."""
 
     section: str
-    """The page's section: forest, validation, errors, gain, calibration, overview, graph, history, matrix or paper."""
+    """The section: stream, forest, validation, errors, gain, calibration, overview, graph, history, matrix or paper."""
     file: str
     """The name of the PNG file."""
     content: bytes
@@ -273,7 +273,7 @@ def _make_run_pictures(runs: Sequence[Run], summaries: Sequence[RunReport], tabl
             caption,
         ),
         *(
-            [Picture("overview", "stream.png", render_png(stream_figure), "Errors on new rows", alt, _STREAM_CAPTION)]
+            [Picture("stream", "stream.png", render_png(stream_figure), "Errors on new rows", alt, _STREAM_CAPTION)]
             if stream_figure
             else []
         ),

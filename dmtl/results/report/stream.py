@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import prod
 
 import numpy as np
 
 from dmtl.results._metric import get_online_error_alone
+from dmtl.results._streams import name_online_unit
 from dmtl.results.report.hindsight import compute_hindsight_losses, count_stream_rows
 from dmtl.results.report.reader import Column, RankRun, Run
 from dmtl.results.report.summary import Online, Spread, subtract_if_known
@@ -27,6 +29,8 @@ def summarise_stream(run: Run) -> Online | None:
     worst_rank = max(errors, key=lambda rank: (np.isnan(errors[rank]), errors[rank]), default=None)
     baselines = {rank.rank: get_online_error_alone(rank.alone, rank.get_last) for rank in ranks}
     alone_errors = {rank: error for rank, error in baselines.items() if error is not None and rank in errors}
+    unit = name_online_unit(run.config, ranks[0].table)
+    test_metric, power = ("test_rmse", 2) if unit == "MSE" else ("test_error", 1)
     return Online(
         rows=sum(rows.values()),
         error=_compute_mean(list(errors.values())),
@@ -41,6 +45,10 @@ def summarise_stream(run: Run) -> Online | None:
         windowed=_compute_spread(ranks, "recent_error"),
         alone=_compute_mean([*alone_errors.values()]) if len(alone_errors) == len(errors) else None,
         gain=_compute_mean([error - errors[rank] for rank, error in alone_errors.items()]),
+        unit=unit,
+        final=_compute_mean(
+            [prod([value] * power) for rank in ranks if (value := rank.get_last(test_metric)) is not None]
+        ),
     )
 
 

@@ -150,6 +150,9 @@ class Online:
     """The ``error`` of learning alone on the same rows, if all ranks have recorded it."""
     gain: float | None = None
     """The mean of the error of learning alone minus ``error``, over the ranks that have recorded both."""
+    unit: str = "MSE or error rate"
+    final: float | None = None
+    """The test error of the final models, in the ``unit`` of ``error``."""
 
 
 @dataclass(frozen=True, slots=True)

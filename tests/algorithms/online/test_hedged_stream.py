@@ -239,12 +239,39 @@ def test_a_distant_level_costs_only_the_first_rows():
     assert np.linalg.norm(last.x - [1, 1, 1, 1, 1, 500]) < 0.7
 
 
+def test_a_distant_level_neither_hides_drift_nor_widens_the_radius():
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(150, 3))
+    y = x.sum(axis=1) + rng.normal(size=150).cumsum()
+    near, far = (follow(AloneOnStream(best=True), build_task(x, y + level)) for level in (0, 1013))
+    assert far[-1].online.wrong - far[1].online.wrong < 1.1 * near[-1].online.wrong
+    assert far[30].inner.filters.recent_error < 1.5 * near[30].inner.filters.recent_error
+
+
+def test_standardised_targets_keep_the_prior_mean_0():
+    centres = np.zeros((1, 1, 1))
+    row = NewRows(np.ones((1, 1)), np.full((1, 1), 3.0), True)
+    moved, fixed = (Filters.start(centres, True, flag).learn(row, centres).fit(centres) for flag in (True, False))
+    assert moved == fixed
+
+
 @pytest.mark.parametrize("method", ["auto", ALONE])
-@pytest.mark.parametrize("target", ["y", "position"])
-def test_sorted_targets_get_a_warning(method, target, tmp_path):
-    settings = write_table(tmp_path / "rows.csv")
-    settings["data"] = settings["data"].replace("target=y", f"target={target}")
-    assert any("sorted" in warning for warning in make_plan(method, **settings).warnings) == (target == "position")
+@pytest.mark.parametrize("jump", [0, 20])
+def test_a_model_that_suits_only_the_last_rows_gets_a_warning(method, jump, tmp_path, recwarn):
+    data = write_table(tmp_path / "rows.csv", jump)["data"] + ",drop=position"
+    run = run_command("run", f"--data={data}", "--stream", f"--algorithm={method}", "--test=0", f"--out={tmp_path}/run")
+    report = run_command("report", f"{tmp_path}/run")
+    for text in (run.stderr, report.stdout + report.stderr):
+        assert ("only the last rows" in " ".join(text.split())) == bool(jump)
+        assert "online error (MSE)" in text
+    dmtl.simulate("complete", data=data, algorithm=method, stream=1, test=0, baseline=False)
+    assert sum("only the last rows" in str(warning.message) for warning in recwarn) == bool(jump)
+
+
+@pytest.mark.parametrize("settings", [{"test": 0.8}, {"held_out": 0.3, "stream": 4}], ids=str)
+def test_a_run_ends_with_its_last_training_row(settings):
+    plan = make_plan(**settings)
+    assert plan.config.rounds == -(-max(node.task.training_rows for node in make_nodes(plan)) // plan.config.stream)
 
 
 def test_the_catalogue_gives_a_stream_to_a_method_that_needs_one():
@@ -275,14 +302,14 @@ def list_warnings_on_ranks(settings):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("sorted_sites", [[0], [1, 2, 3]], ids=str)
-def test_all_sites_count_for_the_warning_on_sorted_targets(sorted_sites, tmp_path, shared_job):
+@pytest.mark.parametrize("raw_sites", [[0], [1, 2, 3]], ids=str)
+def test_all_sites_count_for_the_warning_on_raw_columns(raw_sites, tmp_path, shared_job):
     for site, (x, y) in enumerate(np.random.default_rng(0).normal(size=(4, 2, 30))):
-        rows = np.column_stack((x, np.sort(y) if site in sorted_sites else y))
+        rows = np.column_stack((x + 2000 * (site in raw_sites), y))
         np.savetxt(tmp_path / f"site{site}.csv", rows, delimiter=",", header="x,y", comments="")
-    settings = {"data": f"file:{tmp_path},target=y", "algorithm": "auto", "stream": 1}
+    settings = {"data": f"file:{tmp_path},target=y", "algorithm": "auto", "stream": 1, "standardise": "none"}
     for warnings in shared_job(4, list_warnings_on_ranks, settings):
-        assert any("are sorted" in warning for warning in warnings) == (len(sorted_sites) == 3)
+        assert any("'x' are far" in warning for warning in warnings) == (len(raw_sites) == 3)
 
 
 @pytest.mark.parametrize(
