@@ -47,7 +47,7 @@ def check_screen_requirements(settings: Mapping[str, Any], loop: Loop) -> None:
     if screen.needs_held_out and not loop.tensors.rows:
         raise ConfigError(
             "the screen judges neighbours on held-out rows. Give average or optimizer judge=, a function that returns "
-            "the model's loss on each of them."
+            "the model's loss on each of them, or use another screen."
         )
     if screen.anchored and not config.algorithm.get("coupling"):
         raise ConfigError(f"{name!r} keeps each rank near its own model. Use it with a method such as 'laplacian'.")

@@ -8,8 +8,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
+from pathlib import Path
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
@@ -30,6 +31,9 @@ from dmtl.peer.pieces import Loop
 from dmtl.peer.process_groups import refuse_ddp
 from dmtl.results._following import describe_following
 from dmtl.runtime.observers import issue_warnings
+
+if TYPE_CHECKING:
+    from dmtl.peer._learner import Learner
 
 __all__ = ["Peer", "close_at_exit", "end_training", "flush_steps"]
 
@@ -94,6 +98,8 @@ class Peer:
         self._optimizers = OptimizerRegistry(self._scheduler, rules, method, common_start=start == "common")
         self._pending_vectors: SharedVectors | None = None
         self._leaving_actions: list[Callable[[], None]] = []
+        self._learners: list[Learner] = []
+        self._has_nothing_to_restore = False
         self._has_training_ended = False
         self._has_earlier_auto = False
         """Whether the run has begun under a release in which 'auto' chose 'bounded-pull'."""
@@ -317,6 +323,54 @@ class Peer:
         self._optimizers.add(optimizer, every, model, self._check_weight(weight), judge and Judge(judge, model))
         return optimizer
 
+    def learner(self, features: int | Sequence[str], classes: Sequence[Any] | None = None) -> Learner:
+        """Create a linear model that learns from rows as they arrive, by the method ``hedged-stream``.
+
+        All ranks call it with the same arguments, and after any `gather` or `load_state_dict`. The peer's screen
+        becomes the median, unless one was named.
+
+        Parameters
+        ----------
+        features : int or sequence of str
+            The number of features, at most 1,000, or the names of their columns in a data frame.
+        classes : sequence, optional
+            All class labels. By default the targets are numbers.
+
+        Returns
+        -------
+        Learner
+            The model, with ``predict``, ``predict_proba`` and ``partial_fit`` as in scikit-learn. Its ``online_error``,
+            ``alone_online_error`` and ``recent_error`` are MSEs or error rates. `save` and `restore` take it.
+
+        Raises
+        ------
+        ConfigError
+            If an argument is invalid or differs between ranks, or `dmtl.join` was given a method.
+
+        Examples
+        --------
+        >>> import dmtl
+        >>> with dmtl.join() as peer:
+        ...     learner = peer.learner(features=1, classes=["dry", "wet"])
+        ...     learner.partial_fit([[-1], [1]], ["dry", "wet"]).predict([[2]]).tolist()
+        ['wet']
+        """
+        from dmtl.peer._learner import Learner  # Other loops need not load it.
+
+        if self._method:
+            raise ConfigError("a learner always runs 'hedged-stream', and join was given a method. Leave that out.")
+        if self._scheduler.connection and "screen" not in self._backend.settings:
+            raise ConfigError("learner comes after an exchange, which has fixed the screen. Name a screen in join.")
+        self._learners.append(Learner(self._scheduler, features, classes))
+        self._backend.settings.setdefault("screen", [{"name": "median"}])
+        if not self._scheduler.connection:
+            self._backend.settings["algorithm"] = {"name": "dmtl.peer.pieces:OwnLearner"}
+            has_files = bool(self.folder) and any(Path(self.folder).expanduser().glob("*"))
+            self._has_nothing_to_restore = not any(flag for (flag,) in self.gather([int(has_files)]))
+            if self._has_nothing_to_restore:
+                self._connect_learners()
+        return self._learners[-1]
+
     def settle(self) -> None:
         """Wait until all ranks have called this or have finished, and take part in their exchanges meanwhile."""
         if not self._has_training_ended:
@@ -495,9 +549,12 @@ class Peer:
         >>> model
         array([1., 1.])
         """
-        if self.averages or self._scheduler.connection:
+        if self.averages or (self._scheduler.connection and not self._has_nothing_to_restore):
             raise ConfigError("restore comes after an average or a step. Call it before the first one.")
-        return self._checkpoints.restore(parts)
+        checkpoints = self._checkpoints
+        values = {} if self._scheduler.connection else checkpoints.restore(parts)
+        self._connect_learners()
+        return values
 
     def log(self, /, **metrics: float) -> None:
         """Record metrics for ``dmtl report`` and ``dmtl watch``. They are written at the next exchange.
@@ -587,6 +644,11 @@ class Peer:
     def _checkpoints(self) -> Checkpoints:
         return Checkpoints(self, bool(self._backend.settings.get("overwrite")))
 
+    def _connect_learners(self) -> None:
+        """Connect if there is a learner. All ranks wait for that, so it should not be left to a sensor's first row."""
+        if self._learners:
+            self._scheduler.connect(self._learners[0]._shared)
+
     def _leave(self, error: BaseException | None) -> bool:
         """Leave the network unless the rank has left already; return whether the end of training changed the model.
 
@@ -637,13 +699,14 @@ def end_training(peer: Peer) -> bool:
     if peer._has_training_ended:
         return False
     exchanges_before = peer.averages
+    peer._connect_learners()
     peer._optimizers.connect_if_needed()
     peer._optimizers.flush()
     peer._loop.has_new_metrics |= bool(peer._loop.following)  # The report needs these even without a log call.
     peer._scheduler.serve_until_idle(is_final=True)
     peer._has_training_ended = True
     _report_following(peer)
-    was_averaged = peer.averages > exchanges_before and not isinstance(peer._method, Coupling)
+    was_averaged = peer.averages > exchanges_before and not (isinstance(peer._method, Coupling) or peer._learners)
     return peer._optimizers.finalise_models() or was_averaged
 
 

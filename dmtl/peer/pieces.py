@@ -26,6 +26,7 @@ from dmtl.experiment.specs import get_setting_types, make_from_spec
 __all__ = [
     "Loop",
     "NoData",
+    "OwnLearner",
     "OwnLoop",
     "OwnModel",
     "OwnRows",
@@ -208,6 +209,14 @@ class OwnLoop(Algorithm[State]):
         """Return the screened average of each vector of the message."""
         averages = tuple([mix(row) for row in range(self.vectors)])
         return State(averages[0], averages)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnLearner(OwnLoop):
+    """The exchanges of ``Peer.learner``, which has the guarantee of 'hedged-stream'."""
+
+    def _declare_bound(self) -> Any:
+        return make_from_spec("algorithm", {"name": "hedged-stream"})._declare_bound()
 
 
 def make_coupling(method: Any) -> Coupling:

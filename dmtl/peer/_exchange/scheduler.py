@@ -64,6 +64,8 @@ class SharedTensors(ABC):
     """Whether an exchange of the group adds to ``Peer.averages``."""
     essential = False
     """Whether it is an error if most neighbours have ended without this group."""
+    advice = "Give all ranks the same names and shapes, or name the layers that differ in private=."
+    """The remedy if the ranks begin with different groups."""
 
     def refresh(self) -> None:  # noqa: B027  # most groups cannot change after the loop has last used them
         """Read the user's tensors again, before the rank becomes idle."""
@@ -331,7 +333,4 @@ class ExchangeScheduler:
             if hash_key((name, shape)) not in other_hashes:
                 difference = f"no tensor {name!r} of shape {shape}" if name else f"no tensor of shape {shape}"
                 break
-        raise ConfigError(
-            f"rank {other_rank} shares {difference}, unlike rank {self.backend.rank}. Give all ranks the same names "
-            f"and shapes, or name the layers that differ in private=."
-        )
+        raise ConfigError(f"rank {other_rank} shares {difference}, unlike rank {self.backend.rank}. {group.advice}")

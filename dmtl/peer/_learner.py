@@ -1,0 +1,185 @@
+"""``Peer.learner``: the method 'hedged-stream' on rows that arrive while the program runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from numbers import Integral
+from reprlib import repr as shorten
+from typing import Any, Self
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.algorithms.online._filters import MAX_FEATURES
+from dmtl.algorithms.online._hedged_stream import HedgedStream, _add_change
+from dmtl.algorithms.online._raw_columns import CHECKED_ROWS, describe_raw_columns, find_raw_columns
+from dmtl.algorithms.wrappers.streamed import Online
+from dmtl.core.errors import ConfigError
+from dmtl.core.mailbox import MAX_NORM
+from dmtl.core.types import Mat, Vec
+from dmtl.data.pool import Dataset
+from dmtl.peer._exchange.channels import TensorChannel
+from dmtl.peer._exchange.handshake import ActiveEdges
+from dmtl.peer._exchange.scheduler import ExchangeScheduler, hash_key
+from dmtl.peer._exchange.states import copy_to_numpy
+from dmtl.peer._training.sharing import SharedVectors
+from dmtl.results.checkpoints import flatten_to_arrays, unflatten_from_arrays
+from dmtl.runtime.observers import issue_warnings
+from dmtl.tasks import LeastSquares, Logistic, Softmax
+
+__all__ = ["Learner"]
+
+_METHOD = HedgedStream()
+
+
+class _SharedModel(SharedVectors):
+    """A learner's cooperative model, which a rank without further rows goes on sending."""
+
+    def __init__(self, scheduler: ExchangeScheduler, learner: Learner) -> None:
+        super().__init__(scheduler, [learner._state.x])
+        self.view.model = lambda: _add_change(learner._state, 1.0)
+        self.key = hash_key(learner._arguments, len(scheduler.groups))
+        self.signature = ()
+        self.advice = "Give peer.learner the same features and classes on all ranks."
+        scheduler.groups.append(self)
+
+    def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
+        self._vectors = [self.view.model()]
+        return super().exchange(edges)
+
+
+class Learner:
+    """One rank's online model. `Peer.learner` creates it, and describes its arguments."""
+
+    def __init__(self, scheduler: ExchangeScheduler, features: Any, classes: Sequence[Any] | None) -> None:
+        self._names = [*map(str, features)] if np.ndim(features) == 1 else []
+        width = len(self._names) or features
+        if not (isinstance(width, Integral) and 1 <= int(width) <= MAX_FEATURES):
+            raise ConfigError(f"features is {shorten(features)}. Give 1 to {MAX_FEATURES:,}, or a list of their names.")
+        self.n_features_in_ = int(width)
+        try:
+            self.classes_ = np.array(sorted(set(() if classes is None else classes)))
+        except TypeError:
+            self.classes_ = np.zeros(0)
+        self._labels = self.classes_.tolist()
+        if classes is not None and (len(self._labels) < 2 or isinstance(classes, str)):
+            raise ConfigError(f"classes is {shorten(classes)}. List two or more labels of one type, or leave it out.")
+        self._arguments = f"features={self._names or self.n_features_in_}, classes={self._labels or None}"
+        self._first_rows = np.zeros((0, self.n_features_in_))
+        task = self._build_task(np.zeros((1, self.n_features_in_)))
+        self._state = _METHOD.init(np.zeros(task.dim), task, None)  # type: ignore[arg-type]
+        self._online = Online.start()
+        self._shared = _SharedModel(scheduler, self)
+
+    @property
+    def online_error(self) -> float:
+        """The MSE or error rate of all rows, each predicted just before it was learnt. It is NaN without rows."""
+        return self._online.compute_metrics().get("online_error", np.nan)
+
+    @property
+    def alone_online_error(self) -> float:
+        """The `online_error` of learning alone."""
+        return self._state.baseline.compute_metrics().get("online_error", np.nan)
+
+    @property
+    def recent_error(self) -> float:
+        """The `online_error` of the last 50 calls of `partial_fit`."""
+        return self._online.compute_metrics().get("recent_error", np.nan)
+
+    def predict(self, X: Any) -> NDArray[Any]:
+        """Return a number or a label for each row of an array or data frame. It sends no message, and never waits."""
+        predictions = self._forecast(X)
+        return self.classes_[predictions.argmax(axis=1)] if self._labels else predictions
+
+    def predict_proba(self, X: Any) -> Mat:
+        """Return the probabilities (rows, classes) of the labels, in the order of ``classes_``."""
+        if not self._labels:
+            raise ConfigError("this learner predicts numbers. Call predict, or give peer.learner the classes.")
+        return self._forecast(X)
+
+    def partial_fit(self, X: Any, y: Any, classes: Sequence[Any] | None = None) -> Self:
+        """Exchange models once, and learn these rows. Invalid rows raise ConfigError, and change nothing."""
+        if classes is not None and set(classes) != set(self._labels):
+            raise ConfigError(f"classes is {shorten(classes)}, unlike those of peer.learner. Name them there.")
+        x = self._read_features(X)
+        task = self._build_task(x, self._read_targets(y, len(x)))
+        self._shared.scheduler.exchange(self._shared)
+        heard = self._shared.scheduler.last_statistics
+        has_messages = heard is not None and ((heard.age >= 0) & (heard.invalid is None or ~heard.invalid)).any()
+        round = self._state.hedge.rounds
+        self._online = self._online.score(task, _METHOD._forecast(self._state, task), round)
+        self._state = _METHOD._learn(self._state, self._shared.averages[0], has_messages, task, round)
+        self._names = self._names or [*map(str, getattr(X, "columns", ()))]
+        if len(self._first_rows) < CHECKED_ROWS:
+            self._first_rows = np.vstack((self._first_rows, x[: CHECKED_ROWS - len(self._first_rows)]))
+            if len(self._first_rows) == CHECKED_ROWS and (columns := find_raw_columns(self._first_rows)):
+                issue_warnings([describe_raw_columns([*map(self._name_column, columns)])])
+        return self
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return all that the learner has learnt, as arrays and plain values."""
+        arrays = flatten_to_arrays((self._state, self._online, self._first_rows))
+        return {"arguments": self._arguments, "names": [*self._names], **arrays}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Resume from a `state_dict`; raise ConfigError if it has other features or classes."""
+        if state["arguments"] != self._arguments:
+            raise ConfigError(f"the saved learner has {state['arguments']}, and this one {self._arguments}.")
+        template = self._state, self._online, self._first_rows[:0]
+        self._state, self._online, self._first_rows = unflatten_from_arrays(template, copy_to_numpy(state))
+        self._names = [*state["names"]]
+
+    def _forecast(self, X: Any) -> Mat:
+        task = self._build_task(self._read_features(X))
+        return np.asarray(task.predictions(_METHOD._forecast(self._state, task)))
+
+    def _build_task(self, x: Mat, y: NDArray[Any] | None = None) -> Any:
+        """Return a task that has these rows both for training and for testing."""
+        y = np.zeros(len(x), int if self._labels else float) if y is None else y
+        loss: Any = {0: LeastSquares, 2: Logistic}.get(len(self._labels), Softmax)
+        return loss().build(Dataset(x, y, x[:0], y[:0], x, y, len(self._labels)))
+
+    def _name_column(self, column: int) -> str:
+        return self._names[column] if self._names else f"X[:, {column}]"
+
+    def _read_features(self, X: Any) -> Mat:
+        """Return the checked rows (m, p). The columns of a data frame are matched by name."""
+        if self._names and hasattr(X, "columns"):
+            columns = {str(name): name for name in X.columns}
+            if missing := [name for name in self._names if name not in columns]:
+                raise ConfigError(f"X has no column {missing[0]!r}. Give it the columns {shorten(self._names)}.")
+            X = X[[columns[name] for name in self._names]]
+        cells = np.asarray(X, object)
+        if cells.shape[1:] != (self.n_features_in_,) or not len(cells):
+            raise ConfigError(f"X has the shape {cells.shape}. Give rows of {self.n_features_in_} features, as in [x].")
+        return np.array([_read_numbers(column, self._name_column(index)) for index, column in enumerate(cells.T)]).T
+
+    def _read_targets(self, y: Any, rows: int) -> NDArray[Any]:
+        """Return the checked targets (m,), as numbers or as indices of classes."""
+        cells = np.asarray(y, object)
+        if cells.shape not in ((rows,), (rows, 1)):
+            raise ConfigError(f"y has the shape {cells.shape}, and not ({rows},). Give each row a target, as in [y].")
+        if not self._labels:
+            return _read_numbers(cells.ravel(), "y")
+        indices = np.empty(rows, int)
+        for row, label in enumerate(cells.flat):
+            try:
+                indices[row] = self._labels.index(label)
+            except (TypeError, ValueError):
+                raise ConfigError(
+                    f"y is {shorten(label)} in row {row}. Give one of {shorten(self._labels)}, or leave the row out."
+                ) from None
+        return indices
+
+
+def _read_numbers(cells: NDArray[Any], name: str) -> Vec:
+    """Return a column as numbers; raise ConfigError for a gap, a text, or a number that could overflow."""
+    numbers = np.full(len(cells), np.nan)
+    for row, cell in enumerate(cells):
+        with suppress(TypeError, ValueError, OverflowError):
+            numbers[row] = cell
+        if not abs(numbers[row]) < MAX_NORM[4]:
+            remedy = f"Give a number of size below {MAX_NORM[4]:g}, or leave the row out."
+            raise ConfigError(f"{name} is {shorten(cell)} in row {row}. {remedy}")
+    return numbers
