@@ -55,6 +55,10 @@ __all__ = ["build_check_sections", "print_check"]
 
 MAX_NAMES = 12
 """The maximum number of tasks, features or classes that are listed."""
+_BRIEF_KEYS = (
+    *("connected", "degrees", "honest_ranks_connected", "byzantine_ranks", "screen", "verdict"),
+    *("whole_run", "total", "cores", "start_with"),
+)
 
 
 def print_check(
@@ -93,8 +97,24 @@ def print_check(
         sections[DISCLOSURE_TITLE] = disclosure
     if as_json:
         print_json(add_former_check_keys({title: to_json_object(lines) for title, lines in sections.items()}))
+    elif config.algorithm["name"] == "auto" and b is None and hosts == 1:
+        print_sections(_shorten_sections(sections))
+        print("\n--json adds the tasks, the decisions, and details of the graph, the links and the costs.")
     else:
         print_sections(sections)
+
+
+def _shorten_sections(sections: Mapping[str, list[Line]]) -> dict[str, list[Line]]:
+    """Return a screenful of the report for the method 'auto', which leaves its user few things to choose."""
+    brief_sections = {
+        title: [
+            line
+            for line in lines
+            if line.key in _BRIEF_KEYS or (title in ("run", DISCLOSURE_TITLE) and line.key != "tasks")
+        ]
+        for title, lines in sections.items()
+    }
+    return {title: lines for title, lines in brief_sections.items() if lines}
 
 
 def _make_forced_plan(config: Config, ranks: int, is_forced: bool) -> Plan:

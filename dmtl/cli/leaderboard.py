@@ -63,9 +63,7 @@ def print_leaderboard(
     if table:
         with translate_write_errors(Path(table).parent):
             board.write(errors, Path(table))
-    headings = (
-        board.settings if as_markdown else [name.split(", ")[-1].removesuffix(" graph") for name in board.settings]
-    )
+    headings = board.settings if as_markdown else [name.replace(", random graph", " (r)") for name in board.settings]
     lines = [["", board.kind, "place", *headings]]
     for number, (row, mean_place, scores) in enumerate(board.compute_standings(errors), 1):
         if as_markdown:

@@ -46,7 +46,7 @@ PROGRESS_SECONDS = 5.0
 """The time between two lines of progress in a batch log."""
 _MANY_ROUNDS = 1000
 """A run prints a notice if it plans more rounds than this and the user has not chosen their number."""
-_EXPLANATION = r", (because|its method for|so \S+ rejects) [^.]*(?=\. |\.?$)| (Its fast solver|The recommended) [^.]*\."
+_EXPLANATION = r", (its method for|so \S+ rejects) [^.]*(?=\. |\.?$)| (Its fast solver|The recommended) [^.]*\."
 """The parts of notes that an attacked run leaves to ``dmtl check`` and ``dmtl report``."""
 _REPETITION = rf"{AUTO_SCREEN_NOTE} |'auto' chose \S+$|the attack is \S+ by default|(\S+) runs as the poison \1:"
 """The beginnings of the notes that name what the first line or the verdict of an attacked run names."""

@@ -106,7 +106,7 @@ class Screens(Board):
     def describe_scores(self) -> str:
         """Return the sentences that explain the numbers in the cells."""
         return (
-            f"Test error of the honest ranks under the worst of {len(self.list_attacks())} attacks; 'random': on a "
+            f"Test error of the honest ranks under the worst of {len(self.list_attacks())} attacks; (r): on a "
             f"random graph. Two ranks are Byzantine."
         )
 

@@ -77,3 +77,22 @@ def test_python_shows_the_auc_of_rare_classes_and_does_not_miss_its_own_attacker
     assert "gain" not in result.defence.outcome
     assert text.index("attackers silent") < text.index("test log loss")
     assert not simulate("complete", data=frame, attack="silent", **options).warnings
+
+
+def test_an_attacked_run_says_why_auto_leaves_the_mixed_model(tmp_path):
+    options = f"--ranks 4 --byzantine 1 --algorithm auto --screen median --rounds 2 --no-twin --out {tmp_path}"
+    assert "because a screen of messages was given" in dmtl("run", *options.split()).stderr
+
+
+def test_the_check_of_auto_fits_on_a_screen_and_its_json_is_whole():
+    command = "check", "--data=exam", "--tasks=0-9", "--topology=complete", "--byzantine=2", "--algorithm=auto"
+    text = dmtl(*command).stdout
+    assert len(text.splitlines()) <= 40
+    assert "verdict" in text
+    assert "agreement" not in text
+    assert "agreement" in dmtl(*command, "--json").stdout
+
+
+def test_the_columns_of_the_leaderboard_have_different_names():
+    text = dmtl("leaderboard").stdout
+    assert text.count("uneven (r)") == text.count("schools (r)") == 1

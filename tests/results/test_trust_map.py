@@ -6,8 +6,9 @@ import networkx as nx
 import numpy as np
 import pytest
 
+from dmtl.results.report.figures import make_empty_figure
 from dmtl.results.report.reader import read_run
-from dmtl.results.report.trust_map import compute_relative_use, make_trust_colour_map, plot_trust_map
+from dmtl.results.report.trust_map import compute_relative_use, draw_trust, plot_trust_map
 from tests.support.commands import dmtl
 
 pytest.importorskip("matplotlib")
@@ -28,7 +29,8 @@ def test_under_a_median_honest_links_are_dark_and_those_of_an_attacker_pale(tmp_
     data = ["--data", "digits", "--partition", "iid", "--ranks", "7", "--topology", "complete"]
     assert dmtl("run", *data, *ATTACK, "--out", str(tmp_path / "run")).code == 0
     run = read_run(str(tmp_path / "run"))
-    scale = make_trust_colour_map()(np.linspace(0, 1, 256))[:, :3]
+    scale = draw_trust(make_empty_figure(2, 2).add_subplot(), run, "").to_rgba(np.linspace(0, 1, 256))[:, :3]
+    assert scale[0].min() > 0.7
     links = [(source, rank.rank) for rank in run.ranks for source in rank.sources]
     shades = {True: [], False: []}
     for (source, target), arrow in zip(links, plot_trust_map(run, "").axes[0].patches, strict=True):

@@ -44,12 +44,13 @@ _FEW_RANKS = 12
 """With at most this many ranks, a random or given graph is drawn on a circle, where no link crosses a rank or its name.
 """
 UNJUDGED_COLOUR = "#bbbbbb"
+_ARROW_COLOURS = ("#f3ecc2", "#7fb0c4", "#12275e")  # An unused message fades into the page.
 _FAINT_OPACITY = 0.45
 """The opacity of the other links in a run that has links from Byzantine ranks."""
 
 
 def make_trust_colour_map(unjudged_colour: str = UNJUDGED_COLOUR) -> Colormap:
-    """Return the colours of all figures of trust, from pale yellow for 0 to dark for 1."""
+    """Return the colours of matrices of trust, from yellow for 0 to dark for 1."""
     from matplotlib import colormaps
 
     return colormaps["viridis_r"].with_extremes(bad=unjudged_colour)
@@ -81,7 +82,7 @@ def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0, is_relative
     The colours show the trust itself or, if ``is_relative`` is true, the result of ``compute_relative_use``.
     """
     from matplotlib.cm import ScalarMappable
-    from matplotlib.colors import Normalize
+    from matplotlib.colors import LinearSegmentedColormap, Normalize
 
     axes.set_axis_off()
     axes.set_aspect("equal")
@@ -89,7 +90,7 @@ def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0, is_relative
     axes.set_title(escape_label(title), fontsize=11)
     positions = _lay_out_run(run)
     size = scale**2 * float(np.clip(4400 / run.size, 25, 220))
-    colours = ScalarMappable(Normalize(0, 1), make_trust_colour_map())
+    colours = ScalarMappable(Normalize(0, 1), LinearSegmentedColormap.from_list("use", _ARROW_COLOURS))
     for rank in run.ranks:
         weights = compute_relative_use(rank.trust) if is_relative else rank.trust
         _draw_arrows(axes, run, rank, weights, positions, (size, colours))
@@ -127,7 +128,7 @@ def _draw_arrows(
     for source, trust in zip(rank.sources, np.minimum(weights, 1.0).tolist(), strict=True):
         is_unjudged = np.isnan(trust)
         is_attack = source in run.byzantine and not is_byzantine
-        width = 2.6 if is_attack else 0.9
+        width = 0.9 + 1.7 * trust if is_attack and not is_unjudged else 0.9
         arrow = FancyArrowPatch(
             (positions[source][0], positions[source][1]),
             (positions[rank.rank][0], positions[rank.rank][1]),
@@ -139,8 +140,8 @@ def _draw_arrows(
             color=UNJUDGED_COLOUR if is_unjudged else colours.to_rgba(np.array([trust]))[0],
             shrinkA=size**0.5 / 2,
             shrinkB=size**0.5 / 2 + 1,
-            # Links from Byzantine ranks are on top, and then those with little trust.
-            zorder=2.5 if is_attack else 1 if is_unjudged or is_byzantine else 2 - trust / 2,
+            # The most used links are on top, and among them those from Byzantine ranks.
+            zorder=1 if is_unjudged or is_byzantine else 1 + trust + 0.5 * is_attack,
         )
         arrow.set_in_layout(False)
         axes.add_artist(arrow)  # The nodes set the limits, and the path of an arrow is slow to compute.
