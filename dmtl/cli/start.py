@@ -46,7 +46,7 @@ PROGRESS_SECONDS = 5.0
 """The time between two lines of progress in a batch log."""
 _MANY_ROUNDS = 1000
 """A run prints a notice if it plans more rounds than this and the user has not chosen their number."""
-_EXPLANATION = r", (its method for|so \S+ rejects) [^.]*(?=\. |\.?$)| (Its fast solver|The recommended) [^.]*\."
+_EXPLANATION = r", (because|its method for|so \S+ rejects) [^.]*(?=\. |\.?$)| (Its fast solver|The recommended) [^.]*\."
 """The parts of notes that an attacked run leaves to ``dmtl check`` and ``dmtl report``."""
 _REPETITION = rf"{AUTO_SCREEN_NOTE} |'auto' chose \S+$|the attack is \S+ by default|(\S+) runs as the poison \1:"
 """The beginnings of the notes that name what the first line or the verdict of an attacked run names."""
@@ -91,8 +91,12 @@ class Console(Observer):
         config = plan.config
         print_notice(describe_method(plan))
         weakness = "" if repeats_cut(plan, plan.weakness) else describe_weakness(plan)
+        is_fallback = config.algorithm["name"] == "empirical-bayes"  # This choice of 'auto' needs its reason.
+        whole_notes = [
+            decision.reason for decision in plan.decisions if is_fallback and decision.setting == "algorithm"
+        ]
         for note in filter(None, [*plan.notes, weakness]):
-            text = re.sub(_EXPLANATION, "", note) if plan.byzantine else note
+            text = re.sub(_EXPLANATION, "", note) if plan.byzantine and note not in whole_notes else note
             if not (plan.byzantine and re.match(_REPETITION, text)):
                 print_notice(text)
         if self._must_announce_length and not config.stop:

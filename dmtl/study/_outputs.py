@@ -19,6 +19,7 @@ from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.formats.table import (
     FIRST_FORMAT_WITH_COMPETING_GRAPHS,
     FIRST_FORMAT_WITH_MATCHED_CELLS,
+    FIRST_FORMAT_WITH_SEALED_LIES,
     FIRST_FORMAT_WITH_T_TESTS,
 )
 from dmtl.results.earlier.corrections import CORRECTED_RUN
@@ -190,6 +191,11 @@ def list_warnings(grid: Grid, runs: Iterable[Done], format_version: int, is_comp
     warnings = [f"in {count}{example}: {text}" for count, example, text in _group_similar_sentences(texts)]
     if grid.corrections:
         warnings.append(f"an earlier release began this study. {' '.join(grid.corrections)} {_CORRECTED_STUDY}")
+    if format_version < FIRST_FORMAT_WITH_SEALED_LIES and Kind.POWERLESS in map(find_kind, texts):
+        warnings.append(
+            "an earlier release began this study, so even in its new runs an attack on models forges no sealed "
+            "record. To test that, repeat it with another --out."
+        )
     if len(grid.over.get("ranks", ())) > 1 and format_version < FIRST_FORMAT_WITH_COMPETING_GRAPHS:
         warnings.append("this study shows the same runs for all numbers of ranks. Repeat it with another --out.")
     methods = [split_method_and_screen(value)[0] for value in grid.over.get("algorithm", ())]

@@ -29,7 +29,7 @@ class Jump(Diffusion):
         ("--algorithm resilient-mtl:rule=average", "Use rule=loss", ["topology"]),
         ("--topology complete --screen trimmed-mean:b=1", "Raise b", ["Try", "edges"]),
         ("--topology hypercube --screen trimmed-mean:b=2", "Lower b or add edges", ["Try"]),
-        ("--algorithm laplacian --screen trimmed-mean:b=1", "Try the topology", ["Lower"]),
+        ("--screen trimmed-mean:b=1", "Add edges", ["Lower"]),
         ("--algorithm laplacian --screen median", "Try the topology", ["edges"]),
         ("--algorithm laplacian --screen median --attack sleeper:t0=9", "Give an earlier round", ["topology"]),
     ],

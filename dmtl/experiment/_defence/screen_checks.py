@@ -84,7 +84,8 @@ def describe_shortfalls(
         if budget_advice:
             return Change.BUDGET, f"{budget_advice}{' or add edges' if can_add_edges else ''}{suffix}"
         if can_add_edges:
-            return Change.GRAPH, f"Add edges{suffix}"
+            # With too few neighbours a screen does not run at all, so that edges switch the defence on.
+            return Change.DEFENCE if rank == short_rank else Change.GRAPH, f"Add edges{suffix}"
         return Change.DEFENCE, "" if is_auto else "Try --screen auto."
 
     short_rank = next((rank for rank, sources in sources_by_rank.items() if len(sources) < min_neighbours), None)
