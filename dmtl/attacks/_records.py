@@ -1,4 +1,4 @@
-"""The variants of the attack 'forge' against methods that relay signed records of each rank's model.
+"""The variants of attacks, above all of 'forge', against methods that relay signed records of each rank's model.
 
 These methods are 'empirical-bayes' with sealed=true, and penalties with screened=true. A record is a signed message
 with a rank's model, which other ranks relay, and an edition is one of its successive versions. Each rank seals its
@@ -15,10 +15,12 @@ from typing import Any, Protocol, runtime_checkable
 import numpy as np
 
 from dmtl.attacks._received import Rushing
+from dmtl.attacks._wrapping import Wrapping
+from dmtl.core.mailbox import make_inbox
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Attack, Block, Inbox, Mat, Task, Vec, View
 
-__all__ = ["RecordForger", "RelaysRecords", "forge_first_records", "forge_penalty_record"]
+__all__ = ["RecordForger", "RelaysRecords", "SparingRecords", "forge_first_records", "forge_penalty_record"]
 
 _DECOYS = 20
 """The number of features that forged z-scores promote. Each then has about the largest z-score that counts."""
@@ -29,6 +31,9 @@ _ECHO_NOISE = 2.0
 @runtime_checkable
 class RelaysRecords(Protocol):
     """A method whose messages end with records."""
+
+    def _count_spared_vectors(self, rank: int, task: Task) -> int:
+        """Return the number of vectors of records in a message if the rank has sealed a false model, or else 0."""
 
     def _can_expose_equivocation(self) -> bool:
         """Return whether ranks exclude an author that has signed two versions of the same record."""
@@ -181,3 +186,17 @@ class RecordForger(Rushing):
                 records = self.method._forge_records(self.state, slopes, self.relay == "honest", task, view)
             malicious[row, -len(records) :] = records
         return malicious, memory
+
+
+@dataclass(frozen=True, slots=True)
+class SparingRecords(Wrapping):
+    """An attack on the unsigned vectors. It sees the last ``count``, which hold records, as zeros, and keeps them."""
+
+    inner: Attack
+    count: int
+
+    def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
+        is_record = np.arange(outbox.shape[1])[::-1, None] < self.count
+        inbox = make_inbox(np.where(is_record, 0, np.stack(inbox.rows, axis=1)), inbox.age)
+        malicious, memory = self.inner(np.where(is_record, 0, outbox), inbox, memory, task, view)
+        return np.where(is_record, outbox, malicious), memory

@@ -27,6 +27,10 @@ class Wrapping(Attack):
         """What its inner attack must know."""
         return self.inner.knowledge
 
+    @property
+    def _falsifies_first_model(self) -> bool:
+        return self.inner._falsifies_first_model
+
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
         inner = self.inner.against(method, state)
         return self if inner is self.inner else replace(cast(Any, self), inner=inner)

@@ -34,6 +34,10 @@ class Extreme(Attack):
     kind: Literal["mixed", "inf", "minus-inf", "huge", "cap", "denormal", "minus-zero"] = "mixed"
     """which extreme numbers are sent"""
 
+    @property
+    def _falsifies_first_model(self) -> bool:
+        return self.kind in ("cap", "denormal", "minus-zero")
+
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = np.empty_like(outbox)
         size = malicious[:1].size

@@ -84,6 +84,8 @@ class Forge(Rushing):
     relay: Relay = "drop"
     """what it does with summaries: 'drop' the honest ones, be 'honest', 'equivocate', or 'select' some"""
 
+    _falsifies_first_model = False  # It has its own forgeries for each method with seals.
+
     def __post_init__(self) -> None:
         check_choice("forge", "aim", self.aim, get_args(Aim))
         check_choice("forge", "relay", self.relay, get_args(Relay))

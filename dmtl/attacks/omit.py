@@ -32,6 +32,7 @@ class Omit(Attack):
     anew: bool = False
     """whether these targets are drawn anew in each round"""
 
+    _falsifies_first_model = False
     example = MappingProxyType({"share": 1.0})
 
     def __post_init__(self) -> None:

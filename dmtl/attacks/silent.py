@@ -23,5 +23,7 @@ class Silent(Attack):
     descent", NeurIPS 2017, whose Byzantine workers may send anything.
     """
 
+    _falsifies_first_model = False
+
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         return np.full_like(outbox, make_silence_marker(outbox.dtype)), ()

@@ -48,6 +48,10 @@ class Sleeper(Wrapping):
         if (self.on > 0) != (self.off > 0):
             raise ConfigError(f"'sleeper' has on={self.on} and off={self.off}. Give both above 0, or neither.")
 
+    @property
+    def _falsifies_first_model(self) -> bool:
+        return not self.t0 and self.inner._falsifies_first_model
+
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious, memory = self.inner(outbox, inbox, memory, task, view)
         return (malicious if self._is_attack_round(view.round) else outbox.copy()), memory

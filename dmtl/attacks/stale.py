@@ -34,6 +34,7 @@ class Stale(Attack):
     s: int = 5
     """age of the message in rounds, at least 1"""
 
+    _falsifies_first_model = False
     example = MappingProxyType({"s": 1})
 
     def __post_init__(self) -> None:

@@ -23,7 +23,7 @@ class Attack(Component, ABC):
 
     A Byzantine rank runs the honest method too. The attack receives the honest messages and returns a separate message
     for each neighbour. A subclass is a frozen dataclass whose fields are its settings, and it implements `__call__`.
-    Against the sealed summaries of ``mixed-model`` that amounts to silence; `SummaryAttack` forges those.
+    Where a method seals what it sends, the attack is called once on the local models, and its false model is sealed.
 
     Examples
     --------
@@ -100,8 +100,13 @@ class Attack(Component, ABC):
         """Whether the attack has any effect on a method that sends no summaries."""
         return True
 
+    @default
+    def _falsifies_first_model(self) -> bool:
+        """Whether the messages of round 0 may hold a valid false model, which the attacker can seal."""
+        return self._alters_messages and not isinstance(self, ProtocolAttack)
+
     def _conduct_with_summaries(self) -> Conduct | None:
-        """Return the attack's way of forging the summaries of 'mixed-model', or None if it only corrupts messages."""
+        """Return the attack's way of forging the summaries of 'mixed-model', or None if it has none of its own."""
         return None
 
     @abstractmethod

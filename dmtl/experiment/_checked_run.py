@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, cached_property, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -58,12 +58,15 @@ __all__ = [
     "choose_rounds",
     "copy_plan",
     "count_tuning_rounds",
+    "gather_facts",
     "get_datasets",
     "get_decision_log",
     "get_tasks",
     "hash_data",
     "hash_data_without_code",
 ]
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -557,6 +560,15 @@ def _hash_rows(plan: Plan) -> str:
     if isinstance(plan.task, GivenTasks) or (source := make_from_spec("data", plan.config.data)).own or source.splits:
         return "".join(plan._data.gather_row_hashes())
     return plan._data.hash_roughly()
+
+
+def gather_facts(plan: Plan, topic: str, compute_fact: Callable[[int], T], fact_type: type[T]) -> Sequence[T]:
+    """Return the value of ``compute_fact(rank)`` for every rank of the run, in rank order. The call is collective."""
+    return (
+        plan.own.ask(topic, compute_fact, fact_type)
+        if plan.own
+        else [compute_fact(rank) for rank in range(plan.topology.size)]
+    )
 
 
 def get_datasets(plan: Plan, final: bool = False) -> Datasets:

@@ -299,7 +299,7 @@ def _add_messages(run: Plan, request: Config, facts: RunFacts) -> Plan:
     inferences = (
         *dict.fromkeys(explanations),
         *list_reasons(run.decisions, Notice.LOG),
-        *explain_stale_inboxes(faults.attack for faults in run.byzantine.values()),
+        *explain_stale_inboxes(attack for attack, _ in run.byzantine.values() if not run.setup),
         *run.inferences,
     )
     warnings = (

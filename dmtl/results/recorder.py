@@ -178,7 +178,7 @@ def describe_defence(plan: Plan) -> dict[int, dict[str, Any]]:
     reaches the main group of honest ranks only through Byzantine ones is marked as cut off.
     """
     clauses = {"weakness": plan.weakness, "guarantee": plan.guarantee}
-    powerless_reasons = find_powerless_attackers(plan.method, plan.byzantine)
+    powerless_reasons = find_powerless_attackers(plan)
     notes = {rank: clauses | {"powerless": powerless_reasons.get(rank, "")} for rank in plan.byzantine}
     return {**notes, **{rank: {"cut_off": True} for rank in find_cut_off_ranks(plan)}}
 
@@ -189,7 +189,7 @@ def has_unbounded_attack(plan: Plan) -> bool:
         return False
     from dmtl.attacks import Silent  # Only attacked runs need that package.
 
-    reasons = find_powerless_attackers(plan.method, plan.byzantine)
+    reasons = find_powerless_attackers(plan)
     return not all(reasons.get(rank) or isinstance(faults.attack, Silent) for rank, faults in plan.byzantine.items())
 
 

@@ -88,6 +88,8 @@ class Sealed(Algorithm[State]):
     shares_rows: bool = False
     gossip: AdaptiveGossip | None = None
     """The gossip that takes the place of the primal-dual method for large classifiers."""
+    liars: set[int] = field(default_factory=set)
+    """The simulated attackers that have sealed the false model of an attack, and sign it again in each edition."""
 
     needs: ClassVar[Needs] = EmpiricalBayes.needs
     least_rounds: ClassVar[int] = ROUNDS
@@ -235,7 +237,10 @@ class Sealed(Algorithm[State]):
             slopes = judge.add_shared_effects(
                 slopes, state.sealed.model, np.vstack((first_records, self.first_records[view.rank]))
             )
-        record = self.issue_record(view.rank, stage_count, task, slopes, judge.refine_z_scores(latest_records))
+        z_scores = judge.refine_z_scores(latest_records)
+        if view.rank in self.liars:
+            slopes, z_scores = np.split(self.first_records[view.rank][HEADER_LENGTH:], [task.dim])
+        record = self.issue_record(view.rank, stage_count, task, slopes, z_scores)
         return state._replace(store=state.store.add([record], self.seals), steps=all_steps)
 
     def _choose_caution(self, author_count: int) -> Caution:
@@ -275,6 +280,9 @@ class Sealed(Algorithm[State]):
         """Return the trust in each neighbour, and the probability that the task is like some others."""
         cooperation = state.primal_dual.cooperation if state.primal_dual else state.sealed.cooperation
         return {"trust": state.trust, "cooperation": cooperation}
+
+    def _count_spared_vectors(self, rank: int, task: Task) -> int:
+        return _count_record_vectors(count_record_numbers(task), task.dim) if rank in self.liars else 0
 
     def _can_expose_equivocation(self) -> bool:
         return not isinstance(self.seals, FormerSeals)

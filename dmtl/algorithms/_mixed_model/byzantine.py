@@ -23,7 +23,7 @@ from dmtl._mixed.summary import Design, PseudoRows, factorise
 from dmtl.algorithms._mixed_model.gossip import Gossip
 from dmtl.algorithms._mixed_model.state import State
 from dmtl.algorithms._relay.store import Store
-from dmtl.core._summary import Conduct, Forgery, Rehearsal, Summary
+from dmtl.core._summary import Conduct, Forgery, Rehearsal, Relay, Summary
 from dmtl.core.types import Block, Mat, Task, Vec, View
 
 __all__ = ["ByzantineGossip", "ChosenForgeries", "FitRehearsal", "falsify_summary"]
@@ -193,30 +193,29 @@ def _find_posterior_mean(rows: PseudoRows, main_prior: Prior) -> Vec:
 class ByzantineGossip(Gossip):
     """The algorithm of a rank that forges its summaries, and may drop those of others or equivocate."""
 
-    conduct: Conduct
+    relay: Relay
     forgeries: tuple[Forgery | None, ...]
     """The forgery for each subset of the rows, or None where the rank withholds its summary."""
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with the sealed forgery. An equivocating rank has its true summary as well."""
         state = super().init(x0, task, view)
-        if self.conduct.relay != "equivocate":
+        if self.relay != "equivocate":
             return state
         true_summaries = self.session.compute_first_summaries(view.rank)
         return state._replace(store=state.store.add(self.session.issue_record(view.rank, true_summaries, 0)))
 
     def send(self, state: State, view: View) -> Block:
-        """Send each neighbour the records that the attack's ``conduct`` lets it see."""
-        if self.conduct.relay == "honest":
+        """Send each neighbour the records that ``relay`` lets it see."""
+        if self.relay == "honest":
             return super().send(state, view)
         slots = self.session.schedule.slots
-        if self.conduct.relay != "equivocate":
+        if self.relay != "equivocate":
             withheld_origins = self.forgeries[0].withheld if self.forgeries[0] else frozenset()
             relayed_records = tuple(
                 record
                 for record in state.store.records
-                if record.origin in view.colluders
-                or (self.conduct.relay == "select" and record.origin not in withheld_origins)
+                if record.origin in view.colluders or (self.relay == "select" and record.origin not in withheld_origins)
             )
             message = self.pack(
                 Store(self.session.codec, relayed_records).choose(len(relayed_records), slots, view.round), state
@@ -242,4 +241,4 @@ class ByzantineGossip(Gossip):
             forged_summary = falsify_summary(
                 true_summary, forgery, posterior[0].mean, posterior[0].noise, self.session.design
             )
-        return (forged_summary, true_summary) if self.conduct.relay == "equivocate" else (forged_summary,)
+        return (forged_summary, true_summary) if self.relay == "equivocate" else (forged_summary,)

@@ -9,12 +9,12 @@ a process share for this.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from math import sqrt
 from statistics import median_high
-from typing import TypeVar, cast
+from typing import cast
 
 import numpy as np
 
@@ -40,11 +40,14 @@ from dmtl.algorithms._relay.selection import (
 from dmtl.attacks.silent import Silent
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core._summary import Conduct, Forgery, Summary
+from dmtl.core.arrays import Vec
 from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
 from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.sparse import get_stored_entries
-from dmtl.experiment._checked_run import Plan, apply_decisions, get_datasets, get_decision_log, get_tasks
+from dmtl.experiment._checked_run import Plan, apply_decisions, gather_facts, get_datasets, get_decision_log, get_tasks
+from dmtl.experiment._defence.false_models import compute_false_shifts
+from dmtl.experiment._defence.powerless import can_seal_lie
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.rounds import decide_relay_rounds
 from dmtl.experiment._row_subsets import fit_pooled_models, make_subsets
@@ -58,9 +61,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_SAMPLES,
 )
 
-__all__ = ["SITE_SECRET", "gather_facts", "plan_mixed_model", "renew_gossip", "try_mixed_model"]
-
-T = TypeVar("T")
+__all__ = ["SITE_SECRET", "plan_mixed_model", "renew_gossip", "try_mixed_model"]
 
 SITE_SECRET = "DMTL_SITE_SECRET"
 """The environment variable that holds a secret of the site, from which its signing key is partly derived."""
@@ -292,7 +293,8 @@ def _is_relayed_by_processes(plan: Plan, method: MixedModel, design: Design, has
 def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
     """Return a clause that says why a process cannot relay records for all its ranks at once, or an empty string."""
     conditions = plan.conditions
-    conducts = [faults.attack._conduct_with_summaries() for faults in plan.byzantine.values() if faults.attack]
+    attacks = [faults.attack for faults in plan.byzantine.values() if faults.attack]
+    conducts = [attack._conduct_with_summaries() for attack in attacks if not can_seal_lie(attack, method, plan.config)]
     if method.flooding == "processes" and _is_every_attacker_silent(plan):
         conducts = []
     obstacles = {
@@ -343,6 +345,19 @@ def _summarise_and_seal(plan: Plan, has_complete_subset: bool, folds: int) -> Ma
     if get_true_format(plan.config) >= FIRST_FORMAT_WITH_BOUNDED_FITS:  # Attackers outside the sample still relay.
         forgeries |= {rank: [None] for rank in (tasks.keys() & conducts) - session.selection.senders}
 
+    def get_model(rank: int) -> Vec | None:
+        task = session.subsets[0].get_disclosed_task(rank)
+        return session.to_classes @ task.alone if task and rank in sharing_ranks else None
+
+    for rank, shift in compute_false_shifts(plan, get_model).items():
+        lie = Forgery(shift @ session.to_classes, keeps_noise=True)
+        forgeries[rank] = [lie] * len(session.subsets)
+        if rank in senders:
+            forged_summaries[rank] = [
+                falsify_summary(summary, lie, np.zeros_like(lie.shift), 0.0, session.design)
+                for summary in session.compute_first_summaries(rank)
+            ]
+
     def announce(rank: int) -> bytes:
         return session.seal_first_summaries(rank, forged_summaries.get(rank)) if rank in senders else b""
 
@@ -353,7 +368,7 @@ def _summarise_and_seal(plan: Plan, has_complete_subset: bool, folds: int) -> Ma
         fit_pooled_models(plan, session.subsets[-folds:], sharing_ranks)
     session.accept_announcements(gather_facts(plan, topic, announce, bytes))
     return {
-        rank: ByzantineGossip(session, conducts[rank], tuple(rank_forgeries))
+        rank: ByzantineGossip(session, conducts[rank].relay if rank in conducts else "honest", tuple(rank_forgeries))
         for rank, rank_forgeries in forgeries.items()
     }
 
@@ -434,15 +449,6 @@ def _forge_first_summaries(
         )
         for rank, forgery in forgeries.items()
     }
-
-
-def gather_facts(plan: Plan, topic: str, compute_fact: Callable[[int], T], fact_type: type[T]) -> Sequence[T]:
-    """Return the value of ``compute_fact(rank)`` for every rank of the run, in rank order. The call is collective."""
-    return (
-        plan.own.ask(topic, compute_fact, fact_type)
-        if plan.own
-        else [compute_fact(rank) for rank in range(plan.topology.size)]
-    )
 
 
 def _build_design(plan: Plan, method: MixedModel) -> Design:

@@ -23,8 +23,9 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Algorithm, Vec
 from dmtl.data.sparse import get_stored_entries
-from dmtl.experiment._auto.mixed_setup import SITE_SECRET, gather_facts
-from dmtl.experiment._checked_run import Plan, copy_plan, get_datasets, get_tasks
+from dmtl.experiment._auto.mixed_setup import SITE_SECRET
+from dmtl.experiment._checked_run import Plan, copy_plan, gather_facts, get_datasets, get_tasks
+from dmtl.experiment._defence.false_models import compute_false_shifts
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.termination import GAP, parse_stop
@@ -171,6 +172,17 @@ def _seal_first_records(plan: Plan) -> Mapping[int, Algorithm[Any]]:
             records, {rank: attack.aim for rank, attack in attacks.items()}, plan.config.seed
         )
         contents |= {rank: forged_records[rank] for rank in contents.keys() & forged_records.keys()}
+
+    def get_model(rank: int) -> Vec | None:
+        rows = _make_judge(tasks[rank]).rows
+        return rows.to_model(contents[rank][0].reshape(len(rows.power), -1)) if rank in contents else None
+
+    shifts = compute_false_shifts(plan, get_model)
+    algorithm.liars.update(shifts)
+    for rank in contents.keys() & shifts.keys():
+        judge = _make_judge(tasks[rank])
+        slopes = contents[rank][0].reshape(len(judge.rows.power), -1) + judge._to_slopes(shifts[rank])
+        contents[rank] = slopes.ravel(), np.linalg.norm(slopes, axis=1) * np.sqrt(judge.rows.power)
     for rank, content in contents.items():
         algorithm.first_records[rank] = algorithm.issue_record(rank, 0, tasks[rank], *content)
 

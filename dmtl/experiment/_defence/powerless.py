@@ -1,54 +1,73 @@
-"""Attacks that have no way to act on a method or begin too late, so that a run with them tests no defence.
-
-If a method signs its models or seals its summaries, receivers discard an altered message, which then acts as silence.
-"""
+"""Attacks that have no way to act on a method or begin too late, so that a run with them tests no defence."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dmtl._inputs.kinds import Change, Kind, add_remedy
 from dmtl.attacks.silent import Silent
 from dmtl.core._needs import Sharing
 from dmtl.core.lazy import is_instance_of
-from dmtl.core.types import Method
+from dmtl.core.types import Attack, Method
+from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.stages.network import Byzantine
+from dmtl.formats.table import FIRST_FORMAT_WITH_SEALED_LIES
 
-__all__ = ["find_first_attack_round", "find_powerless_attackers", "warn_of_powerless_attacks"]
+if TYPE_CHECKING:
+    from dmtl.experiment._checked_run import Plan
+
+__all__ = ["can_seal_lie", "find_first_attack_round", "find_powerless_attackers", "warn_of_powerless_attacks"]
 
 _FORGE = "dmtl.attacks.forge:Forge"
-_REMEDIES = {Sharing.SEALED_SUMMARIES: "'forge' or a dmtl.SummaryAttack", Sharing.SIGNED_MODELS: "'forge'"}
+_SEALING = (Sharing.SEALED_SUMMARIES, Sharing.SIGNED_MODELS)
+_NO_LIE = "it has no false model when records are sealed, so it is at most silence"
+_FORMER_ATTACK = "with the settings of an earlier release it alters sealed records, so it is at most silence"
 
 
-def find_powerless_attackers(method: Method, byzantine: Mapping[int, Byzantine]) -> dict[int, str]:
-    """Return the ranks whose attack has no way to act on the method, each with the reason as a clause."""
+def can_seal_lie(attack: Attack, method: Method, config: Config) -> bool:
+    """Return whether an attack is carried over to a method with seals; see ``false_models``."""
+    if method._sharing is Sharing.SEALED_SUMMARIES and attack._conduct_with_summaries():
+        return False
+    return attack._falsifies_first_model and get_true_format(config) >= FIRST_FORMAT_WITH_SEALED_LIES
+
+
+def find_powerless_attackers(plan: Plan) -> dict[int, str]:
+    """Return the ranks whose attack has no way to act, each with the reason as a clause. Call ``agree`` first."""
+    reasons = _foresee_powerless_attackers(plan.method, plan.byzantine, plan.config)
+    for rank, (attack, _) in plan.byzantine.items() if plan.method._sharing in _SEALING else ():
+        if attack and can_seal_lie(attack, plan.method, plan.config) and rank not in plan._set_up_method():
+            reasons[rank] = _NO_LIE
+    return reasons
+
+
+def _foresee_powerless_attackers(method: Method, byzantine: Mapping[int, Byzantine], config: Config) -> dict[int, str]:
+    """Return those results of ``find_powerless_attackers`` that are known without calling an attack."""
     sharing = method._sharing
-    has_summaries = sharing is Sharing.SEALED_SUMMARIES
-    is_signed = sharing is Sharing.SIGNED_MODELS
     reasons = {}
     for rank, (attack, poison) in byzantine.items():
         if sharing is Sharing.NOTHING or (sharing is Sharing.ROWS and not poison):
             reasons[rank] = "no messages are sent"
-        elif attack and has_summaries and not attack._conduct_with_summaries():
-            reasons[rank] = "summaries are sealed, so an attack on messages is at most silence"
-        elif attack and not (poison or has_summaries or attack._alters_messages):
-            reasons[rank] = "the attack forges summaries, and this method sends none"
-        elif attack and attack._alters_messages and is_signed and not is_instance_of(attack, _FORGE):
-            reasons[rank] = "models are signed, so an attack on messages is at most silence"
+        elif not attack or (sharing is Sharing.SEALED_SUMMARIES and attack._conduct_with_summaries()):
+            continue
+        elif not attack._alters_messages:
+            if not poison:
+                reasons[rank] = "the attack forges summaries, and this method sends none"
+        elif sharing in _SEALING and not (is_instance_of(attack, _FORGE) or can_seal_lie(attack, method, config)):
+            reasons[rank] = _FORMER_ATTACK if attack._falsifies_first_model else _NO_LIE
     return reasons
 
 
-def warn_of_powerless_attacks(method: Method, byzantine: Mapping[int, Byzantine]) -> list[str]:
+def warn_of_powerless_attacks(method: Method, byzantine: Mapping[int, Byzantine], config: Config) -> list[str]:
     """Return a warning for each reason why an attack tests nothing. Silent ranks cause none.
 
     A method without messages is a baseline, and gets none.
     """
     if not method._sharing.has_messages:
         return []
-    remedy = _REMEDIES.get(method._sharing, "an attack on messages")
+    remedy = "'forge'" if method._sharing in _SEALING else "an attack on messages"
     active_attackers = {rank: faults for rank, faults in byzantine.items() if not isinstance(faults.attack, Silent)}
-    reasons = dict.fromkeys(find_powerless_attackers(method, active_attackers).values())
+    reasons = dict.fromkeys(_foresee_powerless_attackers(method, active_attackers, config).values())
     findings = (f"the attack has no way to act: {reason}." for reason in reasons)
     return [add_remedy(finding, Change.ATTACK, f"Use {remedy}.", Kind.POWERLESS) for finding in findings]
 

@@ -20,16 +20,25 @@ from dmtl.algorithms._relay.seal import Seals
 from dmtl.algorithms._relay.selection import Selection, make_tie_breaker
 from dmtl.algorithms.regularised._screened.learning import make_first_record
 from dmtl.algorithms.regularised._screened.method import Form, Screenable
-from dmtl.algorithms.regularised._screened.rounds import Codec, Forging, Screened, Session, write_payload
+from dmtl.algorithms.regularised._screened.rounds import Codec, Forging, Insisting, Screened, Session, write_payload
 from dmtl.attacks._records import forge_penalty_record
 from dmtl.attacks.forge import Forge
 from dmtl.core._decision import METHOD_PREFIX, Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
-from dmtl.experiment._auto.mixed_setup import gather_facts
+from dmtl.core.types import Vec
 from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, list_seal_obstacles, make_author
-from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_datasets, get_decision_log, get_tasks
+from dmtl.experiment._checked_run import (
+    Plan,
+    apply_decisions,
+    copy_plan,
+    gather_facts,
+    get_datasets,
+    get_decision_log,
+    get_tasks,
+)
 from dmtl.experiment._defence.auto_screen import is_screen_auto
+from dmtl.experiment._defence.false_models import compute_false_shifts
 from dmtl.experiment._defence.precedence import drop_conflicting_options
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.rounds import decide_relay_rounds
@@ -142,12 +151,21 @@ def _seal_first_records(plan: Plan) -> Mapping[int, Screened]:
                 aim, true_records, true_records, plan.topology.view(rank, plan.config.seed)
             )
 
+    def get_model(rank: int) -> Vec | None:
+        slopes = records[rank][0]
+        return np.append(slopes, session.alone[rank][len(slopes) :]) if get_datasets(plan).can_disclose(rank) else None
+
+    shifts = compute_false_shifts(plan, get_model)
+    for rank in shifts.keys() & records.keys():
+        records[rank][0] += shifts[rank][: records[rank].shape[1]]
+        session.authors[rank] = make_author(rank, cast(Likelihood, get_tasks(plan).get(rank)))
+
     def announce(rank: int) -> bytes:
         author = session.authors.get(rank)
         return session.codec.seals.announce(author, write_payload(records[rank])) if author else b""
 
     session.codec.seals.accept(gather_facts(plan, "seal of the record", announce, bytes))
-    return {
+    return dict.fromkeys(shifts, Insisting(session)) | {
         rank: Forging(
             session,
             forge=partial(forge_penalty_record, attack.aim),

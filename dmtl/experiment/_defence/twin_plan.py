@@ -28,7 +28,7 @@ def is_twin_needed(plan: Plan) -> bool:
     """
     if not (plan.config.twin and 0 < len(plan.byzantine) < plan.topology.size) or plan.config.asynchronous:
         return False
-    powerless_ranks = find_powerless_attackers(plan.method, plan.byzantine)
+    powerless_ranks = find_powerless_attackers(plan)
     return any(
         (poison or rank not in powerless_ranks) and not isinstance(attack, Silent)
         for rank, (attack, poison) in plan.byzantine.items()

@@ -20,7 +20,7 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_HONEST_RANK
 __all__ = ["check_honest_rank", "decide_attack", "list_explanations", "log_inferences"]
 
 _SIGNING_METHODS = ("auto", "mixed-model", "empirical-bayes")
-"""These methods may sign what they send, so that a message with flipped signs would merely be invalid."""
+"""These methods may sign what they send, and 'forge' has forgeries for each of them."""
 
 
 def decide_attack(log: DecisionLog, method: Method) -> DecisionLog:

@@ -82,7 +82,7 @@ def check_method(log: DecisionLog, method: Method, bound_method: Method, screen:
         config,
         has_auto_screen(log.request),
     )
-    warnings += warn_of_powerless_attacks(method, byzantine)
+    warnings += warn_of_powerless_attacks(method, byzantine, config)
     warnings += warn_of_ignored_batches(method, config, facts.tasks)
     warnings += warn_of_ignored_ridge(method, config, facts.tasks)
     warnings += _check_stop_metric(config, facts)

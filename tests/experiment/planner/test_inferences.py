@@ -71,7 +71,7 @@ def test_the_declared_default_stays_under_force():
 def test_the_default_attack_can_act_on_the_method(settings, attack):
     run = plan(topology="complete", byzantine=2, **settings)
     assert run.config.byzantine[0].attack["name"] == attack
-    assert not find_powerless_attackers(run.method, run.byzantine)
+    assert not find_powerless_attackers(run)
     assert any(f"the attack is {attack!r}" in note for note in run.notes)
 
 

@@ -34,7 +34,7 @@ from dmtl.core._joint import GatherHashes
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Task, Vec, View
 
-__all__ = ["Codec", "Forging", "Screened", "Session", "State", "write_payload"]
+__all__ = ["Codec", "Forging", "Insisting", "Screened", "Session", "State", "write_payload"]
 
 _MAX_MAGNITUDE = 1e30
 
@@ -253,6 +253,16 @@ class Screened(Unplanned, Algorithm[State]):
                 )
         self.session.codec.seals.restore(first_letters, gather)
         return [rank for rank, state in states.items() if not state.store.has_authentic_records(rank)]
+
+
+class Insisting(Screened):
+    """The algorithm of a rank that has sealed a false model, and signs it again in each pass."""
+
+    def _list_versions(self, state: State, local_index: int, view: View) -> list[bytes]:
+        """Return the record of a task whose loss is least at that model, with a vote for trusting other tasks."""
+        record = state.first[local_index].copy()
+        record[-1] = 0
+        return [write_payload(record, DECISIVE_LOG_FACTOR)]
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
