@@ -391,7 +391,7 @@ class _Fit:
         return float(abs(np.log(ratio)) * np.sqrt(counts.sum()))
 
     def _update_weights(self, estimate: Estimate, moments: _Moments) -> float:
-        """Set each weight to the product of the screens of leverage, distance and collusion; return the largest change.
+        """Set each weight to the product of all rules of the screen, and return the largest change.
 
         The influence of task k is C^(1/2) s_k, its score s_k in units of the mean's covariance C. Its squared length
         has the expectation tr(A_k) and tr(A_k)^2 / tr(A_k^2) degrees of freedom, with A_k = (I - w_k H_k) H_k: the
@@ -416,6 +416,7 @@ class _Fit:
             screen.weigh_coordinates(z_scores, noise_shares),
         )
         weights = screen.weigh_leverage(moments.leverages) * distance_weights * self.collusion
+        weights *= screen.weigh_noise(self.noises, self.tasks)
         change = float(np.abs(weights - self.weights).max())
         # A weight falls at once and rises by half the way, which keeps the iteration from oscillating.
         self.weights = np.maximum(np.minimum(weights, (weights + self.weights) / 2), 1e-12)

@@ -28,6 +28,7 @@ __all__ = [
     "weigh_coordinates",
     "weigh_influence",
     "weigh_leverage",
+    "weigh_noise",
 ]
 
 MIN_TASKS = 4
@@ -39,6 +40,9 @@ ORDINARY_EVENTS = 2.0
 """This number of events is never taken as unusual, however few were expected."""
 INFORMATION_CAP = 3.0
 """The cap on the information of a task's rows, as a multiple of the upper quartile over all tasks."""
+NOISE_GAP = 2.0
+NOISE_CAP = 25.0
+"""A noise variance loses weight beyond a gap of the first factor, or beyond this multiple of the upper quartile."""
 MAD_TO_SD = 1.48
 """The standard deviation of a normal distribution over its median absolute deviation."""
 TRIMMED_VARIANCE = 1.3
@@ -150,6 +154,21 @@ def weigh_leverage(leverages: Vec) -> Vec:
     """Return weights (n,), at most 1, that cap each task's leverage at ``MARGIN`` times the upper quartile."""
     cap = MARGIN * float(compute_upper_quartile(leverages)) + TINY
     weights: Vec = cap / np.maximum(leverages, cap)
+    return weights
+
+
+def weigh_noise(noises: Vec, tasks: Tasks) -> Vec:
+    """Return weights (n,) that fall for tasks whose fitted noise variance is far above that of the others.
+
+    A gross misfit passes for noise, beside which it looks ordinary to the other rules, and would inflate the variances.
+    Honest noise is near that of the task's own regression, or thins out over the tasks without a gap.
+    """
+    quartile = compute_upper_quartile(noises)
+    tail = np.sort(noises[noises >= quartile])
+    noise_below_gap = tail[:-1][tail[1:] > NOISE_GAP * tail[:-1]].min(initial=np.inf)
+    own_noises = tasks.residuals / np.maximum(tasks.rows - tasks.ranks, 1)
+    caps = np.minimum(NOISE_GAP * np.maximum(noise_below_gap, own_noises), NOISE_CAP * quartile)
+    weights: Vec = (caps / np.maximum(noises, caps)) ** 2
     return weights
 
 
