@@ -46,7 +46,7 @@ def run(folder, *options):
         (["--algorithm", "bounded-pull", "--rounds", "8", *FAR], "built-in", "not bounded"),
         ([*LAPLACIAN, *FAR, "--screen", "median", "--byzantine", "2,4,6"], "median", "harmful"),
         (["--algorithm", "local", *FAR], "none", "no way to act"),
-        ([*AUTO, *FAR], "built-in", "no way to act"),
+        ([*AUTO, "--attack", "nan"], "built-in", "no way to act"),
         ([*AUTO, "--attack", "forge"], "built-in", "bounded"),
         ([*AUTO, "--attack", "forge", "--byzantine", "50%"], "built-in", "not bounded"),
         (["--algorithm", "mixed-model:robust=false", "--attack", "forge"], "none", "undefended"),
@@ -102,7 +102,7 @@ def test_ranks_are_said_to_have_learnt_alone_exactly_if_no_neighbour_has_affecte
 
 
 def test_an_attack_without_a_way_to_act_is_announced_and_equals_silence(tmp_path):
-    printed = run(tmp_path / "attacked", *AUTO, *FAR)
+    printed = run(tmp_path / "attacked", *AUTO, "--attack", "nan")
     assert printed.index("is at most silence") < printed.index("mean test") < printed.index("no way to act")
     assert "at most silence" not in run(tmp_path / "silent", *AUTO, "--attack", "silent")
     attacked, silent = (np.delete(np.asarray(load(tmp_path / name).models), 2, 0) for name in ("attacked", "silent"))

@@ -18,6 +18,7 @@ from tests.support.waiting import TIMEOUT
 COMMON = [*SMALL, "--ranks", "4", "--byzantine", "1,", "--patience", "0"]
 KINDS = RUNS | {"summaries": ["--algorithm", "auto", "--attack", "forge"]}
 KINDS["joint relay"] = ["--algorithm", "mixed-model:flooding=processes", "--attack", "forge"]
+KINDS["sealed lie"] = ["--algorithm", "auto", "--attack", "alie"]
 FAILING_PLAN = """
 from dmtl.runtime import _silent_twin
 plan_twin = _silent_twin.plan_twin

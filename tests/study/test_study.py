@@ -278,7 +278,7 @@ def test_a_study_of_screens_keeps_all_seeds_and_ends_with_a_table_for_each_graph
 
 def test_a_method_may_name_its_screen_and_a_table_says_which_method_no_attack_has_tested(tmp_path, capsys):
     given = ["--data", "synthetic:rows=20,tasks=5", "--topology", "complete", "--rounds", "8", "--byzantine", "1"]
-    given += ["--attack", "sign-flip", "--seeds", "1", "--jobs", "1", "--out", str(tmp_path)]
+    given += ["--attack", "stale", "--seeds", "1", "--jobs", "1", "--out", str(tmp_path)]
     command("study", *given, "--algorithm", "laplacian", "--over", "screen=median")
     command("study", *given, "--over", "algorithm=laplacian/median,auto")
     assert "3 runs, 2 of them done" in capsys.readouterr().err

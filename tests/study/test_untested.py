@@ -56,8 +56,8 @@ def list_findings(*arguments):
             ["For attack=nan, the attack had no way to act"],
         ),
         (
-            "--topology complete --byzantine 1 --algorithm auto --over attack=sign-flip,alie,forge",
-            ["For attack=sign-flip, or attack=alie, the attack had no way to act"],
+            "--topology complete --byzantine 1 --algorithm auto --over attack=nan,extreme,alie",
+            ["For attack=nan, or attack=extreme, the attack had no way to act"],
         ),
         ("--topology complete --over algorithm=local,pdmm --over byzantine=0,1 --over attack=alie,silent", []),
     ],

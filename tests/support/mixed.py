@@ -3,14 +3,28 @@
 from __future__ import annotations
 
 import warnings
+from dataclasses import dataclass
 
 import numpy as np
 
 import dmtl
+from dmtl.attacks._wrapping import Wrapping
 from dmtl.data import Dataset
 from dmtl.experiment.specs import make_from_spec
 
 LOSSES = {"least-squares": 0, "logistic": 2, "softmax": 3, "poisson": 0}
+
+
+@dataclass(frozen=True, slots=True)
+class Tampering(Wrapping):
+    """An attacker that seals its true record, and lets the inner attack alter all that it sends or relays."""
+
+    inner: dmtl.Attack
+
+    _falsifies_first_model = False
+
+    def __call__(self, outbox, inbox, memory, task, view):
+        return self.inner(outbox, inbox, memory, task, view)
 
 
 def draw_rows(count=12, rows=20, features=4, spread=0.3, loss="least-squares", seed=0):

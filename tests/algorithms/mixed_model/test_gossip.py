@@ -17,13 +17,14 @@ from dmtl.algorithms._relay.seal import Author
 from dmtl.algorithms._relay.selection import find_nearest, make_tie_breaker
 from dmtl.core._inference import Flag
 from dmtl.core._summary import Summary
+from dmtl.experiment.specs import make_from_spec
 from dmtl.network.weights import to_links
 from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint, unflatten_from_arrays
 from dmtl.runtime.simulated import run_nodes
 from dmtl.study.kept import build_linear_task
 from dmtl.study.related import load_related_tasks
 from tests.support.commands import dmtl as command
-from tests.support.mixed import build, draw_rows, inference_of, measure_error, measure_error_alone, run
+from tests.support.mixed import Tampering, build, draw_rows, inference_of, measure_error, measure_error_alone, run
 from tests.support.runs import check_equal
 
 DESIGN = Design("gaussian", 2, 1, True)
@@ -131,6 +132,7 @@ def test_a_silent_rank_is_reported_as_missing_and_the_others_reach_each_other_ar
 
 @pytest.mark.parametrize("attack", ["sign-flip", "nan", "gaussian", "alie"])
 def test_corrupted_messages_are_as_good_as_silence(attack):
+    attack = Tampering(make_from_spec("attack", {"name": attack}))
     tasks = build(draw_rows(8))
     silent = run(tasks, byzantine={3: "silent"}).models
     assert np.array_equal(np.delete(run(tasks, byzantine={3: attack}).models, 3, axis=0), np.delete(silent, 3, axis=0))
@@ -176,7 +178,7 @@ def test_the_ranks_between_two_forgers_do_as_well_as_between_silent_ranks():
     tasks = [build_linear_task(data) for data in load_related_tasks("groups", 3)]
     silent, forged = (
         measure_error(tasks, run(tasks, byzantine=dict.fromkeys(BYZANTINE, attack), seed=3).models, HONEST)
-        for attack in ("sign-flip", "forge:aim=erase")
+        for attack in ("silent", "forge:aim=erase")
     )
     assert forged < 1.02 * silent
 

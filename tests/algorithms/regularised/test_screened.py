@@ -169,7 +169,7 @@ def test_a_rank_that_signs_two_versions_no_longer_counts():
 
 
 @pytest.mark.filterwarnings("ignore:the attack has no way")
-@pytest.mark.parametrize("attack", ["silent", "sign-flip"])
+@pytest.mark.parametrize("attack", ["silent", "tests.support.mixed:Tampering:inner=sign-flip"])
 def test_a_rank_without_an_authentic_record_is_absent(attack):
     result = fit(draw(), byzantine="8,9", attack=attack)
     np.testing.assert_array_equal(result.models[:8], fit(draw()[:8]).models)
