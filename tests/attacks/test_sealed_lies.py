@@ -64,7 +64,7 @@ def test_the_lie_is_the_message_to_the_first_honest_neighbour():
 def test_the_lie_lasts_through_all_passes_whoever_relays(loss):
     tasks = build(draw_rows(5, rows=60, features=2, loss=loss), loss)
     results = [
-        run(tasks, "complete", f"mixed-model:flooding={relay}", byzantine={4: "sign-flip:3"})
+        run(tasks, "complete", f"mixed-model:flooding={relay}", byzantine={4: "gaussian:5"})
         for relay in ("ranks", "processes")
     ]
     np.testing.assert_array_equal(results[0].models, results[1].models)

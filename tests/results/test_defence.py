@@ -46,7 +46,7 @@ def run(folder, *options):
         (["--algorithm", "bounded-pull", "--rounds", "8", *FAR], "built-in", "not bounded"),
         ([*LAPLACIAN, *FAR, "--screen", "median", "--byzantine", "2,4,6"], "median", "harmful"),
         (["--algorithm", "local", *FAR], "none", "no way to act"),
-        ([*AUTO, "--attack", "nan"], "built-in", "no way to act"),
+        ([*AUTO, "--attack", "extreme"], "built-in", "no way to act"),
         ([*AUTO, "--attack", "forge"], "built-in", "bounded"),
         ([*AUTO, "--attack", "forge", "--byzantine", "50%"], "built-in", "not bounded"),
         (["--algorithm", "mixed-model:robust=false", "--attack", "forge"], "none", "undefended"),

@@ -256,13 +256,13 @@ class Screened(Unplanned, Algorithm[State]):
 
 
 class Insisting(Screened):
-    """The algorithm of a rank that has sealed a false model, and signs it again in each pass."""
+    """The algorithm of a rank that has sealed a false model. It learns nothing, since that model may be absurd."""
 
-    def _list_versions(self, state: State, local_index: int, view: View) -> list[bytes]:
-        """Return the record of a task whose loss is least at that model, with a vote for trusting other tasks."""
-        record = state.first[local_index].copy()
-        record[-1] = 0
-        return [write_payload(record, DECISIVE_LOG_FACTOR)]
+    def _end_pass(self, state: State, passes: int, task: Likelihood, view: View) -> State:
+        """Sign the record of a task whose loss is least at that model, with a vote for trusting other tasks."""
+        record = state.latest[state.ranks == view.rank]
+        payloads = [write_payload(record, DECISIVE_LOG_FACTOR)] if passes < self.session.schedule.passes else []
+        return state._replace(passes=passes, sent=0, store=self._sign_payloads(payloads, passes, view))
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
