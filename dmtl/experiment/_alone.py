@@ -94,7 +94,7 @@ def score_baseline(
     data = run_data.prepare_baseline()
     if not (data and data.has_scale):
         return {}
-    is_learnt_by_method = config.algorithm["name"] == "hedged-stream" and data is run_data and not config.start_from
+    is_learnt_by_method = config.algorithm["name"] == "hedged-stream" and data is run_data
     if is_learnt_by_method != bool(final_states):
         return {}
     from dmtl.algorithms._alone import fit_alone_with_cache  # Other runs need not load it.

@@ -274,6 +274,16 @@ def test_a_run_ends_with_its_last_training_row(settings):
     assert plan.config.rounds == -(-max(node.task.training_rows for node in make_nodes(plan)) // plan.config.stream)
 
 
+@pytest.mark.parametrize("method", ["auto", ALONE, "dmtc"])
+def test_earlier_models_do_not_flatter_the_online_error_unnoticed(method, tmp_path):
+    data = write_table(tmp_path / "rows.csv")["data"]
+    command = ("run", f"--data={data}", "--stream", "--rounds=5", f"--algorithm={method}")
+    first = run_command(*command, f"--out={tmp_path}/a").stderr
+    second = run_command(*command, f"--start-from={tmp_path}/a", f"--out={tmp_path}/b").stderr
+    assert ("needs new rows" if method == "dmtc" else "but no models") in second
+    assert (re.search("mean online error.*", first)[0] in second) == (method != "dmtc")
+
+
 def test_the_catalogue_gives_a_stream_to_a_method_that_needs_one():
     assert "dmtl run --stream 1" in run_command("show", "hedged-stream").stdout
     assert "lossy links" in list_supported_options("hedged-stream")
