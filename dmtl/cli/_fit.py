@@ -118,7 +118,8 @@ def _summarise_job(fit_result: Fitted, folder: Path) -> FitSummary:
     plan = fit_result.plan
     if not plan.seat:
         return summarise_models(fit_result.models, fit_result.record)
-    if plan.byzantine or not is_summary_complete(fit_result.models):
+    may_differ = plan.byzantine or plan.config.asynchronous or plan.changing or plan.conditions.incomplete
+    if may_differ or not is_summary_complete(fit_result.models):
         return Trained(folder).summary()
     labels = [*map(plan.label, range(plan.topology.size))]
     return summarise_models(fit_result.models, read_fit_record(folder, fit_result.models, labels))

@@ -22,7 +22,7 @@ from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan, plan_for_runner
-from dmtl.experiment.specs import make_from_spec
+from dmtl.experiment.specs import find_builtin_method, make_from_spec
 from dmtl.results._new_folder import assign_new_folder
 from dmtl.results.recorder import describe_weakness
 from dmtl.runtime._silence import break_silence
@@ -272,7 +272,7 @@ def _execute_plan(
             ending = read_ending(
                 files.folder, plan.topology.size, plan.byzantine, plan.last_third, is_minimising_loss(plan)
             )
-        print_closing_lines(files.folder, plan.config.algorithm["name"], ending, quiet, console.has_advised)
+        print_closing_lines(files.folder, find_builtin_method(plan.method), ending, quiet, console.has_advised)
     return outcome.exit_code
 
 

@@ -29,6 +29,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_HEEDED_SETTINGS",
     "FIRST_FORMAT_WITH_HELD_OUT_SCORES",
     "FIRST_FORMAT_WITH_HONEST_RANK",
+    "FIRST_FORMAT_WITH_INHERITED_RULES",
     "FIRST_FORMAT_WITH_KEPT_CLASSES",
     "FIRST_FORMAT_WITH_KEPT_VOTES",
     "FIRST_FORMAT_WITH_LASTING_PULL",
@@ -160,6 +161,8 @@ FIRST_FORMAT_WITH_ANY_NETWORK = 14
 """Before this format, 'auto' chose the mixed model only for synchronous rounds on a fixed, undirected graph."""
 FIRST_FORMAT_WITH_STREAM_LEVELS = 15
 """Before this format, the filters of a stream forgot the level of its targets, and its rounds counted test rows."""
+FIRST_FORMAT_WITH_INHERITED_RULES = 15
+"""Before this format, the rules for single methods did not apply to their subclasses."""
 FIRST_FORMAT_WITH_SEALED_LIES = 15
 """Before this format, an attack on models altered the bytes of sealed or signed records, which receivers discarded."""
 

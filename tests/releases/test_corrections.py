@@ -5,6 +5,7 @@ import json
 import pytest
 
 import dmtl
+from dmtl.algorithms import Laplacian
 from dmtl.formats.table import FORMAT
 from dmtl.results.earlier.corrections import CORRECTIONS, describe_correction
 from tests.support import commands
@@ -15,6 +16,10 @@ BASELINE_NOTE = "local classifiers weigh"
 
 def describe(**settings):
     return describe_correction(dmtl.plan(dmtl.load(CLASSES | settings)))
+
+
+class Child(Laplacian):
+    pass
 
 
 SCREENED = {"algorithm": "diffusion", "screen": "median"}
@@ -45,6 +50,7 @@ AFFECTED_RUNS = [
     ("old messages", 12, GOSSIP | {"transport": "async"}),
     ("old messages", 12, {"algorithm": "empirical-bayes", "transport": "async"}),
     ("The prior now weighs", 13, {"algorithm": "empirical-bayes"}),
+    ("rules of its parent", 14, {"algorithm": Child("auto"), "transport": "async"}),
     ("compressed first message", 13, GOSSIP | {"compressor": "quantise"}),
 ]
 """Words of a correction, the last format that it affects, and the settings of an affected run."""
@@ -85,3 +91,10 @@ def test_a_continued_study_names_a_withdrawn_baseline_although_its_new_cells_are
     assert " ".join(done.stderr.split()).count(BASELINE_NOTE) == (number == 11)
     assert ("earlier release" in (tmp_path / "table.tex").read_text()) == (number == 11)
     assert ("earlier release" in commands.dmtl("report", str(tmp_path)).stdout) == (number == 11)
+
+
+@pytest.mark.parametrize("number", [14, 15])
+def test_a_stored_subclass_needs_no_arrays_that_its_checkpoints_lack(number):
+    settings = {"algorithm": Child("auto"), "ranks": 3, "screen": "median", "personalise": True, "format": number}
+    state = dmtl.plan(dmtl.load(settings)).node(0).start()
+    assert (state.model.first_models is None) == (number == 14)

@@ -30,6 +30,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
     FIRST_FORMAT_WITH_FILLED_PLACES,
     FIRST_FORMAT_WITH_FULL_FORWARDING,
+    FIRST_FORMAT_WITH_INHERITED_RULES,
     FIRST_FORMAT_WITH_KEPT_VOTES,
     FIRST_FORMAT_WITH_RENEWED_SCALES,
     FIRST_FORMAT_WITH_REVISED_SCALES,
@@ -87,6 +88,11 @@ def describe_correction(plan: Plan) -> str:
 
 def _has_method(plan: Plan, name: str) -> bool:
     return find_builtin_method(plan.method) == name
+
+
+def _inherits_rules(plan: Plan) -> bool:
+    is_subclass = find_builtin_method(plan.method) not in ("", plan.config.algorithm["name"])
+    return is_subclass and bool(plan.config.asynchronous or plan.compressor or plan.config.personalise)
 
 
 def _has_loss(plan: Plan, *names: str) -> bool:
@@ -272,6 +278,7 @@ CORRECTIONS = (
         lambda plan: count_repeated_rounds(plan.method, plan.compressor),
         "A compressed first message could take the gain over learning alone. Only a new run recovers it.",
     ),
+    Correction(FIRST_FORMAT_WITH_INHERITED_RULES, _inherits_rules, "A subclass now follows the rules of its parent."),
     Correction(
         FIRST_FORMAT_WITH_STREAM_LEVELS,
         lambda plan: has_stream_filters(plan.method, plan.config),

@@ -328,7 +328,7 @@ class AsynchronousExchange(Exchange):
         if self._endpoints.writer:
             self._endpoints.writer.finish()
         senders = {self._targets[index]: target for index, target in self._endpoints.outgoing}
-        sources = dict(
+        sources = dict[int, Source](
             zip(self._source_ranks, self._endpoints.sources, strict=False)
         )  # A method without messages has none.
         for target in senders.values():
