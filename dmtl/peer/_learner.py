@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms.online._filters import MAX_FEATURES
-from dmtl.algorithms.online._hedged_stream import HedgedStream, _add_change
+from dmtl.algorithms.online._hedged_stream import HedgedStream, add_change, learn_rows
 from dmtl.algorithms.online._raw_columns import CHECKED_ROWS, describe_raw_columns, find_raw_columns
 from dmtl.algorithms.wrappers.streamed import Online
 from dmtl.core.errors import ConfigError
@@ -38,7 +38,7 @@ class _SharedModel(SharedVectors):
 
     def __init__(self, scheduler: ExchangeScheduler, learner: Learner) -> None:
         super().__init__(scheduler, [learner._state.x])
-        self.view.model = lambda: _add_change(learner._state, 1.0)
+        self.view.model = lambda: add_change(learner._state, 1.0)
         self.key = hash_key(learner._arguments, len(scheduler.groups))
         self.signature = ()
         self.advice = "Give peer.learner the same features and classes on all ranks."
@@ -109,7 +109,7 @@ class Learner:
         has_messages = heard is not None and ((heard.age >= 0) & (heard.invalid is None or ~heard.invalid)).any()
         round = self._state.hedge.rounds
         self._online = self._online.score(task, _METHOD._forecast(self._state, task), round)
-        self._state = _METHOD._learn(self._state, self._shared.averages[0], has_messages, task, round)
+        self._state = learn_rows(self._state, self._shared.averages[0], has_messages, task, round)
         self._names = self._names or [*map(str, getattr(X, "columns", ()))]
         if len(self._first_rows) < CHECKED_ROWS:
             self._first_rows = np.vstack((self._first_rows, x[: CHECKED_ROWS - len(self._first_rows)]))

@@ -19,7 +19,7 @@ from dmtl.core.types import Vec
 from dmtl.peer._checkpoints.saved import Checkpoints
 from dmtl.peer._exchange.backend import PeerBackend
 from dmtl.peer._exchange.records import EVENT_FIELDS
-from dmtl.peer._exchange.scheduler import ExchangeScheduler
+from dmtl.peer._exchange.scheduler import ExchangeScheduler, SharedTensors
 from dmtl.peer._exchange.states import copy_to_numpy, has_legacy_auto
 from dmtl.peer._exchange.weights import check_weight
 from dmtl.peer._tensors.judging import Judge
@@ -98,7 +98,7 @@ class Peer:
         self._optimizers = OptimizerRegistry(self._scheduler, rules, method, common_start=start == "common")
         self._pending_vectors: SharedVectors | None = None
         self._leaving_actions: list[Callable[[], None]] = []
-        self._learners: list[Learner] = []
+        self._learner_group: SharedTensors | None = None
         self._has_nothing_to_restore = False
         self._has_training_ended = False
         self._has_earlier_auto = False
@@ -361,7 +361,8 @@ class Peer:
             raise ConfigError("a learner always runs 'hedged-stream', and join was given a method. Leave that out.")
         if self._scheduler.connection and "screen" not in self._backend.settings:
             raise ConfigError("learner comes after an exchange, which has fixed the screen. Name a screen in join.")
-        self._learners.append(Learner(self._scheduler, features, classes))
+        learner = Learner(self._scheduler, features, classes)
+        self._learner_group = self._scheduler.groups[-1]
         self._backend.settings.setdefault("screen", [{"name": "median"}])
         if not self._scheduler.connection:
             self._backend.settings["algorithm"] = {"name": "dmtl.peer.pieces:OwnLearner"}
@@ -369,7 +370,7 @@ class Peer:
             self._has_nothing_to_restore = not any(flag for (flag,) in self.gather([int(has_files)]))
             if self._has_nothing_to_restore:
                 self._connect_learners()
-        return self._learners[-1]
+        return learner
 
     def settle(self) -> None:
         """Wait until all ranks have called this or have finished, and take part in their exchanges meanwhile."""
@@ -646,8 +647,8 @@ class Peer:
 
     def _connect_learners(self) -> None:
         """Connect if there is a learner. All ranks wait for that, so it should not be left to a sensor's first row."""
-        if self._learners:
-            self._scheduler.connect(self._learners[0]._shared)
+        if self._learner_group:
+            self._scheduler.connect(self._learner_group)
 
     def _leave(self, error: BaseException | None) -> bool:
         """Leave the network unless the rank has left already; return whether the end of training changed the model.
@@ -706,7 +707,7 @@ def end_training(peer: Peer) -> bool:
     peer._scheduler.serve_until_idle(is_final=True)
     peer._has_training_ended = True
     _report_following(peer)
-    was_averaged = peer.averages > exchanges_before and not (isinstance(peer._method, Coupling) or peer._learners)
+    was_averaged = peer.averages > exchanges_before and not (isinstance(peer._method, Coupling) or peer._learner_group)
     return peer._optimizers.finalise_models() or was_averaged
 
 

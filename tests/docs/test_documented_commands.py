@@ -197,7 +197,7 @@ def test_the_parts_of_a_training_loop_run_on_eight_ranks(page, tmp_path, monkeyp
         model = torch.nn.Linear(3, 1)
         optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
         scope = {"dmtl": package, "torch": torch, "train": train, "loader": [torch.randn(4, 3)]}
-        exec(code, scope | {"model": model, "optimizer": optimizer})
+        exec(code, scope | {"model": model, "optimizer": optimizer, "sensor": [(np.ones(15), 1.0)]})
         return [parameter.detach().numpy().copy() for parameter in model.parameters()]
 
     for code in codes:

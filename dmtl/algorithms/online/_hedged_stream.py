@@ -18,7 +18,7 @@ from dmtl.core.mailbox import MAX_NORM
 from dmtl.core.task import Windowed
 from dmtl.core.types import Block, Inbox, Mat, Mix, Task, Vec, View
 
-__all__ = ["AloneOnStream", "HedgedStream"]
+__all__ = ["AloneOnStream", "HedgedStream", "add_change", "learn_rows"]
 
 _MAX_EXCESS = 0.04
 """A rank predicts alone while its summed loss exceeds that of learning alone by more than this share."""
@@ -127,7 +127,7 @@ class HedgedStream(Forecasting[State]):
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the cooperative model."""
-        return (_add_change(state, 1.0),)
+        return (add_change(state, 1.0),)
 
     def message_task(self, state: State, task: Task) -> Task:
         """Return the task on its latest rows, so that no screen learns from rows that are still to be predicted."""
@@ -135,46 +135,47 @@ class HedgedStream(Forecasting[State]):
         return cast(Windowed, task).window(max(seen - _JUDGING_ROWS, 0), max(seen, 1))
 
     def _forecast(self, state: State, task: Task) -> Vec:
-        return _add_change(state, state.hedge.share * _limit_on_rows(state, NewRows.read(task)))
+        return add_change(state, state.hedge.share * _limit_on_rows(state, NewRows.read(task)))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Judge both models by the new rows, learn these rows, and fit both models again."""
-        return self._learn(state, mix(), inbox.valid.any(), task, view.round)
-
-    def _learn(self, state: State, screened: Vec, has_messages: bool | np.bool_, task: Task, round: int) -> State:
-        """Return the state after a round in which the screen has given the model ``screened`` (d,)."""
-        rows = NewRows.read(task)
-        scores = rows.x @ state.alone
-        factor = _limit_on_rows(state, rows)
-        moves = factor * (rows.x @ state.change)
-        losses = rows.compute_losses(np.stack((scores, scores + moves, scores + state.hedge.share * moves)), rows.y)
-        hedge = each(Hedge.update, state.hedge, *map(number, losses.sum(axis=1)))
-        baseline = state.baseline.score(cast(Windowed, task), state.alone.ravel().astype(state.x.dtype), round)
-        filters = state.filters.learn(rows, state.centres)
-        gram = each(pow, 1 - filters.estimate_forgetting(), len(rows.y)) * state.gram + rows.x.T @ rows.x
-
-        centre = screened.reshape(state.alone.shape)
-        is_usable = has_messages & (np.abs(centre).max() <= MAX_NORM[4])  # This is false for NaN too.
-        centres = np.stack((state.centres[0], np.where(is_usable, centre, state.centres[1])))
-        alone, cooperative = filters.fit(centres)
-        change = cooperative - alone
-        # Over the rows so far, the scores may move by about as much as the estimation of d parameters moves them.
-        size = np.sqrt(np.abs((change * (gram @ change + change)).sum()) / change.size)
-        change = change * np.minimum(1, filters.compute_radius(rows.is_squared) / (size + TINY))
-        weight = 4 / (hedge.rounds + 3)
-        used = (1 - weight) * state.used_change + weight * state.hedge.share * factor * state.change
-        x = (alone + used).ravel().astype(state.x.dtype)
-        return State(x, alone, change, centres, filters, gram, hedge, baseline, used)
+        return learn_rows(state, mix(), inbox.valid.any(), task, view.round)
 
     def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
         """Return the task's metrics, and the online loss and error of learning alone."""
         baseline = state.baseline.compute_metrics()
         metrics = {f"alone_{name}": baseline[name] for name in ("online_loss", "online_error") if name in baseline}
-        return {**task.evaluate(state.x), **metrics, **state.filters.measure_hindsight(_add_change(state, 0.0), task)}
+        return {**task.evaluate(state.x), **metrics, **state.filters.measure_hindsight(add_change(state, 0.0), task)}
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the share of the cooperative model."""
         return {"cooperation": state.hedge.share}
+
+
+def learn_rows(state: State, screened: Vec, has_messages: bool | np.bool_, task: Task, round: int) -> State:
+    """Return the state after a round in which the screen has given the model ``screened`` (d,)."""
+    rows = NewRows.read(task)
+    scores = rows.x @ state.alone
+    factor = _limit_on_rows(state, rows)
+    moves = factor * (rows.x @ state.change)
+    losses = rows.compute_losses(np.stack((scores, scores + moves, scores + state.hedge.share * moves)), rows.y)
+    hedge = each(Hedge.update, state.hedge, *map(number, losses.sum(axis=1)))
+    baseline = state.baseline.score(cast(Windowed, task), state.alone.ravel().astype(state.x.dtype), round)
+    filters = state.filters.learn(rows, state.centres)
+    gram = each(pow, 1 - filters.estimate_forgetting(), len(rows.y)) * state.gram + rows.x.T @ rows.x
+
+    centre = screened.reshape(state.alone.shape)
+    is_usable = has_messages & (np.abs(centre).max() <= MAX_NORM[4])  # This is false for NaN too.
+    centres = np.stack((state.centres[0], np.where(is_usable, centre, state.centres[1])))
+    alone, cooperative = filters.fit(centres)
+    change = cooperative - alone
+    # Over the rows so far, the scores may move by about as much as the estimation of d parameters moves them.
+    size = np.sqrt(np.abs((change * (gram @ change + change)).sum()) / change.size)
+    change = change * np.minimum(1, filters.compute_radius(rows.is_squared) / (size + TINY))
+    weight = 4 / (hedge.rounds + 3)
+    used = (1 - weight) * state.used_change + weight * state.hedge.share * factor * state.change
+    x = (alone + used).ravel().astype(state.x.dtype)
+    return State(x, alone, change, centres, filters, gram, hedge, baseline, used)
 
 
 def _limit_on_rows(state: State, rows: NewRows) -> float:
@@ -185,6 +186,6 @@ def _limit_on_rows(state: State, rows: NewRows) -> float:
     return number(np.minimum(factor, state.hedge.excess <= _MAX_EXCESS * state.baseline.loss))
 
 
-def _add_change(state: State, factor: float) -> Vec:
+def add_change(state: State, factor: float) -> Vec:
     """Return the model (d,) of learning alone plus ``factor`` times the change, in the precision of the run."""
     return (state.alone + factor * state.change).ravel().astype(state.x.dtype)
