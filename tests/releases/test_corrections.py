@@ -52,6 +52,7 @@ AFFECTED_RUNS = [
     ("The prior now weighs", 13, {"algorithm": "empirical-bayes"}),
     ("rules of its parent", 14, {"algorithm": Child("auto"), "transport": "async"}),
     ("compressed first message", 13, GOSSIP | {"compressor": "quantise"}),
+    ("level of its targets", 14, {"algorithm": "auto", "stream": 1}),
 ]
 """Words of a correction, the last format that it affects, and the settings of an affected run."""
 
