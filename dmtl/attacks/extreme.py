@@ -27,8 +27,7 @@ class Extreme(Attack):
     which slows processors down; 'minus-zero'. 'mixed' takes all of them and their opposites in turn, coordinate by
     coordinate, beginning with another one in each round and for each target. It knows nothing.
 
-    Blanchard, El Mhamdi, Guerraoui and Stainer, "Machine learning with adversaries: Byzantine tolerant gradient
-    descent", NeurIPS 2017, whose Byzantine workers may send anything; the list is ours.
+    Ours.
     """
 
     kind: Literal["mixed", "inf", "minus-inf", "huge", "cap", "denormal", "minus-zero"] = "mixed"

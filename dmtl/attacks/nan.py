@@ -18,8 +18,7 @@ class NaN(Attack):
 
     z = (NaN, .., NaN). It knows nothing. Honest ranks reject such a message, and its weight goes to the local vector.
 
-    Blanchard, El Mhamdi, Guerraoui and Stainer, "Machine learning with adversaries: Byzantine tolerant gradient
-    descent", NeurIPS 2017, whose Byzantine workers may send anything.
+    Ours.
     """
 
     _falsifies_first_model = False

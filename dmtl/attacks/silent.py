@@ -19,8 +19,7 @@ class Silent(Attack):
 
     z is the mark that every transport reads as 'no message'. It knows nothing.
 
-    Blanchard, El Mhamdi, Guerraoui and Stainer, "Machine learning with adversaries: Byzantine tolerant gradient
-    descent", NeurIPS 2017, whose Byzantine workers may send anything.
+    Ours.
     """
 
     _falsifies_first_model = False

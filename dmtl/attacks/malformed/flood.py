@@ -23,8 +23,7 @@ class Flood(Malformed):
     tags; then it neither receives nor sends again. A neighbour finds more messages than it asked for, discards them and
     gives up this edge. In a simulation and between asynchronous ranks it is silent. It knows nothing.
 
-    Blanchard, El Mhamdi, Guerraoui and Stainer, "Machine learning with adversaries: Byzantine tolerant gradient
-    descent", NeurIPS 2017, whose Byzantine workers may send anything.
+    Ours.
     """
 
     messages: int = 10_000

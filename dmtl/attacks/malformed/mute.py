@@ -22,8 +22,7 @@ class Mute(Malformed):
     up this edge. 'silent' in contrast transmits a mark for 'no message', for which no neighbour waits. In a simulation
     and between asynchronous ranks both are the same. It knows nothing.
 
-    Blanchard, El Mhamdi, Guerraoui and Stainer, "Machine learning with adversaries: Byzantine tolerant gradient
-    descent", NeurIPS 2017, whose Byzantine workers may send anything.
+    Ours.
     """
 
     breaks_off: ClassVar[bool] = True

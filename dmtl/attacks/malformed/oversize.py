@@ -25,8 +25,7 @@ class Oversize(Malformed):
     the length first, and gives up this edge. In a simulation and between asynchronous ranks it is silent. It knows
     nothing.
 
-    Blanchard, El Mhamdi, Guerraoui and Stainer, "Machine learning with adversaries: Byzantine tolerant gradient
-    descent", NeurIPS 2017, whose Byzantine workers may send anything.
+    Ours.
     """
 
     factor: int = 100

@@ -29,8 +29,7 @@ class SideChannel(Malformed):
     but models. Its neighbours receive the mark for 'no message' from it. Ranks discard all that is no notice, and no
     rank follows a single one. In a simulation and between asynchronous ranks it is silent. It knows nothing.
 
-    Blanchard, El Mhamdi, Guerraoui and Stainer, "Machine learning with adversaries: Byzantine tolerant gradient
-    descent", NeurIPS 2017, whose Byzantine workers may send anything.
+    Ours.
     """
 
     length: int = 3_000_000

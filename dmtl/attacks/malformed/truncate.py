@@ -25,8 +25,7 @@ class Truncate(Malformed):
     message; here the mark for silence at the end of the buffer reveals it, and the edge stays in use. In a simulation
     and between asynchronous ranks it is silent. It knows nothing.
 
-    Blanchard, El Mhamdi, Guerraoui and Stainer, "Machine learning with adversaries: Byzantine tolerant gradient
-    descent", NeurIPS 2017, whose Byzantine workers may send anything.
+    Ours.
     """
 
     share: float = 0.5

@@ -24,8 +24,7 @@ class WrongType(Malformed):
     the buffer; or 'complex', which are too long, so that the target gives up the edge. In a simulation and between
     asynchronous ranks it is silent. It knows nothing.
 
-    Blanchard, El Mhamdi, Guerraoui and Stainer, "Machine learning with adversaries: Byzantine tolerant gradient
-    descent", NeurIPS 2017, whose Byzantine workers may send anything.
+    Ours.
     """
 
     kind: Literal["integers", "half", "complex"] = "integers"
