@@ -398,7 +398,9 @@ def _transpose_groups(table: Table) -> Iterator[tuple[str, Table]]:
     layout = table.layout
     for group in dict.fromkeys(map(layout.get_group, table.rows)):
         labels = {row: _name_line(layout.rows, row) for row in table.rows if layout.get_group(row) == group}
-        cells = {((column,), labels[row]): cell for (row, column), cell in table.cells.items() if row in labels}
+        cells: dict[tuple[Row, str], Cell] = {
+            ((column,), labels[row]): cell for (row, column), cell in table.cells.items() if row in labels
+        }
         yield ", ".join(group), table._replace(rows=tuple(zip(table.columns)), columns=(*labels.values(),), cells=cells)
 
 

@@ -181,13 +181,15 @@ def add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], message_use: Mess
     silent. A table uses all this to judge whether the run tested its settings.
     """
     from dmtl.attacks.silent import Silent
+    from dmtl.experiment._defence.powerless import find_powerless_attackers
     from dmtl.experiment._defence.safeguard import name_defence
     from dmtl.results._advice import advise_if_worse_than_alone
     from dmtl.results._defence_table import UNSCREENED
 
     warnings = [*run.warnings]
     is_silence_intended = all(isinstance(faults.attack, Silent) for faults in plan.byzantine.values())
-    if message_use.is_attack_unheard and not is_silence_intended and Kind.POWERLESS not in run.kinds:
+    is_idle = plan.method._sharing.has_messages and 0 < len(plan.byzantine) == len(find_powerless_attackers(plan))
+    if (is_idle or message_use.is_attack_unheard) and not is_silence_intended and Kind.POWERLESS not in run.kinds:
         text = "the attack had no way to act: no valid message of it reached an honest rank in any logged round."
         warnings.append(tag_sentence(Kind.POWERLESS, text))
     minority_share = measure_minority_share(plan, nodes)

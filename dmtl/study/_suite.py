@@ -8,8 +8,8 @@ from dmtl.study.grid import Study
 __all__ = ["STANDARD_ATTACKS", "expand_suite"]
 
 STANDARD_ATTACKS = (
-    *("sign-flip", "ipm", "alie", "min-max", "fang-trim", "fang-krum", "drag", "label-flip"),
-    *("forge:aim=erase", "forge:aim=mislead", "forge:aim=pull"),
+    *("sign-flip", "ipm", "alie", "min-max", "fang-trim", "drag", "label-flip", "noise-features"),
+    *("forge:aim=erase", "forge:aim=mislead", "forge:aim=pull", "forge:aim=echo"),
 )
 """Values of ``--attack`` that apply to every method, and know no victim's rows."""
 

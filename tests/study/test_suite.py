@@ -8,6 +8,7 @@ from dmtl.cli.show import KNOWLEDGE, read_knowledge
 from dmtl.cli.study import parse_study
 from dmtl.experiment.registry import list_component_names
 from dmtl.study import runs
+from dmtl.study._results import Grid
 from dmtl.study._suite import STANDARD_ATTACKS
 from tests.support.commands import dmtl
 
@@ -82,3 +83,28 @@ def test_varied_attackers_gain_a_column_without_any_and_a_log_shows_progress(tmp
     assert head.split() == ["algorithm", "byzantine=0", "byzantine=1"]
     assert sum(row.count(f"({name})") for name in STANDARD_ATTACKS) == 1
     assert dmtl("report", str(tmp_path)).stdout == done.stdout
+
+
+VOID = '''
+from dataclasses import dataclass
+from dmtl import Attack
+
+@dataclass(frozen=True)
+class Void(Attack):
+    """An attack of which only a call shows that it has no model."""
+
+    def __call__(self, outbox, inbox, memory, task, view):
+        return outbox * float("nan"), memory
+'''
+
+
+def test_an_earlier_study_keeps_its_attacks_and_says_so(tmp_path):
+    options = SMALL | {"algorithm": "auto", "rounds": None, "byzantine": 1, "seeds": 1}
+    Grid({}, {}, {}).write(tmp_path, 14)
+    earlier = run_study({"attack": ["alie"]}, out=tmp_path, **options)
+    assert "forges no sealed record" in " ".join(earlier.warnings)
+    assert "no way to act" in " ".join(earlier.notes)
+    (tmp_path / "void.py").write_text(VOID)
+    current = run_study({"attack": {"alie": "alie", "void": f"{tmp_path}/void.py:Void"}}, **options)
+    assert "earlier release" not in " ".join(current.warnings)
+    assert "For attack=void, the attack had no way to act" in " ".join(current.notes)
