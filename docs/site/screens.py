@@ -41,8 +41,8 @@ Begin with the screens `median` and `trimmed-mean`, and compare them with the un
 [chooses a defence](experiments.md#byzantine-ranks) for you.
 
 The attack `sign-flip` shows whether a defence works at all. `alie` and `ipm` are the usual tests of the literature, and
-`hug` shows what an attacker can do who knows its victims' rows. Attack the methods `auto` and `empirical-bayes` by
-`forge`. An attack that is rejected outright says little about a defence, so try several:
+`hug` shows what an attacker can do who knows its victims' rows.
+An attack that is rejected outright says little about a defence, so try several:
 
 ```
 dmtl study --data exam --tasks 0-9 --test 0.8 --topology random-regular:d=6 --algorithm laplacian:strength=auto \\
@@ -74,6 +74,10 @@ A *pre-screen* changes the messages before a screen combines them, as in `--scre
 An attacker knows only *itself*, or also its neighbours' *messages* of the current round, or *everything*: these
 messages, the graph, the screen and the data of all ranks. The table holds for the default settings.
 `dmtl list poisons` names the attacks that falsify rows instead of messages, such as `label-flip`.
+
+Against `mixed-model`, screened penalties and `empirical-bayes:sealed=true`, an attack is an adaptation of its paper. It
+is called once on the local models. The attacker seals the false model for its first honest neighbour, or a summary that
+supports it, and relays honestly. A `sleeper` wakes too late for that.
 
 |attack|message|knows|paper|
 |-|-|-|-|

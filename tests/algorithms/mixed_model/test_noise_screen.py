@@ -11,7 +11,7 @@ from tests.support.mixed import build, draw_rows
 
 @pytest.mark.parametrize("seed", range(3))
 def test_absurd_models_get_no_weight_and_leave_the_variances_alone(seed):
-    datasets = draw_rows(15, rows=10, features=12, spread=0.1, seed=seed)
+    datasets = draw_rows(15, rows=6, features=12, seed=seed)
     rng = np.random.default_rng(seed)
     for data in datasets[12:]:
         data.y[:] += data.x @ rng.normal(0, 8, 12)
