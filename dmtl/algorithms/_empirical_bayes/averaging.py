@@ -21,7 +21,9 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._mixed.alone import CHANCE_FACTOR
 from dmtl.algorithms._empirical_bayes.candidates import Family, Support, make_plain_family
+from dmtl.algorithms._empirical_bayes.numbers import ROUNDING
 from dmtl.algorithms._empirical_bayes.rows import Rows
 from dmtl.core.types import Block, Mat, Vec
 
@@ -123,9 +125,13 @@ class _Table:
         scores = scores.reshape(n * c, -1)
         residual_scores = residual_scores.reshape(len(SPREADS), n * c, -1)
         products = scores.T @ residual_scores
+        typical_products = _compute_typical_products(rows, family)
         for probability, combinations, is_mean in family.directions:
             count, rank, _ = combinations.shape
             score_sizes = np.sqrt(np.square(combinations @ scores.T).sum(axis=(1, 2)) / (rows.dof * c))
+            typical_sizes = np.sqrt(np.vecdot(combinations @ typical_products, combinations).sum(axis=1))
+            # A direction that few distinct rows hardly show must not be stretched until it explains their targets.
+            score_sizes = np.maximum(score_sizes, typical_sizes / CHANCE_FACTOR)
             unit_combinations = combinations / np.where(score_sizes > 0, score_sizes, np.inf)[:, None, None]
             # In the eigenbasis of their information, the components of g are independent.
             information = (unit_combinations.reshape(count * rank, -1) @ products).reshape(
@@ -183,6 +189,18 @@ class _Table:
         innovations = y.ravel() @ self.solved[spread, :, span] - means * self.information[spread, span]
         components: Vec = means + self.posterior_var[spread, strength, span] * innovations
         return components
+
+
+def _compute_typical_products(rows: Rows, family: Family) -> Mat:
+    """Return the mean products (k, k) of the records' scores on new rows, if the features were independent.
+
+    A feature that is constant in the rows gets the mean variance of all. The diagonal allows for rounding errors.
+    """
+    deviations = np.sqrt(np.where(rows.power > 0, rows.power, rows.power.mean())[family.columns])
+    scaled_models = (family.models * deviations[:, None]).reshape(len(family.models), -1)
+    products: Mat = scaled_models @ scaled_models.T / rows.y.shape[1]
+    products += ROUNDING * products.trace() * np.eye(len(products))
+    return products
 
 
 def compute_log_evidence(rows: Rows, families: Sequence[Family]) -> float:
