@@ -85,6 +85,7 @@ class Pull(_Aimed):
     """An attack that pulls the mean along a direction that all colluders share and the training rows barely resist.
 
     It also turns or erases the directions in the message, and votes for a prior that a task's rows cannot correct.
+    If the method limits each neighbour's work, it turns no direction, and so saves all its work for the mean.
     """
 
     erases_directions: bool
@@ -103,11 +104,13 @@ class Pull(_Aimed):
         if not memory.rows.size:  # The direction is the same in every round.
             memory = TargetVectors(_damp_strong_directions(draws[0], cast(Likelihood, task))[None])
         mean_change = self._scale_to_trust(memory.rows[0], outbox[0], task)
+        saves_work = getattr(self.method._unwrap(), "hedged", False) and not self.erases_directions
         for row, source in targets:
             message = messages[source].copy()
             fold_vectors = self._split_folds(message, task)
-            direction_change = -fold_vectors[:, 1:] if self.erases_directions else draws[1:]
-            fold_vectors[:, 1:] += _PULL_SHARE * self._scale_to_trust(direction_change, outbox[row], task)
+            if not saves_work:
+                direction_change = -fold_vectors[:, 1:] if self.erases_directions else draws[1:]
+                fold_vectors[:, 1:] += _PULL_SHARE * self._scale_to_trust(direction_change, outbox[row], task)
             fold_vectors[:, 0] += _PULL_SHARE * mean_change
             shift_votes(message[-self.method.message_votes(task) :], _RIGID_VOTE_CHANGE)
             malicious[row] = message

@@ -35,6 +35,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_LASTING_PULL",
     "FIRST_FORMAT_WITH_LEARNT_STRENGTH",
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
+    "FIRST_FORMAT_WITH_LIMITED_WORK",
     "FIRST_FORMAT_WITH_MATCHED_CELLS",
     "FIRST_FORMAT_WITH_NUMBERED_LOOPS",
     "FIRST_FORMAT_WITH_ONE_BASELINE",
@@ -159,6 +160,8 @@ FIRST_FORMAT_WITH_FAIR_STREAMS = 14
 """Before this format, an open warm-up could outlast a stream, and the open step size of 'drom' could overshoot."""
 FIRST_FORMAT_WITH_ANY_NETWORK = 14
 """Before this format, 'auto' chose the mixed model only for synchronous rounds on a fixed, undirected graph."""
+FIRST_FORMAT_WITH_LIMITED_WORK = 15
+"""Before this format, 'empirical-bayes' limited neither a neighbour's work nor the stretching of a sealed direction."""
 FIRST_FORMAT_WITH_STREAM_LEVELS = 15
 """Before this format, the filters of a stream forgot the level of its targets, and its rounds counted test rows."""
 FIRST_FORMAT_WITH_INHERITED_RULES = 15
@@ -294,6 +297,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     ),
     13: ("*.feature_scales",),
     14: (),
-    15: ("*.filters.level_column", "*.filters.totals.*", "*.used_change"),
+    15: ("*.edge_work", "*.filters.level_column", "*.filters.totals.*", "*.used_change"),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""

@@ -10,6 +10,11 @@ whichever direction it pulls. A ball in the units of the weights would let a nei
 The two ends of an edge have different frames, so their duals are not opposite numbers. That weights the ranks and
 biases nothing, and no rank has to trust another's metric.
 
+Honest duals reach their bound too, and where rows resist little, a bounded force moves the common part without end.
+So a rank also counts each neighbour's work, which is its force times the distance that the common part has moved along
+it. An honest neighbour stops pushing where its rows are fitted, whereas an attacker needs more work for more harm. The
+rule reads no rows, so it leaks none into the fold that must be free of them.
+
 The common part has F copies, the folds, and each rank withholds its data from one of them. A spectrum is the
 eigendecomposition of a rank's Hessian, and a vote is the set of hyperparameters that a rank proposes. Shapes count k
 neighbours, F folds, 1 + r rows (the mean, then the directions) and d parameters. The field names of ``Frame`` are
@@ -26,14 +31,16 @@ from dmtl.algorithms._empirical_bayes.numbers import ROUNDING, exp, log, maximum
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum
 from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
 from dmtl.core._batched.values import number
-from dmtl.core.types import Block, Mat, Vec
+from dmtl.core.types import Block, Mask, Mat, Vec
 
 __all__ = [
     "Frame",
     "add_information",
+    "add_work",
     "compute_primal_step",
     "compute_squared_distances",
     "compute_trust",
+    "compute_work_weights",
     "update_duals",
 ]
 
@@ -45,6 +52,10 @@ DUAL_STEP = 3.0
 """The total dual step size of all edges. The problem is not convex in the directions, which oscillate below 2."""
 DUAL_DECAY = 0.1
 """The share by which a dual decays in each round, so that the effects of lost messages and dead neighbours fade."""
+MAX_EXTRA_WORK = 0.12
+"""The work beyond the neighbours' median that does not weaken a force, in squared typical gradients."""
+DIRECTION_WORK_SHARE = 0.2
+"""The weight of the work on a direction beside that on the mean. Honest ranks keep turning the directions."""
 OWN_CURVATURE = 0.25
 """The weight of a rank's own curvature in its frame. A typical task's covers the directions that its few rows miss."""
 TASKS_PER_NEIGHBOUR = 3
@@ -124,6 +135,30 @@ def compute_trust(squared_distances: Vec, median_square: float, frame: Frame) ->
     return trust
 
 
+def add_work(work: Block, duals: Block, step: Block, frame: Frame) -> Block:
+    """Return the ``work`` (k, F, 1 + r) of each neighbour on each vector after a primal ``step`` (F, 1 + r, d).
+
+    It never falls below 0, so that braking earns no credit for a later push, or for one on another vector.
+    """
+    total_work: Block = np.maximum(work - np.vecdot(duals, step) / frame.gradient**2, 0)
+    return total_work
+
+
+def compute_work_weights(work: Block, is_accepted: Mask) -> Vec:
+    """Return the weights (k,) of the neighbours' forces, which fall with the fourth power of excessive ``work``.
+
+    At least half of the neighbours whose message ``is_accepted`` (k,) keep the weight 1, however far the way is.
+    """
+    fold_work = work[..., 0] + DIRECTION_WORK_SHARE * work[..., 1:].sum(axis=2)
+    neighbour_work = np.sqrt(np.square(fold_work).mean(axis=1))  # A plain mean would hide a push on a single fold.
+    accepted_work = np.sort(neighbour_work[is_accepted])
+    if len(accepted_work) < 3:  # Of two neighbours, an attacker that brakes would oust the honest one.
+        return np.ones(len(work))
+    limit = accepted_work[(len(accepted_work) - 1) // 2] + MAX_EXTRA_WORK
+    weights: Vec = (limit / np.maximum(neighbour_work, limit)) ** 4
+    return weights
+
+
 def update_duals(duals: Block, differences: Block, trust: Vec, common_part: Block, frame: Frame) -> Block:
     """Return the next duals (k, F, 1 + r, d), each projected onto a ball that is scaled by the ``trust`` (k,)."""
     # Until the projection the duals are in units of the step size, which saves a pass over these large arrays.
@@ -141,11 +176,13 @@ def update_duals(duals: Block, differences: Block, trust: Vec, common_part: Bloc
     return duals
 
 
-def compute_primal_step(common_part: Block, mean_slopes: Mat, duals: Block, fold: int, frame: Frame) -> Block:
+def compute_primal_step(
+    common_part: Block, mean_slopes: Mat, duals: Block, weights: Vec, fold: int, frame: Frame
+) -> Block:
     """Return the primal step (F, 1 + r, d) for the ``common_part``, in the coordinates of the frame.
 
     ``mean_slopes`` (F, d) are the means without their intercepts. A rank contributes no data to its own ``fold``, where
-    it only follows its neighbours.
+    it only follows its neighbours, whose forces have the ``weights`` (k,).
     """
     folds, rows, _ = common_part.shape
     quadratic_gradients = common_part * frame.curvature
@@ -161,7 +198,7 @@ def compute_primal_step(common_part: Block, mean_slopes: Mat, duals: Block, fold
     # Directions that a few ranks have fitted to their own rows would leave the mean nothing to learn.
     moments[:, 0, 1:] *= frame.worth
     # Matrix products replace the mean and the outer products below, because they are several times faster.
-    gradient = (np.full(len(duals), 1 / len(duals)) @ duals.reshape(len(duals), -1)).reshape(common_part.shape)
+    gradient = (weights / len(duals) @ duals.reshape(len(duals), -1)).reshape(common_part.shape)
     gradient += moments @ quadratic_gradients
     gradient[:, 0] += frame.ridge * mean_slopes
     moments[:, 1:, 0] *= frame.worth

@@ -12,20 +12,27 @@ explain, which the exact loss reveals. So the two models are averaged by a crite
 
 from __future__ import annotations
 
+from math import exp, log
+
 import numpy as np
 
 from dmtl._mixed.screen import TINY
 from dmtl.algorithms._alone import LocalFit, fit_alone
 from dmtl.algorithms._empirical_bayes.numbers import ROUNDING, maximum
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum
+from dmtl.algorithms._empirical_bayes.votes import ABSTAIN
 from dmtl.core._batched.values import number
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Vec
 
-__all__ = ["choose_posterior_share", "count_dof", "fit_baseline"]
+__all__ = ["choose_posterior_share", "count_dof", "fit_baseline", "limit_quiet_share"]
 
 POSTERIOR_LOG_ODDS = 2.0
 """The log prior odds of the posterior against the local model. Without them the noise of a few rows would decide."""
+QUIET_NOISE_SHARE = 0.4
+"""The share of the typical noise variance below which a task counts as quiet."""
+QUIET_TEST_LEVEL = 0.05
+"""The likelihood ratio down to which few rows may look quiet by chance."""
 KRONECKER_SHARE = 0.5
 """The discount on the degrees of freedom of a factorised Hessian, which lets every row inform on all classes."""
 
@@ -42,6 +49,18 @@ def fit_baseline(task: Likelihood, ridge_model: Vec) -> tuple[Vec, float]:
 def count_dof(spectrum: Spectrum) -> float:
     """Return the degrees of freedom of the posterior under the prior of a spectrum."""
     return number(spectrum.information.sum()) * (KRONECKER_SHARE if len(spectrum.scores) > 1 else 1.0)
+
+
+def limit_quiet_share(log_local_var: float, log_typical_var: float, rows: int) -> float:
+    """Return the largest share of the posterior for a task with this log noise variance, beside the typical one.
+
+    The errors of the common mean have the size of the typical noise. They would swamp a quiet task's own errors in the
+    directions that its rows do not show. The share falls with the likelihood ratio of not being quiet.
+    """
+    if log_local_var == ABSTAIN:
+        return 1.0
+    log_ratio = min(log_local_var - log_typical_var - log(QUIET_NOISE_SHARE), 0.0)
+    return min(exp((rows - 1) / 2 * (1 + log_ratio - exp(log_ratio))) / QUIET_TEST_LEVEL, 1.0)
 
 
 def choose_posterior_share(

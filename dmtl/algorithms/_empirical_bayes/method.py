@@ -13,17 +13,20 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl._mixed.screen import TINY
 from dmtl.algorithms._alone import MAX_FEATURES
 from dmtl.algorithms._empirical_bayes.common_part import (
     Frame,
     add_information,
+    add_work,
     compute_primal_step,
     compute_squared_distances,
     compute_trust,
+    compute_work_weights,
     update_duals,
 )
-from dmtl.algorithms._empirical_bayes.hedging import choose_posterior_share, count_dof, fit_baseline
-from dmtl.algorithms._empirical_bayes.numbers import exp, log
+from dmtl.algorithms._empirical_bayes.hedging import choose_posterior_share, count_dof, fit_baseline, limit_quiet_share
+from dmtl.algorithms._empirical_bayes.numbers import ROUNDING, exp, log, maximum
 from dmtl.algorithms._empirical_bayes.posterior import (
     Posterior,
     average_posteriors,
@@ -62,8 +65,6 @@ INITIAL_DIRECTION_LENGTH = 0.3
 MAX_NOISE_RATIO = 10.0
 """The largest factor between the typical noise variance and a rank's own. Beyond it the rank would under- or overfit.
 """
-MAX_AGREED_MEAN_SCALE = 1.2
-"""Honest ranks rarely agree on a larger factor of the mean, which would magnify what attackers have done to it."""
 _MAX_SOFTMAX_SHARE = 0.8
 """The largest weight of a softmax posterior beside the local model. Its evidence favours priors that are too narrow."""
 _MAX_CACHED_NUMBERS = 2**16
@@ -105,6 +106,8 @@ class State(NamedTuple):
     """The degrees of freedom of the local baseline."""
     feature_scales: Vec | float = 1.0
     """(q,) The relative prior standard deviation of each feature's slopes, and 1 for the intercept."""
+    edge_work: Block | float = 0.0
+    """(k, F, 1 + r) The work that each neighbour's force has done on each vector of the common part."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,12 +120,14 @@ class EmpiricalBayes(Algorithm[State]):
     y_kl+ = P(0.9 y_kl + 3 (w_k - w_l)), w = (m, U) as it is sent, P the projection on a ball whose radius is the length
     of a typical task's gradient, times 1.2 and the trust in that neighbour; then a proximal step on the rank's
     likelihood, with the force mean_l y_kl. A screen of its own lowers the trust in remote messages, and one that is
-    given multiplies it.
+    given multiplies it. A neighbour's work is its force times the distance that w has moved along it. Its force is
+    weakened while that work clearly exceeds the median of the neighbours.
     The common part has F copies, and rank k adds its rows to all but copy k mod F. So it can evaluate that copy on its
     rows as if they were held out. Every five rounds it averages the posterior means of 45 priors around the agreed one,
     by their evidence. Its model starts as that of local:best=true, and moves towards this average as far as both the
     evidence and the exact loss of its rows allow. The posterior means of log a, log beta and kappa are its votes, which
     ranks gossip by a clipped mean around the median, in the first 60 rounds.
+    A task with far less noise than a typical one stays near its local model.
     The diagonal S gives each feature a scale. A rank takes the scales from its neighbours' local models, if the
     evidence of its rows allows. With 'softmax' that check is weak, the variance of the intercepts has a floor, and
     the local model keeps at least a fifth of the weight.
@@ -257,6 +262,7 @@ class EmpiricalBayes(Algorithm[State]):
             alone_log_gain=log_gain,
             alone_dof=count_dof(baseline_spectrum),
             feature_scales=np.ones(task.dim // len(spectrum.scores)),
+            edge_work=np.zeros((neighbour_count, *common_part.shape[:2])),
         )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -302,9 +308,6 @@ class EmpiricalBayes(Algorithm[State]):
             trusted_votes = votes[screen_trust * state.trust >= 0.5]
             agreed_hyper = Hyperparameters(*aggregate_votes(state.vote, trusted_votes, len(votes[is_valid])))
             if self.hedged:
-                agreed_hyper = agreed_hyper._replace(
-                    mean_scale=each(min, agreed_hyper.mean_scale, MAX_AGREED_MEAN_SCALE)
-                )
                 agreed_hyper = each(widen_class_prior, agreed_hyper, state.x.astype(np.float64), task)
             state = _adopt_hyperparameters(state, agreed_hyper, task)
         differences[~is_valid] = 0
@@ -456,7 +459,11 @@ def _update_common_part(
             state.duals[edges], differences_in_frame[edges], dual_trust[edges], common_in_frame, frame
         ),
     )
-    step_in_frame = compute_primal_step(common_in_frame, extended_part[:, -1], duals, fold, frame)
+    work = state.edge_work + np.zeros(duals.shape[:-1])  # A state of an earlier release has a single 0.
+    weights = compute_work_weights(work, screen_trust > 0) if is_hedged else np.ones(len(duals))
+    step_in_frame = compute_primal_step(common_in_frame, extended_part[:, -1], duals, weights, fold, frame)
+    if is_hedged:
+        state = state._replace(edge_work=add_work(work, duals, step_in_frame, frame))
     step_in_frame *= 1 / frame.stretch
     step = state.spectrum.from_eigenbasis(step_in_frame)
     step[:, 1:, slope_count:] = 0
@@ -494,6 +501,11 @@ def _mix_with_baseline(state: State, posterior_model: Vec, cooperation: float, t
     if task.has_noise:  # The vote counts for a single row, so that a false one cannot excuse a bad fit.
         typical_noise_var = each(_clip_noise_var, hyper.log_noise_var, local_hyper.log_noise_var)
         noise_var = ((task.training_rows - 1) * exp(local_hyper.log_noise_var) + typical_noise_var) / task.training_rows
+        # A ridge takes for noise what a sparse local model can explain.
+        residual_var = 2 * task.misfit(state.alone) / maximum(task.training_rows - state.alone_dof, ROUNDING)
+        log_own_var = each(min, local_hyper.log_noise_var, log(maximum(residual_var, TINY)))
+        max_share = each(limit_quiet_share, log_own_var, hyper.log_noise_var, task.training_rows)
+        cooperation = each(min, cooperation, max_share)
     else:
         noise_var = 1.0
         posterior_model = each(backtrack, state.spectrum, posterior_model, task)

@@ -32,6 +32,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_FULL_FORWARDING,
     FIRST_FORMAT_WITH_INHERITED_RULES,
     FIRST_FORMAT_WITH_KEPT_VOTES,
+    FIRST_FORMAT_WITH_LIMITED_WORK,
     FIRST_FORMAT_WITH_RENEWED_SCALES,
     FIRST_FORMAT_WITH_REVISED_SCALES,
     FIRST_FORMAT_WITH_STREAM_LEVELS,
@@ -123,6 +124,11 @@ def _has_local_fits(plan: Plan) -> bool:
     method = plan.config.algorithm
     is_best_alone = _has_method(plan, "local") and method.get("best")
     return bool(is_best_alone or plan.config.personalise or _has_method(plan, "mixed-model") or method.get("screened"))
+
+
+def _is_hedged_bayes(plan: Plan) -> bool:
+    method = plan.config.algorithm
+    return _has_method(plan, "empirical-bayes") and method.get("hedged", True) and not method.get("sealed")
 
 
 def _has_checked_pull(method: Mapping[str, Any]) -> bool:
@@ -266,11 +272,7 @@ CORRECTIONS = (
     ),
     Correction(
         FIRST_FORMAT_WITH_REVISED_SCALES,
-        lambda plan: (
-            _has_method(plan, "empirical-bayes")
-            and plan.config.algorithm.get("hedged", True)
-            and not plan.config.algorithm.get("sealed")
-        ),
+        _is_hedged_bayes,
         "The prior now weighs the features in another way, which it learns in the first round.",
     ),
     Correction(
@@ -279,6 +281,16 @@ CORRECTIONS = (
         "A compressed first message could take the gain over learning alone. Only a new run recovers it.",
     ),
     Correction(FIRST_FORMAT_WITH_INHERITED_RULES, _inherits_rules, "A subclass now follows the rules of its parent."),
+    Correction(
+        FIRST_FORMAT_WITH_LIMITED_WORK,
+        _is_hedged_bayes,
+        "A neighbour that kept pushing could take the gain, and a task with little noise could be harmed.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_LIMITED_WORK,
+        lambda plan: _has_method(plan, "empirical-bayes") and plan.config.algorithm.get("sealed"),
+        "The model of a task with few distinct rows could explode.",
+    ),
     Correction(
         FIRST_FORMAT_WITH_STREAM_LEVELS,
         lambda plan: has_stream_filters(plan.method, plan.config),

@@ -110,7 +110,7 @@ def test_two_of_ten_ranks_leave_the_others_more_than_half_of_their_gain(attack):
 
 
 @pytest.mark.parametrize("aim", ["pull", "flatten", "echo"])
-def test_attacks_aimed_at_its_layout_pass_the_screen_and_leave_some_gain(aim):
+def test_attacks_aimed_at_its_layout_pass_the_screen_and_leave_some_gain(aim, monkeypatch):
     rows, plain = similar()
     byzantine = dict.fromkeys(BYZANTINE, f"forge:aim={aim}")
     result = dmtl.simulate(
@@ -124,8 +124,10 @@ def test_attacks_aimed_at_its_layout_pass_the_screen_and_leave_some_gain(aim):
             sum(build_linear_task(rows[rank]).misfit(each[rank]) for rank in HONEST) for each in (result.models, plain)
         ]
         assert misfits[0] < 0.99 * misfits[1]
-    else:
-        assert against_alone(rows, result.models, HONEST) > 1.05 * against_alone(rows, plain, HONEST)
+    else:  # The attack is harmful unless its work is limited.
+        monkeypatch.setattr("dmtl.algorithms._empirical_bayes.common_part.MAX_EXTRA_WORK", 1e100)
+        attacked = models(rows, byzantine=byzantine)
+        assert against_alone(rows, attacked, HONEST) > 1.05 * against_alone(rows, models(rows), HONEST)
 
 
 @dataclass(frozen=True)

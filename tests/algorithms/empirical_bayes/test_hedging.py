@@ -11,9 +11,9 @@ from scipy.optimize import minimize_scalar
 import dmtl
 from benchmarks.robustness.empirical_bayes import Lead
 from dmtl.algorithms._alone import fit_baseline_models
-from dmtl.algorithms._empirical_bayes.hedging import POSTERIOR_LOG_ODDS, choose_posterior_share
-from dmtl.algorithms._empirical_bayes.method import MAX_AGREED_MEAN_SCALE, EmpiricalBayes
-from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
+from dmtl.algorithms._empirical_bayes.hedging import POSTERIOR_LOG_ODDS, choose_posterior_share, limit_quiet_share
+from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
+from dmtl.algorithms._empirical_bayes.votes import ABSTAIN
 from dmtl.study.kept import build_linear_task
 from tests.algorithms.empirical_bayes.test_empirical_bayes import drawn, models
 
@@ -55,13 +55,30 @@ def test_ranks_with_different_classes_do_not_underfit():
 
 
 @pytest.mark.parametrize("is_hedged", [True, False])
-def test_a_near_attacker_on_a_ring_neither_ousts_the_honest_neighbour_nor_magnifies_the_mean(is_hedged):
+def test_a_near_attacker_on_a_ring_does_not_oust_the_honest_neighbour(is_hedged):
     tasks = [build_linear_task(data) for data in drawn()]
     method = EmpiricalBayes(hedged=is_hedged)
     result = dmtl.simulate("ring", tasks, method, byzantine={2: Lead(), 7: Lead()}, curves=False)
     victims = [result.states[rank].model for rank in (1, 3, 6, 8)]
     assert all(state.trust.min() == 1 for state in victims) == is_hedged
-    assert all(Hyperparameters(*state.relation).mean_scale <= MAX_AGREED_MEAN_SCALE for state in victims) == is_hedged
+
+
+def test_a_task_almost_without_noise_does_not_inherit_the_errors_of_noisy_tasks():
+    rng = np.random.default_rng(0)
+    rows = [
+        replace(data, y=data.x[:, 0] + (0.5 if rank else 0.001) * rng.normal(size=14), test_y=data.test_x[:, 0])
+        for rank, data in enumerate(drawn(rows=14, features=18))
+    ]
+    task = build_linear_task(rows[0])
+    errors = [task.evaluate(model)["test_rmse"] for model in (models(rows)[0], *fit_baseline_models([task]))]
+    assert errors[0] < 1.1 * errors[1]
+
+
+@pytest.mark.parametrize("rows", [2, 5, 30, 1000])
+def test_chance_rarely_makes_a_task_with_half_of_the_typical_noise_quiet(rows):
+    variances = 0.5 * np.random.default_rng(0).chisquare(rows - 1, 500) / (rows - 1)
+    assert np.mean([limit_quiet_share(np.log(variance), 0.0, rows) < 1 for variance in variances]) < 0.05
+    assert limit_quiet_share(ABSTAIN, 0.0, rows) == 1
 
 
 @pytest.mark.parametrize(("name", "number"), [("empirical-bayes", 9), ("auto", 3)])

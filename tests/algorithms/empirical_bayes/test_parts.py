@@ -71,13 +71,15 @@ def test_whatever_a_neighbour_sends_it_moves_the_common_part_by_a_bounded_step()
     common, radius = rng.normal(size=(2, 3, 6)), common_part.MAX_FORCE * frame.gradient
     radii = radius * np.array([1, common_part.DIRECTION_FACTOR, common_part.DIRECTION_FACTOR])
     duals, longest = np.zeros((k, *common.shape)), 0.0
-    quiet = compute_primal_step(common, common[:, 0], duals, 0, frame)
+    quiet = compute_primal_step(common, common[:, 0], duals, np.ones(len(duals)), 0, frame)
     for size in 10.0 ** rng.uniform(-2, 50, 200):
         differences = np.zeros_like(duals)
         differences[0] = size * rng.normal(size=common.shape)
         duals = update_duals(duals, differences, np.ones(k), common, frame)
         assert (np.linalg.norm(duals[0], axis=2) <= radii * (1 + 1e-12)).all()
-        moved = np.linalg.norm(compute_primal_step(common, common[:, 0], duals, 0, frame) - quiet, axis=(1, 2))
+        moved = np.linalg.norm(
+            compute_primal_step(common, common[:, 0], duals, np.ones(len(duals)), 0, frame) - quiet, axis=(1, 2)
+        )
         longest = max(longest, moved.max())
     bound = np.linalg.norm(radii) / (2 * common_part.DUAL_STEP * k)
     assert bound / 10 < longest <= bound
