@@ -53,6 +53,7 @@ AFFECTED_RUNS = [
     ("rules of its parent", 14, {"algorithm": Child("auto"), "transport": "async"}),
     ("compressed first message", 13, GOSSIP | {"compressor": "quantise"}),
     ("level of its targets", 14, {"algorithm": "auto", "stream": 1}),
+    ("pass for noise", 14, {"algorithm": "mixed-model"}),
 ]
 """Words of a correction, the last format that it affects, and the settings of an affected run."""
 
