@@ -24,19 +24,11 @@ from dmtl._mixed.likelihoods import (
 )
 from dmtl._mixed.marginal import invert_precision
 from dmtl._mixed.population import WIDTHS
-from dmtl._mixed.screen import TINY
 from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
 
-__all__ = [
-    "Candidate",
-    "OwnModel",
-    "fit_alone_by_laplace",
-    "fit_cooperative_by_laplace",
-    "moderate_confidence",
-    "refit_slopes",
-]
+__all__ = ["Candidate", "OwnModel", "fit_alone_by_laplace", "fit_cooperative_by_laplace", "moderate_confidence"]
 
 WIDTH_TOLERANCE = 0.3
 """The mode is not searched again if the logarithm of the factor of the prior's covariance is nearer to 0 than this."""
@@ -44,9 +36,6 @@ MIN_NEWTON_GAIN = 1e-4
 """A step that gains less log-posterior than this is the last, since it moves by a hundredth of a standard error."""
 MAX_NEWTON_STEPS = 60
 """The most Newton steps, and the most halvings of one step, which is then below the rounding error of the model."""
-MAX_REFIT_VARIANCE = 3.0
-REFIT_WIDENING = 15.0
-"""In a refit, slopes vary by this multiple of their relative variance between tasks, up to ``MAX_REFIT_VARIANCE``."""
 NOISY_FACTOR = 4.0
 NOISY_DISPERSION = 0.5
 """A noisy task's dispersion is at least this value, and at least ``NOISY_FACTOR`` times the common one."""
@@ -112,22 +101,6 @@ def fit_cooperative_by_laplace(rows: Observations, prior: Prior, design: Design)
     return _average_over_dispersions(
         lambda task_rows: _find_mode_at_best_width(task_rows, prior, design), rows, design
     ).as_candidate()
-
-
-def refit_slopes(rows: Observations, model: Vec, alone: Alone, prior: Prior, design: Design) -> Vec:
-    """Return the mode (d,) under a prior around ``model`` that is wide for the features with large slopes.
-
-    The population's ``prior`` decides only one bounded factor of that width, which is 0 for equal tasks.
-    """
-    column_variances = np.repeat(rows.x.var(axis=0), design.scores)
-    heterogeneity = column_variances @ prior.between.diagonal() / (column_variances @ np.square(prior.mean) + TINY)
-    feature_squares = np.square(model.reshape(design.features, -1)).mean(axis=1)
-    variances = np.repeat(MAX_REFIT_VARIANCE * feature_squares, design.scores)
-    root = alone._replace(variances=variances).compute_prior(design)[1]
-    covariance = min(REFIT_WIDENING * heterogeneity / MAX_REFIT_VARIANCE, 1.0) * (root @ root.T)
-    span = RowSpan(rows, len(model))
-    mode = _find_mode(span.rows, span.project(model), span.project_covariance(covariance))
-    return mode.embed(span, model, covariance).model
 
 
 def _average_over_dispersions(find_mode: Callable[[Observations], _Mode], rows: Observations, design: Design) -> _Mode:

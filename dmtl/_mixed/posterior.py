@@ -22,13 +22,7 @@ from dmtl._mixed.fit import WIDTHS, Prior
 from dmtl._mixed.likelihoods import expand_loss
 from dmtl._mixed.limits import measure_extrapolation, measure_reliability, shorten_moves
 from dmtl._mixed.own_least_squares import NOISE_STEPS, fit_alone_candidate, fit_cooperative_candidate
-from dmtl._mixed.own_model import (
-    OwnModel,
-    fit_alone_by_laplace,
-    fit_cooperative_by_laplace,
-    moderate_confidence,
-    refit_slopes,
-)
+from dmtl._mixed.own_model import OwnModel, fit_alone_by_laplace, fit_cooperative_by_laplace, moderate_confidence
 from dmtl._mixed.screen import describe_columns
 from dmtl._mixed.summary import Design, PseudoRows, split_into_batches, stack_tasks
 from dmtl._mixed.unseen import compute_allowances, find_unseen_space
@@ -177,11 +171,11 @@ def _fit_batch(
         model = model + move
         covariances = covariances + move[:, :, None] * move[:, None, :]  # Intervals allow for either slope.
     if has_alone_candidate and uses_priors and (lead := 2 * float(alone.scaled_share[0]) - 1) > 0:
-        # The evidence of nearly separable classes favours too narrow a population. The lead of the scaled classifier
-        # in the task's own cross-validation shows such classes, and no other task can switch that on.
-        (likeliest_prior,) = offered_priors[log_evidence[0, 1:].argmax()]
-        refitted_model = refit_slopes(own_rows, model[0], own_alone, likeliest_prior, design)
-        move = lead * shares[0, 1:].sum() * (refitted_model - model)
+        # No prior weighs the features as the scaled classifier does, and it has no evidence. So it gets up to half of
+        # the model, by its lead in cross-validation and by the degrees of freedom that the prior leaves to the rows.
+        dof = np.vdot(covariances, compute_curvatures(model, noise))
+        alone_dof = np.vdot(alone_covariances, compute_curvatures(alone.model, noise))
+        move = lead * np.clip(dof / alone_dof, 0.0, 0.5) * (anchors - model)
         model = model + move
         covariances = covariances + move[:, :, None] * move[:, None, :]
     if design.family == "bernoulli" and not design.is_classical:
