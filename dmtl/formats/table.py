@@ -56,6 +56,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_TRUTH_WORDS",
     "FIRST_FORMAT_WITH_TUNING_FOLDS",
     "FIRST_FORMAT_WITH_T_TESTS",
+    "FIRST_FORMAT_WITH_WEIGHED_NOISE",
     "FORMAT",
     "SETTINGS",
 ]
@@ -162,6 +163,8 @@ FIRST_FORMAT_WITH_ANY_NETWORK = 14
 """Before this format, 'auto' chose the mixed model only for synchronous rounds on a fixed, undirected graph."""
 FIRST_FORMAT_WITH_LIMITED_WORK = 15
 """Before this format, 'empirical-bayes' limited neither a neighbour's work nor the stretching of a sealed direction."""
+FIRST_FORMAT_WITH_WEIGHED_NOISE = 15
+"""Before this format, the mixed model took a gross misfit for noise."""
 FIRST_FORMAT_WITH_STREAM_LEVELS = 15
 """Before this format, the filters of a stream forgot the level of its targets, and its rounds counted test rows."""
 FIRST_FORMAT_WITH_INHERITED_RULES = 15

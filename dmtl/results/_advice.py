@@ -145,7 +145,7 @@ def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened:
     reason = f"{_describe_common_model(method, config.get('data', {}))}. " if _trains_one_model(algorithm) else ""
     if is_attacked and should_personalise:
         return f"{reason}Try --personalise."
-    if is_attacked:  # Most attacks cannot affect 'auto', so a run of it would not test the user's attack.
+    if is_attacked:  # 'auto' would meet only an adaptation of the user's attack, and not use their screen.
         setting = ":strength=auto" * _can_learn_strength(config)
         return f"{reason}Try --algorithm laplacian{setting}." if reason else ""
     drops_features = method == "dsml" and algorithm.get("threshold") != 0

@@ -52,6 +52,9 @@ AFFECTED_RUNS = [
     ("The prior now weighs", 13, {"algorithm": "empirical-bayes"}),
     ("rules of its parent", 14, {"algorithm": Child("auto"), "transport": "async"}),
     ("compressed first message", 13, GOSSIP | {"compressor": "quantise"}),
+    ("kept pushing", 14, {"algorithm": "empirical-bayes"}),
+    ("few distinct rows", 14, {"algorithm": "auto:summaries=false"}),
+    ("gross misfit", 14, {"algorithm": "auto"}),
     ("level of its targets", 14, {"algorithm": "auto", "stream": 1}),
     ("pass for noise", 14, {"algorithm": "mixed-model"}),
 ]

@@ -38,6 +38,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_SEALED_LIES,
     FIRST_FORMAT_WITH_STREAM_LEVELS,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
+    FIRST_FORMAT_WITH_WEIGHED_NOISE,
 )
 
 __all__ = [
@@ -291,6 +292,15 @@ CORRECTIONS = (
         FIRST_FORMAT_WITH_LIMITED_WORK,
         lambda plan: _has_method(plan, "empirical-bayes") and plan.config.algorithm.get("sealed"),
         "The model of a task with few distinct rows could explode.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_WEIGHED_NOISE,
+        lambda plan: (
+            _has_method(plan, "mixed-model")
+            and plan.config.algorithm.get("robust", True)
+            and _has_loss(plan, "least-squares")
+        ),
+        "The mixed model could take a gross misfit for noise.",
     ),
     Correction(
         FIRST_FORMAT_WITH_STREAM_LEVELS,
