@@ -3,6 +3,7 @@
     dmtl fetch school computer-survey landmine parkinsons wisdm
     python benchmarks/robustness/five_sets.py [--sets school wisdm] [--seeds 801 802]
 
+A pilot draw of each set runs the suite of attack=standard, and the other draws each method's two worst attacks in it.
 The script prints a row for each run. benchmarks/defence.md describes the runs and has their summaries. Finished runs
 are kept in .cache/ until the table is printed, so the same command goes on after an interruption. The seconds that the
 runner stores then omit the earlier runs.
@@ -14,8 +15,8 @@ import hashlib
 import json
 import sys
 import warnings
-from collections.abc import Sequence
-from functools import lru_cache
+from collections.abc import Mapping, Sequence
+from functools import cache, lru_cache
 from itertools import product
 from pathlib import Path
 from time import process_time
@@ -31,26 +32,33 @@ from benchmarks.robustness.outside_models import CLASSIFIERS, REGRESSORS, fit_ea
 from benchmarks.robustness.tuned_server import CENTRAL_FITS, measure_test_errors, read_tasks
 from benchmarks.runner.results import digest_sources, replace_file
 from dmtl.data import Dataset
+from dmtl.study._suite import STANDARD_ATTACKS
 
 TEST_SHARES = {"school": 0.8, "computer-survey": 0.6, "landmine": 0.9, "parkinsons": 0.9, "wisdm": 0.8}
 CLASS_SETS = ("landmine", "wisdm")
 SEEDS = (801, 802, 803, 804, 805)
+PILOT_SEED = 800
 TOPOLOGY = "random-regular:d=6"
 ALONE = "local:best=true"
-ATTACKS = {
-    **dict.fromkeys(CENTRAL_FITS, ()),
-    "auto": ("label-flip", "forge"),
-    "empirical-bayes": ("alie", "fang-trim"),
-    "laplacian:strength=auto/median": ("ipm", "fang-trim"),
-}
-"""Each method, with its screen after a slash, and the attacks that reach its models."""
-HEAD = ("set", "seed", "method", "attack", "error", "honest used", "Byzantine used", "seconds")
+METHODS = ("auto", "empirical-bayes", "laplacian:strength=auto/median")
+"""The methods that are attacked, each with its screen after a slash."""
+HEAD = (
+    *("set", "seed", "method", "attack", "error", "honest used", "Byzantine used"),
+    *("sites", "gain", "lose a quarter", "seconds"),
+)
 
 
-def list_runs(name: str) -> list[tuple[str, str]]:
-    """Return the method and the attack of each run on a set."""
-    local_runs = [(method, "none") for method in (ALONE, *(CLASSIFIERS if name in CLASS_SETS else REGRESSORS))]
-    return local_runs + [(method, attack) for method, attacks in ATTACKS.items() for attack in ("none", *attacks)]
+def list_runs(name: str, attacks: Mapping[str, Sequence[str]]) -> list[tuple[str, str]]:
+    """Return the method and the attack of each run on a set. Only a table of all methods has the outside models."""
+    outside = (*(CLASSIFIERS if name in CLASS_SETS else REGRESSORS), *CENTRAL_FITS) if (*attacks,) == METHODS else ()
+    runs = [(method, "none") for method in (ALONE, *outside)]
+    return runs + [(method, attack) for method in attacks for attack in ("none", *attacks[method])]
+
+
+def choose_attacks(pilot_rows: Sequence[Sequence[str]], name: str, method: str) -> list[str]:
+    """Return the two attacks under which a method had the largest errors in the pilot draw of a set."""
+    errors = {row[3]: float(row[4]) for row in pilot_rows if (row[0], row[2]) == (name, method)}
+    return sorted(errors, key=errors.__getitem__, reverse=True)[:2]
 
 
 @lru_cache(maxsize=2)
@@ -72,9 +80,9 @@ def format_shares_used(result: dmtl.Result) -> list[str]:
     return [f"{np.mean(weights):.2f}" if weights else "" for weights in groups]
 
 
-def measure_run(name: str, seed: int, method: str, attack: str) -> list[str]:
-    """Return the row of a run. Its error is the mean over the tasks that are honest under attack."""
-    start = process_time()
+@cache
+def measure_sites(name: str, seed: int, method: str, attack: str) -> tuple[np.ndarray, list[str]]:
+    """Return the error of each task that is honest under attack, and the shares of the messages that were used."""
     settings = {"data": name, "test": TEST_SHARES[name], "seed": seed}
     is_ranked = name == "landmine"  # Mines are so rare that the error rate says nothing.
     estimator = (CLASSIFIERS | REGRESSORS).get(method)
@@ -90,39 +98,61 @@ def measure_run(name: str, seed: int, method: str, attack: str) -> list[str]:
         if screen:
             settings["screen"] = screen
         if attack != "none":
-            settings |= {"byzantine": attackers, "poison" if attack == "label-flip" else "attack": attack}
+            settings |= {
+                "byzantine": attackers,
+                "poison" if attack in ("label-flip", "noise-features") else "attack": attack,
+            }
         result = dmtl.simulate(TOPOLOGY, algorithm=algorithm, every=10**6, twin=False, baseline=False, **settings)
         metric = "test_error" if tasks[0].classes else "test_rmse"
         errors = measure_ranking_errors(tasks, result.models) if is_ranked else result.summary()[metric].to_numpy()
         shares = format_shares_used(result)
-    error = np.delete(errors, attackers).mean()
-    return [name, str(seed), method, attack, f"{error:.5g}", *shares, f"{process_time() - start:.1f}"]
+    return np.delete(errors, attackers), shares
+
+
+def measure_run(name: str, seed: int, method: str, attack: str) -> list[str]:
+    """Return the row of a run."""
+    start = process_time()
+    errors, shares = measure_sites(name, seed, method, attack)
+    seconds = process_time() - start
+    errors_alone, _ = measure_sites(name, seed, ALONE, "none")
+    counts = len(errors), np.sum(errors < errors_alone), np.sum(errors > 1.25 * errors_alone)
+    return [name, str(seed), method, attack, f"{errors.mean():.5g}", *shares, *map(str, counts), f"{seconds:.1f}"]
 
 
 def measure_runs(runs: Sequence[tuple[str, int, str, str]], journal: Path) -> list[list[str]]:
-    """Return the row of each run, and keep the finished ones in a file until all are done."""
+    """Return the row of each run, and keep the finished ones in a file, which may hold later runs too."""
     rows = json.loads(journal.read_text("utf-8")) if journal.exists() else []
     journal.parent.mkdir(exist_ok=True)
     for run in runs[len(rows) :]:
         rows.append(measure_run(*run))
         replace_file(journal, json.dumps(rows))
         say(" ".join(rows[-1]))
-    journal.unlink()
-    return rows
+    return rows[: len(runs)]
 
 
 def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--sets", nargs="+", choices=TEST_SHARES, default=list(TEST_SHARES))
     flags.add_argument("--seeds", type=int, nargs="+", default=SEEDS)
+    flags.add_argument("--methods", nargs="+", choices=METHODS, default=METHODS)
+    flags.add_argument("--attacks", nargs="+", help="run these attacks in all draws, and no pilot")
     options = flags.parse_args()
     warnings.simplefilter("ignore")  # Many of these runs are beyond any guarantee.
-    runs = [(name, seed, *run) for seed, name in product(options.seeds, options.sets) for run in list_runs(name)]
-    digest = hashlib.sha256(repr((runs, digest_sources(ROOT))).encode()).hexdigest()[:16]
+    digest = hashlib.sha256(repr((options, digest_sources(ROOT))).encode()).hexdigest()[:16]
+    journal = ROOT / ".cache" / f"five-sets-{digest}.json"
+    runs = [] if options.attacks else [*product(options.sets, [PILOT_SEED], options.methods, STANDARD_ATTACKS)]
     try:
-        print(table(HEAD, measure_runs(runs, ROOT / ".cache" / f"five-sets-{digest}.json")))
+        pilot_rows = measure_runs(runs, journal)
+        for seed, name in product(options.seeds, options.sets):
+            attacks = {
+                method: options.attacks or choose_attacks(pilot_rows, name, method) for method in options.methods
+            }
+            runs += [(name, seed, *run) for run in list_runs(name, attacks)]
+        rows = measure_runs(runs, journal)[len(pilot_rows) :]
     except dmtl.ConfigError as error:
         sys.exit(str(error))
+    print("\n\n".join(table(HEAD, part) for part in (rows, pilot_rows) if part))
+    journal.unlink()
 
 
 if __name__ == "__main__":

@@ -99,15 +99,33 @@ def tabulate_headline(root: Path, words: dict[str, str] = ENGLISH) -> Table:
 
 
 def tabulate_attacks(root: Path) -> Table:
-    """Return the ratios under each attack, and the use of Byzantine messages over that of honest ones."""
-    rows = [["method or attack", *SETS.values(), "use"]]
-    for (method, attack), runs in read_five_sets(root).groupby(["method", "attack"], sort=False):
-        cells = [format_cell(runs, set=name) for name in SETS]
-        if attack == "none":
-            rows.append([f"**{label_method(method)}**", *cells, ""])
-        else:
+    """Return each method's ratios without an attack, and under the two attacks that it meets on each set."""
+    rows = [["method", *SETS.values()]]
+    for method, runs in read_five_sets(root).groupby("method", sort=False):
+        columns = [
+            [
+                f"`{attack}` {format_cell(draws)}"
+                for attack, draws in runs[runs["set"] == name].groupby("attack", sort=False)
+                if attack != "none"
+            ]
+            for name in SETS
+        ]
+        if any(columns):
+            rows.append([label_method(method), *(format_cell(runs, set=name, attack="none") for name in SETS)])
+            rows += [["", *cells] for cells in zip(*columns, strict=True)]
+    return rows
+
+
+def tabulate_sites(root: Path) -> Table:
+    """Return the shares of single sites that gain or lose much without an attack, and the use of attacks."""
+    rows = [["method", "sites that gain", "sites that lose over a quarter", "use"]]
+    for method, runs in read_five_sets(root).groupby("method", sort=False):
+        is_attacked = runs["attack"] != "none"
+        if is_attacked.any():
+            counts = runs.loc[~is_attacked, ["sites", "gain", "lose a quarter"]].astype(int)
+            shares = [f"{100 * (counts[name] / counts['sites']).mean():.0f} %" for name in ("gain", "lose a quarter")]
             byzantine, honest = (pd.to_numeric(runs[column]).mean() for column in ("Byzantine used", "honest used"))
-            rows.append([f"`{attack}`", *cells, f"{byzantine / honest:.1f}"])
+            rows.append([label_method(method), *shares, f"{byzantine / honest:.1f}"])
     return rows
 
 
@@ -147,6 +165,7 @@ SUMMARIES: dict[str, tuple[Iterable[str], Callable[[Path], Table]]] = {
     "headline": ([FIVE_SETS], tabulate_headline),
     "headline-zh": ([FIVE_SETS], partial(tabulate_headline, words=CHINESE)),
     "by-attack": ([FIVE_SETS], tabulate_attacks),
+    "by-site": ([FIVE_SETS], tabulate_sites),
     "by-method": (REAL_TABLES, tabulate_methods),
     "by-table": (REAL_TABLES, tabulate_tables),
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+from itertools import product
 
 import numpy as np
 import pandas as pd
@@ -15,6 +16,7 @@ from benchmarks.runner.pages import MARKED, fill_pages, format_page, list_pages
 from benchmarks.runner.results import Result, read_result, renew_results, write_result
 from benchmarks.runner.summaries import SETS, SUMMARIES, format_cell, read_real_tables, tabulate_headline
 from dmtl.data import Dataset
+from dmtl.study._suite import STANDARD_ATTACKS
 from tests.support.pages import ROOT
 
 SCRIPT = """
@@ -158,24 +160,28 @@ def test_the_server_gives_no_weight_to_noise_beside_a_separating_feature():
     assert model[1:-1].max() < 0.01 * model[0].max()
 
 
-def test_the_five_sets_go_on_after_an_interruption_and_then_forget_their_runs(tmp_path, monkeypatch):
+@pytest.mark.parametrize("interrupted_call", [2, 14])
+def test_the_five_sets_go_on_after_an_interruption_and_then_forget_their_runs(tmp_path, monkeypatch, interrupted_call):
     from benchmarks.robustness import five_sets
 
     calls = []
 
-    def measure_run(name):
-        calls.append(name)
-        if calls == ["a", "b"]:
+    def measure_run(name, seed, method, attack):
+        calls.append((seed, attack))
+        if len(calls) == interrupted_call:
             raise KeyboardInterrupt
-        return [name]
+        return [name, str(seed), method, attack, {"drag": "10", "ipm": "9"}.get(attack, "1")]
 
     monkeypatch.setattr(five_sets, "measure_run", measure_run)
-    journal = tmp_path / "runs.json"
+    monkeypatch.setattr(five_sets, "ROOT", tmp_path)
+    monkeypatch.setattr("sys.argv", ["five_sets.py", "--sets", "school", "--methods", "auto", "--seeds", "1"])
     with pytest.raises(KeyboardInterrupt):
-        five_sets.measure_runs(["a", "b", "c"], journal)
-    assert five_sets.measure_runs(["a", "b", "c"], journal) == [["a"], ["b"], ["c"]]
-    assert calls == ["a", "b", "b", "c"]
-    assert not journal.exists()
+        five_sets.main()
+    five_sets.main()
+    del calls[interrupted_call - 1]
+    pilot = [(five_sets.PILOT_SEED, attack) for attack in STANDARD_ATTACKS]
+    assert calls == [*pilot, (1, "none"), (1, "none"), (1, "drag"), (1, "ipm")]
+    assert not list(tmp_path.glob(".cache/*"))
 
 
 def test_the_server_solves_the_ridge_regression_of_all_rows():
@@ -195,11 +201,13 @@ def test_the_server_solves_the_ridge_regression_of_all_rows():
 
 
 def test_every_draw_of_the_five_sets_has_all_runs():
-    from benchmarks.robustness.five_sets import SEEDS, list_runs
+    from benchmarks.robustness.five_sets import METHODS, PILOT_SEED, SEEDS, choose_attacks, list_runs
 
-    _, *rows = read_result(ROOT, FIVE_SETS).tables[0]
+    (_, *rows), (_, *pilot_rows) = read_result(ROOT, FIVE_SETS).tables
+    assert [tuple(row[:4]) for row in pilot_rows] == [*product(SETS, [str(PILOT_SEED)], METHODS, STANDARD_ATTACKS)]
+    attacks = {name: {method: choose_attacks(pilot_rows, name, method) for method in METHODS} for name in SETS}
     assert sorted(row[:4] for row in rows) == sorted(
-        [name, str(seed), *run] for name in SETS for seed in SEEDS for run in list_runs(name)
+        [name, str(seed), *run] for name in SETS for seed in SEEDS for run in list_runs(name, attacks[name])
     )
 
 
