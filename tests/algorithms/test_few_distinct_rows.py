@@ -4,10 +4,15 @@ import os
 
 import numpy as np
 import pytest
-from hypothesis import given, seed, settings
+from hypothesis import example, given, seed, settings
 from hypothesis import strategies as st
 
 import dmtl
+from dmtl.algorithms._empirical_bayes.averaging import average_priors
+from dmtl.algorithms._empirical_bayes.candidates import propose_directions, propose_local_ridges
+from dmtl.algorithms._empirical_bayes.rows import build_least_squares_rows
+from dmtl.data import Dataset
+from dmtl.tasks import LeastSquares
 
 DRAWS = int(os.environ.get("DMTL_TEST_DRAWS", "3"))
 RANKS = 6
@@ -36,6 +41,9 @@ def draw_rows(small_sites, numeric_columns, classes, draw):
         count = distinct + copies + TEST_ROWS
         indicators = [np.eye(levels)[rng.integers(levels, size=count)] for levels in (2, 2, 4)]
         x = np.hstack((*indicators, rng.normal(size=(count, numeric_columns))))
+        if rank < len(small_sites) and draw % 2:  # The small sites' rows differ only in one common category.
+            x[:distinct] = x[0]
+            x[:distinct, :2] = np.eye(2)[np.arange(distinct) % 2]
         x[distinct:-TEST_ROWS] = x[rng.integers(distinct, size=copies)]
         y = (x - x[-TEST_ROWS:].mean(axis=0)) @ slopes + rng.normal(size=count)
         if is_constant:
@@ -57,7 +65,21 @@ def check_errors(folder, method, small_sites, numeric_columns, classes, draw):
 
 @pytest.mark.parametrize("method", METHODS)
 @seed(0)
+@example(case=([(2, 1, False)] * 5, 0, 0, 1))
 @settings(max_examples=DRAWS, database=None)
 @given(case=st.tuples(SITES, st.sampled_from([0, 1, 5]), st.sampled_from([0, 0, 2, 3]), st.integers(0, 10**6)))
 def test_no_model_explodes(tmp_path_factory, method, case):
     check_errors(tmp_path_factory.mktemp("rows"), method, *case)
+
+
+@pytest.mark.parametrize("visible_share", [1e-15, 1e-8, 1e-3])
+def test_a_common_direction_that_two_distinct_rows_hardly_show_is_not_stretched(visible_share):
+    x = np.array([[1.0, 0, 0], [1, 0, 0], [0, 1, 0]])
+    y = np.array([-1, -0.2, 1.2])
+    rows = build_least_squares_rows(LeastSquares().build(Dataset(x, y, x[:0], y[:0], x, y)), np.zeros(4))
+    ridges = propose_local_ridges(rows)
+    records = np.tile([[1], [1 + visible_share], [1]], (5, 1, 1))
+    average = average_priors(
+        rows, [*ridges, propose_directions(rows, ridges[0], records, 0.5)], np.random.default_rng(0)
+    )
+    assert np.abs(average.slopes).max() < 2 * np.ptp(y)
