@@ -64,8 +64,7 @@ def measure_row(method: str, names: Sequence[str], seed: int) -> list[str]:
     variants = (
         {},
         {"tune": TUNED_SETTINGS[method]} if method in TUNED_SETTINGS else None,
-        # The attack cannot reach the models of 'auto', and would test nothing.
-        None if method == "auto" else {"byzantine": attackers, "attack": "alie", "screen": "auto"},
+        {"byzantine": attackers, "attack": "alie", "screen": "auto"},
     )
     runs = [
         [("", 0.0) if settings is None else measure_cell(name, seed, method, **settings) for settings in variants]
