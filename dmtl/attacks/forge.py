@@ -50,6 +50,7 @@ class Forge(Rushing):
     directions move at random, and the votes ask for a prior that a task's rows cannot correct. With aim=flatten the
     directions move towards 0 instead. With aim=echo a target's first step, which shows its gradient, is returned into
     the fold that should be free of its rows, so that it overrates the common part.
+    Where the method limits each neighbour's work, aim=pull leaves the directions as they are, to save work.
     It knows the method and its honest neighbours' messages of this round, and no other rank's rows.
 
     With sealed=true it also seals and signs false records, the first from the colluders' rows alone. Their
