@@ -32,9 +32,6 @@ _ECHO_NOISE = 2.0
 class RelaysRecords(Protocol):
     """A method whose messages end with records."""
 
-    def _count_spared_vectors(self, rank: int, task: Task) -> int:
-        """Return the number of vectors of records in a message if the rank has sealed a false model, or else 0."""
-
     def _can_expose_equivocation(self) -> bool:
         """Return whether ranks exclude an author that has signed two versions of the same record."""
 

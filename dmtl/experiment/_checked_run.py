@@ -29,6 +29,7 @@ from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
 from dmtl.experiment._caches import cache_on_instance
+from dmtl.experiment._defence.powerless import explain_powerless_attackers
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
 from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment._rank_tasks import RankTasks, TaskCache
@@ -58,6 +59,7 @@ __all__ = [
     "choose_rounds",
     "copy_plan",
     "count_tuning_rounds",
+    "find_powerless_attackers",
     "gather_facts",
     "get_datasets",
     "get_decision_log",
@@ -560,6 +562,11 @@ def _hash_rows(plan: Plan) -> str:
     if isinstance(plan.task, GivenTasks) or (source := make_from_spec("data", plan.config.data)).own or source.splits:
         return "".join(plan._data.gather_row_hashes())
     return plan._data.hash_roughly()
+
+
+def find_powerless_attackers(plan: Plan) -> dict[int, str]:
+    """Return the ranks whose attack has no way to act, each with the reason as a clause. Call ``agree`` first."""
+    return explain_powerless_attackers(plan.method, plan.byzantine, plan.config, plan._set_up_method)
 
 
 def gather_facts(plan: Plan, topic: str, compute_fact: Callable[[int], T], fact_type: type[T]) -> Sequence[T]:

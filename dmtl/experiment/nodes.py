@@ -15,7 +15,6 @@ from dmtl.algorithms.consensus.question import Reach
 from dmtl.algorithms.consensus.typical import compute_robust_maximum
 from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.algorithms.wrappers.until import MIN_STEPS_BEFORE_CHECK, SETTLED, Until
-from dmtl.attacks._records import RelaysRecords, SparingRecords
 from dmtl.attacks.omniscient import Knowledge, bind_knowledge, walk_attacks
 from dmtl.core._batched.values import RankSet
 from dmtl.core._classifier import Classifier
@@ -106,8 +105,10 @@ class NodeFactory:
         attack = self.byzantine.get(rank) if shape[0] else None  # Without messages there is nothing to attack.
         if attack:
             attack = bind_knowledge(attack, self._make_knowledge(rank))
-        if attack and isinstance(self.algorithm, RelaysRecords):
-            spared_count = self.algorithm._count_spared_vectors(rank, task)
+        if attack and is_instance_of(self.algorithm, "dmtl.algorithms._empirical_bayes.sealed:Sealed"):
+            from dmtl.attacks._records import SparingRecords  # Other runs need not load it.
+
+            spared_count = cast(Any, self.algorithm).count_spared_vectors(rank, task)
             attack = SparingRecords(attack, spared_count) if spared_count else attack
         channel = self._make_channel(view, shape, method.consensus and not self.screen.anchored)
         if channel and channel.compressor and self.config.own_vector == "copy":

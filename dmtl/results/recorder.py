@@ -16,8 +16,8 @@ from dmtl.core.message_status import DESCRIPTIONS, find_description_indices
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Algorithm, Inbox, Needs, Task, Vec
 from dmtl.experiment._alone import score_baseline
+from dmtl.experiment._checked_run import find_powerless_attackers
 from dmtl.experiment._defence.cut_warnings import find_cut_off_ranks
-from dmtl.experiment._defence.powerless import find_powerless_attackers
 from dmtl.experiment._defence.safeguard import name_defence
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model

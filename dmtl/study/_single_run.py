@@ -181,7 +181,7 @@ def add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], message_use: Mess
     silent. A table uses all this to judge whether the run tested its settings.
     """
     from dmtl.attacks.silent import Silent
-    from dmtl.experiment._defence.powerless import find_powerless_attackers
+    from dmtl.experiment._checked_run import find_powerless_attackers
     from dmtl.experiment._defence.safeguard import name_defence
     from dmtl.results._advice import advise_if_worse_than_alone
     from dmtl.results._defence_table import UNSCREENED

@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 import json
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from time import monotonic
 from typing import Any
@@ -125,18 +125,19 @@ def show_progress(runs: Iterator[Done], count: int, quiet: bool = False) -> Iter
     """Return the ``runs`` with a progress bar up to ``count``, or with lines of progress if there is no terminal."""
     if quiet or not count:
         return runs
-    if not sys.stderr.isatty():
-        return _log_progress(runs, count)
     from rich.console import Console
     from rich.progress import track
 
-    return iter(track(runs, "runs", count, console=Console(stderr=True), transient=True))
+    console = Console(stderr=True)
+    if not sys.stderr.isatty():
+        return _log_progress(runs, count, console.out)
+    return iter(track(runs, "runs", count, console=console, transient=True))
 
 
-def _log_progress(runs: Iterator[Done], count: int) -> Iterator[Done]:
+def _log_progress(runs: Iterator[Done], count: int, show_line: Callable[[str], None]) -> Iterator[Done]:
     start_time = last_time = monotonic()
     for finished_count, run in enumerate(runs, 1):
         if monotonic() - last_time >= _PROGRESS_SECONDS:
             last_time = monotonic()
-            print(f"dmtl: finished run {finished_count} of {count} ({last_time - start_time:.0f} s)", file=sys.stderr)
+            show_line(f"dmtl: finished run {finished_count} of {count} ({last_time - start_time:.0f} s)")
         yield run

@@ -8,8 +8,8 @@ import pytest
 import dmtl
 from dmtl.algorithms._empirical_bayes.records import HEADER_LENGTH
 from dmtl.algorithms.regularised._screened.rounds import Screened
+from dmtl.experiment._checked_run import find_powerless_attackers
 from dmtl.experiment._defence import false_models
-from dmtl.experiment._defence.powerless import find_powerless_attackers
 from dmtl.experiment.registry import list_component_names
 from dmtl.formats.table import FIRST_FORMAT_WITH_SEALED_LIES
 from tests.support.mixed import LOSSES, build, draw_rows, run

@@ -103,7 +103,7 @@ def test_ranks_are_said_to_have_learnt_alone_exactly_if_no_neighbour_has_affecte
 
 def test_an_attack_without_a_way_to_act_is_announced_and_equals_silence(tmp_path):
     printed = run(tmp_path / "attacked", *AUTO, "--attack", "nan")
-    assert printed.index("is at most silence") < printed.index("mean test") < printed.index("no way to act")
+    assert printed.index("is at most silence") < printed.index("mean test") < printed.index("had no way to act")
     assert "at most silence" not in run(tmp_path / "silent", *AUTO, "--attack", "silent")
     attacked, silent = (np.delete(np.asarray(load(tmp_path / name).models), 2, 0) for name in ("attacked", "silent"))
     np.testing.assert_array_equal(attacked, silent)
@@ -111,7 +111,7 @@ def test_an_attack_without_a_way_to_act_is_announced_and_equals_silence(tmp_path
 
 def test_an_attack_on_summaries_has_no_way_to_act_on_messages(tmp_path):
     printed = run(tmp_path, *LAPLACIAN, "--attack", "tests.attacks.test_summary_attack:Shift")
-    assert "warning: the attack forges summaries, and this method sends none" in printed
+    assert "warning: the attack has no way to act: the attack forges summaries, and this method sends none" in printed
     assert read_defence(tmp_path).verdict == "no way to act"
 
 

@@ -221,7 +221,7 @@ class Judge:
         effects = estimate_significant_effects(
             sealed_slopes, sealed_slopes, is_varying, (self.rows.power > 0) & ~is_varying.all(axis=0)
         )
-        return np.where(effects.ravel(), self._to_slopes(model).ravel(), slopes)
+        return np.where(effects.ravel(), self.to_slopes(model).ravel(), slopes)
 
     def adopt_unseen_effects(self, model: Vec, first_records: Mat, latest_records: Mat) -> Vec:
         """Return the ``model`` with the significant effects that other tasks find for its constant columns.
@@ -234,11 +234,11 @@ class Judge:
         effects = estimate_significant_effects(
             self._read_slopes(first_records), self._read_slopes(latest_records), is_varying, rows.power == 0
         )
-        shortfalls = effects - self._to_slopes(model)
+        shortfalls = effects - self.to_slopes(model)
         centred_rows = rows._replace(mean_y=np.zeros_like(rows.mean_y))
         return model + centred_rows.to_model(shortfalls * (shortfalls * effects > 0))
 
-    def _to_slopes(self, model: Vec) -> Mat:
+    def to_slopes(self, model: Vec) -> Mat:
         """Return the slopes (p, c) of a ``model`` (d,)."""
         return model.reshape(-1, self.rows.to_scores.shape[1])[: self._shape[0]] @ self.rows.to_scores.T
 

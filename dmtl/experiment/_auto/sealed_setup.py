@@ -181,7 +181,7 @@ def _seal_first_records(plan: Plan) -> Mapping[int, Algorithm[Any]]:
     algorithm.liars.update(shifts)
     for rank in contents.keys() & shifts.keys():
         judge = _make_judge(tasks[rank])
-        slopes = contents[rank][0].reshape(len(judge.rows.power), -1) + judge._to_slopes(shifts[rank])
+        slopes = contents[rank][0].reshape(len(judge.rows.power), -1) + judge.to_slopes(shifts[rank])
         contents[rank] = slopes.ravel(), np.linalg.norm(slopes, axis=1) * np.sqrt(judge.rows.power)
     for rank, content in contents.items():
         algorithm.first_records[rank] = algorithm.issue_record(rank, 0, tasks[rank], *content)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Container, Mapping
+from typing import Any
 
 from dmtl._inputs.kinds import Change, Kind, add_remedy
 from dmtl.attacks.silent import Silent
@@ -14,10 +14,7 @@ from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.stages.network import Byzantine
 from dmtl.formats.table import FIRST_FORMAT_WITH_SEALED_LIES
 
-if TYPE_CHECKING:
-    from dmtl.experiment._checked_run import Plan
-
-__all__ = ["can_seal_lie", "find_first_attack_round", "find_powerless_attackers", "warn_of_powerless_attacks"]
+__all__ = ["can_seal_lie", "explain_powerless_attackers", "find_first_attack_round", "warn_of_powerless_attacks"]
 
 _FORGE = "dmtl.attacks.forge:Forge"
 _SEALING = (Sharing.SEALED_SUMMARIES, Sharing.SIGNED_MODELS)
@@ -32,17 +29,13 @@ def can_seal_lie(attack: Attack, method: Method, config: Config) -> bool:
     return attack._falsifies_first_model and get_true_format(config) >= FIRST_FORMAT_WITH_SEALED_LIES
 
 
-def find_powerless_attackers(plan: Plan) -> dict[int, str]:
-    """Return the ranks whose attack has no way to act, each with the reason as a clause. Call ``agree`` first."""
-    reasons = _foresee_powerless_attackers(plan.method, plan.byzantine, plan.config)
-    for rank, (attack, _) in plan.byzantine.items() if plan.method._sharing in _SEALING else ():
-        if attack and can_seal_lie(attack, plan.method, plan.config) and rank not in plan._set_up_method():
-            reasons[rank] = _NO_LIE
-    return reasons
+def explain_powerless_attackers(
+    method: Method, byzantine: Mapping[int, Byzantine], config: Config, find_liars: Callable[[], Container[int]]
+) -> dict[int, str]:
+    """Return the ranks whose attack has no way to act, each with the reason as a clause.
 
-
-def _foresee_powerless_attackers(method: Method, byzantine: Mapping[int, Byzantine], config: Config) -> dict[int, str]:
-    """Return those results of ``find_powerless_attackers`` that are known without calling an attack."""
+    ``find_liars`` returns the ranks whose attack has given a false model to seal.
+    """
     sharing = method._sharing
     reasons = {}
     for rank, (attack, poison) in byzantine.items():
@@ -53,7 +46,10 @@ def _foresee_powerless_attackers(method: Method, byzantine: Mapping[int, Byzanti
         elif not attack._alters_messages:
             if not poison:
                 reasons[rank] = "the attack forges summaries, and this method sends none"
-        elif sharing in _SEALING and not (is_instance_of(attack, _FORGE) or can_seal_lie(attack, method, config)):
+        elif sharing in _SEALING and can_seal_lie(attack, method, config):
+            if rank not in find_liars():
+                reasons[rank] = _NO_LIE
+        elif sharing in _SEALING and not is_instance_of(attack, _FORGE):
             reasons[rank] = _FORMER_ATTACK if attack._falsifies_first_model else _NO_LIE
     return reasons
 
@@ -67,7 +63,7 @@ def warn_of_powerless_attacks(method: Method, byzantine: Mapping[int, Byzantine]
         return []
     remedy = "'forge'" if method._sharing in _SEALING else "an attack on messages"
     active_attackers = {rank: faults for rank, faults in byzantine.items() if not isinstance(faults.attack, Silent)}
-    reasons = dict.fromkeys(_foresee_powerless_attackers(method, active_attackers, config).values())
+    reasons = dict.fromkeys(explain_powerless_attackers(method, active_attackers, config, byzantine.keys).values())
     findings = (f"the attack has no way to act: {reason}." for reason in reasons)
     return [add_remedy(finding, Change.ATTACK, f"Use {remedy}.", Kind.POWERLESS) for finding in findings]
 

@@ -14,8 +14,7 @@ from dmtl.attacks.silent import Silent
 from dmtl.core._needs import Sharing
 from dmtl.core.lazy import is_instance_of
 from dmtl.data.collective import Collective, OwnRanks
-from dmtl.experiment._checked_run import Plan, copy_plan
-from dmtl.experiment._defence.powerless import find_powerless_attackers
+from dmtl.experiment._checked_run import Plan, copy_plan, find_powerless_attackers
 from dmtl.experiment.stages.network import Byzantine
 
 __all__ = ["is_twin_needed", "plan_twin"]

@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl.experiment._checked_run import find_powerless_attackers
 from dmtl.experiment._defence.budget import list_unset_budgets
-from dmtl.experiment._defence.powerless import find_powerless_attackers
 from dmtl.experiment.config import hash_config
 from dmtl.experiment.registry import list_component_names
 from dmtl.experiment.specs import make_screen, parse_screen_chain
