@@ -124,7 +124,7 @@ def test_every_release_has_all_runs():
     assert set(known("0.10.0")["runs"]) == set(known("0.9.0")["runs"]) == set(known("0.8.0")["runs"])
     assert set(known("0.11.0")["runs"]) == {*known("0.10.0")["runs"], *LEARNT_RUNS}
     assert set(known("0.13.0")["runs"]) == set(known("0.12.0")["runs"]) == set(known("0.11.0")["runs"])
-    assert set(known("0.14.0")["runs"]) == {*known("0.13.0")["runs"], *STREAM_RUNS}
+    assert set(known("0.15.0")["runs"]) == set(known("0.14.0")["runs"]) == {*known("0.13.0")["runs"], *STREAM_RUNS}
     assert {*FITS, *FORMULAS} <= set(known("0.5.0"))
 
 
@@ -170,6 +170,9 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
         if name == "auto-attacked" and release in ("0.10.0", "0.11.0", "0.12.0"):
             assert "The prior now weighs" in said[0]
             tolerance = 0.02
+        if name == "auto" and release in ("0.10.0", "0.11.0", "0.12.0", "0.13.0", "0.14.0"):
+            assert "kept pushing" in said[0]
+            tolerance = 0.01
         for folder in ("again", name):
             assert_models(folder, wanted, tolerance)
     if detect_format(tomllib.loads(before[Path(name, "config.toml")].decode())) < FORMAT:
