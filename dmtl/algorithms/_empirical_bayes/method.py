@@ -503,7 +503,7 @@ def _mix_with_baseline(state: State, posterior_model: Vec, cooperation: float, t
         noise_var = ((task.training_rows - 1) * exp(local_hyper.log_noise_var) + typical_noise_var) / task.training_rows
         # A ridge takes for noise what a sparse local model can explain.
         residual_var = 2 * task.misfit(state.alone) / maximum(task.training_rows - state.alone_dof, ROUNDING)
-        log_own_var = each(min, local_hyper.log_noise_var, log(maximum(residual_var, TINY)))
+        log_own_var = each(min, number(local_hyper.log_noise_var), log(maximum(residual_var, TINY)))
         max_share = each(limit_quiet_share, log_own_var, hyper.log_noise_var, task.training_rows)
         cooperation = each(min, cooperation, max_share)
     else:
