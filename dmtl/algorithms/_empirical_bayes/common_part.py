@@ -13,7 +13,7 @@ biases nothing, and no rank has to trust another's metric.
 Honest duals reach their bound too, and where rows resist little, a bounded force moves the common part without end.
 So a rank also counts each neighbour's work, which is its force times the distance that the common part has moved along
 it. An honest neighbour stops pushing where its rows are fitted, whereas an attacker needs more work for more harm. The
-rule reads no rows, so it leaks none into the fold that must be free of them.
+work counts the steps of all folds, so through these weights a rank's rows can affect its held-out fold.
 
 The common part has F copies, the folds, and each rank withholds its data from one of them. A spectrum is the
 eigendecomposition of a rank's Hessian, and a vote is the set of hyperparameters that a rank proposes. Shapes count k
