@@ -61,7 +61,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 15
+FORMAT = 16
 """The format that this version writes."""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """Before this format, a rank of a large mixed model kept its nearest tasks and no common sample."""
@@ -265,6 +265,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     13: {},
     14: {},
     15: {},
+    16: {},
 }
 """The value that each added setting had in all earlier formats.
 
@@ -301,5 +302,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     13: ("*.feature_scales",),
     14: (),
     15: ("*.edge_work", "*.filters.level_column", "*.filters.totals.*", "*.used_change"),
+    16: (),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""
