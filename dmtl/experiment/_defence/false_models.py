@@ -61,9 +61,9 @@ def _call_attack(plan: Plan, rank: int, attack: Attack, models: dict[int, Vec], 
     from dmtl.screens.median import Median
 
     view = plan.topology.view(rank, plan.config.seed, False, RankSet(sorted(plan.byzantine)))
-    known = Knowledge(rank, plan.topology, Diffusion(step_size=0.0), Median(), view.colluders, get_tasks(plan).get)
-    attack = bind_knowledge(attack, known)
-    node = Node(view, known.task(rank), known.algorithm, known.screen, attack, dtype=plan.config.dtype)
+    knowledge = Knowledge(rank, plan.topology, Diffusion(step_size=0.0), Median(), view.colluders, get_tasks(plan).get)
+    attack = bind_knowledge(attack, knowledge)
+    node = Node(view, knowledge.task(rank), knowledge.algorithm, knowledge.screen, attack, dtype=plan.config.dtype)
     block = np.array([[models.get(source, np.zeros(size))] for source in (rank, *view.sources)], node.dtype)
     inbox = make_inbox(block, np.array([0 if source in models else -1 for source in view.sources], np.int64))
     with np.errstate(all="ignore"):

@@ -63,8 +63,9 @@ def check_stream_tasks(name: str, draft: Draft, alternative: str) -> Draft:
         return find_raw_columns(to_dense(data.pool.x[rows], "a stream")) if len(rows) >= data.pool.min_count else []
 
     own = data.own if data.local_rows_only else None
-    found = own.ask("raw columns", find_columns, list[int]) if own else map(find_columns, range(len(data.rows)))
-    counts = Counter(column for columns in found for column in set(columns))
+    ranks = range(len(data.rows))
+    columns_by_rank = own.ask("raw columns", find_columns, list[int]) if own else map(find_columns, ranks)
+    counts = Counter(column for columns in columns_by_rank for column in set(columns))
     columns = [column for column in range(data.pool.x.shape[1]) if 2 * counts[column] >= len(data.rows)]
     if not columns:
         return draft
