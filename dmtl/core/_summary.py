@@ -55,6 +55,8 @@ class Forgery(NamedTuple):
     """A user's function of the true summary and the mean of the population, which replaces all of the above."""
     withheld: frozenset[int] = frozenset()
     """The honest ranks whose records the attacker does not pass on, if it relays selectively."""
+    is_absolute: bool = False
+    """Whether ``shift`` is the false model itself, so that the summary keeps only its features and residuals."""
 
 
 class Rehearsal(ABC):

@@ -171,6 +171,8 @@ FIRST_FORMAT_WITH_INHERITED_RULES = 15
 """Before this format, the rules for single methods did not apply to their subclasses."""
 FIRST_FORMAT_WITH_SEALED_LIES = 15
 """Before this format, an attack on models altered the bytes of sealed or signed records, which receivers discarded."""
+FIRST_FORMAT_WITH_WHOLE_LIES = 16
+"""Before this format, a summary that sealed an attack's model kept a part of the attacker's true model."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

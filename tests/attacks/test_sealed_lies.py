@@ -37,11 +37,12 @@ def plan(method="mixed-model", **settings):
 
 
 def read_lie(planned, rank):
-    """Return the model that the rank's sealed summary supports as its true summary supports its local model."""
+    """Return the model that the rank's sealed summary supports, or its local model if the summary is true."""
     planned.settle()
     task = planned.algorithm.session.own_tasks[rank]
     (sealed,) = planned.algorithm.session.first_summaries[rank]
-    return task.alone + np.linalg.solve(sealed.curvature, sealed.linear - task.first_summary.linear)
+    is_true = np.array_equal(sealed.linear, task.first_summary.linear)
+    return task.alone if is_true else np.linalg.solve(sealed.curvature, sealed.linear)
 
 
 @pytest.mark.parametrize("attack", [*list_component_names("attack"), "sleeper:t0=0", "extreme:kind=denormal"])
@@ -130,3 +131,11 @@ def test_a_stored_run_keeps_its_former_attack(method):
     planned = plan(method, attack="ipm", format=FIRST_FORMAT_WITH_SEALED_LIES - 1)
     assert planned.node(0).attack is planned.byzantine[0].attack
     assert ("earlier release" in str(planned.warnings)) == (method != RECORDS)
+
+
+@pytest.mark.parametrize("rows", [5, 12])
+def test_a_summary_of_few_rows_keeps_nothing_of_the_true_model(rows):
+    planned = plan(attack="constant:value=2", data=f"synthetic:rows={rows},features=8")
+    planned.settle()
+    (sealed,) = planned.algorithm.session.first_summaries[0]
+    np.testing.assert_allclose(sealed.linear, 2 * sealed.curvature.sum(axis=1))

@@ -58,7 +58,12 @@ def falsify_summary(summary: Summary, forgery: Forgery, mean: Vec, noise: float,
     linear = forgery.weight * summary.linear
     squares = forgery.weight * summary.squares
     row_count = int(np.ceil(max(forgery.weight, 1.0) * summary.rows)) + bool(forgery.stiffness)
-    if not forgery.keeps_noise:
+    if forgery.is_absolute:
+        optimum = np.linalg.lstsq(curvature, linear, rcond=None)[0]
+        squares = max(squares - float(optimum @ linear), 0.0)
+        linear = np.zeros_like(linear)
+        forgery = forgery._replace(shift=shift - optimum)
+    elif not forgery.keeps_noise:
         linear = curvature @ mean
         squares = float(mean @ linear) + noise * max(row_count - len(mean) / 2, row_count / 2) * (row_count > len(mean))
     if forgery.stiffness and shift.any():

@@ -351,6 +351,9 @@ def _summarise_and_seal(plan: Plan, has_complete_subset: bool, folds: int) -> Ma
 
     for rank, shift in compute_false_shifts(plan, get_model).items():
         lie = Forgery(shift @ session.to_classes, keeps_noise=True)
+        if rank in senders and shift.any() and (model := get_model(rank)) is not None:
+            # The local model is shrunken, so the same shift would not take the summary's optimum to the false model.
+            lie = lie._replace(shift=(model + shift) @ session.to_classes, is_absolute=True)
         forgeries[rank] = [lie] * len(session.subsets)
         if rank in senders:
             forged_summaries[rank] = [

@@ -20,6 +20,7 @@ from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Needs, Task
 from dmtl.experiment._checked_run import get_tasks
 from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
+from dmtl.experiment._defence.powerless import can_seal_lie
 from dmtl.experiment.config import get_true_format
 from dmtl.experiment.nodes import count_repeated_rounds
 from dmtl.experiment.plan import Plan
@@ -39,6 +40,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_STREAM_LEVELS,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
     FIRST_FORMAT_WITH_WEIGHED_NOISE,
+    FIRST_FORMAT_WITH_WHOLE_LIES,
 )
 
 __all__ = [
@@ -281,6 +283,14 @@ CORRECTIONS = (
         FIRST_FORMAT_WITH_REVISED_SCALES,
         lambda plan: count_repeated_rounds(plan.method, plan.compressor),
         "A compressed first message could take the gain over learning alone. Only a new run recovers it.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_WHOLE_LIES,
+        lambda plan: (
+            _has_method(plan, "mixed-model")
+            and any(attack and can_seal_lie(attack, plan.method, plan.config) for attack, _ in plan.byzantine.values())
+        ),
+        "A simulated attacker's summary kept a part of its true model. Only a new run tests the whole attack.",
     ),
     Correction(FIRST_FORMAT_WITH_INHERITED_RULES, _inherits_rules, "A subclass now follows the rules of its parent."),
     Correction(
