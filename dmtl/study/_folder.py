@@ -20,6 +20,7 @@ from dmtl.study._outputs import NOTES_FILE, RESULTS_FILE
 from dmtl.study._planning import Reader, hash_cells, plan_study, read_finished_runs
 from dmtl.study._plots.course import load_course
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
+from dmtl.study._suite import STANDARD_ATTACKS
 from dmtl.study.grid import Study
 from dmtl.study.runs import Done
 
@@ -78,7 +79,7 @@ def copy_run(found_runs: Mapping[str, tuple[Path, Done]], study: Path, key: str,
 
 
 def prepare_folder(folder: Path, grid: Grid, format_version: int, has_pending_runs: bool) -> list[str]:
-    """Store the grid, and delete the outputs that it outdates. Return a sentence if it replaces another study.
+    """Store the grid, and delete the outputs that it outdates. Return a sentence if the study has changed.
 
     The runs stay, and so do figures to which the user has given a name.
     """
@@ -91,7 +92,9 @@ def prepare_folder(folder: Path, grid: Grid, format_version: int, has_pending_ru
     grid.write(folder, format_version)
     seeds = len({labels["seed"] for labels in grid.runs.values()})
     if not former or _has_all_cells(former, grid.cells, seeds) or _has_all_runs(former, grid.settings):
-        return []
+        former_attacks = former.over["attack"] if former and former.has_suite and grid.has_suite else STANDARD_ATTACKS
+        new_attacks = ", ".join(name for name in STANDARD_ATTACKS if name not in former_attacks)
+        return [f"the suite 'standard' has grown by {new_attacks} since this study began."] if new_attacks else []
     return [
         f"{folder} held another study, whose table and figures are replaced. Its runs stay, so starting it again "
         "there restores its table."

@@ -143,6 +143,15 @@ def _condense_attacks(table: Table, layout: Layout, grid: Grid, results: Sequenc
         name: [value for value in values if (name, value) != ("attack", no_attack)]
         for name, values in condensed.others.items()
     }
+    run_keys = [
+        {run.key for run in results if run.settings["attack"] == name and not run.failed} for name in table.columns
+    ]
+    columns = tuple(
+        name
+        for index, name in enumerate(table.columns)
+        if not run_keys[index] or run_keys[index] not in run_keys[:index]
+    )
+    table = table._replace(columns=columns, cells={key: cell for key, cell in table.cells.items() if key[1] in columns})
     return condensed._replace(others=others, notes=table.notes, by_attack=table)
 
 

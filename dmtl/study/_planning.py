@@ -24,7 +24,7 @@ from dmtl.experiment.registry import list_component_names, look_up_alias
 from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES, FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
 from dmtl.network.generators.common import DisconnectedDrawError
 from dmtl.results.earlier.corrections import list_corrections
-from dmtl.study._common_plans import has_common_reference, make_data_key
+from dmtl.study._common_plans import has_common_reference, make_data_key, plan_connected_draw
 from dmtl.study._comparison import Outline, drop_common_settings, outline_config
 from dmtl.study._references import (
     Networks,
@@ -37,6 +37,7 @@ from dmtl.study._results import Grid
 from dmtl.study._shared_scale import TRUTHFUL_SCALES_NOTE, is_truthful_scale_needed
 from dmtl.study._shared_solver import apply_shared_solver, choose_solvers, describe_solvers, has_own_solver
 from dmtl.study._stated import format_setting, format_setup
+from dmtl.study._suite import FORGERIES, find_identical_attacks
 from dmtl.study._tuning import restrict_tuning
 from dmtl.study.grid import Study, generate_combinations
 from dmtl.study.runs import Done, compute_and_store_runs, compute_run_key, describe_weakness, read_stored_runs
@@ -70,6 +71,8 @@ THREATS = ("attack", "poison")
 
 Reader = Callable[[dict[str, Any]], dict[str, Any]]
 """A function from the options of ``dmtl run`` to the settings of a run."""
+_Run = tuple[dict[str, Any], dict[str, Any]]
+"""The labels and the settings of a run."""
 
 
 class StudyPlan(NamedTuple):
@@ -121,6 +124,7 @@ def plan_study(
     linear_references: dict[str, Mapping[str, Any]] = {}
     has_reference = _is_reference_needed(study)
     cells = list(generate_run_settings(study, format_version, read_options, mpi, inferences))
+    cells = list(_merge_identical_attacks(cells)) if study.has_suite else cells
     methods = [parse_config(raw_config).algorithm for labels, raw_config in cells if not labels["seed"]]
     method_label = format_setting(methods[0]) if methods.count(methods[0]) == len(methods) else methods[0]["name"]
     has_linear_reference = format_version >= FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES and not any(
@@ -184,6 +188,21 @@ def plan_study(
     return StudyPlan(grid, inferences, refusals, unplanned_runs, max_ranks)
 
 
+def _merge_identical_attacks(cells: Iterable[_Run]) -> Iterator[_Run]:
+    """Yield the runs of a suite. An attack that repeats an earlier one gets its settings, and so shares its run."""
+    originals: dict[tuple[str, ...], dict[str, str]] = {}
+    raw_configs = {}
+    for labels, raw_config in cells:
+        attack = labels["attack"]
+        context = tuple(label for name, label in labels.items() if name not in ("attack", "seed"))
+        if attack in FORGERIES and context not in originals:
+            originals[context] = {}
+            with suppress(CompatibilityError):  # The run reports its refusal.
+                originals[context] = find_identical_attacks(plan_connected_draw(raw_config))
+        raw_configs[context, labels["seed"], attack] = raw_config
+        yield labels, raw_configs[context, labels["seed"], originals.get(context, {}).get(attack, attack)]
+
+
 def _collect_corrections(raw_configs: Iterable[Mapping[str, Any]]) -> list[str]:
     """Return the sentences of the corrections that affect these runs, of which only the first seed is planned."""
     sentences = []
@@ -217,7 +236,7 @@ def _is_reference_needed(study: Study) -> bool:
 
 def generate_run_settings(
     study: Study, format_version: int, read_options: Reader, mpi: bool, inferences: list[str]
-) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
+) -> Iterator[_Run]:
     """Yield the labels of each run, including its seed, and all its settings in the format ``format_version``.
 
     The settings gain a common order of the ranks, ``force`` if there are attackers, and any missing Byzantine budgets

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from dmtl.attacks.forge import Forge
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
+from dmtl.experiment.plan import Plan
 from dmtl.study.grid import Study
 
-__all__ = ["STANDARD_ATTACKS", "expand_suite"]
+__all__ = ["FORGERIES", "STANDARD_ATTACKS", "expand_suite", "find_identical_attacks"]
 
+FORGERIES = {f"forge:aim={forge.aim}": forge for forge in map(Forge, ("erase", "mislead", "pull", "echo"))}
+"""The attacks of the suite that adapt to the method."""
 STANDARD_ATTACKS = (
     *("sign-flip", "ipm", "alie", "min-max", "fang-trim", "drag", "label-flip", "noise-features"),
-    *("forge:aim=erase", "forge:aim=mislead", "forge:aim=pull", "forge:aim=echo"),
+    *FORGERIES,
+    "gaussian:sigma=100",
 )
 """Values of ``--attack`` that apply to every method, and know no victim's rows."""
 
@@ -32,3 +38,15 @@ def expand_suite(study: Study) -> Study:
     elif not any(study.get_value("byzantine", label) in ("0", "0%", "none") for label in over["byzantine"]):
         over["byzantine"] = ["0", *over["byzantine"]]
     return study._replace(over=over | {"attack": [*dict.fromkeys(attacks)]}, has_suite=True)
+
+
+def find_identical_attacks(run_plan: Plan) -> dict[str, str]:
+    """Map each attack of the suite that only repeats an earlier one against a plan's method to that earlier attack.
+
+    The plan must have Byzantine ranks, with any attack, since these can change the choice of the method.
+    """
+    if run_plan.method._sharing is not Sharing.VECTORS:
+        return {}
+    variants = [forge.against(run_plan.algorithm, None) for forge in FORGERIES.values()]
+    originals = [[*FORGERIES][variants.index(variant)] for variant in variants]
+    return {name: original for name, original in zip(FORGERIES, originals, strict=True) if name != original}

@@ -17,7 +17,7 @@ from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.results.report.formatting import join_names
 from dmtl.study._comparison import Note, name_affected_cells
 from dmtl.study._results import Result
-from dmtl.study._suite import STANDARD_ATTACKS
+from dmtl.study._suite import FORGERIES
 
 __all__ = ["describe_untested_cells"]
 
@@ -62,7 +62,21 @@ def describe_untested_cells(results: Sequence[Result]) -> list[Note]:
     )
     for setting in successful_runs[0].settings if successful_runs else ():
         notes += _describe_identical_cells(successful_runs, setting)
-    return notes
+    return [*notes, *_describe_shared_runs(results)]
+
+
+def _describe_shared_runs(results: Sequence[Result]) -> Iterator[Note]:
+    """Yield a note for each group of attacks that share their runs, because they are identical for a method."""
+    runs = [run for run in results if "attack" in run.settings and "attack" in run.setup and not run.failed]
+    attacks = defaultdict[str, dict[str, None]](dict)
+    for run in runs:
+        attacks[run.key][run.settings["attack"]] = None
+    for group in dict.fromkeys(tuple(names) for names in attacks.values() if len(names) > 1):
+        labels = defaultdict[bool, list[Mapping[str, str]]](list)
+        for run in (run for run in runs if run.settings["attack"] == group[0]):
+            labels[tuple(attacks[run.key]) == group].append(run.settings)
+        scope = f"for {name_affected_cells(labels[True], labels[False])}" if labels[False] else "here"
+        yield Note(f"{join_names(group, len(group))} are the same attack {scope}, which ran once.")
 
 
 def _describe_affected_runs(
@@ -101,7 +115,7 @@ def _describe_identical_cells(runs: Sequence[Result], setting: str) -> Iterator[
         subject = join_names(values, len(values))
         unaffected_contexts = [dict(context) for context in compared_contexts if context not in contexts]
         scope = f" for {name_affected_cells(map(dict, contexts), unaffected_contexts)}" if unaffected_contexts else ""
-        is_suite = {run.settings[setting] for run in runs} >= {*STANDARD_ATTACKS}  # Its attacks often coincide.
+        is_suite = {run.settings[setting] for run in runs} >= {*FORGERIES}  # Its attacks often coincide.
         yield Note(f"The values {subject} of {setting} {predicate}{scope}.", is_essential=not is_suite)
 
 
@@ -156,6 +170,8 @@ def _is_explained(runs: Sequence[Result], setting: str) -> bool:
     They are if the setting concerns the attack and no attack could act, or if it concerns messages and in each run the
     honest ranks sent none or used no honest one.
     """
+    if setting == "attack" and runs[0].key and len({run.key for run in runs}) == len({run.seed for run in runs}):
+        return True  # Shared runs have their own note.
     if setting in _ATTACK_SETTINGS and all(run.powerless or not run.share for run in runs):
         return True
     return setting in _MESSAGE_SETTINGS and all(

@@ -2,19 +2,20 @@
 
 import pytest
 
-from dmtl import ConfigError, run_study
+from dmtl import ConfigError, load, plan, run_study, simulate
 from dmtl.cli._docstrings import read_page
 from dmtl.cli.show import KNOWLEDGE, read_knowledge
 from dmtl.cli.study import parse_study
 from dmtl.experiment.registry import list_component_names
-from dmtl.study import runs
+from dmtl.study import _suite, runs
 from dmtl.study._results import Grid
-from dmtl.study._suite import STANDARD_ATTACKS
+from dmtl.study._suite import FORGERIES, STANDARD_ATTACKS, find_identical_attacks
 from tests.support.commands import dmtl
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
 
 SMALL = {"data": "synthetic:clusters=1,rows=20,features=2", "ranks": 5, "topology": "complete", "rounds": 3}
+REPEATS = ("forge:aim=pull", "forge:aim=echo")
 IDLE = "sleeper:t0=9"
 
 
@@ -24,7 +25,7 @@ def study():
 
 
 def test_the_suite_is_small_and_knows_no_victims_rows():
-    assert len(STANDARD_ATTACKS) <= 12
+    assert len(STANDARD_ATTACKS) <= 13
     for name in {spec.partition(":")[0] for spec in STANDARD_ATTACKS} - {*list_component_names("poison")}:
         assert read_knowledge(read_page("attack", name)) in (KNOWLEDGE["own"], KNOWLEDGE["rushing"])
 
@@ -63,7 +64,7 @@ def test_the_notes_do_not_ascribe_one_poison_to_all_cells(study):
 def test_the_figure_has_all_attacks_and_marks_those_that_could_not_act(study):
     (axes,) = study.plot().axes
     labels = [label.get_text() for label in axes.get_yticklabels()]
-    assert labels == ["none", *STANDARD_ATTACKS, IDLE]
+    assert labels == ["none", *(name for name in STANDARD_ATTACKS if name not in REPEATS), IDLE]
     marks = [height for line in axes.lines if "not act" in line.get_label() for height in line.get_ydata()]
     assert [labels[round(height)] for height in marks] == [IDLE, IDLE]
 
@@ -108,3 +109,31 @@ def test_an_earlier_study_keeps_its_attacks_and_says_so(tmp_path):
     current = run_study({"attack": {"alie": "alie", "void": f"{tmp_path}/void.py:Void"}}, **options)
     assert "earlier release" not in " ".join(current.warnings)
     assert "For attack=void, the attack had no way to act" in " ".join(current.notes)
+
+
+def test_identical_attacks_run_once_and_the_table_says_so(study):
+    assert len(study._grid.references) == 2 * 3 * (len(STANDARD_ATTACKS) + 2 - len(REPEATS))
+    assert "forge:aim=echo are the same attack here, which ran once." in " ".join(str(study).split())
+
+
+@pytest.mark.parametrize("method", ["diffusion", "median-pull", "empirical-bayes", "mixed-model"])
+def test_attacks_are_called_identical_if_they_give_the_same_models(method):
+    options = {"data": SMALL["data"], "ranks": 5, "algorithm": method, "byzantine": 1}
+    options |= {} if method == "mixed-model" else {"rounds": 12}
+    first_attacks = {}
+    repeats = find_identical_attacks(plan(load(options | {"topology": "complete"})))
+    for attack in FORGERIES:
+        models = simulate("complete", attack=attack, twin=False, baseline=False, **options).models
+        assert first_attacks.setdefault(models.tobytes(), attack) == repeats.get(attack, attack)
+
+
+def test_a_continued_study_gains_large_noise_which_exposes_a_small_budget(tmp_path, monkeypatch):
+    settings = SMALL | {"out": tmp_path, "seeds": 1, "jobs": 1, "byzantine": 2, "screen": "trimmed-mean:b=1"}
+    command = ["study", "--over=attack=standard", *(f"--{name}={value}" for name, value in settings.items())]
+    with monkeypatch.context() as patch:
+        patch.setattr(_suite, "STANDARD_ATTACKS", STANDARD_ATTACKS[:-1])
+        dmtl(*command)
+    continued = dmtl(*command)
+    assert "has grown by gaussian:sigma=100" in continued.stderr
+    assert "(gaussian:sigma=100)" in continued.stdout
+    assert "has grown" not in dmtl(*command).stderr
