@@ -13,7 +13,6 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 
 import numpy as np
-from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mask, Mat, Vec
 
@@ -81,13 +80,13 @@ def select_rows(rows: Mat, mask: Mask) -> Mat:
     return buffer[: np.count_nonzero(mask)]
 
 
-def multiply_rows(matrix: Mat, rows: Mat, selection: NDArray[np.intp] | slice = slice(None)) -> Mat:
-    """Return ``(matrix @ rows)[selection]``, which must not have more rows than ``rows``."""
+def multiply_rows(matrix: Mat, rows: Mat) -> Mat:
+    """Return ``matrix @ rows``, which must not have more rows than ``rows``."""
     buffer = get_donated_view(rows)
     if buffer is None:
-        product: Mat = np.matmul(matrix, rows)[selection]
+        product: Mat = np.matmul(matrix, rows)
         return product
     for start in range(0, rows.shape[1], _CHUNK):
-        chunk = np.matmul(matrix, rows[:, start : start + _CHUNK])[selection]
+        chunk = np.matmul(matrix, rows[:, start : start + _CHUNK])
         buffer[: len(chunk), start : start + _CHUNK] = chunk
     return buffer[: len(chunk)]

@@ -184,10 +184,11 @@ def average_clipped_rows(rows: Mat, weights: Vec, share: NDArray[np.float64]) ->
 def clip_rows(rows: Mat, distance: NDArray[np.float64], tau: float) -> Mat:
     """Return the rows (1 + k, d) projected onto the ball of radius ``tau`` around the local vector."""
     share, projections = compute_clip_shares(distance, tau), make_writable(rows)
-    for row in np.flatnonzero(share < 1):
+    for row in np.flatnonzero(is_true_on_any_node(share < 1)):
         for tile in split_columns(rows.shape[1]):
             local_tile = rows[0, tile]
-            projections[1 + row, tile] = local_tile + share[row].astype(rows.dtype) * (rows[1 + row, tile] - local_tile)
+            projection = local_tile + share[row].astype(rows.dtype) * (rows[1 + row, tile] - local_tile)
+            projections[1 + row, tile] = choose_array(share[row] < 1, projection, rows[1 + row, tile])
     return projections
 
 

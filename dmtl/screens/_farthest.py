@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.values import either, is_true_on_any_node
 from dmtl.screens._gram import TIE_TOLERANCE
 
 __all__ = ["compute_removal_bound", "remove_outliers"]
@@ -21,16 +22,17 @@ def remove_outliers(
     """
     share = np.ones(len(weights))
     removals_left = float(f)
-    while removals_left > 0:
+    is_removable = np.arange(len(weights)) >= first
+    while is_true_on_any_node(removals_left > 0):  # A node of a batch that has finished removes shares of 0.
         p = weights * share / (weights @ share)
-        squares_from_mean = np.where(share > 0, squared_distances @ p - p @ squared_distances @ p / 2, -np.inf)[first:]
-        farthest_rows = first + np.flatnonzero(
-            squares_from_mean >= squares_from_mean.max() - TIE_TOLERANCE * abs(squares_from_mean.max())
-        )
-        available_share = share[farthest_rows].sum()
-        removed_share = min(removals_left, 1.0, available_share)
-        share[farthest_rows] *= 1 - removed_share / available_share
-        removals_left = removals_left - removed_share if removed_share < removals_left - TIE_TOLERANCE else 0.0
+        mean_squares = squared_distances @ p
+        squares_from_mean = np.where(is_removable & (share > 0), mean_squares - p @ mean_squares / 2, -np.inf)
+        max_square = squares_from_mean.max()
+        is_farthest = ~(squares_from_mean < max_square - TIE_TOLERANCE * abs(max_square))  # A NaN ends the loop too.
+        available_share = (share * is_farthest).sum()
+        removed_share = np.minimum(np.minimum(removals_left, 1.0), available_share)
+        share = share * (1 - is_farthest * (removed_share / available_share))
+        removals_left = either(removed_share < removals_left - TIE_TOLERANCE, removals_left - removed_share, 0.0)
     return share
 
 

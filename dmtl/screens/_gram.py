@@ -10,9 +10,12 @@ and memory is still read in float32.
 
 from __future__ import annotations
 
+from functools import cache
+
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.values import Batched, apply_over_nodes
 from dmtl.core._donation import get_output_buffer, take_row
 from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
@@ -27,6 +30,7 @@ __all__ = [
     "compute_gram",
     "compute_squared_distances",
     "compute_weighted_mean",
+    "is_small",
     "select_smallest",
 ]
 
@@ -40,6 +44,13 @@ _MAX_SMALL_PRODUCT = 10**6
 """The number of multiplications up to which BLAS does not copy its operands. For a few rows a copy does not pay."""
 _BLOCK_ROWS = 4
 """The number of rows in a block, which is multiplied only with the rows up to it to skip most of the upper triangle."""
+_MAX_SMALL_WORK = 2**16
+"""The largest product m * m * d for which m rows of length d count as small."""
+
+
+def is_small(rows: Mat) -> bool:
+    """Return whether ``rows`` (m, d) are so few and short that the number of calls matters more than their work."""
+    return len(rows) * rows.size <= _MAX_SMALL_WORK
 
 
 def compute_gram(rows: Mat, indices: NDArray[np.intp] | None = None, is_uncentred: bool = False) -> NDArray[np.float64]:
@@ -91,8 +102,10 @@ def compute_squared_distances(rows: Mat) -> NDArray[np.float64]:
     z_i = x_i if the first columns show that no pair suffers cancellation, and otherwise to z_i = x_i - x_0. Rows that
     are much nearer to each other than to x_0 still lose digits, for example equal malicious messages, or neighbours
     that agree far from the local vector. Their products are computed again, centred on one of these rows. Differences
-    below 1e-150 count as 0.
+    below 1e-150 count as 0. Small rows are simply subtracted pair by pair.
     """
+    if is_small(rows):
+        return apply_over_nodes(_sum_squared_differences, rows.astype(np.float64, copy=False))
     probe = rows[:, :_PROBE_COLUMNS]
     # A compiled loop centres the rows at no cost.
     is_centring_costly = probe.shape != rows.shape and not compiled.can_compile_sums(rows, pairs=True)
@@ -108,6 +121,27 @@ def compute_squared_distances(rows: Mat) -> NDArray[np.float64]:
         is_still_inaccurate[0] = is_still_inaccurate[:, 0] = False
         is_inaccurate[block] &= is_still_inaccurate
     return squared_distances
+
+
+def _sum_squared_differences(rows: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Return the squared distances (..., m, m) between ``rows`` (..., m, d), from the difference of each pair."""
+    first, second, pair_indices = _list_pairs(rows.shape[-2])
+    if rows.ndim > 2 and len(rows) > 1 and rows.shape[-2] * rows.size > _MAX_SMALL_WORK:
+        nodes = _MAX_SMALL_WORK // (rows.shape[-2] * rows[0].size)  # Their differences fit in the cache.
+        return np.concatenate([_sum_squared_differences(rows[low : low + nodes]) for low in range(0, len(rows), nodes)])
+    differences = rows.take(first, -2)
+    differences -= rows.take(second, -2)
+    squares: NDArray[np.float64] = np.vecdot(differences, differences)
+    return squares.take(pair_indices, -1)
+
+
+@cache
+def _list_pairs(m: int) -> tuple[NDArray[np.intp], ...]:
+    """Return both rows of each pair among m, and the pairs' indices (m, m). The pair (0, 0) serves the diagonal."""
+    first, second = np.pad(np.tril_indices(m, -1), ((0, 0), (1, 0)))
+    pair_indices = np.zeros((m, m), np.intp)
+    pair_indices[first, second] = pair_indices[second, first] = np.arange(len(first))
+    return first, second, pair_indices
 
 
 def _convert_gram_to_squares(gram_matrix: NDArray[np.float64]) -> tuple[NDArray[np.float64], NDArray[np.bool_]]:
@@ -126,9 +160,14 @@ def select_smallest(scores: NDArray[np.float64], count: int) -> NDArray[np.float
 
     Scores that tie at the cut-off get equal fractions, so that the shares sum to ``count``.
     """
-    cutoff = np.sort(scores, axis=-1)[..., count - 1 : count]
+    if type(scores) is Batched:  # type: ignore[comparison-overlap]
+        return Batched(select_smallest(scores.rows, count))
+    cutoff = np.sort(scores)[..., count - 1 : count]
+    is_selected = scores <= cutoff * (1 + TIE_TOLERANCE)
+    if np.count_nonzero(is_selected) == count * cutoff.size:
+        return is_selected.astype(np.float64)
     is_below_cutoff = scores < cutoff * (1 - TIE_TOLERANCE)
-    is_at_cutoff = ~is_below_cutoff & (scores <= cutoff * (1 + TIE_TOLERANCE))
+    is_at_cutoff = is_selected & ~is_below_cutoff
     open_slots = count - is_below_cutoff.sum(axis=-1, keepdims=True)
     shares: NDArray[np.float64] = is_below_cutoff + is_at_cutoff * (
         open_slots / is_at_cutoff.sum(axis=-1, keepdims=True)
@@ -151,7 +190,6 @@ def compute_weighted_mean(rows: Mat, factors: NDArray[np.float64]) -> Vec:
 
     If only one factor is nonzero, the result is a bitwise copy of its row.
     """
-    nonzero_indices = np.flatnonzero(factors)
-    if len(nonzero_indices) == 1:
-        return take_row(rows, nonzero_indices[0])
+    if np.count_nonzero(factors) == 1:
+        return take_row(rows, np.flatnonzero(factors)[0])
     return compute_weighted_sum(factors.astype(rows.dtype), rows, get_output_buffer(rows))[0]

@@ -132,8 +132,11 @@ def _average_short_rows(rows: Any, low: int, high: int, trimmed: bool) -> Mixed:
         value += values[0]
         value /= high - low + 2
     else:
-        value = (sorted_values[low] + sorted_values[high]) * 0.5
-    is_kept = (values[1:] >= sorted_values[low]) & (values[1:] <= sorted_values[high])
+        value = sorted_values[low].copy() if low == high else (sorted_values[low] + sorted_values[high]) * 0.5
+    if low == high:
+        is_kept = values[1:] == sorted_values[low]
+    else:
+        is_kept = (values[1:] >= sorted_values[low]) & (values[1:] <= sorted_values[high])
     trust = np.einsum("...i->...", is_kept.view(np.uint8)).T.copy() / values.shape[-1]  # Counts below 256 fit a byte.
     wrap: Any = Batched if is_batched else np.asarray
     return Mixed(wrap(value), wrap(trust), (), wrap(make_status_codes(trust, Status.EXTREME)))

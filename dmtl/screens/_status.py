@@ -13,4 +13,4 @@ __all__ = ["make_status_codes"]
 
 def make_status_codes(trust: Vec, status: Status) -> NDArray[np.int8]:
     """Return a code (k,) for each neighbour: ``status`` if its ``trust`` is below 1, and otherwise KEPT."""
-    return (trust < 1) * np.int8(status)  # KEPT is 0.
+    return (trust < 1) * np.int8(int(status))  # KEPT is 0, and numpy converts an enum slowly.

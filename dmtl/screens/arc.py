@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from dmtl.core._batched.values import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Bound, Mat, PreScreen, Task, Vec, View
 from dmtl.screens._distances import clip_rows, compute_distances
@@ -55,4 +56,4 @@ class ARC(PreScreen):
         m, distance = len(rows), compute_distances(rows)
         clipped_count = min(max(2 * self.f * (m - self.f) // m, self.f), m - 1)
         tau = np.sort(np.append(distance, 0.0))[m - 1 - clipped_count]
-        return clip_rows(rows, distance, float(tau))
+        return clip_rows(rows, distance, number(tau))

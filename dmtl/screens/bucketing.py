@@ -48,16 +48,14 @@ class Bucketing(PreScreen):
 
     def groups(self, neighbours: int, view: View) -> NDArray[np.intp]:
         """Return the bucket of each neighbour, which is drawn from the seed and the round."""
-        bucket = np.empty(neighbours, np.intp)
-        bucket[view.rng(Purpose.SCREEN).permutation(neighbours)] = np.arange(neighbours) // self.s
-        return bucket
+        return view.rng(Purpose.SCREEN).permutation(neighbours).argsort() // self.s
 
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:
         k = len(rows) - 1
         # A weight of 0 could leave the mean of its bucket undefined.
         bucket, positive_weights = self.groups(k, view), np.maximum(weights[1:], np.finfo(np.float64).tiny)
-        bucket_weights = np.bincount(bucket, positive_weights)
-        mixing = np.zeros((1 + self.left(k), 1 + k))
+        bucket_weights = np.bincount(bucket, positive_weights, self.left(k))
+        mixing = np.zeros((1 + self.left(k), 1 + k), like=rows)
         mixing[0, 0] = 1.0
         mixing[1 + bucket, np.arange(1, 1 + k)] = positive_weights / bucket_weights[bucket]
         return multiply_rows(mixing.astype(rows.dtype), rows)

@@ -7,10 +7,11 @@ from types import MappingProxyType
 
 import numpy as np
 
+from dmtl.core._batched.values import Indices, apply_over_nodes, each, is_true_on_any_node
 from dmtl.core._donation import multiply_rows
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, PreScreen, Task, Vec, View
-from dmtl.screens._gram import compute_squared_distances, select_smallest
+from dmtl.screens._gram import compute_squared_distances, is_small, select_smallest
 
 __all__ = ["NNM"]
 
@@ -55,10 +56,27 @@ class NNM(PreScreen):
 
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:
         count = max(len(rows) - self.f, 1)
-        mixing = select_smallest(compute_squared_distances(rows), count) / count
+        mixing = (select_smallest(compute_squared_distances(rows), count) / count).astype(rows.dtype, copy=False)
         mixing[0] = 0.0
         mixing[0, 0] = 1.0
-        # Rows with the same nearest neighbours are computed once. Computed separately, they could differ in the last
-        # digit, and the next screen would choose between them by that digit.
-        unique_mixings, inverse_indices = np.unique(mixing, axis=0, return_inverse=True)
-        return multiply_rows(unique_mixings.astype(rows.dtype), rows, inverse_indices.ravel())
+        # BLAS could give rows with the same nearest neighbours different last digits, and the next screen would choose
+        # between them by that digit. So small rows do without BLAS, and otherwise the first such mean is copied.
+        if is_small(rows):
+            return apply_over_nodes(_mix_rows, mixing, rows)
+        means = multiply_rows(mixing, rows)
+        originals = each(_find_originals, mixing)
+        for row in np.flatnonzero(is_true_on_any_node(originals != np.arange(len(rows)))):
+            means[row] = means[originals[row]]
+        return means
+
+
+def _find_originals(matrix: Mat) -> Indices:
+    """Return for each row the index of the first row that equals it."""
+    indices: dict[bytes, int] = {}
+    return np.array([indices.setdefault(row.tobytes(), index) for index, row in enumerate(matrix)])
+
+
+def _mix_rows(mixing: Mat, rows: Mat) -> Mat:
+    """Return ``mixing @ rows``, with the same order of additions in every row."""
+    product: Mat = np.einsum("...ij,...jd->...id", mixing, rows)
+    return product

@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from dmtl.core._batched.values import is_true_on_any_node
 from dmtl.core._donation import get_donated_view
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mask, Mat, Mixed, PreScreen, Screen, Task, Vec, View
@@ -146,8 +147,8 @@ class Piped(Screen):
         return self.screen.init(task, view)
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        row_indices = np.arange(len(rows) - 1)  # This maps each neighbour to its current row.
-        is_rejected = np.zeros(len(rows) - 1, dtype=np.bool_)
+        row_indices: Any = slice(None)  # This maps each neighbour to its current row.
+        rejections = []
         for part in self.pre:
             was_local = None if get_donated_view(rows) is None else _mark_local_copies(rows)
             input_rows, rows = rows, part(rows, weights, task, view)
@@ -159,19 +160,23 @@ class Piped(Screen):
                     group_indices[row_indices],
                 )
             else:
-                is_rejected |= (
+                is_replaced = (
                     _find_replaced(input_rows, rows) if was_local is None else _mark_local_copies(rows) & ~was_local
-                )[row_indices]
+                )
+                if any(is_true_on_any_node(is_replaced).tolist()):
+                    rejections.append(is_replaced[row_indices])
         donated_rows = get_donated_view(rows) if self.screen.by_coordinate else None
         output = (
             self.screen(rows, weights, memory, task, view)
             if donated_rows is None
             else self._screen_in_place(donated_rows, weights, task, view)
         )
-        status = (
-            None if output.status is None else np.where(is_rejected, np.int8(Status.FAR), output.status[row_indices])
-        )
-        return output._replace(trust=np.where(is_rejected, 0.0, output.trust[row_indices]), status=status)
+        status = None if output.status is None else output.status[row_indices]
+        trust = output.trust[row_indices]
+        for is_rejected in rejections:
+            status = None if status is None else np.where(is_rejected, np.int8(Status.FAR), status)
+            trust = np.where(is_rejected, 0.0, trust)
+        return Mixed(output.value, trust, output.memory, status)
 
     def _screen_in_place(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mixed:
         """Apply a coordinate-wise screen in chunks to rows that may be overwritten, with the result in row 0."""
@@ -196,8 +201,6 @@ def _find_replaced(input_rows: Mat, output_rows: Mat) -> Mask:
     """Return a mask (k,) of the neighbours whose rows a pre-screen has replaced by the local vector."""
     local_row = output_rows[0]
     is_replaced: Mask = output_rows[1:, 0] == local_row[0]  # One column rules out almost all other rows.
-    for row in np.flatnonzero(is_replaced):
-        is_replaced[row] = np.array_equal(output_rows[1 + row], local_row) and not np.array_equal(
-            input_rows[1 + row], local_row
-        )
+    for row in is_true_on_any_node(is_replaced).nonzero()[0]:
+        is_replaced[row] = (output_rows[1 + row] == local_row).all() & (input_rows[1 + row] != local_row).any()
     return is_replaced

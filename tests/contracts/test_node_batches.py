@@ -31,7 +31,7 @@ BATCHED = (
 """methods that take no round on single nodes"""
 BATCHED_SCREENS = (
     *("average", "centred-clipping", "cge", "cs-he", "cs-plus", "geometric-median", "gts", "huber", "krum", "median"),
-    *("multi-krum", "nna", "rtc", "self-centred-clipping", "trimmed-mean", "gate-cap-anchor"),
+    *("multi-krum", "nna", "rtc", "self-centred-clipping", "trimmed-mean", "gate-cap-anchor", "ios", "faba"),
 )
 N = 8
 TASKS = linear_tasks(N, p=3)

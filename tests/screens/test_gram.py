@@ -94,6 +94,7 @@ def test_nested_clusters_take_at_most_one_product_per_row(monkeypatch):
     calls = []
     counted = lambda rows, *more, **options: calls.append(len(rows)) or compute_gram(rows, *more, **options)  # noqa: E731
     monkeypatch.setattr(module, "compute_gram", counted)
+    monkeypatch.setattr(module, "_MAX_SMALL_WORK", 0)
     rows = np.tril(
         np.tile(10.0 ** (90 - 7 * np.arange(13)), (13, 1)), -1
     )  # each far nearer to the next than to the last

@@ -224,6 +224,15 @@ def _count_nonzero(nodes: int, array: Any, axis: Any = None) -> Any:
     return Batched(np.count_nonzero(array.rows, axis=_to_batch_axes(axis, array.ndim)))
 
 
+@_register(np.bincount)
+def _bincount(nodes: int, bins: Any, weights: Any = None, minlength: int = 0) -> Any:
+    rows = get_node_rows(bins, nodes)
+    if weights is None or type(minlength) is not int or not (rows.size and 0 <= rows.min() <= rows.max() < minlength):
+        return NotImplemented
+    flat_bins = (rows + minlength * np.arange(nodes)[:, None]).ravel()
+    return Batched(np.bincount(flat_bins, get_node_rows(weights, nodes).ravel(), nodes * minlength).reshape(nodes, -1))
+
+
 @_register(np.flatnonzero)
 def _flatnonzero(nodes: int, array: Any) -> Any:
     rows = array.rows.reshape(nodes, array.size).astype(bool)

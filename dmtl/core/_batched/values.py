@@ -45,6 +45,7 @@ __all__ = [
     "SplitError",
     "align_operands",
     "apply_batched_if_exact",
+    "apply_over_nodes",
     "choose_array",
     "collect_objects",
     "count_nodes",
@@ -585,6 +586,16 @@ def apply_batched_if_exact(
     return to_batch(
         [node_function(*extract_node_operands(arrays, is_batched, node)) for node in range(count_nodes(operands))]
     )
+
+
+def apply_over_nodes(function: Callable[..., T], *arrays: Any) -> T:
+    """Return ``function(*arrays)`` for each node. The function must accept a leading axis of nodes.
+
+    Its choice of operations may depend on shapes, but not on values.
+    """
+    if Batched not in map(type, arrays):
+        return function(*arrays)
+    return cast(T, apply_batched_if_exact(function, function, function, *arrays))
 
 
 def _apply_python_operator(ufunc: np.ufunc, left: Any, right: Any) -> Batched:
