@@ -4,6 +4,7 @@
 # make test-long run the longer tests, which CI runs as well
 # make test-slow run the slow tests, which a scheduled job runs
 # make test-all  run all three
+# make accuracy  rewrite the table of errors that the longer tests hold; ROWS=gossip rewrites some rows
 # make durations measure the tests, and renew the list of the longer ones
 # make test-mpis run the tests of real ranks with MPICH, Intel MPI, Open MPI 4.1 and the lowest versions
 # make matrix    run 'make test' and './run_mpi.sh' with Python 3.11 to 3.14 and two BLAS kernels
@@ -22,7 +23,7 @@ PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist worksteal
 QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_node_batches.py
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules
 
-.PHONY: help setup quick test test-long test-slow test-all durations test-mpis matrix check format docs dist release bench benchmarks clean
+.PHONY: help setup quick test test-long test-slow test-all accuracy durations test-mpis matrix check format docs dist release bench benchmarks clean
 
 help:
 	@sed -n 's/^# //p' Makefile
@@ -47,6 +48,9 @@ test-slow: setup
 	$(BIN)/python -m pytest -m "slow and mpi"
 
 test-all: test test-long test-slow
+
+accuracy: setup
+	OPENBLAS_NUM_THREADS=1 $(BIN)/python -m tests.support.accuracy $(ROWS)
 
 durations: setup
 	rm -f build/durations.json
