@@ -36,7 +36,6 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_LIMITED_WORK,
     FIRST_FORMAT_WITH_RENEWED_SCALES,
     FIRST_FORMAT_WITH_REVISED_SCALES,
-    FIRST_FORMAT_WITH_SEALED_LIES,
     FIRST_FORMAT_WITH_STREAM_LEVELS,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
     FIRST_FORMAT_WITH_WEIGHED_NOISE,
@@ -316,14 +315,5 @@ CORRECTIONS = (
         FIRST_FORMAT_WITH_STREAM_LEVELS,
         lambda plan: has_stream_filters(plan.method, plan.config),
         "A stream could forget the level of its targets, and its last messages could spoil its final model.",
-    ),
-    Correction(
-        FIRST_FORMAT_WITH_SEALED_LIES,
-        lambda plan: (
-            _has_method(plan, "mixed-model")
-            and plan.config.algorithm.get("robust", True)
-            and _has_loss(plan, "least-squares")
-        ),
-        "A gross misfit could pass for noise, and inflate the variances between tasks.",
     ),
 )
