@@ -37,6 +37,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
     "FIRST_FORMAT_WITH_LIMITED_WORK",
     "FIRST_FORMAT_WITH_MATCHED_CELLS",
+    "FIRST_FORMAT_WITH_MOVING_LEVELS",
     "FIRST_FORMAT_WITH_NUMBERED_LOOPS",
     "FIRST_FORMAT_WITH_ONE_BASELINE",
     "FIRST_FORMAT_WITH_PLANNING",
@@ -171,6 +172,8 @@ FIRST_FORMAT_WITH_INHERITED_RULES = 15
 """Before this format, the rules for single methods did not apply to their subclasses."""
 FIRST_FORMAT_WITH_SEALED_LIES = 15
 """Before this format, an attack on models altered the bytes of sealed or signed records, which receivers discarded."""
+FIRST_FORMAT_WITH_MOVING_LEVELS = 16
+"""In the format before, the level of a stream was the mean of all its targets."""
 FIRST_FORMAT_WITH_WHOLE_LIES = 16
 """Before this format, a summary that sealed an attack's model kept a part of the attacker's true model."""
 

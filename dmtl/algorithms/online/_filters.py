@@ -8,7 +8,8 @@ Each filter has a normal prior with a diagonal covariance P0, in units of the no
 its mean m and covariance P back towards that prior by its rate of forgetting, so that it can follow drift. The mean is
 kept for the centre 0. With the centre b it would be m + P P0^-1 b, and both steps preserve this identity. So all
 centres share the covariances, and a centre may change in every round. For least squares, the intercept of a centre
-moves towards the mean of the targets if it misses that by far, since forgetting would otherwise pull the level away.
+moves towards the recent targets if it misses their mean by far, since forgetting would otherwise pull the level away.
+That mean forgets as fast as the squared errors that define "far", so false targets do not outlast them.
 
 The loss of classes is replaced by its quadratic expansion at the predicted scores, with one curvature for all classes.
 The filters are averaged by exponential weights with a fixed share, which lets a filter that has failed return.
@@ -35,7 +36,7 @@ _FORGETTING = np.array([0, 0, 0, 0, 0, 0.01, 0.001, 0.01])
 _INTERCEPT_VARIANCES = np.array([1000, 10, 3, 2, 0.05, 30, 4, 2])
 """The fifth filter holds its intercept near the centre too, which suits tasks that are nearly equal."""
 _MEMORY = 30
-"""The number of rows over which the recent squared error is averaged."""
+"""The number of rows over which the recent squared error and the level of the targets are averaged."""
 _NOISE_MARGIN = 10
 """The noise is at most this multiple of the latest squared errors, so that one huge error freezes no weights."""
 _LEVEL_MARGIN = 4.0
@@ -72,12 +73,22 @@ class NewRows(NamedTuple):
 
 
 class Totals(NamedTuple):
-    """The sums of the features (q,), the targets (c,) and the first centre's losses over some rows."""
+    """The sums of the features (q,), the targets (c,) and the first centre's losses over some rows.
+
+    The first two weigh the rows, so that dividing them by ``rows`` gives moving averages.
+    """
 
     x: Vec
     y: Vec
     loss: float = 0.0
     rows: int = 0
+
+    def add(self, x: Vec, y: Vec, loss: float) -> Totals:
+        """Return the sums after one more row."""
+        rows = self.rows + 1
+        weight = np.maximum(rows / _MEMORY, 1.0)
+        retention = (rows - weight) / (self.rows + TINY)
+        return Totals(retention * self.x + weight * x, retention * self.y + weight * y, self.loss + loss, rows)
 
 
 class Filters(NamedTuple):
@@ -159,7 +170,7 @@ class Filters(NamedTuple):
         # A first target far from 0 shows the level, and not the noise. Its error would widen the radius for long.
         is_counted = (self.rows > 0) | (np.abs(y[0]) < _LEVEL_MARGIN)
         loss = number(is_counted * rows.compute_losses(predictions[0], y)[0])
-        totals = Totals(self.totals.x + x, self.totals.y + y, self.totals.loss + loss, self.totals.rows + 1)
+        totals = self.totals.add(x, y, loss)
         recent_error = self.recent_error
         max_noise = self.max_noise
         if rows.is_squared:

@@ -34,6 +34,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_INHERITED_RULES,
     FIRST_FORMAT_WITH_KEPT_VOTES,
     FIRST_FORMAT_WITH_LIMITED_WORK,
+    FIRST_FORMAT_WITH_MOVING_LEVELS,
     FIRST_FORMAT_WITH_RENEWED_SCALES,
     FIRST_FORMAT_WITH_REVISED_SCALES,
     FIRST_FORMAT_WITH_STREAM_LEVELS,
@@ -315,5 +316,10 @@ CORRECTIONS = (
         FIRST_FORMAT_WITH_STREAM_LEVELS,
         lambda plan: has_stream_filters(plan.method, plan.config),
         "A stream could forget the level of its targets, and its last messages could spoil its final model.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_MOVING_LEVELS,
+        lambda plan: has_stream_filters(plan.method, plan.config) and not _has_loss(plan, "logistic", "softmax"),
+        "The level of a stream now follows its recent targets, so that false ones are forgotten.",
     ),
 )

@@ -10,7 +10,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms.online._filters import Filters, NewRows
-from dmtl.algorithms.online._hedged_stream import AloneOnStream
+from dmtl.algorithms.online._hedged_stream import AloneOnStream, HedgedStream
 from dmtl.core.loop import Stop
 from dmtl.data.collective import Collective
 from dmtl.experiment._alone import score_baseline
@@ -356,3 +356,24 @@ def test_auto_is_not_advised_to_try_itself():
     )
     assert "worse than that" in result
     assert "--algorithm auto" not in result
+
+
+@pytest.mark.parametrize(("level", "first_row"), [(0, 0), (1013, 100)])
+def test_a_burst_of_false_targets_is_forgotten(level, first_row):
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(1000, 3))
+    y = level + x.sum(axis=1) + rng.normal(size=1000)
+    y[first_row : first_row + 24] = -9999
+    states = follow(AloneOnStream(best=True), build_task(x, y), rows=5)
+    assert (states[-1].online.wrong - states[-41].online.wrong) / 200 < 1.5
+
+
+def test_the_final_model_is_a_mean_of_the_changes_that_predictions_have_used():
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(21, 3))
+    task = build_task(x, x.sum(axis=1) + rng.normal(size=21))
+    states = [state.inner for state in follow(HedgedStream(), task, forge=lambda *_: np.array([1.0, 1, 1, 0]))]
+    changes = [HedgedStream()._forecast(states[t], task.window(t, t + 1)) - states[t].alone.ravel() for t in range(21)]
+    mean = np.average(changes, axis=0, weights=[t * (t + 1) * (t + 2) for t in range(1, 22)])
+    assert mean.any()
+    np.testing.assert_allclose(states[-1].x - states[-1].alone.ravel(), mean)
