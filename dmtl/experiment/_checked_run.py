@@ -44,7 +44,7 @@ from dmtl.experiment.stages.data import NATURAL, GivenTasks
 from dmtl.experiment.stages.method import bind_and_wrap
 from dmtl.experiment.stages.network import Byzantine
 from dmtl.experiment.termination import choose_robust_rounds
-from dmtl.experiment.wrappers import as_shared, has_stream_filters
+from dmtl.experiment.wrappers import as_shared, ignores_earlier_models
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
@@ -402,7 +402,7 @@ class Plan:
         if not (self.config.tune or self.byzantine or self.setup):
             # Nothing else needs the task, and a caller may create one node at a time to save memory.
             self._cache.tasks.pop(rank, None)
-        if self.config.start_from and not has_stream_filters(self.method, self.config):
+        if self.config.start_from and not ignores_earlier_models(self.method, self.config):
             node.first = self._data.first_model(rank, node.task.dim)
         return node
 

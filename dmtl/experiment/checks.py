@@ -50,7 +50,12 @@ from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.registry import format_methods_without, format_tasks_with
 from dmtl.experiment.termination import GAP, describe_unreliability, is_gap_criterion, parse_stop
 from dmtl.experiment.user_code import is_import_path
-from dmtl.experiment.wrappers import can_train_private_layers, has_stream_filters, is_best_alone, list_private_layers
+from dmtl.experiment.wrappers import (
+    can_train_private_layers,
+    ignores_earlier_models,
+    is_best_alone,
+    list_private_layers,
+)
 from dmtl.formats.table import FORMAT
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
@@ -241,7 +246,7 @@ def _check_wrappers(method: Method, conditions: Conditions, byzantine: Collectio
     if config.tune:
         _check_tune(method, conditions, byzantine, config)
     if config.stream and config.start_from:
-        if has_stream_filters(method, config):
+        if ignores_earlier_models(method, config):
             return ["--start-from gives this stream its scales and schema, but no models. Include the earlier rows."]
         return ["--start-from needs new rows on a stream: rows that the models know make the online error too good."]
     return _check_stop(method, conditions, byzantine, config) if config.stop else []

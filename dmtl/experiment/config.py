@@ -115,11 +115,14 @@ class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=
     """Whether the run is a fit, whose effects and intervals should rest on all tasks."""
     can_stream_best: bool = False
     """Whether the run has a stream that ``local:best=true`` takes, which is then its baseline."""
+    restarts_stream: bool = False
+    """Whether a stream takes no models from ``--start-from``, because 'auto' has chosen its method."""
 
     def __repr__(self) -> str:
         """Leave out later fields while they are empty, so that the released signature of ``Config`` reads the same."""
         values = msgspec.structs.asdict(self)
-        names = [name for name in values if values[name] or name not in ("graph", "needs_effects", "can_stream_best")]
+        later_names = ("graph", "needs_effects", "can_stream_best", "restarts_stream")
+        names = [name for name in values if values[name] or name not in later_names]
         return f"Planning({', '.join(f'{name}={values[name]!r}' for name in names)})"
 
 

@@ -289,6 +289,7 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
         last_third=run.last_third,
         can_personalise=can_personalise(config, run.method, facts),
         can_stream_best=can_stream_best,
+        restarts_stream=config.planning.restarts_stream,
     )
     return apply_decisions(run, get_decision_log(run).set_without_record(planning=planning))
 

@@ -11,14 +11,16 @@ from dmtl.algorithms import wrappers
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.termination import GAP, parse_stop
+from dmtl.formats.table import FIRST_FORMAT_WITH_STREAM_LEVELS
 
 __all__ = [
     "apply_wrappers",
     "as_shared",
     "can_train_private_layers",
     "has_stream_filters",
+    "ignores_earlier_models",
     "is_best_alone",
     "list_private_layers",
 ]
@@ -73,6 +75,12 @@ def as_shared(task: Task, config: Config) -> Task:
 
 
 def has_stream_filters(method: Any, config: Config) -> bool:
-    """Return whether Kalman filters learn a stream. They cannot go on from a model, which lacks their covariances."""
+    """Return whether Kalman filters learn a stream."""
     is_hedged = is_instance_of(method, "dmtl.algorithms.online._hedged_stream:HedgedStream")
     return bool(config.stream) and (is_hedged or is_best_alone(method))
+
+
+def ignores_earlier_models(method: Any, config: Config) -> bool:
+    """Return whether a stream takes no models from ``--start-from``. In one format, named filters took none either."""
+    is_restarted = config.planning.restarts_stream or get_true_format(config) == FIRST_FORMAT_WITH_STREAM_LEVELS
+    return is_restarted and has_stream_filters(method, config)

@@ -68,6 +68,8 @@ def make_baseline_config(raw_config: Mapping[str, Any], planned_config: Config |
         size = find_fixed_size(generator, raw_config.get("seed", 0))
         reference = {name: value for name, value in reference.items() if name not in ("topology", "weights")}
         reference["ranks"] = raw_config.get("ranks") or size or config.ranks
+    if config.planning.restarts_stream:
+        reference["planning"] = {**reference.get("planning", {}), "restarts_stream": True}
     return reference | (BEST_ALONE if config.planning.can_stream_best else baseline)
 
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 from statistics import median_high
 
+import msgspec
+
 from dmtl._inputs.advice import advise
 from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
 from dmtl.algorithms._mixed_model.method import Auto, MixedModel
@@ -103,6 +105,8 @@ def _plan_stream(auto: Auto, draft: Draft) -> Plan:
     if not is_stated(draft.settings.request, "screen"):
         reason = "'auto' takes the median of the neighbours' models; 'hedged-stream' by itself takes their average."
         draft = draft._replace(settings=draft.settings.decide("screen", [{"name": "median"}], reason))
+    planning = msgspec.structs.replace(draft.config.planning, restarts_stream=bool(draft.config.start_from))
+    draft = draft._replace(settings=draft.settings.set_without_record(planning=planning))
     plan = plan_hedged_stream(HedgedStream(), draft)
     return _record_choice(plan, "'auto' chose 'hedged-stream', its method for streams.")
 

@@ -15,10 +15,13 @@ from dmtl.core.loop import Stop
 from dmtl.data.collective import Collective
 from dmtl.experiment._alone import score_baseline
 from dmtl.experiment.accepted import list_supported_options
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.settings import merge_options
 from dmtl.formats.host_files import HostFiles
 from dmtl.results.checkpoints import Checkpointer, Saved, flatten_to_arrays, make_checkpoint
 from dmtl.results.report.reader import read_run
 from dmtl.runtime.simulated import run_nodes
+from dmtl.study._references import make_baseline_config
 from tests.algorithms.online.test_online_bound import build_task, follow
 from tests.support.commands import dmtl as run_command
 from tests.support.node_batches import compare
@@ -274,14 +277,19 @@ def test_a_run_ends_with_its_last_training_row(settings):
     assert plan.config.rounds == -(-max(node.task.training_rows for node in make_nodes(plan)) // plan.config.stream)
 
 
-@pytest.mark.parametrize("method", ["auto", ALONE, "dmtc"])
+@pytest.mark.parametrize("method", ["auto", "hedged-stream", ALONE, "dmtc"])
 def test_earlier_models_do_not_flatter_the_online_error_unnoticed(method, tmp_path):
     data = write_table(tmp_path / "rows.csv")["data"]
     command = ("run", f"--data={data}", "--stream", "--rounds=5", f"--algorithm={method}")
     first = run_command(*command, f"--out={tmp_path}/a").stderr
     second = run_command(*command, f"--start-from={tmp_path}/a", f"--out={tmp_path}/b").stderr
-    assert ("needs new rows" if method == "dmtc" else "but no models") in second
-    assert (re.search("mean online error.*", first)[0] in second) == (method != "dmtc")
+    assert ("but no models" if method == "auto" else "needs new rows") in second
+    assert (re.search("mean online error.*", first)[0] in second) == (method == "auto")
+    settings = {"data": data, "stream": 1, "algorithm": method, "start_from": f"{tmp_path}/a"}
+    planned = dmtl.plan(dmtl.load(settings)).config
+    baseline = parse_config(make_baseline_config(merge_options(settings), planned))
+    for config in (planned, baseline):
+        assert dmtl.plan(config).node(0).start().x.any() == (method != "auto")
 
 
 def test_the_catalogue_gives_a_stream_to_a_method_that_needs_one():
