@@ -31,10 +31,17 @@ from dmtl.tasks import LeastSquares, Logistic, Softmax
 __all__ = ["Learner"]
 
 _METHOD = HedgedStream()
+_MAX_OPEN_FORECASTS = 10_000
+_LATE_TARGETS = (
+    "the learner has learnt other rows between predicting a row and getting its target. Its errors, such as "
+    "online_error, are those of new predictions, and can be far too low. Score your forecasts yourself."
+)
 
 
 class _SharedModel(SharedVectors):
-    """A learner's cooperative model, which a rank without further rows goes on sending."""
+    """A learner's cooperative model, which a rank also sends if it has skipped a row, or has no further ones."""
+
+    always_served = True
 
     def __init__(self, scheduler: ExchangeScheduler, learner: Learner) -> None:
         super().__init__(scheduler, [learner._state.x])
@@ -70,6 +77,9 @@ class Learner:
         task = self._build_task(np.zeros((1, self.n_features_in_)))
         self._state = _METHOD.init(np.zeros(task.dim), task, None)  # type: ignore[arg-type]
         self._online = Online.start()
+        self._forecast_rounds: dict[int, int] = {}
+        """The round of each prediction that awaits its target, by the hash of its last row."""
+        self._warnings: set[str] = set()
         self._shared = _SharedModel(scheduler, self)
 
     @property
@@ -88,7 +98,7 @@ class Learner:
         return self._online.compute_metrics().get("recent_error", np.nan)
 
     def predict(self, X: Any) -> NDArray[Any]:
-        """Return a number or a label for each row of an array or data frame. It sends no message, and never waits."""
+        """Return a number or a label for each row of ``X``. It sends no message, and never waits."""
         predictions = self._forecast(X)
         return self.classes_[predictions.argmax(axis=1)] if self._labels else predictions
 
@@ -105,12 +115,15 @@ class Learner:
         x = self._read_features(X)
         task = self._build_task(x, self._read_targets(y, len(x)))
         self._shared.scheduler.exchange(self._shared)
-        heard = self._shared.scheduler.last_statistics
+        channel = self._shared.scheduler.channels.get(self._shared.key)
+        heard = channel.statistics if channel else None
         has_messages = heard is not None and ((heard.age >= 0) & (heard.invalid is None or ~heard.invalid)).any()
         round = self._state.hedge.rounds
         self._online = self._online.score(task, _METHOD._forecast(self._state, task), round)
         self._state = learn_rows(self._state, self._shared.averages[0], has_messages, task, round)
-        self._names = self._names or [*map(str, getattr(X, "columns", ()))]
+        self._names = self._names or _list_names(X)
+        if min(self._forecast_rounds.pop(hash(row.tobytes()), round) for row in x) < round:
+            self._warn_once(_LATE_TARGETS)
         if len(self._first_rows) < CHECKED_ROWS:
             self._first_rows = np.vstack((self._first_rows, x[: CHECKED_ROWS - len(self._first_rows)]))
             if len(self._first_rows) == CHECKED_ROWS and (columns := find_raw_columns(self._first_rows)):
@@ -131,7 +144,11 @@ class Learner:
         self._names = [*state["names"]]
 
     def _forecast(self, X: Any) -> Mat:
-        task = self._build_task(self._read_features(X))
+        x = self._read_features(X)
+        self._forecast_rounds[hash(x[-1].tobytes())] = self._state.hedge.rounds
+        if len(self._forecast_rounds) > _MAX_OPEN_FORECASTS:
+            del self._forecast_rounds[next(iter(self._forecast_rounds))]
+        task = self._build_task(x)
         return np.asarray(task.predictions(_METHOD._forecast(self._state, task)))
 
     def _build_task(self, x: Mat, y: NDArray[Any] | None = None) -> Any:
@@ -140,20 +157,35 @@ class Learner:
         loss: Any = {0: LeastSquares, 2: Logistic}.get(len(self._labels), Softmax)
         return loss().build(Dataset(x, y, x[:0], y[:0], x, y, len(self._labels)))
 
+    def _warn_once(self, text: str) -> None:
+        if text not in self._warnings:
+            self._warnings.add(text)
+            issue_warnings([text])
+
     def _name_column(self, column: int) -> str:
         return self._names[column] if self._names else f"X[:, {column}]"
 
     def _read_features(self, X: Any) -> Mat:
-        """Return the checked rows (m, p). The columns of a data frame are matched by name."""
+        """Return the checked rows (m, p). A data frame, and rows that have names, are matched by name."""
         if self._names and hasattr(X, "columns"):
-            columns = {str(name): name for name in X.columns}
-            if missing := [name for name in self._names if name not in columns]:
-                raise ConfigError(f"X has no column {missing[0]!r}. Give it the columns {shorten(self._names)}.")
-            X = X[[columns[name] for name in self._names]]
+            X = X[_select_columns({str(name): name for name in X.columns}, self._names)]
+        elif isinstance(X, Sequence):
+            X = [self._order_row(row, self._names or _list_names(X)) for row in X]
         cells = np.asarray(X, object)
         if cells.shape[1:] != (self.n_features_in_,) or not len(cells):
             raise ConfigError(f"X has the shape {cells.shape}. Give rows of {self.n_features_in_} features, as in [x].")
         return np.array([_read_numbers(column, self._name_column(index)) for index, column in enumerate(cells.T)]).T
+
+    def _order_row(self, row: Any, names: list[str]) -> Any:
+        """Return the cells of a row in the order of ``names``, if it has these names. A dict must have them."""
+        cells = _name_cells(row)
+        if names and (isinstance(row, Mapping) or cells.keys() >= set(names)):
+            return _select_columns(cells, names)
+        if names and cells:
+            self._warn_once(
+                f"a row lacks some of the names {shorten(names)}, and is read by position. Rename its cells."
+            )
+        return row
 
     def _read_targets(self, y: Any, rows: int) -> NDArray[Any]:
         """Return the checked targets (m,), as numbers or as indices of classes."""
@@ -171,6 +203,25 @@ class Learner:
                     f"y is {shorten(label)} in row {row}. Give one of {shorten(self._labels)}, or leave the row out."
                 ) from None
         return indices
+
+
+def _name_cells(row: Any) -> dict[str, Any]:
+    """Return the cells of a dict, a named tuple or a Series by name, or nothing if the row has only positions."""
+    row = row._asdict() if hasattr(row, "_asdict") else row
+    items = [*row.items()] if hasattr(row, "items") else []
+    cells = {str(name): cell for name, cell in items if isinstance(name, str) or isinstance(row, Mapping)}
+    return cells if len(cells) == len(items) else {}
+
+
+def _list_names(X: Any) -> list[str]:
+    """Return the names of a data frame's columns, or those of the first row's cells."""
+    return [*_name_cells(X[0])] if isinstance(X, Sequence) and X else [*map(str, getattr(X, "columns", ()))]
+
+
+def _select_columns(columns: Mapping[str, Any], names: list[str]) -> list[Any]:
+    if missing := [name for name in names if name not in columns]:
+        raise ConfigError(f"X has no column {missing[0]!r}. Give it the columns {shorten(names)}.")
+    return [columns[name] for name in names]
 
 
 def _read_numbers(cells: NDArray[Any], name: str) -> Vec:

@@ -332,7 +332,7 @@ class Peer:
         Parameters
         ----------
         features : int or sequence of str
-            The number of features, at most 1,000, or the names of their columns in a data frame.
+            The number of features, at most 1,000, or their names in data frames and in rows such as dicts.
         classes : sequence, optional
             All class labels. By default the targets are numbers.
 

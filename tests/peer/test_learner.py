@@ -95,6 +95,7 @@ def test_a_restored_learner_goes_on_with_equal_bits_and_does_not_grow(tmp_path):
         ),
         *((x, [1], None, "X has the shape") for x in ([[1]], [1, 2], [[1, 2], [3]], np.zeros((0, 2)))),
         (pd.DataFrame({"a": [1], "c": [1]}), [1], None, "no column 'b'"),
+        ([{"a": 1, "c": 1}], [1], None, "no column 'b'"),
         ([[1, 2]], [1, 2], None, "y has the shape"),
         ([[1, 2]], [np.inf], None, "y is inf"),
         *(([[1, 2]], [label], [1, 5], r"Give one of \[1, 5\]") for label in (0, "1", pd.NA)),
@@ -137,3 +138,49 @@ def test_columns_are_matched_by_name_and_raw_ones_are_named_once():
             learner.partial_fit(table.iloc[[row]], y[[row]])
     assert len(caught) == 1
     np.testing.assert_array_equal(learner.predict_proba(table.iloc[:, ::-1]), learner.predict_proba(table.to_numpy()))
+
+
+@pytest.mark.parametrize("features", [3, ["a", "b", "c"]], ids=str)
+@pytest.mark.parametrize("kind", [dict, pd.Series, lambda row: next(pd.DataFrame([row]).itertuples(index=False))])
+def test_rows_with_names_are_matched_by_them(features, kind):
+    x, y = draw_rows(0, 6)
+    rows = [kind({"abc"[column % 3]: x[row, column % 3] for column in range(row, row + 3)}) for row in range(6)]
+    with dmtl.join() as peer:
+        expected = peer.learner(3).partial_fit(x, y).predict(x[1:])
+        np.testing.assert_array_equal(peer.learner(features).partial_fit(rows, y).predict(rows[1:]), expected)
+
+
+def test_a_series_without_the_names_is_read_by_position():
+    with dmtl.join() as peer:
+        learner = peer.learner(["a", "b"]).partial_fit([pd.Series([1, 2])], [1])
+        with pytest.warns(RunWarning, match="read by position"):
+            assert learner.predict([pd.Series({"A": 1, "B": 2})]) == learner.predict([[1, 2]])
+
+
+@pytest.mark.parametrize("delay", [0, 1, 5])
+def test_only_late_targets_get_a_warning(delay, recwarn):
+    x, y = draw_rows(0, 20)
+    x[10:] = x[:10]
+    with dmtl.join() as peer:
+        learner = peer.learner(3)
+        for row in range(20):
+            learner.predict(x[[row]])
+            learner.predict([[0, 0, 0]])
+            if row >= delay and row != 7:
+                learner.partial_fit(x[[row - delay]], y[[row - delay]])
+    assert ["online_error" in str(warning.message) for warning in recwarn] == [True] * bool(delay)
+
+
+@pytest.mark.parametrize("topology", ["complete", "ring"])
+def test_a_skipped_row_stops_no_other_learner_and_no_later_average(topology):
+    def train():
+        with dmtl.join(topology=topology) as peer:
+            learners = {sign: peer.learner(3) for sign in (1, -1)}
+            for row, (x, y) in enumerate(zip(*draw_rows(peer.rank, 20), strict=True)):
+                for sign, learner in learners.items():
+                    if sign < 0 or row >= peer.rank:
+                        learner.partial_fit([x], [sign * y])
+            peer.average(np.ones(1))
+            return [sign * learner._state.centres[1, :3].mean() for sign, learner in learners.items()]
+
+    assert np.min(dmtl.spawn(train, 5)) > 0.3

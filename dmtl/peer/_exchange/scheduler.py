@@ -128,7 +128,9 @@ class ExchangeScheduler:
         if group.key not in self.channels:
             assert self.connection is not None
             if self.channels and not self.is_synchronous:
-                raise CompatibilityError("with transport='async' a loop exchanges one group of tensors. Use 'sync'.")
+                raise CompatibilityError(
+                    "with transport='async' a loop exchanges one group of tensors, or has one learner. Use 'sync'."
+                )
             self.loop.tensors = group.view
             channel = TensorChannel(
                 self.connection, self.loop, vectors, group.dtype, half_precision, algorithm, self._weight_limit
