@@ -184,3 +184,8 @@ def test_a_skipped_row_stops_no_other_learner_and_no_later_average(topology):
             return [sign * learner._state.centres[1, :3].mean() for sign, learner in learners.items()]
 
     assert np.min(dmtl.spawn(train, 5)) > 0.3
+
+
+def test_a_poison_says_that_it_cannot_reach_the_rows_of_a_loop():
+    with pytest.warns(RunWarning, match="no way to act: .* 'label-flip' changes nothing"):
+        learn([2] * 4, 2, byzantine=1, attack="label-flip")

@@ -41,6 +41,9 @@ def explain_powerless_attackers(
     for rank, (attack, poison) in byzantine.items():
         if sharing is Sharing.NOTHING or (sharing is Sharing.ROWS and not poison):
             reasons[rank] = "no messages are sent"
+        elif poison and not attack and is_instance_of(method, "dmtl.peer.pieces:OwnLoop"):
+            names = " or ".join(dict.fromkeys(repr(group.poison["name"]) for group in config.byzantine if group.poison))
+            reasons[rank] = f"your own loop reads the rows, so the poison {names} changes nothing"
         elif not attack or (sharing is Sharing.SEALED_SUMMARIES and attack._conduct_with_summaries()):
             continue
         elif not attack._alters_messages:
