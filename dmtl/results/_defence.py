@@ -157,7 +157,7 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
         with skip_if_incomplete():  # The run is unfinished, which the reader of the run reports.
             models = read_models(folder)
             summary = summarise_models(models, read_fit_record(folder, models))
-    return _assess_defence(config["byzantine"], method, screen, logs, summary, dead_ranks)
+    return _assess_defence(config["byzantine"], config.get("algorithm", {}), screen, logs, summary, dead_ranks)
 
 
 def _withhold_verdict(screen: str, logs: _Logs) -> Defence:
@@ -258,13 +258,13 @@ def judge_events(plan: Plan, events: Mapping[int, Sequence[Event]], summary: Fit
     method = plan.config.algorithm["name"]
     logs = _tally_events(events.items(), method, not plan.config.time_varying)
     groups = [msgspec.structs.asdict(group) for group in plan.config.byzantine]
-    defence = _assess_defence(groups, method, escape_controls(name_defence(plan)), logs, summary, set())
+    defence = _assess_defence(groups, plan.config.algorithm, escape_controls(name_defence(plan)), logs, summary, set())
     return replace(defence, ranks=()) if plan.seat else defence  # One of several processes knows only some reasons.
 
 
 def _assess_defence(
     groups: Sequence[Mapping[str, Any]],
-    method: str,
+    algorithm: Mapping[str, Any],
     screen: str,
     logs: _Logs,
     summary: FitSummary | None,
@@ -272,6 +272,7 @@ def _assess_defence(
 ) -> Defence:
     """Return the weights of the ranks and the verdict; ``groups`` are the settings of the Byzantine ranks."""
     starts, tallies, ends, *_ = logs
+    method = algorithm.get("name", "")
     if logs.is_screen_unasked:
         weakness = f"{method.rpartition(':')[2]!r} never asked its screen"
         starts = {rank: msgspec.structs.replace(start, weakness=weakness) for rank, start in starts.items()}
@@ -311,6 +312,7 @@ def _assess_defence(
         is_silence=is_silence,
         sources={rank: start.sources for rank, start in starts.items()},
         is_late=bool(ends) and 0 < logs.last_round <= first_round,
+        is_relayed=bool(algorithm.get("sealed") or algorithm.get("screened")),
     )
     baselines = {rank: start.alone for rank, start in starts.items() if isinstance(start.alone, Mapping)}
     rankings = {rank: read_ranking(msgspec.structs.asdict(ends[rank])) for rank in ends if not starts[rank].byzantine}

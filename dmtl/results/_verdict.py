@@ -49,6 +49,8 @@ class Threat(NamedTuple):
     """The neighbours from which each rank receives."""
     is_late: bool = False
     """Whether the attack begins after the last round, so that the Byzantine ranks have sent honest messages."""
+    is_relayed: bool = False
+    """Whether honest ranks pass on and use sealed or signed records, whatever weight their sender has."""
 
 
 def judge_attack(
@@ -83,7 +85,8 @@ def judge_attack(
         evidence = f"each honest model stayed within {_NEGLIGIBLE_CHANGE * 100:.0f} % of that with these ranks silent"
     else:
         verdict = "harmful" if harm.level == "harmful" else "bounded"
-        outcome = f"{attack} {_describe_harm(harm, is_rejected=bool(attacker_weights) and not any(attacker_weights))}"
+        is_rejected = bool(attacker_weights) and not any(attacker_weights) and not threat.is_relayed
+        outcome = f"{attack} {_describe_harm(harm, is_rejected)}"
         labels = {entry.rank: entry.task for entry in ranks}
         evidence = _describe_errors(harm, influences, threat.sources[harm.worst_rank], attackers, labels)
     if harm and harm.level == "none":
@@ -151,11 +154,11 @@ def _describe_lost_gain(
     if not errors:
         return ""
     error, silent_error, alone_error = map(sum, zip(*errors, strict=True))
+    if not WORSE_THAN_ALONE_RATIO * error >= alone_error:
+        return ""
     if WORSE_THAN_ALONE_RATIO * silent_error >= alone_error:
         return f", but even silence leaves {'no' if silent_error >= alone_error else 'little'} gain"
-    if WORSE_THAN_ALONE_RATIO * error >= alone_error:
-        return f", and left {'no' if error >= alone_error else 'little'} gain"
-    return ""
+    return f", and left {'no' if error >= alone_error else 'little'} gain"
 
 
 def _describe_guarantee(threat: Threat, defender: str) -> str:

@@ -139,3 +139,20 @@ def test_a_summary_of_few_rows_keeps_nothing_of_the_true_model(rows):
     planned.settle()
     (sealed,) = planned.algorithm.session.first_summaries[0]
     np.testing.assert_allclose(sealed.linear, 2 * sealed.curvature.sum(axis=1))
+
+
+def test_a_sealed_lie_is_not_called_rejected():
+    settings = {"data": "exam", "tasks": "0-9", "test": 0.8, "byzantine": [0, 1], "attack": "sign-flip"}
+    defence = dmtl.simulate("random-regular:d=6", algorithm=RECORDS, **settings).defence
+    assert (defence.verdict, defence.ranks[0].weight, defence.ranks[1].weight) == ("bounded", 0, 0)
+    assert "was rejected" not in defence.sentence
+
+
+def test_a_site_below_its_min_count_shows_no_model_to_an_attacker(tmp_path, monkeypatch):
+    for site, rows in enumerate([40, 40, 40, 40, 8]):
+        table = np.random.default_rng(site).normal(size=(rows, 2)).cumsum(axis=1)
+        np.savetxt(tmp_path / f"site{site}.csv", table, delimiter=",", header="x,y", comments="")
+    heard = set()
+    monkeypatch.setattr(false_models, "_call_attack", lambda plan, rank, attack, models, size: heard.update(models))
+    plan(PENALTY, data=f"file:{tmp_path},target=y,min_count=10", ranks=5, byzantine=[0], attack="alie").settle()
+    assert heard == {0, 1, 2, 3}
