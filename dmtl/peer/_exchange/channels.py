@@ -33,6 +33,7 @@ from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Algorithm, Block, Exchange, Inbox, Mat, Outbox, ProtocolAttack, Vec, View
 from dmtl.peer._exchange.backend import Connection, Wire
+from dmtl.peer._exchange.dropped import DroppedNeighbours
 from dmtl.peer._exchange.handshake import CHUNK_LENGTH, ActiveEdges
 from dmtl.peer._exchange.records import MessageStatistics, compute_squared_distances
 from dmtl.peer._exchange.states import flatten_state, restore_state
@@ -145,6 +146,7 @@ class TensorChannel:
         """The state of the node. It is None before the first round, and on a rank that streams."""
         self.statistics = MessageStatistics.make_initial(self.view)
         self.uses_site_weights = True
+        self._dropped = DroppedNeighbours(view, plan.byzantine)
         self._wire = cast(Wire, connection.wire)
         self._asynchronous_exchange = cast(Exchange, connection.wire)
         self._loop = loop
@@ -182,7 +184,16 @@ class TensorChannel:
         """Replace the f vectors behind ``access`` by their screened averages; ``edges`` is None if asynchronous."""
         if self.can_stream and edges:
             self.stream(tensors, access, edges)
-            return
+        else:
+            self._average_whole_vectors(tensors, access, edges)
+        if not self.node.screen.linear:
+            self._dropped.record(self.statistics)
+
+    @property
+    def _needs_distances(self) -> bool:
+        return self._loop.has_new_metrics or self._dropped.needs_distances
+
+    def _average_whole_vectors(self, tensors: TensorView, access: ChunkAccess, edges: ActiveEdges | None) -> None:
         send_buffer = np.empty(self.node.message_shape, self.node.dtype) if self.node.channel else self._mailbox.sent
         chunks = split_into_chunks(send_buffer.shape[1])
         for offset, length in chunks:
@@ -219,13 +230,13 @@ class TensorChannel:
         # The screen may overwrite the messages, unless an attack or a method with a state reads them again.
         is_single_average = isinstance(method_state, State) and len(method_state.vectors) == 1
         can_overwrite_messages = is_single_average and not (node.attack or node.channel)
-        statistics = MessageStatistics.from_inbox(inbox, self._loop.has_new_metrics) if can_overwrite_messages else None
+        statistics = MessageStatistics.from_inbox(inbox, self._needs_distances) if can_overwrite_messages else None
         with donate_rows(self._mailbox_memory) if can_overwrite_messages and edges else nullcontext():
             state = node.step(state, inbox)
         self.state = state
         self.view = self.view._replace(round=state.view.round, trust=state.view.trust)
         trust = node.algorithm.metrics(state.model, state.view).get("trust", state.view.trust)
-        statistics = statistics or MessageStatistics.from_inbox(state.inbox, self._loop.has_new_metrics)
+        statistics = statistics or MessageStatistics.from_inbox(state.inbox, self._needs_distances)
         self.statistics = statistics._replace(trust=trust, status=state.status)
         return state.model
 
@@ -270,7 +281,7 @@ class TensorChannel:
         """
         self._loop.tensors = tensors
         f, d = self.node.message_shape
-        distance_squares = np.zeros(len(self.view.sources)) if self._loop.has_new_metrics else None
+        distance_squares = np.zeros(len(self.view.sources)) if self._needs_distances else None
         chunk_statistics: list[tuple[float, MessageStatistics]] = []
         for index, window in enumerate(self._windows):
             messages = []
