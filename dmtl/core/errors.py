@@ -18,6 +18,7 @@ from collections.abc import Iterable
 from typing import Any
 
 __all__ = [
+    "STEP_SIZE_ADVICE",
     "CompatibilityError",
     "ConfigError",
     "DivergedError",
@@ -29,6 +30,8 @@ __all__ = [
     "make_unknown_name_error",
     "rename_diverged_method",
 ]
+
+STEP_SIZE_ADVICE = "Lower the step size, or scale the features."
 
 
 class DmtlError(Exception):
@@ -124,8 +127,7 @@ def make_divergence_error(algorithm: Any, rank: int, round: int, fault: str) -> 
     while type(algorithm).__module__.startswith("dmtl.") and hasattr(algorithm, "inner"):
         algorithm = algorithm.inner
     error = DivergedError(
-        f"rank {rank} diverged in round {round}: {algorithm} made a model {fault}. "
-        "Lower the step size, or scale the features."
+        f"rank {rank} diverged in round {round}: {algorithm} made a model {fault}. {STEP_SIZE_ADVICE}"
     )
     error._method = str(algorithm)
     return error

@@ -10,13 +10,14 @@ import msgspec
 from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.wrappers.until import SETTLED
 from dmtl.core._needs import Sharing
+from dmtl.core.types import Method
 from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._planner.strength import ADAPTIVE_LOSSES
 from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment.config import Planning
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_capped, is_screened_variant
 from dmtl.experiment.registry import BUILTIN, find_component
-from dmtl.experiment.termination import SCORES, STEADY, is_gap_criterion
+from dmtl.experiment.termination import SCORES, STEADY, has_active_attack, is_gap_criterion
 from dmtl.formats.settings import detect_format
 from dmtl.formats.table import FIRST_FORMAT_WITH_PLANNING
 from dmtl.legacy._unrecorded_plans import can_stored_run_personalise
@@ -25,6 +26,7 @@ from dmtl.results.baseline import LINEAR_LOSSES, is_learning_alone
 __all__ = [
     "OBSTACLES_TO_TUNING",
     "advise_if_worse_than_alone",
+    "advise_on_growth",
     "advise_on_neural_network",
     "advise_on_one_model",
     "advise_on_strength",
@@ -55,6 +57,30 @@ def advise_if_worse_than_alone(
     if "--algorithm auto" not in advice:
         advice = f"{advice} For the best models, try --algorithm auto.".lstrip()
     return advice if is_attacked else f"{advice} If no summary may leave a site, try --algorithm empirical-bayes."
+
+
+def advise_on_growth(config: Mapping[str, Any], outnumbered: str = "") -> str:
+    """Return the advice for losses that grow under attack or behind a user's screen, and otherwise an empty string.
+
+    ``outnumbered`` is the sentence on the ranks that have more attackers than their screen withstands.
+    """
+    screens = [spec.get("name") for spec in config.get("screen") or [{"name": "average"}]]
+    if any(name not in BUILTIN["screen"] and name not in BUILTIN["pre-screen"] for name in screens) and not outnumbered:
+        suspect = "Your screen, or an attack that passes it," if has_active_attack(config) else "Your screen"
+        return f"{suspect} may be the cause. Compare a run with --screen median."
+    if not has_active_attack(config):
+        return ""
+    name = config.get("algorithm", {}).get("name")
+    method = find_component("algorithm", name) if name in BUILTIN["algorithm"] else Method
+    has_defence = method.self_contained or is_screened_variant(config.get("algorithm", {}))
+    is_auto_futile = has_defence or _read_planning(config).auto_defence or screens == [method._preferred_screen]
+    remedy = "Give the ranks more neighbours."
+    if not is_auto_futile:
+        remedy = _advise_on_method(config, is_attacked=True, is_screened=False)
+        if screens != ["average"]:
+            remedy = f"{remedy.removesuffix('.')}, or give the ranks more neighbours."
+    cause = "The attack is the likely cause, unless a run without Byzantine ranks does the same."
+    return " ".join(filter(None, (cause, outnumbered, remedy)))
 
 
 def advise_on_strength(config: Mapping[str, Any], lacks_screen: bool = False) -> str:

@@ -3,28 +3,36 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import Any
 
-from dmtl.core.errors import DivergedError, rename_diverged_method
+import msgspec
+
+from dmtl.core.errors import STEP_SIZE_ADVICE, DivergedError, rename_diverged_method
+from dmtl.experiment._checked_run import Plan
+from dmtl.experiment._defence.screen_checks import describe_outnumbered
 from dmtl.experiment._privacy_budget import has_epsilon
 from dmtl.experiment.registry import BUILTIN
+from dmtl.results._advice import advise_on_growth
 
 __all__ = ["reword_divergence"]
 
 _FIRST_NUMBER = re.compile(r"(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?")
 
 
-def reword_divergence(error: DivergedError, method: Mapping[str, Any]) -> None:
-    """Let the error name a built-in method by its spec, and suggest a tenth of its step size.
+def reword_divergence(error: DivergedError, plan: Plan) -> None:
+    """Let the error name a built-in method by its spec, and the likely cause or else a tenth of its step size.
 
     A node knows only the object into which the method was bound and wrapped.
     """
+    outnumbered = describe_outnumbered(plan.method, plan.screen, plan.topology, plan.byzantine)
+    cause = advise_on_growth(msgspec.to_builtins(plan.config), outnumbered)
+    if cause:
+        error.args = (str(error).replace(STEP_SIZE_ADVICE, cause),)
+    method = plan.config.algorithm
     name = method["name"]
     if name not in BUILTIN["algorithm"]:
         return
     advice = ""
-    if step_size := method.get("step_size"):
+    if not cause and (step_size := method.get("step_size")):
         smaller_step = _FIRST_NUMBER.sub(lambda match: f"{float(match[0]) / 10:.3g}", str(step_size), 1)
         advice = f"Try '{name}:step_size={smaller_step}'."
         if has_epsilon(method):

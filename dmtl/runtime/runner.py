@@ -179,7 +179,7 @@ class Runner:
         if isinstance(error, DivergedError):
             from dmtl.runtime._divergence import reword_divergence
 
-            reword_divergence(error, self.plan.config.algorithm)
+            reword_divergence(error, self.plan)
         try:
             self._stack.__exit__(kind, error, trace)
         finally:  # The files are closed first, because the backend may end this process.

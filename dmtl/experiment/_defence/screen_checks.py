@@ -21,7 +21,7 @@ from dmtl.core.task import (
     Task,
 )
 from dmtl.core.types import Algorithm, Method, Needs, Screen
-from dmtl.experiment._defence.bounds import is_sure_to_personalise
+from dmtl.experiment._defence.bounds import count_byzantine_neighbours, is_sure_to_personalise
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import DEFENDED_RELATIVES
 from dmtl.experiment.specs import describe_screen, make_from_spec, make_screen
@@ -33,6 +33,7 @@ from dmtl.screens.piped import Piped
 __all__ = [
     "BEYOND_GUARANTEE",
     "check_screen",
+    "describe_outnumbered",
     "describe_shortfalls",
     "has_model_sized_messages",
     "list_data_objections",
@@ -86,7 +87,8 @@ def describe_shortfalls(
         if can_add_edges:
             # With too few neighbours a screen does not run at all, so that edges switch the defence on.
             return Change.DEFENCE if rank == short_rank else Change.GRAPH, f"Add edges{suffix}"
-        return Change.DEFENCE, "" if is_auto else "Try --screen auto."
+        # A method that bounds an attack with any screen gains no guarantee from another one.
+        return Change.DEFENCE, "" if is_auto or method._declare_bound() else "Try --screen auto."
 
     short_rank = next((rank for rank, sources in sources_by_rank.items() if len(sources) < min_neighbours), None)
     if short_rank is not None:
@@ -114,10 +116,19 @@ def describe_shortfalls(
             can_raise = is_budget_too_low and _allows_budget(screen, budget_name, attacker_count, min_degree)
             yield add_remedy(
                 f"{screen_label} withstands {capacity} Byzantine of {len(sources)} neighbours, and rank {rank} has "
-                f"{attacker_count}.",
+                f"{attacker_count}. {describe_outnumbered(method, screen, topology, byzantine)}",
                 *advise(rank, f"Raise {budget_name}" if can_raise else "", "; 'dmtl check' shows all ranks."),
             )
             return
+
+
+def describe_outnumbered(method: Method, screen: Screen, topology: Topology, byzantine: Collection[int]) -> str:
+    """Return a sentence that counts the ranks with more attackers than their screen withstands, if there are any."""
+    if screen.linear or method.needs & (Needs.EDGEWISE | Needs.UNSCREENED) or not _has_declared_capacity(screen):
+        return ""
+    attacker_counts = count_byzantine_neighbours(topology, byzantine)
+    total = sum(count > screen.capacity(len(topology.sources(rank))) for rank, count in attacker_counts.items())
+    return f"Attackers are too many at {total:,} of {topology.size - len(byzantine):,} honest ranks." if total else ""
 
 
 def _allows_budget(screen: Screen, budget_name: str, budget: int, degree: int) -> bool:

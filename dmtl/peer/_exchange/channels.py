@@ -27,7 +27,7 @@ from numpy.typing import NDArray
 
 from dmtl.attacks.omniscient import walk_attacks
 from dmtl.core._donation import donate_rows
-from dmtl.core.errors import DivergedError
+from dmtl.core.errors import STEP_SIZE_ADVICE, DivergedError
 from dmtl.core.mailbox import Mailbox, list_silent_rows, make_inbox
 from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node, NodeState
@@ -332,7 +332,7 @@ class TensorChannel:
         ):
             raise DivergedError(
                 f"rank {self.view.rank} diverged in round {self.view.round}: the training loop made a model that is "
-                f"not finite. Lower the step size, or scale the features."
+                f"not finite. {STEP_SIZE_ADVICE}"
             )
         if means[0] is not output_buffer:
             access.write(means, offset)

@@ -22,6 +22,7 @@ from dmtl.experiment._privacy_budget import describe_budget, has_epsilon
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.experiment.termination import advise_on_rounds, describe_change, find_trend, has_active_attack, measure_change
+from dmtl.results._advice import advise_on_growth
 from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._following import describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
@@ -249,9 +250,10 @@ def describe_loss_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, 
     first_loss, last_loss = (sum(column) / len(losses) for column in zip(*losses, strict=True))
     if not 0 < _MAX_LOSS_RATIO * first_loss < last_loss:
         return ""
+    advice = advise_on_growth(config) or "Lower the step size, the momentum or the strength."
     return (
         f"the mean training loss rose from {first_loss:.3g} to {last_loss:.3g}, so the models are worse than "
-        f"untrained ones. Lower the step size, the momentum or the strength; against an attack give a --screen."
+        f"untrained ones. {advice}"
     )
 
 
