@@ -77,8 +77,7 @@ class Learner:
         task = self._build_task(np.zeros((1, self.n_features_in_)))
         self._state = _METHOD.init(np.zeros(task.dim), task, None)  # type: ignore[arg-type]
         self._online = Online.start()
-        self._forecast_rounds: dict[int, int] = {}
-        """The round of each prediction that awaits its target, by the hash of its last row."""
+        self._forecast_rounds: dict[int, int] = {}  # The keys are hashes of the last rows of unanswered predictions.
         self._warnings: set[str] = set()
         self._shared = _SharedModel(scheduler, self)
 

@@ -74,12 +74,12 @@ def advise_on_growth(config: Mapping[str, Any], outnumbered: str = "") -> str:
     method = find_component("algorithm", name) if name in BUILTIN["algorithm"] else Method
     has_defence = method.self_contained or is_screened_variant(config.get("algorithm", {}))
     is_auto_futile = has_defence or _read_planning(config).auto_defence or screens == [method._preferred_screen]
-    remedy = "Give the ranks more neighbours."
+    remedy = "Give the ranks more honest neighbours."
     if not is_auto_futile:
         remedy = _advise_on_method(config, is_attacked=True, is_screened=False)
         if screens != ["average"]:
-            remedy = f"{remedy.removesuffix('.')}, or give the ranks more neighbours."
-    cause = "The attack is the likely cause, unless a run without Byzantine ranks does the same."
+            remedy = f"{remedy.removesuffix('.')}, or give the ranks more honest neighbours."
+    cause = "The attack is the cause, unless a run without Byzantine ranks does the same."
     return " ".join(filter(None, (cause, outnumbered, remedy)))
 
 

@@ -141,6 +141,7 @@ def test_a_summary_of_few_rows_keeps_nothing_of_the_true_model(rows):
     np.testing.assert_allclose(sealed.linear, 2 * sealed.curvature.sum(axis=1))
 
 
+@pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
 def test_a_sealed_lie_is_not_called_rejected():
     settings = {"data": "exam", "tasks": "0-9", "test": 0.8, "byzantine": [0, 1], "attack": "sign-flip"}
     defence = dmtl.simulate("random-regular:d=6", algorithm=RECORDS, **settings).defence

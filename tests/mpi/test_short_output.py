@@ -58,7 +58,8 @@ def test_a_quiet_run_and_the_report_name_missing_and_isolated_tasks(shared_job, 
 def test_a_cut_keeps_the_warning_of_the_guarantee_and_leaves_its_details_to_check_and_report(tmp_path):
     options = f"{CUT_RING} --algorithm laplacian --screen median --rounds 30".split()
     assert "beyond the guarantee: the Byzantine ranks cut" in dmtl("run", *options, "--out", str(tmp_path)).stderr
-    assert "rank 5 has 2. Add edges" in " ".join(dmtl("check", *options).stdout.split())
+    checked = " ".join(dmtl("check", *options).stdout.split())
+    assert re.search(r"rank 5 has 2. Attackers are too many at \d of \d honest ranks. Add edges", checked)
     assert "task 6 learnt alone" in " ".join(dmtl("report", str(tmp_path)).stdout.split())
 
 

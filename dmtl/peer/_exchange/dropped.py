@@ -28,8 +28,7 @@ class DroppedNeighbours:
         self._view = view
         self._is_watched = np.array([not (rank in byzantine or view.rank in byzantine) for rank in view.sources], bool)
         self._counts = np.zeros(len(view.sources), int)
-        self.needs_distances = False
-        """Whether the next statistics must have distances, which cost a pass over all messages."""
+        self.needs_distances = False  # They cost a pass over all messages, so they are measured only on demand.
 
     def record(self, statistics: MessageStatistics) -> None:
         """Count the messages that an exchange has dropped, and warn at most once."""

@@ -128,9 +128,7 @@ class ExchangeScheduler:
         if group.key not in self.channels:
             assert self.connection is not None
             if self.channels and not self.is_synchronous:
-                raise CompatibilityError(
-                    "with transport='async' a loop exchanges one group of tensors, or has one learner. Use 'sync'."
-                )
+                raise CompatibilityError("transport='async' allows one learner or one group of tensors. Use 'sync'.")
             self.loop.tensors = group.view
             channel = TensorChannel(
                 self.connection, self.loop, vectors, group.dtype, half_precision, algorithm, self._weight_limit
