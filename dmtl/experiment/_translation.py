@@ -60,6 +60,6 @@ def _translate_group(group: Mapping[str, Any]) -> dict[str, Any]:
     if attack and "poison" not in faults and attack["name"] not in BUILTIN["attack"]:
         poison = translate_alias("poison", attack)
         if poison["name"] in BUILTIN["poison"] and attack["name"] not in list_component_names("attack"):
-            sentence = f"{attack['name']!r} runs as the poison {poison['name']!r}, which acts on rows that dmtl reads."
+            sentence = f"{attack['name']!r} runs as the poison {poison['name']!r}: it acts on the rows that dmtl reads."
             return {**group, "attack": None, "poison": Explained(dict(poison), sentence)}
     return {**group, **faults}

@@ -56,7 +56,7 @@ AFFECTED_RUNS = [
     ("few distinct rows", 14, {"algorithm": "auto:summaries=false"}),
     ("gross misfit", 14, {"algorithm": "auto"}),
     ("level of its targets", 14, {"algorithm": "auto", "stream": 1}),
-    ("pass for noise", 14, {"algorithm": "mixed-model"}),
+    ("its recent targets", 15, {"algorithm": "auto", "stream": 1}),
 ]
 """Words of a correction, the last format that it affects, and the settings of an affected run."""
 

@@ -39,7 +39,7 @@ def plan(**settings):
         (False, 1, 1.0, 0.9, "stopped", "but even silence leaves no gain"),
         (False, 1, 0.98, 2.0, "bounded", "no more harm than silence"),
         (False, 1, 0.98, None, "bounded", "no more harm than silence"),
-        (False, 1, 0.98, 1.01, "bounded", "but even silence leaves little gain"),
+        (False, 1, 1.02, 1.01, "bounded", "but even silence leaves little gain"),
         (False, 1, 0.9, 1.01, "bounded", "no more harm than silence"),
         (False, 1, 1.05, 2.0, "bounded", "by 5 %"),
         (False, 1, 1.05, 1.06, "bounded", "and left little gain"),

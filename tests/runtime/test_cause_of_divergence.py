@@ -28,7 +28,10 @@ class Amplify(dmtl.Attack):
 @pytest.mark.parametrize(
     ("settings", "advice"),
     [
-        ({"screen": "median", "byzantine": [0, 2], "attack": Amplify()}, "at 1 of 4 honest ranks. .* honest neighbours"),
+        (
+            {"screen": "median", "byzantine": [0, 2], "attack": Amplify()},
+            "at 1 of 4 honest ranks. .* honest neighbours",
+        ),
         ({"byzantine": [0], "attack": Amplify()}, r"The attack .* Try --screen auto\.$"),
         ({"screen": Inflating()}, "Your screen may"),
         ({"byzantine": [0], "attack": "silent", "algorithm": "diffusion:step_size=9"}, "Lower the step size"),
