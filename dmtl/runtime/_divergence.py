@@ -24,7 +24,7 @@ def reword_divergence(error: DivergedError, plan: Plan) -> None:
     A node knows only the object into which the method was bound and wrapped.
     """
     outnumbered = describe_outnumbered(plan.method, plan.screen, plan.topology, plan.byzantine)
-    if cause := advise_on_growth(msgspec.to_builtins(plan.config), outnumbered):
+    if cause := advise_on_growth(msgspec.to_builtins(plan.config, enc_hook=repr), outnumbered):
         error.args = (str(error).replace(STEP_SIZE_ADVICE, cause),)
     method = plan.config.algorithm
     name = method["name"]

@@ -26,6 +26,8 @@ from pathlib import Path
 from signal import Signals
 from typing import Any, Self
 
+import msgspec
+
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.algorithms.coupled._privacy import draw_noise_from
 from dmtl.core._activity import name_activity
@@ -446,12 +448,10 @@ class Runner:
                 self.files.folder, plan.topology.size, plan.byzantine, plan.last_third, is_minimising_loss(plan)
             )
         elif is_minimising_loss(plan):
-            keys = ("algorithm", "stream", "start_from", "rounds", "personalise", "stop", "tune")
-            settings = {key: getattr(plan.config, key) for key in keys} | {"byzantine": plan.byzantine}
             is_complete = outcome.round == plan.config.rounds
             losses = (self._first_losses, self._earlier_losses, self._last_losses)
             ending = judge_losses(
-                settings,
+                msgspec.to_builtins(plan.config, enc_hook=repr),
                 *losses,
                 is_complete and bool(plan.last_third),
                 is_complete * self._earlier_round,
