@@ -16,7 +16,8 @@ kinds of columns:
 
 The limit follows the first kind much further than the others. A column with a long tail towards larger counts never
 qualifies. Such a column is usually a size, whose slope can be highly significant although the counts are merely
-proportional to it.
+proportional to it. A few rows can hide the tail, but still show that the values pile up at the other end, as days of
+illness do at 0.
 
 The limit depends on the model and on the task's own rows alone, and training does not use it. The limit is saved in the
 model's file, so its numbers are rounded and reveal no row's exact values.
@@ -46,6 +47,8 @@ _EVEN_REACH = 10.0
 _OTHER_REACH = 4.0
 """The number of standard deviations over which the limit rises along a constant column or a significant slope."""
 _MAX_SKEWNESS = 0.6
+_MAX_PILE = 0.15
+"""The share of the rows by which the first value of a trend may be more frequent than an average value."""
 _MIN_ROWS = 20
 """Significant slopes count only with at least this many rows, because fewer often hide the long tail of a column."""
 _SIGNIFICANCE = 0.001
@@ -141,7 +144,16 @@ def _choose_reaches(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Vec:
     skewness = np.sign(slopes) * np.mean(z_scores**3, axis=0)
     is_even = np.array([_is_evenly_spaced(column) for column in x.T], np.bool_)
     is_significant = _test_slopes(train, z_scores, slopes * deviations, log_rates)
-    return np.select([skewness >= _MAX_SKEWNESS, is_even, is_significant], [0.0, _EVEN_REACH, _OTHER_REACH])
+    has_pile = np.array([_has_pile(column) for column in (np.sign(slopes) * x).T], np.bool_)
+    return np.select(
+        [(skewness >= _MAX_SKEWNESS) | has_pile, is_even, is_significant], [0.0, _EVEN_REACH, _OTHER_REACH]
+    )
+
+
+def _has_pile(column: Vec) -> bool:
+    """Return whether the smallest value of a column is far more frequent than the others."""
+    counts = np.unique(column, return_counts=True)[1]
+    return bool(counts[0] - counts.mean() > _MAX_PILE * len(column))
 
 
 def _is_evenly_spaced(column: Vec) -> bool:

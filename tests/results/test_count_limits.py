@@ -142,6 +142,15 @@ def test_the_limit_does_not_hide_that_a_model_has_diverged():
         assert not task.evaluate(np.array([0.0, np.inf]))["test_rmse"] < 1e6
 
 
+@pytest.mark.parametrize("sign", [1, -1])
+@pytest.mark.parametrize(("zeros", "is_followed"), [(2, True), (8, False)])
+def test_the_limit_does_not_follow_a_column_that_piles_up_at_low_counts(zeros, is_followed, sign):
+    days = np.r_[np.zeros(zeros), np.repeat(np.arange(1, 10), 2)]
+    x = sign * days[:, None]
+    task = Poisson().build(make_data(x, np.round(np.exp(0.3 * days)), sign * np.array([[25.0]])))
+    assert (task.predictions(task.solution)[0] > 3 * task.parts.train.y.max()) == is_followed
+
+
 def test_the_limit_does_not_follow_a_symmetric_size():
     rng = np.random.default_rng(0)
     x = rng.uniform(0, 3, (60, 1))
