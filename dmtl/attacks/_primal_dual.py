@@ -104,7 +104,7 @@ class Pull(_Aimed):
         if not memory.rows.size:  # The direction is the same in every round.
             memory = TargetVectors(_damp_strong_directions(draws[0], cast(Likelihood, task))[None])
         mean_change = self._scale_to_trust(memory.rows[0], outbox[0], task)
-        saves_work = getattr(self.method._unwrap(), "hedged", False) and not self.erases_directions
+        saves_work = self.method._limits_work(len(view.sources)) and not self.erases_directions
         for row, source in targets:
             message = messages[source].copy()
             fold_vectors = self._split_folds(message, task)

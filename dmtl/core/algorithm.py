@@ -138,6 +138,14 @@ class Algorithm(Method, Generic[S]):
         """
         return 1, task.dim
 
+    def _limits_work(self, neighbours: int) -> bool:
+        """Return whether a rank with this number of neighbours weakens one that keeps pushing."""
+        return False
+
+    def _count_spared_vectors(self, rank: int, task: Task) -> int:
+        """Return the number of vectors of a message that hold the rank's sealed lie, which its attack must spare."""
+        return 0
+
     def _message_folds(self) -> int:
         """Return the number of cross-validation folds in a message laid out as in 'empirical-bayes', or else 0."""
         return 0

@@ -105,11 +105,11 @@ class NodeFactory:
         attack = self.byzantine.get(rank) if shape[0] else None  # Without messages there is nothing to attack.
         if attack:
             attack = bind_knowledge(attack, self._make_knowledge(rank))
-        if attack and is_instance_of(self.algorithm, "dmtl.algorithms._empirical_bayes.sealed:Sealed"):
+        spared_count = self.algorithm._count_spared_vectors(rank, task) if isinstance(self.algorithm, Algorithm) else 0
+        if attack and spared_count:
             from dmtl.attacks._records import SparingRecords  # Other runs need not load it.
 
-            spared_count = cast(Any, self.algorithm).count_spared_vectors(rank, task)
-            attack = SparingRecords(attack, spared_count) if spared_count else attack
+            attack = SparingRecords(attack, spared_count)
         channel = self._make_channel(view, shape, method.consensus and not self.screen.anchored)
         if channel and channel.compressor and self.config.own_vector == "copy":
             is_damped = method.consensus and find_builtin_method(self.method) not in _UNDAMPED_METHODS

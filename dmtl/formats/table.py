@@ -52,6 +52,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_STATED_TARGETS",
     "FIRST_FORMAT_WITH_STREAM_LEVELS",
     "FIRST_FORMAT_WITH_SUMMARIES",
+    "FIRST_FORMAT_WITH_SUPPORTED_FORCES",
     "FIRST_FORMAT_WITH_TASK_DIGESTS",
     "FIRST_FORMAT_WITH_TRUST",
     "FIRST_FORMAT_WITH_TRUTH_WORDS",
@@ -164,6 +165,8 @@ FIRST_FORMAT_WITH_ANY_NETWORK = 14
 """Before this format, 'auto' chose the mixed model only for synchronous rounds on a fixed, undirected graph."""
 FIRST_FORMAT_WITH_LIMITED_WORK = 15
 """Before this format, 'empirical-bayes' limited neither a neighbour's work nor the stretching of a sealed direction."""
+FIRST_FORMAT_WITH_SUPPORTED_FORCES = 16
+"""Before this format, 'empirical-bayes' also limited the work of forces that a rank's rows support."""
 FIRST_FORMAT_WITH_WEIGHED_NOISE = 15
 """Before this format, the mixed model took a gross misfit for noise."""
 FIRST_FORMAT_WITH_STREAM_LEVELS = 15

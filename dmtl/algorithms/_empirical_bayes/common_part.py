@@ -12,8 +12,9 @@ biases nothing, and no rank has to trust another's metric.
 
 Honest duals reach their bound too, and where rows resist little, a bounded force moves the common part without end.
 So a rank also counts each neighbour's work, which is its force times the distance that the common part has moved along
-it. An honest neighbour stops pushing where its rows are fitted, whereas an attacker needs more work for more harm. The
-work counts the steps of all folds, so through these weights a rank's rows can affect its held-out fold.
+it. An honest neighbour stops pushing where its rows are fitted, whereas an attacker needs more work for more harm. But
+a large site among small ones also does most of the work, so a force keeps its weight while the rank's own rows support
+it. Through these weights a rank's rows can affect its held-out fold.
 
 The common part has F copies, the folds, and each rank withholds its data from one of them. A spectrum is the
 eigendecomposition of a rank's Hessian, and a vote is the set of hyperparameters that a rank proposes. Shapes count k
@@ -27,13 +28,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._empirical_bayes.numbers import ROUNDING, exp, log, maximum
+from dmtl.algorithms._empirical_bayes.numbers import ROUNDING, compute_lower_median, exp, log, maximum
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum
 from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
 from dmtl.core._batched.values import number
 from dmtl.core.types import Block, Mask, Mat, Vec
 
 __all__ = [
+    "MIN_COMPARED_NEIGHBOURS",
     "Frame",
     "add_information",
     "add_work",
@@ -41,6 +43,7 @@ __all__ = [
     "compute_squared_distances",
     "compute_trust",
     "compute_work_weights",
+    "mark_supported_forces",
     "update_duals",
 ]
 
@@ -54,6 +57,8 @@ DUAL_DECAY = 0.1
 """The share by which a dual decays in each round, so that the effects of lost messages and dead neighbours fade."""
 MAX_EXTRA_WORK = 0.12
 """The work beyond the neighbours' median that does not weaken a force, in squared typical gradients."""
+MIN_COMPARED_NEIGHBOURS = 3
+"""The fewest neighbours whose work is limited. Of two, an attacker that brakes would oust the honest one."""
 DIRECTION_WORK_SHARE = 0.2
 """The weight of the work on a direction beside that on the mean. Honest ranks keep turning the directions."""
 OWN_CURVATURE = 0.25
@@ -151,12 +156,24 @@ def compute_work_weights(work: Block, is_accepted: Mask) -> Vec:
     """
     fold_work = work[..., 0] + DIRECTION_WORK_SHARE * work[..., 1:].sum(axis=2)
     neighbour_work = np.sqrt(np.square(fold_work).mean(axis=1))  # A plain mean would hide a push on a single fold.
-    accepted_work = np.sort(neighbour_work[is_accepted])
-    if len(accepted_work) < 3:  # Of two neighbours, an attacker that brakes would oust the honest one.
+    accepted_work = neighbour_work[is_accepted]
+    if len(accepted_work) < MIN_COMPARED_NEIGHBOURS:
         return np.ones(len(work))
-    limit = accepted_work[(len(accepted_work) - 1) // 2] + MAX_EXTRA_WORK
+    limit = compute_lower_median(accepted_work) + MAX_EXTRA_WORK
     weights: Vec = (limit / np.maximum(neighbour_work, limit)) ** 4
     return weights
+
+
+def mark_supported_forces(duals: Block, common_part: Block, fold: int, frame: Frame) -> Mask:
+    """Return a mask (k,) of the forces that improve the fit of the rank's rows in their held-out ``fold``.
+
+    None counts once these rows find the mean long enough, because an attacker can feign support by returning the rank's
+    own gradient.
+    """
+    mean = common_part[fold][0]
+    gradient = mean * frame.curvature - frame.pull
+    is_supported: Mask = (np.vecdot(duals[:, :, 0], gradient).T[fold] > 0) & (np.vecdot(mean, gradient) < 0)
+    return is_supported
 
 
 def update_duals(duals: Block, differences: Block, trust: Vec, common_part: Block, frame: Frame) -> Block:

@@ -64,7 +64,7 @@ def limit_quiet_share(log_local_var: float, log_typical_var: float, rows: int) -
 
 
 def choose_posterior_share(
-    task: Likelihood, local_model: Vec, posterior_model: Vec, noise_var: float, saved_dof: float
+    task: Likelihood, local_model: Vec, local_misfit: float, posterior_model: Vec, noise_var: float, saved_dof: float
 ) -> float:
     """Return the share s in [0, 1] of the posterior that minimises misfit / noise - s (saved_dof + log odds).
 
@@ -72,7 +72,6 @@ def choose_posterior_share(
     posterior's, and the log odds are ``POSTERIOR_LOG_ODDS``. The misfit, or negative log-likelihood, is interpolated by
     a parabola, which is exact for least squares.
     """
-    local_misfit = task.misfit(local_model)
     midpoint_misfit = task.misfit((local_model + posterior_model) / 2)
     posterior_misfit = task.misfit(posterior_model)
     curvature = maximum(4 * (local_misfit - 2 * midpoint_misfit + posterior_misfit), ROUNDING * noise_var + TINY)

@@ -16,6 +16,7 @@ import numpy as np
 from dmtl._mixed.screen import TINY
 from dmtl.algorithms._alone import MAX_FEATURES
 from dmtl.algorithms._empirical_bayes.common_part import (
+    MIN_COMPARED_NEIGHBOURS,
     Frame,
     add_information,
     add_work,
@@ -23,10 +24,11 @@ from dmtl.algorithms._empirical_bayes.common_part import (
     compute_squared_distances,
     compute_trust,
     compute_work_weights,
+    mark_supported_forces,
     update_duals,
 )
 from dmtl.algorithms._empirical_bayes.hedging import choose_posterior_share, count_dof, fit_baseline, limit_quiet_share
-from dmtl.algorithms._empirical_bayes.numbers import ROUNDING, exp, log, maximum
+from dmtl.algorithms._empirical_bayes.numbers import ROUNDING, compute_lower_median, exp, log, maximum
 from dmtl.algorithms._empirical_bayes.posterior import (
     Posterior,
     average_posteriors,
@@ -121,7 +123,7 @@ class EmpiricalBayes(Algorithm[State]):
     of a typical task's gradient, times 1.2 and the trust in that neighbour; then a proximal step on the rank's
     likelihood, with the force mean_l y_kl. A screen of its own lowers the trust in remote messages, and one that is
     given multiplies it. A neighbour's work is its force times the distance that w has moved along it. Its force is
-    weakened while that work clearly exceeds the median of the neighbours.
+    weakened while that work clearly exceeds the median of the neighbours, unless the rank's own rows pull the same way.
     The common part has F copies, and rank k adds its rows to all but copy k mod F. So it can evaluate that copy on its
     rows as if they were held out. Every five rounds it averages the posterior means of 45 priors around the agreed one,
     by their evidence. Its model starts as that of local:best=true, and moves towards this average as far as both the
@@ -196,6 +198,9 @@ class EmpiricalBayes(Algorithm[State]):
 
     def _message_folds(self) -> int:
         return self.folds
+
+    def _limits_work(self, neighbours: int) -> bool:
+        return self.hedged and neighbours >= MIN_COMPARED_NEIGHBOURS
 
     def message_votes(self, task: Task) -> int:
         """Return the number of vectors of a message that the eight votes occupy."""
@@ -376,7 +381,7 @@ def _begin_first_stage(state: State, differences: Block, agreed_vote: Vec, task:
     """
     hyper = Hyperparameters(*agreed_vote)
     slope_count = task.dim - task.intercepts
-    intercept_var = _compute_lower_median(np.square(differences[:, 0, 0, slope_count:]).sum(axis=1)) / max(
+    intercept_var = compute_lower_median(np.square(differences[:, 0, 0, slope_count:]).sum(axis=1)) / max(
         task.intercepts, 1
     )
     if hyper.log_noise_var == ABSTAIN:  # No rank nearby has two different targets.
@@ -391,11 +396,6 @@ def _begin_first_stage(state: State, differences: Block, agreed_vote: Vec, task:
     weights_length = np.sqrt(slope_count * exp(hyper.log_weight_var + hyper.log_noise_var))
     common_part[:, 1:, :slope_count] = np.linalg.qr(draws).Q.T * INITIAL_DIRECTION_LENGTH * weights_length
     return state._replace(round=1, vote=state.relation, common=common_part, ahead=common_part.astype(state.x.dtype))
-
-
-def _compute_lower_median(values: Vec) -> float:
-    """Return the lower median, so that of two neighbours the nearer one counts."""
-    return number(np.sort(values)[(len(values) - 1) // 2]) if len(values) else 0.0
 
 
 def _compute_upper_median(values: Vec) -> float:
@@ -449,7 +449,7 @@ def _update_common_part(
     common_in_frame = extended_part[:, :-1]
     differences_in_frame = _map_edges(differences, lambda edges: _to_frame(state, differences[edges]))
     squared_distances = compute_squared_distances(differences_in_frame)
-    compute_median = _compute_upper_median if is_hedged else _compute_lower_median
+    compute_median = _compute_upper_median if is_hedged else compute_lower_median
     trust = compute_trust(squared_distances, compute_median(squared_distances[screen_trust > 0]), frame) * screen_trust
     # The dual of a missing message only decays, because a single lost message must not erase it.
     dual_trust = np.where(has_arrived, trust, 1.0)
@@ -460,7 +460,10 @@ def _update_common_part(
         ),
     )
     work = state.edge_work + np.zeros(duals.shape[:-1])  # A state of an earlier release has a single 0.
-    weights = compute_work_weights(work, screen_trust > 0) if is_hedged else np.ones(len(duals))
+    weights = np.ones(len(duals))
+    if is_hedged:
+        is_supported = mark_supported_forces(duals, common_in_frame, fold, frame)
+        weights = np.where(is_supported, 1.0, compute_work_weights(work, screen_trust > 0))
     step_in_frame = compute_primal_step(common_in_frame, extended_part[:, -1], duals, weights, fold, frame)
     if is_hedged:
         state = state._replace(edge_work=add_work(work, duals, step_in_frame, frame))
@@ -498,11 +501,12 @@ def _mix_with_baseline(state: State, posterior_model: Vec, cooperation: float, t
     """Return a model between the local baseline and the posterior, weighted by the evidence and the exact loss."""
     hyper = Hyperparameters(*state.relation)
     local_hyper = Hyperparameters(*state.own)
+    local_misfit = task.misfit(state.alone)
     if task.has_noise:  # The vote counts for a single row, so that a false one cannot excuse a bad fit.
         typical_noise_var = each(_clip_noise_var, hyper.log_noise_var, local_hyper.log_noise_var)
         noise_var = ((task.training_rows - 1) * exp(local_hyper.log_noise_var) + typical_noise_var) / task.training_rows
         # A ridge takes for noise what a sparse local model can explain.
-        residual_var = 2 * task.misfit(state.alone) / maximum(task.training_rows - state.alone_dof, ROUNDING)
+        residual_var = 2 * local_misfit / maximum(task.training_rows - state.alone_dof, ROUNDING)
         log_own_var = each(min, number(local_hyper.log_noise_var), log(maximum(residual_var, TINY)))
         max_share = each(limit_quiet_share, log_own_var, hyper.log_noise_var, task.training_rows)
         cooperation = each(min, cooperation, max_share)
@@ -513,7 +517,8 @@ def _mix_with_baseline(state: State, posterior_model: Vec, cooperation: float, t
     if len(state.spectrum.scores) > 1:  # Factorised counts are too rough to reject a posterior that fits as well.
         saved_dof = each(max, saved_dof, 0.0)
         cooperation = each(min, cooperation, _MAX_SOFTMAX_SHARE)
-    share = each(min, cooperation, choose_posterior_share(task, state.alone, posterior_model, noise_var, saved_dof))
+    best_share = choose_posterior_share(task, state.alone, local_misfit, posterior_model, noise_var, saved_dof)
+    share = each(min, cooperation, best_share)
     model: Vec = state.alone + share * (posterior_model - state.alone)
     return model
 

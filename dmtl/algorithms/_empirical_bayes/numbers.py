@@ -1,15 +1,23 @@
-"""Functions of ``math`` that take one number, or one for each node of a batch. Those of numpy round differently."""
+"""Functions that give one number, or one for each node of a batch. They use ``math``, as numpy rounds differently."""
 
 from __future__ import annotations
 
 import math
 
-from dmtl.core._batched.values import each
+import numpy as np
 
-__all__ = ["ROUNDING", "exp", "log", "maximum"]
+from dmtl.core._batched.values import each, number
+from dmtl.core.types import Vec
+
+__all__ = ["ROUNDING", "compute_lower_median", "exp", "log", "maximum"]
 
 ROUNDING = 1e-12
 """The relative size below which a number counts as a rounding error."""
+
+
+def compute_lower_median(values: Vec) -> float:
+    """Return the lower median, so that of two neighbours the nearer one counts."""
+    return number(np.sort(values)[(len(values) - 1) // 2]) if len(values) else 0.0
 
 
 def exp(value: float) -> float:

@@ -281,7 +281,7 @@ class Sealed(Algorithm[State]):
         cooperation = state.primal_dual.cooperation if state.primal_dual else state.sealed.cooperation
         return {"trust": state.trust, "cooperation": cooperation}
 
-    def count_spared_vectors(self, rank: int, task: Task) -> int:
+    def _count_spared_vectors(self, rank: int, task: Task) -> int:
         """Return the number of vectors of records in a message if the rank has sealed a false model, or else 0."""
         return _count_record_vectors(count_record_numbers(task), task.dim) if rank in self.liars else 0
 

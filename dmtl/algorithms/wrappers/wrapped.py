@@ -123,6 +123,9 @@ class Wrapped(Algorithm[O]):
         """Return the shape of the wrapped method's messages."""
         return self.inner.message_shape(task)
 
+    def _limits_work(self, neighbours: int) -> bool:
+        return self.inner._limits_work(neighbours)
+
     def _message_folds(self) -> int:
         """Return the number of cross-validation folds that a message of the wrapped method holds."""
         return self.inner._message_folds()

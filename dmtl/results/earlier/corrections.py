@@ -38,6 +38,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_RENEWED_SCALES,
     FIRST_FORMAT_WITH_REVISED_SCALES,
     FIRST_FORMAT_WITH_STREAM_LEVELS,
+    FIRST_FORMAT_WITH_SUPPORTED_FORCES,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
     FIRST_FORMAT_WITH_WEIGHED_NOISE,
     FIRST_FORMAT_WITH_WHOLE_LIES,
@@ -321,5 +322,15 @@ CORRECTIONS = (
         FIRST_FORMAT_WITH_MOVING_LEVELS,
         lambda plan: has_stream_filters(plan.method, plan.config) and not _has_loss(plan, "logistic", "softmax"),
         "The level of a stream now follows its recent targets, so that false ones are forgotten.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_SUPPORTED_FORCES,
+        lambda plan: _is_hedged_bayes(plan) and get_true_format(plan.config) == FIRST_FORMAT_WITH_LIMITED_WORK,
+        "Large sites among small ones were weakened as if they attacked.",
+    ),
+    Correction(
+        16,
+        lambda plan: _has_loss(plan, "poisson", "negative-binomial") and (plan.config.task or {}).get("limited", True),
+        "The limit on predicted counts could follow a long-tailed column, which inflated test errors.",
     ),
 )

@@ -29,9 +29,8 @@ def test_the_share_minimises_its_criterion(distance, saved_dof):
         return task.misfit(local_model + share * distance) / 0.7 - share * (saved_dof + POSTERIOR_LOG_ODDS)
 
     expected = minimize_scalar(compute_criterion, bounds=(0, 1)).x
-    assert choose_posterior_share(task, local_model, local_model + distance, 0.7, saved_dof) == pytest.approx(
-        expected, abs=1e-4
-    )
+    share = choose_posterior_share(task, local_model, task.misfit(local_model), local_model + distance, 0.7, saved_dof)
+    assert share == pytest.approx(expected, abs=1e-4)
 
 
 @pytest.mark.parametrize("classes", [0, 3])

@@ -7,7 +7,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms._empirical_bayes import common_part
-from dmtl.algorithms._empirical_bayes.common_part import Frame, add_work, compute_work_weights
+from dmtl.algorithms._empirical_bayes.common_part import Frame, add_work, compute_work_weights, mark_supported_forces
 from dmtl.study.kept import build_linear_task
 from tests.algorithms.empirical_bayes.test_empirical_bayes import BYZANTINE, GRAPH, HONEST, against_alone, drawn, models
 
@@ -62,9 +62,17 @@ def test_a_push_on_one_fold_counts_more_than_the_same_work_on_all_folds_or_on_a_
     assert np.flatnonzero(compute_work_weights(work, np.ones(14, bool)) < 1).tolist() == [0, 3]
 
 
-def test_the_aimed_pull_spends_no_work_on_the_directions():
+@pytest.mark.parametrize(("length", "expected"), [(0.5, [True, False]), (2.0, [False, False])])
+def test_rows_support_a_force_towards_their_optimum_only_while_the_mean_is_too_short(length, expected):
+    frame = Frame(*np.ones((4, 3)), gradient=2.0, worth=1.0)  # The optimum is a vector of ones.
+    means = np.stack([np.ones((1, 3)), np.full((1, 3), length)])
+    assert mark_supported_forces(np.stack([means - 1, 1 - means]), means, 1, frame).tolist() == expected
+
+
+@pytest.mark.parametrize(("graph", "is_limited"), [(GRAPH, True), ("ring", False)])
+def test_the_aimed_pull_spares_the_directions_where_work_is_limited(graph, is_limited):
     tasks = [build_linear_task(data) for data in drawn()]
-    result = dmtl.simulate(GRAPH, tasks, "empirical-bayes", byzantine=[1], attack="forge:aim=pull", curves=False)
+    result = dmtl.simulate(graph, tasks, "empirical-bayes", byzantine=[1], attack="forge:aim=pull", curves=False)
     victim = result.states[0]
     work = victim.model.edge_work[victim.view.sources.index(1)]
-    assert work[:, 1:].max() < 1e-9 < work[:, 0].max()
+    assert (work[:, 1:].max() < 1e-9 < work[:, 0].max()) == is_limited
