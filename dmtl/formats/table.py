@@ -179,6 +179,8 @@ FIRST_FORMAT_WITH_MOVING_LEVELS = 16
 """In the format before, the level of a stream was the mean of all its targets."""
 FIRST_FORMAT_WITH_WHOLE_LIES = 16
 """Before this format, a summary that sealed an attack's model kept a part of the attacker's true model."""
+FIRST_FORMAT_WITH_SCALED_GROUPS = 16
+"""Before this format, the last step of gossip with strength=auto ignored the scales that its rounds had learnt."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

@@ -19,6 +19,7 @@ from dmtl.core._needs import Payload
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Needs, Task
 from dmtl.experiment._checked_run import get_tasks
+from dmtl.experiment._defence.bounds import has_local_start
 from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
 from dmtl.experiment._defence.powerless import can_seal_lie
 from dmtl.experiment.config import get_true_format
@@ -37,6 +38,7 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_MOVING_LEVELS,
     FIRST_FORMAT_WITH_RENEWED_SCALES,
     FIRST_FORMAT_WITH_REVISED_SCALES,
+    FIRST_FORMAT_WITH_SCALED_GROUPS,
     FIRST_FORMAT_WITH_STREAM_LEVELS,
     FIRST_FORMAT_WITH_SUPPORTED_FORCES,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
@@ -267,6 +269,15 @@ CORRECTIONS = (
         FIRST_FORMAT_WITH_RENEWED_SCALES,
         lambda plan: _has_loss(plan, "logistic", "softmax") and _has_local_fits(plan),
         "The local classifiers weigh their features now, so a gain over a stored baseline may be too large.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_SCALED_GROUPS,
+        lambda plan: (
+            has_auto_strength(plan.method)
+            and has_local_start(plan.config, plan.method, plan.screen)
+            and _has_loss(plan, "least-squares")
+        ),
+        "The last step could lose the gain of the rounds if the tasks differed in few slopes.",
     ),
     Correction(
         FIRST_FORMAT_WITH_AWAITED_NEWS,

@@ -14,6 +14,7 @@ from dmtl.algorithms.coupled._posteriors import make_posterior
 from dmtl.algorithms.coupled.in_a_loop import Coupling, get_loop_form
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.wrappers._personalised.limiting_step import limit_model
+from dmtl.algorithms.wrappers._personalised.nearest_step import GroupStep
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.core.node import Node
 from dmtl.data import Dataset
@@ -233,6 +234,39 @@ def test_the_last_step_discards_the_model_of_rounds_in_which_a_neighbour_has_ech
         return np.linalg.norm(np.subtract(*results))
 
     assert measure_influence(last_models) < 1e-12 < 0.01 < measure_influence(first_models)
+
+
+@pytest.mark.parametrize("options", [{}, {"compressor": "top-k"}], ids=str)
+def test_the_last_step_keeps_the_gain_of_tasks_that_differ_in_one_slope(options):
+    rng = np.random.default_rng(4)
+    truths = np.zeros((12, 16))
+    truths[:, 0] = rng.choice([-1, 1], 12) * rng.uniform(4, 12, 12)
+    tables = rng.normal(size=(12, 12, 15))
+    targets = tables[:, :, 0] * truths[:, :1] + rng.normal(size=(12, 12))
+    tasks = [build_task(LeastSquares(), *pair) for pair in zip(tables, targets, strict=True)]
+    rounds_only, personalised = (
+        compare_with_alone(tasks, truths, screen="median", personalise=personalise, **options)
+        for personalise in (False, True)
+    )
+    assert personalised < 1.05 * rounds_only
+
+
+def test_false_scales_neither_hide_an_echo_nor_widen_the_limit_of_the_last_step(monkeypatch):
+    (task, *_), truths = draw_regressions(rows=12)
+    (local,) = fit_alone([task])
+    own = OwnRows(task, local)
+    models = local.model + np.geomspace(0.01, 20, 30)[:, None]
+    echoes = []
+
+    def move_far(step, rows, neighbours):
+        echoes.append(neighbours.echoes.tolist())
+        return truths[0] + 1e6
+
+    monkeypatch.setattr(GroupStep, "personalise", move_far)
+    for scales in (None, *(np.eye(6) + 1e-6)):
+        limited = limit_model(task, local, local.model, models, models, 31, scales)
+        assert own.geometry.measure(limited - local.model) <= 2 * own.error
+        assert echoes[-1] == echoes[0]
 
 
 def test_the_automatic_screen_still_finds_clusters():

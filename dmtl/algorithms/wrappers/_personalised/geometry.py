@@ -1,7 +1,7 @@
 """A metric on models that is derived from a rank's own rows, and the robust centre of its neighbours' models.
 
 A model is a matrix of slopes (p, c), for p features and c scores of a row, and then perhaps c intercepts. Its *level*
-is the score of the rank's mean row. Nothing in a ``Geometry`` depends on a message.
+is the score of the rank's mean row. Without ``prior_scales``, nothing in a ``Geometry`` depends on a message.
 """
 
 from __future__ import annotations
@@ -26,9 +26,12 @@ _MAX_ROTATED_ENTRIES = 2**25
 
 
 class Geometry:
-    """The principal axes of a task's standardised training rows."""
+    """The principal axes of a task's standardised training rows.
 
-    def __init__(self, task: Likelihood) -> None:
+    Each feature is multiplied by one of the ``prior_scales`` (p,), the relative prior standard deviation of its slope.
+    """
+
+    def __init__(self, task: Likelihood, prior_scales: Vec | float = 1.0) -> None:
         _, moments, scores = task.expansion(np.zeros(task.dim))
         self.has_intercept = bool(task.intercepts)
         products, self.mean_row = centre_moments(moments, self.has_intercept)
@@ -36,7 +39,7 @@ class Geometry:
         covariance = products / total_weight
         features = len(covariance)
         self.shape = features, len(scores)
-        self.scales: Vec = find_own_scales(covariance.diagonal()[None])[0] if features else np.ones(0)
+        self.scales: Vec = find_own_scales(covariance.diagonal()[None])[0] / prior_scales if features else np.ones(0)
         eigenvalues, axes = decompose_products(covariance, self.scales)
         variances = eigenvalues[:, None]
         self.total_variance = float(variances.sum()) or float(max(features, 1))

@@ -148,12 +148,13 @@ class Personalised(Wrapped[State]):
             return state._replace(is_finished=True)
         if nodes := count_nodes((task,)):  # Least squares is fitted faster for many tasks at once.
             fit_alone_with_cache(from_batch(task, nodes), self.local_fits)
-        return state._replace(x=each(self._take_last_step, state._replace(inner=None), task), is_finished=True)
+        scales = _get_prior_scales(state) if self.keeps_model else None
+        return state._replace(x=each(self._take_last_step, state._replace(inner=None), task, scales), is_finished=True)
 
-    def _take_last_step(self, state: State, task: Likelihood) -> Vec:
+    def _take_last_step(self, state: State, task: Likelihood, scales: Vec | None) -> Vec:
         """Return the personalised model (d,), computed within the context that ``watch_last_steps`` has set."""
         with _watch.get()():
-            return self._personalise(state, task)
+            return self._personalise(state, task, scales)
 
     def _fit_alone(self, task: Task) -> LocalFit:
         """Return the task's local fit. If a twin run may follow, attach a cache for the analysis of the rows."""
@@ -164,7 +165,7 @@ class Personalised(Wrapped[State]):
             self.local_fits[id(task)] = (task, local)
         return local
 
-    def _personalise(self, state: State, task: Likelihood) -> Vec:
+    def _personalise(self, state: State, task: Likelihood, scales: Vec | None) -> Vec:
         """Return the rank's final model (d,), by one of the three last steps.
 
         That is ``limit_model`` if ``keeps_model`` is true, ``group_step`` if the neighbours' first models are known,
@@ -174,9 +175,9 @@ class Personalised(Wrapped[State]):
         first_models = None if state.first_models is None else state.first_models[state.is_heard].astype(np.float64)
         last_models = state.models[state.is_heard].astype(np.float64)
         if self.keeps_model:
-            model = limit_model(
-                task._include_held_out_rows(), local, state.x.astype(np.float64), first_models, last_models, self.ranks
-            )
+            model = state.x.astype(np.float64)
+            all_rows = task._include_held_out_rows()
+            model = limit_model(all_rows, local, model, first_models, last_models, self.ranks, scales)
             return model.astype(state.x.dtype)
         if state.sends_models and first_models is not None:
             return self.group_step(task._include_held_out_rows(), local, first_models, last_models, self.ranks).astype(
@@ -208,3 +209,8 @@ class Personalised(Wrapped[State]):
             metrics |= {f"method_{name}": value for name, value in metrics.items() if name.startswith("test_")}
             metrics |= {name: value for name, value in task.evaluate(state.x).items() if name.startswith("test_")}
         return metrics
+
+
+def _get_prior_scales(state: Any) -> Vec | None:
+    """Return the scales (p,) of the slopes that gossip has learnt, from within the states of its wrappers."""
+    return _get_prior_scales(state.inner) if hasattr(state, "inner") else getattr(state, "scales", None)

@@ -32,10 +32,10 @@ _ECHO_GROWTH = 6.0
 class OwnRows:
     """A task with the model that it learns alone, and with the evidence and the estimated error of that model."""
 
-    def __init__(self, task: Likelihood, local: LocalFit) -> None:
+    def __init__(self, task: Likelihood, local: LocalFit, prior_scales: Vec | float = 1.0) -> None:
         self.task = task
         self.local = local
-        self.geometry = Geometry(task)
+        self.geometry = Geometry(task, prior_scales)
         self._local_level = self.geometry.compute_levels(local.model)
         self.around_local = Quadratic(task, self.geometry, local.model)
         # As for l2=auto, every share of explained variance is equally probable.
@@ -46,6 +46,18 @@ class OwnRows:
         """The squared error of the local model on a new row, on the scale of the scores."""
         self.target_variance = float(self.geometry.measure_slopes(self.geometry.get_slopes(local.model))) + self.error
         """The variance of the targets on that scale, which the scores of a related model hardly exceed."""
+
+    def rescale(self, prior_scales: Vec) -> OwnRows:
+        """Return the analysis for slopes with these relative prior standard deviations (p,).
+
+        The local model's gain in evidence over a ridge falls by as much as the scales improve that ridge.
+        """
+        if (prior_scales == 1).all():
+            return self
+        scaled_rows = OwnRows(self.task, self.local, prior_scales)
+        ridge_gain = scaled_rows.alone.log_evidence - self.alone.log_evidence
+        scaled_rows.local = self.local._replace(log_gain=max(self.local.log_gain, 0.0) - ridge_gain)
+        return scaled_rows
 
     @property
     def _lacks_residuals(self) -> bool:
