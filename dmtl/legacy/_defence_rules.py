@@ -16,7 +16,12 @@ from dmtl.experiment.stages.network import Network
 __all__ = ["choose_defence_rules"]
 
 
-class _Format9(DefenceRules):
+class _Format15(DefenceRules):
+    def choose_pre_screens(self, config: Config, method: Method, network: Network) -> list[Spec]:
+        return []
+
+
+class _Format9(_Format15):
     yielding_options: tuple[str, ...] = ("tune",)
     protects_all_methods = False
     checks_payload = False
@@ -70,9 +75,9 @@ class _Format6(_Format7):
         return [{"name": "cs-plus", "b": self.choose_budget(network)}]
 
 
-_EARLIER_RULES = {6: _Format6, 7: _Format7, 8: _Format8, 9: _Format9}
+_EARLIER_RULES = {6: _Format6, 7: _Format7, 8: _Format8, 9: _Format9, 15: _Format15}
 
 
 def choose_defence_rules(format_version: int) -> DefenceRules:
     """Return the defence rules for settings of this format version."""
-    return _EARLIER_RULES.get(max(format_version, min(_EARLIER_RULES)), DefenceRules)()
+    return next((rules for last, rules in _EARLIER_RULES.items() if format_version <= last), DefenceRules)()

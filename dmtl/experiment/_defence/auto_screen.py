@@ -8,7 +8,7 @@ not use a screen, it gets none and holds out no rows. A run stores the chosen sc
 
 A real network does not know its attackers, so the choice does not depend on the attackers that a benchmark injects. The
 chosen screen either needs no count of attackers, or has a budget (the number of attackers that it withstands) of a
-fifth of the neighbours. ``_neural_screen`` chooses for neural networks.
+fifth of the neighbours, or for NNM a third. ``_neural_screen`` chooses for neural networks.
 
 For least squares, ``auto`` gives 'laplacian' the setting ``solver=proximal``, unless it falls back to a screen without
 an anchor. A screen that the user names keeps gradient steps, and so do all cells of a study in which one needs them.
@@ -156,6 +156,23 @@ class DefenceRules:
         if config.test_set == "common" and _has_heterogeneous_rows(config):
             return {"name": "geometric-median"}  # A median of each parameter loses the classes that few ranks have.
         return None
+
+    def choose_pre_screens(self, config: Config, method: Method, network: Network) -> list[Spec]:
+        """Return NNM with a budget of a third of the neighbours for gossip that learns its strength, or no pre-screen.
+
+        The median of a few proposals is noisy, and often the rank's own. But NNM withstands fewer attackers. So the
+        median stays alone on a complete graph, where it withstands any minority, and where a rank has so many
+        neighbours that it could withstand two more.
+        """
+        if not (config.personalise and has_auto_strength(method)) or config.screen[:-1]:
+            return []
+        degrees = [len(network.topology.sources(rank)) for rank in range(network.topology.size)]
+        budget = min(degrees) / 3
+        if budget < 1 or min(degrees) == len(degrees) - 1 or (max(degrees) - 1) / 2 > budget + 1:
+            return []
+        mixing: Spec = {"name": "nnm", "f": round(budget)}
+        screen = make_screen([mixing, {"name": "median"}])
+        return [] if network.changing and warn_of_low_degrees(screen, network.changing, (), config) else [mixing]
 
     def choose_budget(self, network: Network) -> int:
         """Return the number of attackers to withstand: a fifth of the smallest in-degree, rounded up, at least 1."""

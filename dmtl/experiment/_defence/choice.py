@@ -55,8 +55,10 @@ def decide_screen(
     else:
         can_judge = facts.can_hold_out and Needs.CLIPPING not in method.needs  # Exact losses are not private.
         judging = Judging.SOUND if can_judge else Judging.IMPOSSIBLE
+        pre_screens = facts.rules.choose_pre_screens(log.config, method, facts.network)
+        log = log.set_without_record(screen=[*pre_screens, *log.config.screen])
         screen, plan, guarantee = _try_candidates(log, method, facts, judging, complete_plan)
-        parts = [screen]
+        parts = [*pre_screens, screen]
         advice = "No other screen has a bound here."
     guarantee = confirm_guarantee(plan, guarantee)
     if parts[-1]["name"] == "average":

@@ -111,6 +111,8 @@ def describe_shortfalls(
             )
             return
         if attacker_count > capacity:
+            if isinstance(screen, Piped) and capacity < screen.screen.capacity(len(sources)):
+                screen_label += f" behind {'+'.join(spec['name'] for spec in describe_screen(screen)[:-1])!r}"
             is_budget_too_low = budget_name and describe_screen(screen)[-1][budget_name] == capacity
             min_degree = min(map(len, sources_by_rank.values()))
             can_raise = is_budget_too_low and _allows_budget(screen, budget_name, attacker_count, min_degree)

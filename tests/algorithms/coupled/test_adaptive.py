@@ -302,6 +302,37 @@ def test_the_automatic_screen_takes_it_only_where_the_strength_is_open(settings,
     assert plan(**{"screen": "auto"} | settings).config.algorithm["strength"] == strength
 
 
+@pytest.mark.parametrize(
+    ("settings", "budgets"),
+    [
+        ({}, [2]),
+        ({"byzantine": [{"ranks": [0, 1, 2, 3, 4], "attack": "ipm"}]}, [2]),
+        ({"time_varying": "activation:p=0.5"}, [2]),
+        ({"topology": "random-regular:d=3"}, [1]),
+        ({"topology": "random-regular:d=8"}, [3]),
+        ({"topology": "random-regular:d=9"}, [3]),
+        ({"topology": "random-regular:d=10"}, []),
+        ({"topology": "barabasi-albert:m=3"}, []),
+        ({"topology": "complete", "ranks": 7}, []),
+        ({"topology": "ring"}, []),
+        ({"time_varying": "matching"}, []),
+        ({"screen": "arc:f=1+auto"}, [1]),
+        ({"algorithm": "laplacian:strength=1"}, []),
+        ({"personalise": False}, []),
+        ({"format": 15}, []),
+        ({"format": 12}, []),
+    ],
+    ids=str,
+)
+def test_the_automatic_screen_mixes_nearest_neighbours_on_sparse_graphs_of_similar_degrees(settings, budgets):
+    usual = {"algorithm": METHOD, "screen": "auto", "ranks": 12, "topology": "random-regular:d=6"}
+    run = plan(**usual | settings)
+    assert [spec["f"] for spec in run.config.screen[:-1]] == budgets
+    assert dmtl.plan(run.config).config.screen == run.config.screen
+    assert run.guarantee.startswith("personalising limits") or not budgets
+    assert any("behind 'nnm' withstands 2" in text for text in run.warnings) == ("byzantine" in settings)
+
+
 def test_another_loss_keeps_a_fixed_strength_and_says_so():
     settings = {"data": "synthetic:rows=20,features=3,classes=2", "task": "hinge"}
     planned = plan(**settings, algorithm="laplacian:strength=auto")
@@ -392,9 +423,10 @@ def test_regressions_with_unequal_rows_are_conditioned_together(monkeypatch):
 
 
 @pytest.mark.mpi
+@pytest.mark.parametrize("screen", ["median", "nnm:f=1+auto"])
 @pytest.mark.parametrize("data", DATA)
-def test_mpi_ranks_have_the_bits_of_the_simulator(data, shared_job, tmp_path):
-    command = (*RUN, f"--data={data}", f"--algorithm={METHOD}", "--screen=median", "--rounds=8", "--force")
+def test_mpi_ranks_have_the_bits_of_the_simulator(data, screen, shared_job, tmp_path):
+    command = (*RUN, f"--data={data}", f"--algorithm={METHOD}", f"--screen={screen}", "--rounds=8", "--force")
     shared_job(3, *command, "--out", str(tmp_path / "ranks"))
     commands.dmtl(*command, "--out", str(tmp_path / "simulated"))
     check_equal(tmp_path / "ranks", tmp_path / "simulated", 10)
