@@ -6,7 +6,9 @@ class restores the rules that the next format changed.
 
 from __future__ import annotations
 
-from dmtl.core.types import Method
+from collections.abc import Sequence
+
+from dmtl.core.types import Method, Task
 from dmtl.experiment._defence.auto_screen import JUDGING_SCREEN, DefenceRules, Judging
 from dmtl.experiment._defence.bounds import count_byzantine_neighbours
 from dmtl.experiment.config import Config
@@ -17,7 +19,7 @@ __all__ = ["choose_defence_rules"]
 
 
 class _Format15(DefenceRules):
-    def choose_pre_screens(self, config: Config, method: Method, network: Network) -> list[Spec]:
+    def choose_pre_screens(self, config: Config, method: Method, network: Network, tasks: Sequence[Task]) -> list[Spec]:
         return []
 
 

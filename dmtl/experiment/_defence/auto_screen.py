@@ -18,7 +18,7 @@ rows, and tasks with few rows can end far worse than learning alone.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from enum import Enum, auto
 from math import ceil
 from typing import Any
@@ -30,7 +30,7 @@ from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core._needs import Payload
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Algorithm, Method, Needs, Screen, Vec
+from dmtl.core.types import Algorithm, Method, Needs, Screen, Task, Vec
 from dmtl.experiment._defence.budget import bind_screened, fill_budgets, find_screened_needs
 from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
 from dmtl.experiment._defence.screen_checks import (
@@ -157,22 +157,31 @@ class DefenceRules:
             return {"name": "geometric-median"}  # A median of each parameter loses the classes that few ranks have.
         return None
 
-    def choose_pre_screens(self, config: Config, method: Method, network: Network) -> list[Spec]:
-        """Return NNM with a budget of a third of the neighbours for gossip that learns its strength, or no pre-screen.
+    def choose_pre_screens(self, config: Config, method: Method, network: Network, tasks: Sequence[Task]) -> list[Spec]:
+        """Return pre-screens for a third of the neighbours if gossip learns its strength, and otherwise none.
+
+        ``tasks`` are those that the user has built, if any.
 
         The median of a few proposals is noisy, and often the rank's own. But NNM withstands fewer attackers. So the
         median stays alone on a complete graph, where it withstands any minority, and where a rank has so many
         neighbours that it could withstand two more.
+
+        Among classifiers, NNM with the whole budget loses much of what a few large sites teach. So it drops one
+        proposal fewer, and ARC clips for the whole budget.
         """
         if not (config.personalise and has_auto_strength(method)) or config.screen[:-1]:
             return []
         degrees = [len(network.topology.sources(rank)) for rank in range(network.topology.size)]
-        budget = min(degrees) / 3
-        if budget < 1 or min(degrees) == len(degrees) - 1 or (max(degrees) - 1) / 2 > budget + 1:
+        third = min(degrees) / 3
+        if third < 1 or min(degrees) == len(degrees) - 1 or (max(degrees) - 1) / 2 > third + 1:
             return []
-        mixing: Spec = {"name": "nnm", "f": round(budget)}
-        screen = make_screen([mixing, {"name": "median"}])
-        return [] if network.changing and warn_of_low_degrees(screen, network.changing, (), config) else [mixing]
+        budget = round(third)
+        parts: list[Spec] = [{"name": "nnm", "f": budget}]
+        loss = (config.task or {}).get("name")
+        if not (getattr(tasks[0], "has_noise", False) if tasks else loss in _REGRESSION_LOSSES):
+            parts = [{"name": "arc", "f": budget}, {"name": "nnm", "f": budget - 1}] if budget > 1 else []
+        screen = make_screen([*parts, {"name": "median"}])
+        return [] if network.changing and warn_of_low_degrees(screen, network.changing, (), config) else parts
 
     def choose_budget(self, network: Network) -> int:
         """Return the number of attackers to withstand: a fifth of the smallest in-degree, rounded up, at least 1."""

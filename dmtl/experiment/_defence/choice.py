@@ -55,7 +55,7 @@ def decide_screen(
     else:
         can_judge = facts.can_hold_out and Needs.CLIPPING not in method.needs  # Exact losses are not private.
         judging = Judging.SOUND if can_judge else Judging.IMPOSSIBLE
-        pre_screens = facts.rules.choose_pre_screens(log.config, method, facts.network)
+        pre_screens = facts.rules.choose_pre_screens(log.config, method, facts.network, facts.tasks)
         log = log.set_without_record(screen=[*pre_screens, *log.config.screen])
         screen, plan, guarantee = _try_candidates(log, method, facts, judging, complete_plan)
         parts = [*pre_screens, screen]

@@ -306,6 +306,8 @@ def test_the_automatic_screen_takes_it_only_where_the_strength_is_open(settings,
     ("settings", "budgets"),
     [
         ({}, [2]),
+        ({"data": "synthetic:classes=2"}, [2, 1]),
+        ({"data": "synthetic:classes=2", "topology": "random-regular:d=4"}, []),
         ({"byzantine": [{"ranks": [0, 1, 2, 3, 4], "attack": "ipm"}]}, [2]),
         ({"time_varying": "activation:p=0.5"}, [2]),
         ({"topology": "random-regular:d=3"}, [1]),

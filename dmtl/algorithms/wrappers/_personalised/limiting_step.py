@@ -27,7 +27,13 @@ _MAX_SQUARED_RADIUS = 2.0
 
 
 def limit_model(
-    task: Likelihood, local: LocalFit, model: Vec, first_models: Mat | None, last_models: Mat, ranks: int, scales: Vec | None = None
+    task: Likelihood,
+    local: LocalFit,
+    model: Vec,
+    first_models: Mat | None,
+    last_models: Mat,
+    ranks: int,
+    scales: Vec | None = None,
 ) -> Vec:
     """Return the final model (d,): the ``model`` of the rounds, limited in its distance from the local model.
 
