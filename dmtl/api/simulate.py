@@ -218,7 +218,7 @@ def simulate(
     tasks: Any = None,
     algorithm: Method | str | None = None,
     *,
-    screen: Screen | str = _AVERAGE,
+    screen: Screen | Callable[..., Any] | str = _AVERAGE,
     byzantine: Mapping[Any, Attack | str] | Iterable[Any] | float | str | None = None,
     attack: Attack | str | None = None,
     rounds: int = 0,
@@ -258,7 +258,7 @@ def simulate(
         chooses among the tasks of the data, by positions such as ``"0-9"`` or by a list of names; by default all.
     algorithm : Method or str
         The learning method, which must be given.
-    screen : Screen or str, default="average"
+    screen : Screen, callable or str, default="average"
         The rule that aggregates the neighbours' messages. The plain average has no defence against Byzantine ranks.
         On a stream, ``"auto"`` takes the median unless a screen is given.
     byzantine : mapping of int to Attack or str, iterable of int, int, float or str, optional

@@ -14,7 +14,8 @@ checked one by one only if it is above. All vectors of a message are averaged in
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -22,7 +23,9 @@ from numpy.typing import NDArray
 
 from dmtl.core._batched.values import number
 from dmtl.core._donation import select_rows
+from dmtl.core._screen_result import TRUST_REMEDY, Unjudged, call_screen, is_built_in
 from dmtl.core._vacancies import Vacancies
+from dmtl.core.errors import CompatibilityError
 from dmtl.core.mailbox import MAX_NORM, compute_weighted_sum, make_inbox, restrict_view
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Mixed, Screen, Task, Vec, View
 
@@ -60,7 +63,7 @@ class Rule:
         dtype: np.dtype[Any],
         follows_draws: bool = False,
     ) -> None:
-        self.screen = screen
+        self.screen: Callable[..., Mixed] = screen if is_built_in(screen) else partial(call_screen, screen)
         self.algorithm = algorithm
         self.task = task
         self.vectors = vectors
@@ -158,7 +161,10 @@ class Mixer(Mix):
             trust: Vec = self.inbox.valid.astype(self.rule.dtype)
             self.trusted = trust
             return trust
-        return self._run_screen(row, own).trust
+        screen_result = self._run_screen(row, own)
+        if type(screen_result) is Unjudged:
+            raise CompatibilityError(f"the method needs the screen's trust, but got only a vector. {TRUST_REMEDY}")
+        return screen_result.trust
 
     def reject(self, rows: Mask) -> None:
         """Treat the messages for which the mask ``rows`` is true as missing."""
@@ -205,6 +211,8 @@ class Mixer(Mix):
             for index in np.flatnonzero(is_filled[is_used]):
                 rows[1 + index] = rows[0]
         screen_result = rule.screen(rows, view.weights, self.memory[row], self._get_task(row), view)
+        if type(screen_result) is Unjudged:
+            return self._record_result(row, screen_result._replace(trust=np.full(len(valid), np.nan, rule.dtype)))
         # Only a neighbour whose own message has reached the screen gets trust.
         trust = np.zeros(len(valid), rule.dtype, like=valid)
         trust[slice(None) if is_complete else is_used] = screen_result.trust

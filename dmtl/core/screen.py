@@ -254,7 +254,7 @@ class Screen(_Rule):
         Returns
         -------
         Mixed
-            The aggregated vector, the trust in each neighbour, and the next state.
+            The aggregated vector, the trust in each neighbour, and the next state. A plain vector gives no trust.
         """
 
 

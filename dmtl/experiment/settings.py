@@ -29,15 +29,18 @@ import numpy as np
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.files import NESTING, check_nesting, read_input
+from dmtl.core._component import Component
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import PreScreen
 from dmtl.data.pool import Poison
 from dmtl.experiment._defence.byzantine_count import parse_count
+from dmtl.experiment._function_screen import describe_function, make_screen_class
 from dmtl.experiment._stored_code import admit_stored_settings
 from dmtl.experiment.registry import BUILTIN, list_component_names
-from dmtl.experiment.specs import Given, Spec, describe_as_spec, parse_screen_chain, parse_spec
+from dmtl.experiment.specs import Given, GivenClass, Spec, describe_as_spec, parse_screen_chain, parse_spec
 from dmtl.experiment.user_code import BASES, as_component
 from dmtl.formats.settings import add_format_version, is_dump
+from dmtl.legacy import can_call_with
 from dmtl.network.generators.given import GivenGraph
 from dmtl.network.weights import as_text
 from dmtl.screens.piped import Piped
@@ -222,6 +225,9 @@ def to_spec(kind: str, component: Any, setting_name: str) -> Spec:
         raise ConfigError(
             f"{setting_name} is the class {component.__name__}. Give an object of it: {component.__name__}()."
         )
+    if kind == "screen" and _is_function_of_rows(component):
+        path, bound_values = describe_function(component)
+        return GivenClass({"name": path, **bound_values}, make_screen_class(component, path, bound_values))
     if dataclasses.is_dataclass(component) and not isinstance(component, BASES[kind]):
         if other_kind := next((other_kind for other_kind, bases in BASES.items() if isinstance(component, bases)), ""):
             raise ConfigError(
@@ -234,6 +240,13 @@ def to_spec(kind: str, component: Any, setting_name: str) -> Spec:
     return parse_spec(
         _add_source_name(component) if kind == "data" and isinstance(component, str) else component, setting_name
     )
+
+
+def _is_function_of_rows(screen: Any) -> bool:
+    """Return whether an object is callable, and neither a component nor a dataclass with a screen's five arguments."""
+    if not callable(screen) or isinstance(screen, Component):
+        return False
+    return not (dataclasses.is_dataclass(screen) and can_call_with(screen, 5))
 
 
 def _check_depth(setting: str, value: Any) -> None:

@@ -22,7 +22,7 @@ import numpy as np
 from dmtl._inputs.files import NESTING
 from dmtl.algorithms.penalties.penalty import Linked, Penalty
 from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
-from dmtl.core.types import Attack, Method, Screen
+from dmtl.core.types import Attack, Method, PreScreen, Screen
 from dmtl.experiment.registry import BUILTIN, find_component, get_component_name, list_component_names, look_up_alias
 from dmtl.experiment.user_code import is_import_path
 from dmtl.legacy import rename_keywords
@@ -36,6 +36,7 @@ __all__ = [
     "NESTED_KINDS",
     "Explained",
     "Given",
+    "GivenClass",
     "Spec",
     "build_topology",
     "complete_spec",
@@ -70,6 +71,18 @@ class Given(dict[str, Any]):
     def __init__(self, spec: Spec, component: Any) -> None:
         super().__init__(spec)
         self.component = component
+
+
+class GivenClass(Given):
+    """The spec of a component whose class is given, so that the planner can still choose its open settings."""
+
+    def __or__(self, changes: Any) -> Any:
+        return GivenClass({**self, **changes}, self.component)
+
+    @property
+    def setting_types(self) -> dict[str, Any]:
+        """The settings of the class with their types, in order."""
+        return _get_field_types(self.component)
 
 
 class Explained(dict[str, Any]):
@@ -164,12 +177,12 @@ def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
     """Create a component that is nested in ``depth`` others."""
     if depth:
         NESTING.check(kind, depth)
-    if isinstance(spec, Given):
+    if isinstance(spec, Given) and not isinstance(spec, GivenClass):
         return spec.component
     name = spec["name"]
-    hints = get_setting_types(kind, name)
     values: dict[str, Any] = {}
-    component = find_component(kind, name)
+    component = spec.component if isinstance(spec, GivenClass) else find_component(kind, name)
+    hints = _get_field_types(component)
     if getattr(component, "_has_open_keywords", False):
         keywords = {key: str(value) for key, value in spec.items() if key not in ("name", "", *hints)}
         spec = {key: value for key, value in spec.items() if key not in keywords}
@@ -194,6 +207,8 @@ def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
         for declared_field in dataclasses.fields(component)
         if _is_required(declared_field) and declared_field.name not in values
     ]
+    if missing_keys and isinstance(spec, GivenClass):
+        raise ConfigError(f"{kind} {name!r} needs {missing_keys[0]!r}. Give it a default, or use functools.partial.")
     if missing_keys:
         example = getattr(component, "example", {}).get(missing_keys[0]) if name in BUILTIN[kind] else None
         example_text = "" if example is None else f", such as {missing_keys[0]}={example}"
@@ -251,6 +266,8 @@ def make_screen(specs: list[Spec]) -> Screen:
     Raises CompatibilityError if a pre-screen merges neighbours and the screen judges each neighbour by itself.
     """
     pre_screens = tuple(make_from_spec("pre-screen", spec) for spec in specs[:-1])
+    if any(isinstance(part, Screen) and not isinstance(part, PreScreen) for part in pre_screens):
+        raise ConfigError("a screen or a function must come last. Write what precedes it as a dmtl.PreScreen.")
     screen: Screen = make_from_spec("screen", specs[-1])
     merging_name = next((spec["name"] for spec, part in zip(specs, pre_screens, strict=False) if part.merges), "")
     if merging_name and screen.by_neighbour:

@@ -111,6 +111,7 @@ class _Logs(NamedTuple):
     """For each honest rank that has logged enough rounds, the neighbours whose messages it has used."""
     last_round: int
     """The largest number of rounds that a rank has logged."""
+    has_unknown_trust: bool
     absent: Sequence[int] = ()
     """The ranks whose events are missing or outdated."""
 
@@ -283,6 +284,7 @@ def _assess_defence(
     typical_weight = median(
         [mean_weights[rank] for rank, start in starts.items() if rank in mean_weights and not start.byzantine] or [1.0]
     )
+    is_unjudged = logs.has_unknown_trust and not (mean_weights or weighs_summaries)
     rank_weights = []
     for rank, start in starts.items():
         task = tasks.get(start.label)
@@ -291,6 +293,8 @@ def _assess_defence(
         reason = start.powerless or (task.reason if task else "")
         if weight is None and summary and summary.sampled_tasks:
             reason = reason or "it is not in the sample of tasks"
+        if is_unjudged:
+            reason = reason or "the screen reports no trust"
         reason = reason or _explain_weight(weight, typical_weight, tallies[rank].reasons, weighs_summaries)
         if start.cut_off:
             reason = CUT_OFF_REASON
@@ -313,6 +317,7 @@ def _assess_defence(
         sources={rank: start.sources for rank, start in starts.items()},
         is_late=bool(ends) and 0 < logs.last_round <= first_round,
         is_relayed=bool(algorithm.get("sealed") or algorithm.get("screened")),
+        is_unjudged=is_unjudged,
     )
     baselines = {rank: start.alone for rank, start in starts.items() if isinstance(start.alone, Mapping)}
     rankings = {rank: read_ranking(msgspec.structs.asdict(ends[rank])) for rank in ends if not starts[rank].byzantine}
@@ -363,6 +368,7 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
     tallies: dict[int, _Tally] = defaultdict(lambda: _Tally([], []))
     ends = {}
     is_evaluated = False
+    has_unknown_trust = False
     last_round = 0
     ranks_without_screening = set()
     sources_by_rank = {}
@@ -381,6 +387,7 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
             continue
         evaluations = list({event.round: event for event in events if event.event == "round" and event.round}.values())
         is_evaluated |= bool(evaluations)
+        has_unknown_trust |= any(None in (event.trust or ()) for event in evaluations[-1:])
         if (
             not weighs_summaries
             and (used_sources := _find_used_sources(start.sources, evaluations, has_fixed_links)) is not None
@@ -396,7 +403,7 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
                     weights.append(0.0 if reason == "invalid" else trust)
                     reasons.append(reason)
     is_screen_unused = bool(ends) and all(rank in ranks_without_screening for rank in ends)
-    return _Logs(starts, tallies, ends, is_evaluated, is_screen_unused, sources_by_rank, last_round)
+    return _Logs(starts, tallies, ends, is_evaluated, is_screen_unused, sources_by_rank, last_round, has_unknown_trust)
 
 
 @lru_cache(maxsize=1024)

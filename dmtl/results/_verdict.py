@@ -51,6 +51,8 @@ class Threat(NamedTuple):
     """Whether the attack begins after the last round, so that the Byzantine ranks have sent honest messages."""
     is_relayed: bool = False
     """Whether honest ranks pass on and use sealed or signed records, whatever weight their sender has."""
+    is_unjudged: bool = False
+    """Whether the screen reports no trust, so that a missing weight does not mean a missing message."""
 
 
 def judge_attack(
@@ -121,7 +123,8 @@ def _explain_inaction(
 ) -> str:
     """Return the reason why an attack could not affect the run, or an empty string if it could."""
     has_moved = any(influence.shift for influence in influences.values())
-    if not has_moved and (threat.powerless or threat.is_silence or (influences and not attacker_weights)):
+    is_unheard = influences and not (attacker_weights or threat.is_unjudged)
+    if not has_moved and (threat.powerless or threat.is_silence or is_unheard):
         return threat.powerless or "no message of a Byzantine rank reached an honest one"
     if threat.is_late:
         return "it never began"

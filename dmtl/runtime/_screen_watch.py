@@ -24,7 +24,7 @@ class ScreenWatch:
         is_built_in = type(plan.method).__module__.startswith("dmtl.")
         self._awaits_call = not (is_built_in or plan.screen.linear or Needs.UNSCREENED in plan.algorithm.needs)
         for node in nodes if self._awaits_call else ():
-            node.rule.screen = partial(self._call_screen, node.rule.screen)  # type: ignore[assignment]
+            node.rule.screen = partial(self._call_screen, node.rule.screen)
 
     def _call_screen(self, screen: Callable[..., Mixed], *arguments: Any) -> Mixed:
         self._awaits_call = False

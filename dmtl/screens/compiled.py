@@ -90,7 +90,7 @@ def choose_sum_backend(node: Node, sums: str) -> str:
 def apply_sums_setting(node: Node, sums: str) -> Node:
     """Make the node's screen sum its distances with numpy if ``sums`` is 'numpy', and return the node."""
     if sums == "numpy" and node.message_shape[1] >= LONG:
-        node.rule.screen = partial(_call_with_numpy_sums, node.screen)  # type: ignore[assignment]
+        node.rule.screen = partial(_call_with_numpy_sums, node.rule.screen)
     return node
 
 

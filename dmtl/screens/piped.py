@@ -15,6 +15,7 @@ import numpy as np
 
 from dmtl.core._batched.values import is_true_on_any_node
 from dmtl.core._donation import get_donated_view
+from dmtl.core._screen_result import call_screen, check_finite
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mask, Mat, Mixed, PreScreen, Screen, Task, Vec, View
 from dmtl.screens._distances import split_columns
@@ -152,6 +153,7 @@ class Piped(Screen):
         for part in self.pre:
             was_local = None if get_donated_view(rows) is None else _mark_local_copies(rows)
             input_rows, rows = rows, part(rows, weights, task, view)
+            check_finite(part, input_rows, rows)
             group_indices = part.groups(len(input_rows) - 1, view)
             if group_indices is not None:
                 group_weights = np.bincount(group_indices, weights[1:], len(rows) - 1)
@@ -167,7 +169,7 @@ class Piped(Screen):
                     rejections.append(is_replaced[row_indices])
         donated_rows = get_donated_view(rows) if self.screen.by_coordinate else None
         output = (
-            self.screen(rows, weights, memory, task, view)
+            call_screen(self.screen, rows, weights, memory, task, view)
             if donated_rows is None
             else self._screen_in_place(donated_rows, weights, task, view)
         )
@@ -183,10 +185,10 @@ class Piped(Screen):
         d, trust = rows.shape[1], np.zeros(len(rows) - 1)
         for start in range(0, d, _CHUNK_LENGTH):
             chunk = np.ascontiguousarray(rows[:, start : start + _CHUNK_LENGTH])
-            output = self.screen(chunk, weights, (), task, view)
+            output = call_screen(self.screen, chunk, weights, (), task, view)
             rows[0, start : start + _CHUNK_LENGTH] = output.value
             trust += output.trust * chunk.shape[1]
-        return Mixed(rows[0], trust / d, (), output.status)
+        return output._replace(value=rows[0], trust=trust / d, memory=())
 
 
 def _mark_local_copies(rows: Mat) -> Mask:

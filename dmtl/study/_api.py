@@ -307,7 +307,7 @@ def _label_values(option: str, values: Any) -> dict[str, Any]:
     if len(set(object_labels.values())) < len(object_labels):
         raise ConfigError(
             f"over[{option!r}] has objects with the same class and settings, whose runs could not be told apart. Make "
-            "what differs a field of a dataclass."
+            "what differs a field of a dataclass, the name of a function, or a keyword of functools.partial."
         )
     return {label: _format_scalar(value) if _is_scalar(value) else value for label, value in pairs}
 
@@ -347,7 +347,7 @@ def _has_user_object(value: Any) -> bool:
     if package == "dmtl":
         return any(_has_user_object(getattr(value, name)) for name in getattr(value, "__dataclass_fields__", ()))
     is_standard_type = package in ("builtins", "numpy", "networkx", "scipy", "pandas", "polars", "pathlib")
-    return not is_standard_type or (callable(value) and package == "builtins")
+    return not is_standard_type or (callable(value) and package in ("builtins", "numpy", "scipy"))
 
 
 def _read_options(options: dict[str, Any]) -> dict[str, Any]:

@@ -56,6 +56,7 @@ _PROGRESS_SECONDS = 15.0
 def compute_run_key(raw_config: Mapping[str, Any]) -> str:
     """Return a digest of everything that can change a run's result: its settings and the files that they name."""
     from dmtl.experiment.config import get_true_format, hash_config, is_stated, parse_config, select_result_settings
+    from dmtl.experiment.specs import GivenClass
     from dmtl.legacy._defence_rules import choose_defence_rules
     from dmtl.study._files import hash_files
 
@@ -75,7 +76,10 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
         text += f" stated screen: {is_stated(config, 'screen')}"  # An unstated 'average' becomes the median.
     if config.ranks and get_true_format(config) >= FIRST_FORMAT_WITH_COMPETING_GRAPHS:
         text += f" {config.ranks} ranks"
-    return hashlib.sha256(text.encode() + hash_files(select_result_settings(config))).hexdigest()
+    settings = select_result_settings(config)
+    if isinstance(config.screen[-1], GivenClass):  # Its runs are never reused, and its package may be huge.
+        del settings["screen"]
+    return hashlib.sha256(text.encode() + hash_files(settings)).hexdigest()
 
 
 def read_stored_runs(folder: Path) -> dict[str, Done]:

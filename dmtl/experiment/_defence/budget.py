@@ -23,7 +23,7 @@ from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Method, Needs
 from dmtl.experiment._defence.bounds import count_byzantine_neighbours
 from dmtl.experiment._planner.decisions import DecisionLog
-from dmtl.experiment.specs import BUDGET_KEYS, Given, Spec, describe_screen, get_setting_types, make_screen
+from dmtl.experiment.specs import BUDGET_KEYS, Given, GivenClass, Spec, describe_screen, get_setting_types, make_screen
 from dmtl.experiment.stages.network import Network
 
 __all__ = [
@@ -44,6 +44,7 @@ def list_unset_budgets(chain: list[Spec]) -> list[str]:
         setting_types = (
             {} if isinstance(spec, Given) or spec["name"] == "auto" else get_setting_types(kind, spec["name"])
         )
+        setting_types = spec.setting_types if isinstance(spec, GivenClass) else setting_types
         stated_keys = {*spec, *([*setting_types][:1] if "" in spec else ())}
         integer_budgets = [name for name in BUDGET_KEYS if setting_types.get(name) in (int, int | None)]
         budget_names.append(integer_budgets[0] if integer_budgets and stated_keys.isdisjoint(BUDGET_KEYS) else "")

@@ -47,6 +47,7 @@ from dmtl.experiment._defence.bounds import (
 from dmtl.experiment._defence.payload import bypasses_aggregate, has_unknown_payload
 from dmtl.experiment._defence.safeguard import bind_method, has_built_in_screen
 from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
+from dmtl.experiment._function_screen import is_function
 from dmtl.experiment._planner.decisions import has_auto_screen
 from dmtl.network._cuts import find_connected_parts
 from dmtl.screens.piped import Piped
@@ -113,6 +114,8 @@ def assess_guarantee(plan: Plan) -> Guarantee:
         return Guarantee(weakness="the plain average is no defence")
     for rank, count in attacker_counts.items():
         if count > (capacity := plan.screen.capacity(len(topology.sources(rank)))):
+            if is_function(plan.screen):
+                return Guarantee(weakness="the screen is a function, which states no guarantee")
             return Guarantee(
                 weakness=f"the screen withstands {capacity} Byzantine neighbours of rank {rank}, which has {count}"
             )

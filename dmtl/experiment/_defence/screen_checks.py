@@ -13,6 +13,7 @@ import numpy as np
 
 from dmtl._inputs.kinds import Change, add_remedy, drop_remedy, get_remedy
 from dmtl.algorithms import wrappers
+from dmtl.core._screen_result import TRUST_REMEDY
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import (
@@ -22,6 +23,7 @@ from dmtl.core.task import (
 )
 from dmtl.core.types import Algorithm, Method, Needs, Screen
 from dmtl.experiment._defence.bounds import count_byzantine_neighbours, is_sure_to_personalise
+from dmtl.experiment._function_screen import is_function
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import DEFENDED_RELATIVES
 from dmtl.experiment.specs import describe_screen, make_from_spec, make_screen
@@ -104,6 +106,9 @@ def describe_shortfalls(
     for rank, sources in sorted(sources_by_rank.items(), key=lambda item: all(rank in byzantine for rank in item[1])):
         attacker_count = sum(source in byzantine for source in sources)
         capacity = screen.capacity(len(sources))
+        if attacker_count > capacity and is_function(screen):
+            yield f"{screen_label} is a function, so nothing is known of the attackers that it withstands."
+            return
         if attacker_count > capacity and not _has_declared_capacity(screen):
             yield (
                 f"{screen_label} does not say how many Byzantine neighbours it withstands, and rank {rank} has "
@@ -195,7 +200,12 @@ def warn_of_small_draws(screen: Screen, topology: Topology, changing: ChangingGr
 
 
 def check_screen(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config) -> None:
-    """Raise CompatibilityError if a screen that trains or scores models does not suit the method or the task."""
+    """Raise CompatibilityError if a screen does not suit the method or the task."""
+    if is_function(screen) and Needs.EDGEWISE in algorithm.needs and Needs.UNSCREENED not in algorithm.needs:
+        raise CompatibilityError(
+            f"{config.algorithm['name']!r} needs the screen's trust in each neighbour, which the function "
+            f"{config.screen[-1]['name']!r} does not give. {TRUST_REMEDY}"
+        )
     if screen.judges and not has_model_sized_messages(algorithm, task, config):
         raise CompatibilityError(
             f"{config.screen[-1]['name']!r} judges models, and {config.algorithm['name']!r} sends other vectors. "
