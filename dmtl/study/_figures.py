@@ -35,6 +35,7 @@ from dmtl.results.report._canvas import (
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
 from dmtl.results.report.formatting import format_number, shorten_name
 from dmtl.results.report.lettering import escape_label
+from dmtl.study._heat_map import HEAT_MAP_KEY, draw_heat_map, needs_heat_map
 from dmtl.study._results import Result
 from dmtl.study.statistics import (
     ALONE,
@@ -96,7 +97,8 @@ def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> F
     """Return the figure of a table, ``columns`` columns of a paper wide.
 
     It shows mean places if the rows can be ranked over data sets, curves if the table's columns are numbers of
-    Byzantine ranks, and otherwise a point for each cell. Both are ratios to learning alone where these exist.
+    Byzantine ranks, and otherwise a point for each cell. Both are ratios to learning alone where these exist. Many
+    rows under attacks give a heat map, which is always two columns wide.
     """
     import_optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
@@ -105,6 +107,8 @@ def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> F
     with rc_context(PAPER_STYLE):
         if can_rank_over_data_sets(table):
             return _draw_mean_places(table, WIDTHS[columns])
+        if needs_heat_map(table):
+            return draw_heat_map(table, _make_metric_label(_convert_cells(table, False)))
         table = _convert_cells(table, _has_ratios(table))
         if table.layout.columns == "byzantine" and (not table.parts or table.layout.get_group(table.layout.rows)):
             return _draw_curves(table, WIDTHS[columns], results)
@@ -179,6 +183,8 @@ def compose_caption(table: Table) -> str:
     intervals_text = f", with 95 % intervals over {table.seeds} seeds" * (
         table.seeds > 1 and not can_rank_over_data_sets(table)
     )
+    if needs_heat_map(table):
+        intervals_text = f" and {table.seeds} seeds" if table.seeds > 1 else ""
     notes = [
         f"The {name_metric_for_axis(layout.metric)} by {settings}.",
         f"{ranks_text}{intervals_text}.",
@@ -186,6 +192,8 @@ def compose_caption(table: Table) -> str:
     ]
     if can_rank_over_data_sets(table):
         notes.append("A bar joins mean places whose difference may be chance (Nemenyi's test).")
+    elif needs_heat_map(table):
+        notes.insert(2, HEAT_MAP_KEY)
     elif _has_ratios(table):
         notes.insert(
             2,
@@ -193,12 +201,12 @@ def compose_caption(table: Table) -> str:
             "Pale dots are single seeds, and the paired intervals may exceed the axis.",
         )
     if any(cell.beyond for cell in table.cells.values()):
-        notes.append(f"Ringed: {BEYOND_GUARANTEE_TEXT}.")
+        notes.append(f"{'†' if needs_heat_map(table) else 'Ringed'}: {BEYOND_GUARANTEE_TEXT}.")
     names = {position: " ".join(filter(None, (*position[0], position[1]))) for position in table.cells}
     if unconverged_cells := [names[position] for position, cell in table.cells.items() if cell.unconverged]:
         notes.append(
             f"{UNCONVERGED_TEXT.capitalize()}: "
-            f"{'all' if len(unconverged_cells) == len(names) else ', '.join(unconverged_cells)}."
+            f"{'all' if len(unconverged_cells) == len(names) else join_first_items(unconverged_cells, 12)}."
         )
     if personalised_names := [
         f"{names[key]} [{format_number(cell.own)}]" for key, cell in table.cells.items() if cell.own is not None
@@ -231,7 +239,7 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
     parts = [table.parts.get(dict(zip(names, panel, strict=True)).get("data", ""), table) for panel in panels]
     for axes, panel, part in zip(grid, panels, parts, strict=True):
         positions = _find_byzantine_shares(results, dict(zip(names, panel, strict=True)))
-        is_named = len({*positions.values()}) < len(positions) or not all(map(_AMOUNT.fullmatch, table.columns))
+        is_named = len({*positions.values()}) < len(table.columns) or not all(map(_AMOUNT.fullmatch, table.columns))
         if is_named:
             positions = {column: float(index) for index, column in enumerate(table.columns)}
             style: dict[str, Any] = {"rotation": 30, "ha": "right"} if len(panels) > 2 or len(positions) > 4 else {}

@@ -7,7 +7,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from math import isclose
 
+from dmtl.core.errors import ConfigError
+from dmtl.experiment._defence.byzantine_count import parse_count
 from dmtl.experiment.families import format_screen_name
 from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES
 from dmtl.results.report.formatting import shorten_name
@@ -31,10 +35,11 @@ _MAX_LENGTH = 120
 
 def describe_setup(results: Sequence[Result], over: Mapping[str, Sequence[str]]) -> list[Note]:
     """Return a note on the settings of the runs that their labels do not show, if the study has stored them."""
-    results = [result for result in results if result.taken] or results
+    results = [result for result in results if not result.failed] or results
     setups = [_complete_setup(result) for result in results if result.setup]
     if not setups:
         return []
+    planned_setups = [_complete_setup(result) for result in results if result.taken]  # A diverged run stores no plan.
 
     def join_values(key: str) -> str:
         if len(over.get(key, ())) > 1:
@@ -42,13 +47,18 @@ def describe_setup(results: Sequence[Result], over: Mapping[str, Sequence[str]])
             return " or ".join(labels) if key in ("data", "topology") else ""
         if key == "poison" and len({setup.get(key) for setup in setups if "byzantine" in setup}) > 1:
             return ""  # Some values of a varied attack have run as poisons.
-        values = dict.fromkeys(setup[key] for setup in setups if key in setup)
+        values = dict.fromkeys(setup[key] for setup in planned_setups if key in setup)
+        values = values or dict.fromkeys(setup[key] for setup in setups if key in setup)
         return " or ".join(shorten_name(value, _MAX_LENGTH) for value in values)
 
     parts = {
         title: [phrase.format(text) for key, phrase in phrases.items() if (text := join_values(key))]
         for title, phrases in _PHRASES.items()
     }
+    if len(over.get("screen", ())) > 1:
+        methods = dict.fromkeys(setup["algorithm"] for setup in setups if setup.get("screen") == "built-in")
+        parts["Screen"] = [f"{method} has a built-in one besides those named" for method in methods]
+    parts["Attack"] += _describe_rounded_shares(results)
     if not any("byzantine" in setup for setup in setups):
         parts["Attack"] = ["none"]
     named_keys = {*_UNLISTED_SETTINGS, *over, *(key for phrases in _PHRASES.values() for key in phrases)}
@@ -59,6 +69,17 @@ def describe_setup(results: Sequence[Result], over: Mapping[str, Sequence[str]])
         for key in other_keys
     ]
     return [Note(" ".join(f"{title}: {', '.join(texts)}." for title, texts in parts.items() if texts))]
+
+
+def _describe_rounded_shares(results: Sequence[Result]) -> list[str]:
+    """Return a phrase for each stated share of Byzantine ranks that is no whole number of them."""
+    phrases = []
+    for text, size in dict.fromkeys((result.setup.get("byzantine", ""), len(result.tasks)) for result in results):
+        with suppress(ConfigError):  # The text may list ranks.
+            count = parse_count(text)
+            if size and count.share and not isclose(count.resolve(size), count.share * size):
+                phrases.append(f"{text} means {count.resolve(size)} of {size} ranks")
+    return phrases
 
 
 def _complete_setup(result: Result) -> dict[str, str]:

@@ -526,7 +526,10 @@ def _compute_cells(
             )
             if not infinite_values:
                 seed_means[position] = means
-        is_paired = common_pairs and not any(failed_pairs[position] for position in group)
+        # A worst case is unknown if some attack has made all its runs fail.
+        is_paired = common_pairs and not any(
+            (failures if layout.worst else failed_pairs)[position] for position in group
+        )
         if is_paired and (best_position := _find_best_cell(seed_means, layout.metric)):
             cells[best_position] = cells[best_position]._replace(best=True)
     counts = Counter(layout.locate(result.settings) for result in results)

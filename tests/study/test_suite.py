@@ -1,5 +1,6 @@
 """The value ``attack=standard``, and the table and figure of the worst attack."""
 
+import numpy as np
 import pytest
 
 from dmtl import ConfigError, load, plan, run_study, simulate
@@ -137,3 +138,45 @@ def test_a_continued_study_gains_large_noise_which_exposes_a_small_budget(tmp_pa
     assert "has grown by gaussian:sigma=100" in continued.stderr
     assert "(gaussian:sigma=100)" in continued.stdout
     assert "has grown" not in dmtl(*command).stderr
+
+
+def refuse_noise(rows):
+    assert abs(rows).max() < 20
+    return np.median(rows, axis=0)
+
+
+def test_a_screen_that_fails_under_one_attack_gets_no_star():
+    over = {"attack": ["ipm", "gaussian:1000"], "screen": {"own": refuse_noise, "bad": lambda rows: 0 * rows[0] + 99}}
+    study = run_study(over, byzantine=1, seeds=3, algorithm="diffusion", **SMALL)
+    cells = study.summary(rows="screen", worst="attack", where={"screen": ["own", "bad"]})
+    assert cells.failed.max() == 3
+    assert not cells.best.any()
+
+
+def test_many_screens_give_a_sorted_heat_map_that_marks_divergence_and_failure():
+    screens = {"own": refuse_noise, "wild": lambda rows: 1e200 * rows[0]}
+    screens |= {name: name for name in ("average", "median", "krum", "faba")}
+    over = {"attack": ["ipm", "gaussian:1000"], "screen": screens}
+    study = run_study(over, byzantine=1, seeds=1, algorithm="diffusion", **SMALL)
+    (axes,) = study.plot().axes
+    labels = [label.get_text() for label in axes.get_yticklabels()]
+    texts = np.reshape([text.get_text().rstrip("†") for text in axes.texts], (-1, 2))
+    assert labels[-2:] == ["wild", "own"]
+    assert texts[-2:, 1].tolist() == ["diverged", "failed"]
+    worst = study.summary().groupby("screen")["mean"].max()[labels[:-2]]
+    assert texts[:-2].astype(float).max(axis=1) == pytest.approx(sorted(worst), rel=0.01)
+    assert not study.plot(where={"screen": [*screens][1:]}).axes[0].images
+
+
+def test_a_diverged_share_is_drawn_and_its_real_number_is_stated():
+    options = SMALL | {"algorithm": "diffusion", "screen": lambda rows: rows.max(axis=0) ** 3}
+    study = run_study({"byzantine": [0, "40%", "45%"]}, attack="constant:1e30", seeds=1, **options)
+    assert "45% means 2 of 5 ranks" in study.table(format="markdown")
+    assert "40% means" not in study.table(format="markdown")
+    assert any("diverged" in line.get_label() for line in study.plot().axes[0].lines)
+
+
+def test_the_average_of_a_defended_method_is_not_shown_as_undefended(study):
+    defended = run_study({"screen": ["average", "median"]}, algorithm="empirical-bayes", seeds=1, **SMALL)
+    assert "empirical-bayes has a built-in one" in " ".join(defended.notes)
+    assert "built-in" not in " ".join(study.notes)
