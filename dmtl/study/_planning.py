@@ -168,7 +168,8 @@ def plan_study(
                 common_plans[data_key] = planned_config
         name = f"{key}#{len(labels_by_run)}" if key in runs else key
         labels_by_run[name] = labels
-        requested_outlines[name] = outline
+        is_merged = key in requested_outlines and study.has_suite and labels["attack"] in FORGERIES
+        requested_outlines[name] = requested_outlines[key] if is_merged else outline
         runs[key] = raw_config
         if "byzantine" in grid_values or (has_reference and "screen" not in grid_values):
             # The row of the method needs a label, even if the study has only one method.

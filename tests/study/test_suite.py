@@ -115,6 +115,7 @@ def test_an_earlier_study_keeps_its_attacks_and_says_so(tmp_path):
 def test_identical_attacks_run_once_and_the_table_says_so(study):
     assert len(study._grid.references) == 2 * 3 * (len(STANDARD_ATTACKS) + 2 - len(REPEATS))
     assert "forge:aim=echo are the same attack here, which ran once." in " ".join(str(study).split())
+    assert "aim of forge" not in " ".join(study.notes)
 
 
 @pytest.mark.parametrize("method", ["diffusion", "median-pull", "empirical-bayes", "mixed-model"])
