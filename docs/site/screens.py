@@ -5,55 +5,55 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from pathlib import Path
+from textwrap import fill
 
 from papers import cite_last_paragraph
 
 from dmtl.cli._docstrings import Page, read_page
 from dmtl.cli.show import KNOWLEDGE, read_knowledge
 from dmtl.experiment.registry import list_component_names
+from dmtl.study._suite import STANDARD_ATTACKS
 
 PAGE = """\
 # Screens and attacks
 
-A *screen* takes the place of the average of a rank's own vector and those of its neighbours. In this example the first
-row is the rank's own, and the last comes from an attacker:
+A *screen* takes the place of the average of a rank's own vector and those of its k neighbours. Any function of these
+rows is a screen. It gets an array of shape (1 + k, d), with the rank's own vector first, and returns one vector.
+Save this as `mine.py`:
 
 ```python
 import numpy as np
-from dmtl.screens import Average, Median
 
-rows = np.array([[1.0, 2.0], [1.2, 1.8], [0.9, 2.1], [1.1, 2.2], [50.0, -50.0]])
-weights = np.full(5, 0.2)
-for screen in Average(), Median():
-    print(screen(rows, weights, memory=(), task=None, view=None).value)
+
+def trim(rows, f):
+    return np.sort(rows, axis=0)[f : len(rows) - f].mean(axis=0)
 ```
 
-```text
-[10.84 -8.38]
-[1.1 2. ]
+```
+dmtl study --data digits --ranks 10 --topology complete --algorithm diffusion --rounds 30 \\
+    --byzantine 2 --over screen=mine.py:trim,median --over attack=standard
 ```
 
-Some other screens also need a state, the rank's task or its view of the graph, which a run supplies.
+Further arguments are settings, as in `mine.py:trim:f=3`. In Python, write `screen=trim`, or give
+[an object or a subclass of `dmtl.Screen`](python.md#methods-and-screens).
+
+Test a screen with `diffusion`, which shows its failures. `laplacian:strength=auto` hides them, because ranks weaken
+their coupling if messages do not fit their rows.
 
 ## What to try first
 
-Begin with the screens `median` and `trimmed-mean`, and compare them with the undefended `average`. `--screen auto`
-[chooses a defence](experiments.md#byzantine-ranks) for you.
+`--screen auto` [chooses a defence](experiments.md#byzantine-ranks) for you.
 
-The attack `sign-flip` shows whether a defence works at all. `alie` and `ipm` are the usual tests of the literature, and
-`hug` shows what an attacker can do who knows its victims' rows.
-An attack that is rejected outright says little about a defence, so try several:
-
-```
-dmtl study --data exam --tasks 0-9 --test 0.8 --topology random-regular:d=6 --algorithm laplacian:strength=auto \\
-    --byzantine 20% --over screen=average,median --over attack=sign-flip,alie,hug
-```
+One attack says little about a defence, so `attack=standard` [runs a suite](experiments.md#the-worst-attack):
+{suite}.
+`hug` also shows what an attacker can do who knows its victims' rows.
 
 `dmtl show NAME` has the settings, the exact rule and all sources. The tables name the first source, which for some rows
 gave only a part of the rule or the model of the attacker.
 
 ## Screens
 
+A rule gets m = 1 + k vectors. Its *budget* b or f is the number of attackers that it expects, and q is a setting.
 The column *neighbours* says how many neighbours a rank needs for the screen to withstand b Byzantine ones in one
 round. A plain b means that all may be Byzantine, since the screen limits their pull or tests their loss. A dash means
 that the rule withstands none by itself. Only a few screens have a
@@ -75,9 +75,10 @@ An attacker knows only *itself*, or also its neighbours' *messages* of the curre
 messages, the graph, the screen and the data of all ranks. The table holds for the default settings.
 `dmtl list poisons` names the attacks that falsify rows instead of messages, such as `label-flip`.
 
-Against `mixed-model`, screened penalties and `empirical-bayes:sealed=true`, an attack is an adaptation of its paper. It
-is called once on the local models. The attacker seals the false model for its first honest neighbour, or a summary that
-supports it, and relays honestly. A `sleeper` wakes too late for that.
+In `mixed-model`, screened penalties and `empirical-bayes:sealed=true`, a rank *seals* its record: it commits to one
+version before it sees any other. So an attack departs from its paper, and is called once on the local models. The
+attacker seals the model that it would send to its first honest neighbour, or a summary that supports it, and relays
+honestly. A `sleeper` wakes too late for that.
 
 |attack|message|knows|paper|
 |-|-|-|-|
@@ -143,6 +144,7 @@ def write_rows(kind: str, describe_needs: Callable[[Page], str]) -> str:
 def write_page() -> str:
     """Return the text of the page."""
     return PAGE.format(
+        suite=fill(", ".join(f"`{name}`" for name in STANDARD_ATTACKS), 120, break_on_hyphens=False),
         screens=write_rows("screen", describe_neighbours),
         pre_screens=write_rows("pre-screen", describe_neighbours),
         attacks=write_rows("attack", describe_knowledge),

@@ -95,6 +95,7 @@ def folder(tmp_path, monkeypatch):
     (tmp_path / "topologies").symlink_to(ROOT / "topologies")
     (tmp_path / "clinics.edges").write_text(block("docs/graphs.md", "north south"))
     (tmp_path / "own.py").write_text(block("docs/python.md", "class Halfway"))
+    (tmp_path / "mine.py").write_text(block("docs/screens.md", "def trim"))
     (tmp_path / "compare.toml").write_text(block("docs/experiments.md", "[over]"))
     return tmp_path
 

@@ -5,7 +5,7 @@ import runpy
 
 from dmtl.cli._docstrings import read_page
 from dmtl.experiment.registry import list_component_names
-from tests.support.pages import ROOT, blocks
+from tests.support.pages import ROOT
 
 
 def test_the_index_of_papers_is_current_and_has_every_method_that_is_not_ours():
@@ -27,12 +27,6 @@ def test_the_page_of_screens_and_attacks_is_current(monkeypatch):
     assert "|2b + 2|[Blanchard et al. 2017]" in rows["krum"]  # The paper needs 2b + 3 vectors, with the rank's own.
     assert "El Mhamdi et al. 2018" in rows["bulyan"]
     assert rows["hug"].endswith("|everything|ours|")  # Its description cites the paper that it attacks.
-
-
-def test_the_example_of_a_screen_prints_what_its_page_shows(capsys):
-    code, output, *_ = blocks((ROOT / "docs/screens.md").read_text("utf-8"))
-    exec(code.text, {})
-    assert capsys.readouterr().out.strip() == output.text.strip()
 
 
 def test_the_table_of_graphs_is_current():
