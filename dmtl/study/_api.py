@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,6 +20,7 @@ from dmtl.data.optional import import_optional_module
 from dmtl.data.tables.frames import to_pandas
 from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine_settings, normalise_specs
+from dmtl.experiment.specs import GivenClass
 from dmtl.results.report.reader import format_spec
 from dmtl.runtime.observers import issue_warnings
 from dmtl.study._advice import advise_on_study
@@ -322,6 +324,8 @@ def _make_label(option: str, value: Any) -> str:
         return format_spec(normalise_specs("byzantine", [{option: value}])[0][option])
     if option in (*SPEC_KEYS, "screen"):
         specs = normalise_specs(option, value)
+        if option == "screen" and isinstance(specs[-1], GivenClass):  # A function is labelled without its submodules.
+            specs[-1] = specs[-1] | {"name": re.sub(r"\..*:", ":", specs[-1]["name"])}
         return "+".join(map(format_spec, specs if isinstance(specs, list) else [specs])).removeprefix("__main__:")
     return str(value)
 

@@ -115,8 +115,10 @@ def _describe_identical_cells(runs: Sequence[Result], setting: str) -> Iterator[
         subject = join_names(values, len(values))
         unaffected_contexts = [dict(context) for context in compared_contexts if context not in contexts]
         scope = f" for {name_affected_cells(map(dict, contexts), unaffected_contexts)}" if unaffected_contexts else ""
-        is_suite = {run.settings[setting] for run in runs} >= {*FORGERIES}  # Its attacks often coincide.
-        yield Note(f"The values {subject} of {setting} {predicate}{scope}.", is_essential=not is_suite)
+        # The suite's attacks often coincide, and so do screens under those attacks that they reject outright.
+        has_suite = {run.settings.get("attack") for run in runs} >= {*FORGERIES}
+        is_expected = has_suite and (setting == "attack" or (setting == "screen" and scope))
+        yield Note(f"The values {subject} of {setting} {predicate}{scope}.", is_essential=not is_expected)
 
 
 def _group_values(cells: Mapping[str, _Seeds], is_same: Callable[[Result, Result], bool]) -> list[tuple[str, ...]]:

@@ -80,8 +80,10 @@ def test_arguments_are_settings_and_an_open_budget_follows_the_attackers(screen,
 
 
 def test_a_study_fills_the_budget_and_tells_bound_values_apart():
-    screens = {"open": trim, "one": partial(trim, f=1), "two": partial(trim, f=2, scale=1)}
-    errors = dmtl.run_study({"screen": screens}, seeds=1, topology="complete", rounds=3, **JOB).summary()["mean"]
+    screens = [trim, partial(trim, f=1), partial(trim, f=2, scale=1)]
+    cells = dmtl.run_study({"screen": screens}, seeds=1, topology="complete", rounds=3, **JOB).summary()
+    errors = cells["mean"]
+    assert cells.screen[1] == "tests:trim:f=1"
     assert errors[0] == errors[2] != errors[1]
 
 
