@@ -15,9 +15,8 @@ import numpy as np
 from dmtl.core._screen_result import name_screen
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.core.types import Mat, Screen, Task, Vec, View
-from dmtl.screens.piped import Piped
 
-__all__ = ["describe_function", "is_function", "make_screen_class"]
+__all__ = ["FunctionScreen", "describe_function", "make_screen_class"]
 
 _PLAIN_TYPES = {kind.__name__: kind for kind in (bool, int, float, str)}
 _RESERVED_NAMES = frozenset(("name", *dir(Screen)))
@@ -67,11 +66,6 @@ class _RankCopy:
         except (msgspec.DecodeError, OverflowError, TypeError, ValueError) as error:
             raise ResultsError("the checkpoint has a damaged state of the screen. Start a new run.") from error
         return _RankCopy(function)
-
-
-def is_function(screen: Screen) -> bool:
-    """Return whether a screen, after any pre-screens, is a function of the user's."""
-    return isinstance(screen.screen if isinstance(screen, Piped) else screen, FunctionScreen)
 
 
 def describe_function(function: Callable[..., Any]) -> tuple[str, dict[str, Any]]:

@@ -34,7 +34,6 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import PreScreen
 from dmtl.data.pool import Poison
 from dmtl.experiment._defence.byzantine_count import parse_count
-from dmtl.experiment._function_screen import describe_function, make_screen_class
 from dmtl.experiment._stored_code import admit_stored_settings
 from dmtl.experiment.registry import BUILTIN, list_component_names
 from dmtl.experiment.specs import Given, GivenClass, Spec, describe_as_spec, parse_screen_chain, parse_spec
@@ -226,6 +225,8 @@ def to_spec(kind: str, component: Any, setting_name: str) -> Spec:
             f"{setting_name} is the class {component.__name__}. Give an object of it: {component.__name__}()."
         )
     if kind == "screen" and _is_function_of_rows(component):
+        from dmtl.experiment._function_screen import describe_function, make_screen_class
+
         path, bound_values = describe_function(component)
         return GivenClass({"name": path, **bound_values}, make_screen_class(component, path, bound_values))
     if dataclasses.is_dataclass(component) and not isinstance(component, BASES[kind]):

@@ -19,7 +19,6 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, PreScreen, Screen, TimeVarying
 from dmtl.data.pool import Data, FeatureMap, Partition, Poison, Shift
-from dmtl.experiment._function_screen import make_screen_class
 from dmtl.legacy.members import restore_former_members
 from dmtl.network.generators.common import GraphGenerator
 from dmtl.places import guard_imports, load_object
@@ -76,6 +75,8 @@ def as_component(kind: str, cls: Any, path: str) -> Any:
     if kind not in BASES:
         return cls
     if kind == "screen" and callable(cls) and not isinstance(cls, type | Screen | PreScreen):
+        from dmtl.experiment._function_screen import make_screen_class  # Other runs need not load it.
+
         return make_screen_class(cls, path, {})
     if not isinstance(cls, type):
         raise ConfigError(f"the {kind} {path!r} is no class. Name a class. {_refer_to_docs(BASES[kind][0])}")

@@ -10,7 +10,9 @@ from dmtl.study.grid import Study
 
 __all__ = ["FORGERIES", "STANDARD_ATTACKS", "expand_suite", "find_identical_attacks"]
 
-FORGERIES = {f"forge:aim={forge.aim}": forge for forge in map(Forge, ("erase", "mislead", "pull", "echo"))}
+FORGERIES = {
+    f"forge:aim={forge.aim}": forge for forge in (Forge("erase"), Forge("mislead"), Forge("pull"), Forge("echo"))
+}
 """The attacks of the suite that adapt to the method."""
 STANDARD_ATTACKS = (
     *("sign-flip", "ipm", "alie", "min-max", "fang-trim", "drag", "label-flip", "noise-features"),

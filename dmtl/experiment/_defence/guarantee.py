@@ -46,8 +46,7 @@ from dmtl.experiment._defence.bounds import (
 )
 from dmtl.experiment._defence.payload import bypasses_aggregate, has_unknown_payload
 from dmtl.experiment._defence.safeguard import bind_method, has_built_in_screen
-from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
-from dmtl.experiment._function_screen import is_function
+from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE, is_function
 from dmtl.experiment._planner.decisions import has_auto_screen
 from dmtl.network._cuts import find_connected_parts
 from dmtl.screens.piped import Piped

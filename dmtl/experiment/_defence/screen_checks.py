@@ -23,7 +23,6 @@ from dmtl.core.task import (
 )
 from dmtl.core.types import Algorithm, Method, Needs, Screen
 from dmtl.experiment._defence.bounds import count_byzantine_neighbours, is_sure_to_personalise
-from dmtl.experiment._function_screen import is_function
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import DEFENDED_RELATIVES
 from dmtl.experiment.specs import describe_screen, make_from_spec, make_screen
@@ -38,6 +37,7 @@ __all__ = [
     "describe_outnumbered",
     "describe_shortfalls",
     "has_model_sized_messages",
+    "is_function",
     "list_data_objections",
     "list_graph_objections",
     "name_task",
@@ -154,6 +154,12 @@ def _name_screen(screen: Screen) -> tuple[str, str]:
     return f"{spec['name']!r} with {budget_name}={spec[budget_name]}" if budget_name else repr(
         spec["name"]
     ), budget_name
+
+
+def is_function(screen: Screen) -> bool:
+    """Return whether a screen, after any pre-screens, is a function of the user's."""
+    last_part = screen.screen if isinstance(screen, Piped) else screen
+    return is_instance_of(last_part, "dmtl.experiment._function_screen:FunctionScreen")
 
 
 def _has_declared_capacity(screen: Screen) -> bool:
