@@ -15,6 +15,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms._median_pull.probe import Probe, split_into_blocks
+from dmtl.algorithms._median_pull.pull_checks import mark_aligned_models
 from dmtl.algorithms._median_pull.record import Obstacle, Record, assess_models
 from dmtl.algorithms._median_pull.vote import count_minority
 from dmtl.algorithms.coupled._bounded_pull import choose_pull_share, drop_harmful_neighbours
@@ -65,7 +66,7 @@ class MedianPull(Algorithm[State]):
     must correlate above 0.25 with the targets, with an RMSE within two standard deviations. Second, its bounded loss on
     the rows that it learnt first must stay within 0.07 of its recent best; once most neighbours fail this, all vote 0
     for good. Third, it must be no copy: along the rank's updates, it must lag at least 0.6 times as far as over a third
-    of the neighbours.
+    of the neighbours. The first test also fails if its weights project on the rank's own by less than 0.15 of them.
     The cut holds for any messages, and a Byzantine minority cannot move the mean beyond honest votes. Neither bounds
     the test error, or keeps out a backdoor.
 
@@ -201,7 +202,7 @@ class MedianPull(Algorithm[State]):
             screen_trust *= ~record.refuted & (not record.misled_rounds)
             if verdicts is not None:
                 is_related = is_present.copy()
-                is_related[is_present] = verdicts
+                is_related[is_present] = verdicts & mark_aligned_models(psi, neighbour_models)[is_present]
                 screen_trust *= is_related
         blocks = split_into_blocks(len(psi))
         minority = count_minority(view.weights)

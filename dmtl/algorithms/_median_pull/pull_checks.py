@@ -12,7 +12,7 @@ import numpy as np
 
 from dmtl.core.types import Mask, Mat, Vec
 
-__all__ = ["HISTORY_DECAY", "Checks", "find_copies", "find_fast_neighbours"]
+__all__ = ["HISTORY_DECAY", "Checks", "find_copies", "find_fast_neighbours", "mark_aligned_models"]
 
 MAX_PACE_RATIO = 1.4
 """The largest ratio of a neighbour's pace to the rank's own or the median pace, whichever is larger.
@@ -24,6 +24,8 @@ MIN_LAG_COSINE = 0.15
 0.5, and an altered copy of the rank's own model about 0."""
 MIN_RELATIVE_LAG = 0.6
 """The smallest ratio of a neighbour's lag along the rank's updates to the lag of other neighbours."""
+MIN_PROJECTION = 0.15
+"""The share of the rank's own weights that a neighbour's must contain. Honest ranks share their initial weights."""
 MIN_PARAMETERS = 64
 """With fewer parameters, a cosine's standard error is about ``MIN_LAG_COSINE``, and honest neighbours would fail."""
 HISTORY_DECAY = 0.7
@@ -78,6 +80,16 @@ def find_fast_neighbours(positions: Mat, enough_distance: float) -> Mask:
     """
     distances = _compute_row_norms(positions)
     return np.asarray(distances[1:] >= min(distances[0] / MAX_PACE_RATIO, enough_distance))
+
+
+@np.errstate(all="ignore")  # A message may be missing or huge.
+def mark_aligned_models(own_model: Vec, models: Mat) -> Mask:
+    """Return a mask (k,) of the ``models`` (k, d) that are neither negated nor shrunken forms of the rank's own.
+
+    Such a neural network may predict well, and yet a pull towards it erases the rank's weights.
+    """
+    is_aligned: Mask = models @ own_model >= MIN_PROJECTION * (own_model @ own_model)
+    return is_aligned
 
 
 def find_copies(positions: Mat, is_related: Mask, update_sum: Vec) -> Mask:

@@ -344,4 +344,11 @@ CORRECTIONS = (
         lambda plan: _has_loss(plan, "poisson", "negative-binomial") and (plan.config.task or {}).get("limited", True),
         "The limit on predicted counts could follow a long-tailed column, which inflated test errors.",
     ),
+    Correction(
+        16,
+        lambda plan: (
+            _has_checked_pull(plan.config.algorithm) and plan.config.algorithm.get("trust_majority") is not None
+        ),
+        "A negated neural network could pass the test of its predictions.",
+    ),
 )
