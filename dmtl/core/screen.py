@@ -135,6 +135,8 @@ class Screen(_Rule):
     """Whether the screen has no state, and each coordinate of its result depends only on that column of the rows."""
     measures_from_zero: ClassVar[bool] = False
     """Whether adding the same vector to all rows changes the screen's choice, because its paper defines it so."""
+    _follows_steps: ClassVar[bool] = False
+    """Whether the rank's own steps limit how far any messages can move it."""
     _starts_alone: ClassVar[bool] = False
     """Whether the ranks of a run that personalises start from the models that they learn alone."""
 

@@ -82,7 +82,8 @@ _SCREENS = (
     _make_family(
         "self-centred",
         "by the distance from the local model",
-        "balance centred-clipping cge cs-he cs-plus gts huber nna rtc self-centred-clipping sketch-guard tv",
+        "balance centred-clipping cge cs-he cs-plus gts huber nna rtc self-centred-clipping sketch-guard "
+        "step-clipping tv",
     ),
     _make_family(
         "pairwise", "by the distances between all models", "bulyan faba geometric-median ios krum mda multi-krum smea"

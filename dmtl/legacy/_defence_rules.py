@@ -19,6 +19,11 @@ __all__ = ["choose_defence_rules"]
 
 
 class _Format15(DefenceRules):
+    def choose_clipping(self, network: Network, is_neural: bool) -> list[Spec]:
+        from dmtl.legacy._gated_screens import choose_screen_for_graph  # New runs need not load it.
+
+        return choose_screen_for_graph(network) if is_neural else []
+
     def choose_pre_screens(self, config: Config, method: Method, network: Network, tasks: Sequence[Task]) -> list[Spec]:
         return []
 

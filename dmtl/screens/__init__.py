@@ -42,6 +42,7 @@ COMPONENTS = {
         "self-centred-clipping": "self_centred_clipping:SelfCentredClipping",
         "sketch-guard": "sketch_guard:SketchGuard",
         "smea": "smea:SMEA",
+        "step-clipping": "_step_clipping:StepClipping",
         "trimmed-mean": "trimmed_mean:TrimmedMean",
         "tv": "tv:TV",
         "ubar": "ubar:UBAR",
@@ -52,6 +53,7 @@ COMPONENTS = {
 
 if TYPE_CHECKING:
     from dmtl.screens._anchored_median import AnchoredMedian as AnchoredMedian
+    from dmtl.screens._step_clipping import StepClipping as StepClipping
     from dmtl.screens.arc import ARC as ARC
     from dmtl.screens.average import Average as Average
     from dmtl.screens.balance import Balance as Balance

@@ -63,6 +63,10 @@ class Piped(Screen):
     def _starts_alone(self) -> bool:  # type: ignore[override]
         return self.screen._starts_alone
 
+    @property
+    def _follows_steps(self) -> bool:  # type: ignore[override]
+        return self.screen._follows_steps
+
     def least_neighbours(self) -> int:
         """Return the smallest number of neighbours that leaves every stage enough rows."""
         min_rows = self.screen.least_neighbours()

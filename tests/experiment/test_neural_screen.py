@@ -54,7 +54,12 @@ def name_screen(planned):
         ({"format": 9}, "median"),
     ],
 )
-def test_the_choice_follows_the_graph_and_not_the_attackers_and_runs(settings, screen):
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_the_choice_does_not_follow_the_attackers_and_stored_settings_keep_theirs(settings, screen, is_stored):
+    if is_stored:
+        settings = {"format": 15} | settings
+    elif "format" not in settings and not settings.get("algorithm", "").startswith(("ifca", "median-pull")):
+        screen = settings.get("screen", "auto").replace(":2", "").replace("auto", "step-clipping")
     planned = plan(**settings)
     assert name_screen(planned) == name_screen(plan(**settings, byzantine="1,2", attack="sign-flip")) == screen
     assert dmtl.plan(planned.config).config == planned.config
@@ -65,7 +70,7 @@ def test_the_choice_follows_the_graph_and_not_the_attackers_and_runs(settings, s
 def test_no_guarantee_is_stated():
     attacked = plan(byzantine="1,2", attack="sign-flip")
     assert not attacked.guarantee
-    assert any("chose gate+cs-plus:b=3, without a guarantee" in note for note in attacked.notes)
+    assert any("chose step-clipping, without a guarantee" in note for note in attacked.notes)
     assert any("beyond the guarantee" in warning for warning in attacked.warnings)
 
 
@@ -76,10 +81,21 @@ def test_an_attacked_network_is_advised_the_automatic_method_unless_it_needs_a_c
     assert any("--algorithm auto" in warning for warning in attacked.warnings) == (test_set == "own")
 
 
+@pytest.mark.parametrize("settings", [{}, {"partition": "shards", "test_set": "common"}])
+def test_one_linear_model_gets_the_same_screen_and_outnumbered_ranks_are_counted(settings):
+    settings = settings | {"data": "digits", "task": "softmax", "topology": "ring"}
+    assert name_screen(plan(**settings)) == "step-clipping"
+    assert "median" in name_screen(plan(**settings, format=15))
+    assert "its own steps" in plan(**settings, byzantine="1").guarantee
+    attacked = plan(**settings, byzantine="1,3")
+    assert not attacked.guarantee
+    assert any("at 1 of 8 honest ranks. Give each rank more neighbours" in warning for warning in attacked.warnings)
+
+
 def test_given_tasks_get_the_same_screen():
     tasks = [node.task for node in plan().nodes(range(10))]
     config = dmtl.load({key: SETTINGS[key] for key in ("algorithm", "topology", "rounds", "screen")})
-    assert name_screen(dmtl.plan(config, tasks=tasks)) == "gate+cs-plus:3"
+    assert name_screen(dmtl.plan(config, tasks=tasks)) == "step-clipping"
 
 
 def test_rare_classes_are_learnt_beside_attackers():
@@ -91,12 +107,18 @@ def test_rare_classes_are_learnt_beside_attackers():
     assert measure_error("auto") < 0.6 * measure_error("median")
 
 
-def test_a_loop_keeps_what_single_ranks_have_learnt_and_drops_a_distant_message():
+@pytest.mark.parametrize(("is_earlier", "share"), [(True, 1.0), (False, 0.5**0.5)])
+def test_a_loop_keeps_what_single_ranks_have_learnt_and_its_stored_screen(is_earlier, share):
     def train():
         with dmtl.join(topology="complete", screen="auto", byzantine=[6], attack="constant:value=100") as peer:
+            state = peer.state_dict()
+            if is_earlier:
+                del state["auto_screen_follows_steps"]
+            peer.load_state_dict(state)
+            assert peer.state_dict()["auto_screen_follows_steps"] != is_earlier
             return peer.average(np.eye(7)[peer.rank])
 
-    np.testing.assert_allclose(dmtl.spawn(train, ranks=7)[0], np.array([2, 1, 1, 1, 1, 1, 0]) / 7)
+    np.testing.assert_allclose(dmtl.spawn(train, ranks=7)[0], np.array([7 - 5 * share, *[share] * 5, 0]) / 7)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ not use a screen, it gets none and holds out no rows. A run stores the chosen sc
 
 A real network does not know its attackers, so the choice does not depend on the attackers that a benchmark injects. The
 chosen screen either needs no count of attackers, or has a budget (the number of attackers that it withstands) of a
-fifth of the neighbours, or for NNM a third. ``_neural_screen`` chooses for neural networks.
+fifth of the neighbours, or for NNM a third. ``_neural_screen`` chooses for neural networks, and for one linear model.
 
 For least squares, ``auto`` gives 'laplacian' the setting ``solver=proximal``, unless it falls back to a screen without
 an anchor. A screen that the user names keeps gradient steps, and so do all cells of a study in which one needs them.
@@ -156,6 +156,10 @@ class DefenceRules:
         if config.test_set == "common" and _has_heterogeneous_rows(config):
             return {"name": "geometric-median"}  # A median of each parameter loses the classes that few ranks have.
         return None
+
+    def choose_clipping(self, network: Network, is_neural: bool) -> list[Spec]:
+        """Return the specs of the screen for ranks that average neural networks, or one linear model."""
+        return [{"name": "step-clipping"}]
 
     def choose_pre_screens(self, config: Config, method: Method, network: Network, tasks: Sequence[Task]) -> list[Spec]:
         """Return pre-screens for a third of the neighbours if gossip learns its strength, and otherwise none.

@@ -12,7 +12,7 @@ from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method, Needs
 from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_decision_log, get_tasks
-from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES, choose_neural_screen
+from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES, choose_averaging_screen
 from dmtl.experiment._defence.auto_screen import (
     JUDGING_SCREEN,
     Judging,
@@ -48,10 +48,10 @@ def decide_screen(
         guarantee = assess_guarantee(plan) if plan.byzantine or has_auto_screen(log.request) else Guarantee()
         advice = "--screen auto looks for one that holds."
         return _add_guarantee(plan, confirm_guarantee(plan, guarantee), Change.DEFENCE, advice)
-    if parts := choose_neural_screen(log.config, method, facts):
+    if parts := choose_averaging_screen(log.config, method, facts):
         plan = complete_plan(log.set_without_record(screen=[*log.config.screen[:-1], *parts]))
         guarantee = assess_guarantee(plan)
-        advice = "For a neural network, --screen auto chooses by measured errors."
+        advice = "Here --screen auto chooses by measured errors."
     else:
         can_judge = facts.can_hold_out and Needs.CLIPPING not in method.needs  # Exact losses are not private.
         judging = Judging.SOUND if can_judge else Judging.IMPOSSIBLE

@@ -12,6 +12,7 @@ these cases, and each is a ``Claim`` with its width (the bound, in words), its a
   this ball is not vacuous. A vacuous ball is so large that it contains the zero model; see ``widths``.
 * The method declares a bound in ``_declare_bound``, which holds with any screen.
 * The screen is 'gate-cap-anchor': its result stays in a ball around a model that no message can move.
+* The screen is 'step-clipping', no rank is outnumbered, and the tasks' rows resist a drift as in the next case.
 * The screen keeps each parameter in the *range* of the honest values, and the local steps do not let that range grow.
 
 In the last case an attack can steer every rank to a corner of the range. The ranks' gradient steps move that corner in
@@ -46,7 +47,7 @@ from dmtl.experiment._defence.bounds import (
 )
 from dmtl.experiment._defence.payload import bypasses_aggregate, has_unknown_payload
 from dmtl.experiment._defence.safeguard import bind_method, has_built_in_screen
-from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE, is_function
+from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE, describe_outnumbered, is_function
 from dmtl.experiment._planner.decisions import has_auto_screen
 from dmtl.network._cuts import find_connected_parts
 from dmtl.screens.piped import Piped
@@ -123,6 +124,13 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     if has_unknown_payload(method, topology):
         weakness = f"the messages of {name!r} are not all models, so what passes the screen can add up"
         return Guarantee(weakness=weakness, holds_per_round=True)
+    if plan.screen._follows_steps and (
+        count_text := describe_outnumbered(method, plan.screen, topology, plan.byzantine)
+    ):
+        weakness = "a Byzantine majority of neighbours can slowly spoil a model"
+        text = f"{BEYOND_GUARANTEE}{weakness}. {count_text}"
+        warning = add_remedy(text, Change.GRAPH, "Give each rank more neighbours.", Kind.UNBOUNDED)
+        return Guarantee(weakness=weakness, warning=warning)
     screen_guarantee = (
         _assess_anchor(plan, attacker_counts) if plan.screen.anchored else _assess_range(plan, attacker_counts)
     )
@@ -243,6 +251,7 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
     """Return the guarantee that each parameter stays in the range of the honest values, or the reason why it may not.
 
     The caller has checked that the screen withstands the attackers of each rank in one round with all links active.
+    A screen that follows the rank's steps keeps no range, and states that limit under the same conditions on the rows.
     """
     screen = plan.screen
     degrees = {rank: len(plan.topology.sources(rank)) for rank in attacker_counts}
@@ -255,7 +264,7 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
         rank: find_capacity_in_draws(screen, plan.changing, degree, screen._range_capacity)
         for rank, degree in degrees.items()
     }
-    if any(count > capacities[rank] for rank, count in attacker_counts.items()):
+    if not screen._follows_steps and any(count > capacities[rank] for rank, count in attacker_counts.items()):
         return Guarantee(weakness="the screen bounds single rounds, but their effects can add up")
     if bind_method(plan)._amplifies:
         return Guarantee(weakness=f"{plan.config.algorithm['name']!r} can amplify what passes the screen")
@@ -266,6 +275,9 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
         if not any(resistance[rank]):
             return Guarantee(weakness=f"the rows of rank {rank} may not resist a slow drift of its model")
 
+    if screen._follows_steps:
+        width = "neighbours move a rank only about as far as its own steps do"
+        return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; their moves can add up", Evidence.ENFORCED).describe())
     min_capacity = min(capacities.values())
     max_capacity = max(capacities.values())
     capacity_text = f"{min_capacity} to {max_capacity}" if min_capacity < max_capacity else max_capacity

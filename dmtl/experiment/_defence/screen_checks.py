@@ -134,7 +134,9 @@ def describe_outnumbered(method: Method, screen: Screen, topology: Topology, byz
     if screen.linear or method.needs & (Needs.EDGEWISE | Needs.UNSCREENED) or not _has_declared_capacity(screen):
         return ""
     attacker_counts = count_byzantine_neighbours(topology, byzantine)
-    total = sum(count > screen.capacity(len(topology.sources(rank))) for rank, count in attacker_counts.items())
+    # A screen that follows the rank's steps bounds a local majority, which can still spoil the rank's model.
+    capacity = (lambda neighbours: neighbours // 2) if screen._follows_steps else screen.capacity
+    total = sum(count > capacity(len(topology.sources(rank))) for rank, count in attacker_counts.items())
     return f"Attackers are too many at {total:,} of {topology.size - len(byzantine):,} honest ranks." if total else ""
 
 

@@ -1,0 +1,139 @@
+"""A clipped average whose radius follows the rank's own training steps.
+
+A screen that measures messages only against each other lets a local majority set its radius. A rank's own steps are a
+unit that no neighbour can vote on. They do not suffice for a rank that joins late, starts elsewhere or takes tiny
+steps, so its nearest neighbour also counts, within an allowance that shrinks with the rounds.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf, sqrt
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl.core._batched.values import each, number
+from dmtl.core._donation import get_donated_view
+from dmtl.core.mailbox import compute_weighted_sum
+from dmtl.core.message_status import Status
+from dmtl.core.types import Mat, Mixed, Screen, Task, Vec, View
+from dmtl.screens._distances import compute_clip_shares, compute_distances, compute_distances_from
+from dmtl.screens._status import make_status_codes
+
+__all__ = ["StepClipping"]
+
+RADIUS_IN_STEPS = 2.0
+"""The largest clipping radius. Two opposite steps from one model end this far apart."""
+GATE_IN_RADII = 3.0
+"""The distance beyond which a message is dropped."""
+MIN_COSINE = 0.1
+"""The cosine with the rank's own step above which a distant message is only clipped, so that ranks can meet again."""
+CREDIT_DECAY = 0.9
+"""The share of unused credit that a round keeps. Without it, attackers could undo all progress at once."""
+
+
+class StepHistory(NamedTuple):
+    """The lengths that limit the moves of a rank."""
+
+    rounds: int = 0
+    """The number of rounds since its vector was first not zero."""
+    scale: float = 0.0
+    """The norm of its first vector, plus what its own steps have added beyond that."""
+    longest_step: float = 0.0
+    squared_steps: float = 0.0
+    credit: float = 0.0
+    """The squared length of the longest move that is allowed."""
+
+
+class Memory(NamedTuple):
+    """The state of the screen between rounds."""
+
+    last_result: Vec
+    history: StepHistory
+
+
+@dataclass(frozen=True, slots=True)
+class StepClipping(Screen):
+    """Step clipping: any number of neighbours can move a rank only about as far as its own training steps do.
+
+    value = x + clip(sum_j w_j clip(x_j - x, tau), sqrt(c)),  clip(z, tau) = z min(1, tau / |z|).
+    The rank's step is x minus the last value. In round t its allowance a is the norm of its first vector, plus what its
+    own steps have added to that norm, over sqrt(t). The step's length s counts up to a, or up to the longest one
+    counted before. n is the distance of the nearest differing message, and at most a.
+    tau is the largest of n, 2 s and twice the root mean square of all s, and at most the median distance. A message
+    beyond 3 tau is dropped, unless the step points towards it.
+    The credit c gains max(s, n)^2 in each round, pays for the squared move, and loses a tenth of the rest.
+
+    So for all messages, the squared moves of a run sum to at most the sum of max(s, a)^2. Under 'diffusion' with full
+    gradients and a step size mu <= 1 / L, the rank's loss never exceeds its initial value plus sum a^2 / (2 mu).
+    That bounds no test error: attackers who stay within the radius can still spoil a model.
+    It needs no count of attackers, and the vectors must be models. A rank whose vector stays zero never moves.
+    Trust: the share of a difference that is used. Weights are used.
+
+    There is no paper on it.
+    """
+
+    measures_from_zero = True
+    _follows_steps = True
+
+    def capacity(self, neighbours: int) -> int:
+        """Return the number of all neighbours."""
+        return neighbours
+
+    def init(self, task: Task, view: View) -> Memory:
+        return Memory(np.zeros(task.dim, view.weights.dtype), StepHistory())
+
+    def __call__(self, rows: Mat, weights: Vec, memory: Memory, task: Task, view: View) -> Mixed:
+        last_result, history = memory
+        distances = compute_distances(rows)
+        former_distances = compute_distances_from(rows, last_result)
+        step = number(former_distances[0]) * (history.rounds > 0)
+        nearest = number(np.where(distances > 0, distances, inf).min(initial=inf))
+        history, radius = each(_add_step, history, step, nearest, _compute_norm(rows[0]), _compute_norm(last_result))
+        if len(distances):
+            radius = each(min, radius, number(np.sort(distances)[(len(distances) - 1) // 2]))
+        step_products = (np.square(former_distances[1:]) - np.square(distances) - step * step) / 2
+        is_ahead = (step_products > MIN_COSINE * step * distances) & (step > 0)
+        shares = compute_clip_shares(distances, radius) * ((distances <= GATE_IN_RADII * radius) | is_ahead)
+
+        factors = weights[1:] * shares * (distances > 0)
+        factors = np.concatenate(([-factors.sum()], factors)).astype(rows.dtype)
+        is_donated = get_donated_view(rows) is not None and last_result.dtype == rows.dtype
+        result, squared_move = compute_weighted_sum(factors, rows, last_result if is_donated else None)
+        history, move_share = each(_pay_for_move, history, number(squared_move))
+        result *= move_share
+        result += rows[0]
+        trust = shares * move_share
+        # A method may train its result in place.
+        memory = Memory(result if is_donated else result.copy(), history)
+        return Mixed(result, trust, memory, make_status_codes(trust, Status.FAR))
+
+
+def _compute_norm(vector: Vec) -> float:
+    return number(np.sqrt(np.vecdot(vector, vector)))
+
+
+def _add_step(
+    history: StepHistory, step: float, nearest: float, norm: float, former_norm: float
+) -> tuple[StepHistory, float]:
+    """Return the history after a step that has changed the model's norm, and the largest clipping radius."""
+    scale = max(history.scale, min(norm, history.scale + norm - former_norm))
+    if not scale:
+        return history, 0.0
+    rounds = history.rounds + 1
+    allowance = scale / sqrt(rounds)
+    # A rank that is pulled away takes longer steps, which must not allow an ever stronger pull.
+    step = min(step, max(allowance, history.longest_step))
+    squared_steps = history.squared_steps + step * step
+    floor = min(nearest, allowance) if nearest < inf else 0.0
+    credit = CREDIT_DECAY * history.credit + max(step * step, floor * floor)
+    radius = max(RADIUS_IN_STEPS * max(step, sqrt(squared_steps / rounds)), floor)
+    return StepHistory(rounds, scale, max(step, history.longest_step), squared_steps, credit), radius
+
+
+def _pay_for_move(history: StepHistory, squared_move: float) -> tuple[StepHistory, float]:
+    """Return the history after a move of this squared length, and the share of the move that its credit covers."""
+    if squared_move > history.credit:
+        return history._replace(credit=0.0), sqrt(history.credit / squared_move)
+    return history._replace(credit=history.credit - squared_move), 1.0

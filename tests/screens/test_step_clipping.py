@@ -1,0 +1,116 @@
+"""The bounds of 'step-clipping' against any number of attackers, and the honest ranks that it must not hold back."""
+
+import networkx as nx
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.core._donation import donate_rows
+from dmtl.screens import StepClipping
+from tests.contracts.test_screen import Bowl, view
+
+AXES = np.eye(3)
+
+
+def iterate_rounds(start, train, send, rounds):
+    """Yield the trained model and the screen's output of each round of one rank."""
+    screen = StepClipping()
+    memory = screen.init(Bowl(start), view(1))
+    model = start
+    for round in range(rounds):
+        trained = train(model, round)
+        rows = np.array([trained, *send(trained, trained - model, round)])
+        output = screen(rows, np.full(len(rows), 1 / len(rows)), memory, None, None)
+        model, memory = output.value, output.memory
+        yield trained, output
+
+
+def run_rounds(*arguments):
+    return [*iterate_rounds(*arguments)][-1][1]
+
+
+@pytest.mark.parametrize("size", [1.0, 3.0, 1e6])
+@pytest.mark.parametrize("is_uphill", [True, False])
+def test_attackers_raise_the_loss_only_by_the_allowance(size, is_uphill):
+    curvatures = np.array([1.0, 0.1, 0.01])
+
+    def send(trained, step, round):
+        return [trained + size * (-step if is_uphill else np.linalg.norm(step) * AXES[2])] * 6
+
+    limit = curvatures.sum() / 2
+    for _, output in iterate_rounds(np.ones(3), lambda model, round: model - curvatures * model, send, 500):
+        history = output.memory.history
+        limit += history.scale**2 / history.rounds / 2
+        assert history.scale < np.sqrt(3)
+        assert curvatures @ output.value**2 / 2 <= limit
+
+
+def test_noisy_steps_that_grow_with_the_pull_do_not_strengthen_it():
+    def train(model, round):
+        return model * (0.0 if round % 20 == 19 else 0.99)
+
+    def send(trained, step, round):
+        return [trained + np.linalg.norm(trained - step) * AXES[0]] * 6
+
+    moves = [output.value - trained for trained, output in iterate_rounds(AXES[0], train, send, 400)]
+    assert np.abs(moves).max() <= 2
+
+
+def test_unused_credit_fades():
+    def send(trained, step, round):
+        return [trained + (round == 199) * AXES[2]] * 6
+
+    output = run_rounds(10 * AXES[0], lambda model, round: model + (round < 50) * (-1) ** round * AXES[1], send, 200)
+    assert 0 < output.value[2] < 1.01 * np.hypot(10, 1) / np.sqrt(200)
+
+
+@pytest.mark.parametrize(("direction", "trust"), [(AXES[2], 0), (-AXES[1], 0), (AXES[1], 0.2)])
+def test_a_distant_majority_is_dropped_unless_the_own_step_points_at_it(direction, trust):
+    def send(trained, step, round):
+        return [trained - step, *[trained + direction] * 2]
+
+    output = run_rounds(AXES[0], lambda model, round: model + 0.1 * AXES[1], send, 5)
+    np.testing.assert_allclose(output.trust, [1, trust, trust])
+
+
+def test_a_minority_is_clipped_at_the_median_distance():
+    def send(trained, step, round):
+        return trained + np.outer([0.01, -0.01, 0.02], AXES[2])
+
+    np.testing.assert_allclose(run_rounds(AXES[0], lambda model, _: model + 0.1 * AXES[1], send, 5).trust, [1, 1, 0.5])
+
+
+def test_a_rank_that_does_not_train_joins_neighbours_that_started_elsewhere():
+    output = run_rounds(AXES[0], lambda model, round: model, lambda *_: [AXES[1]] * 6, 10)
+    np.testing.assert_allclose(output.value, AXES[1], atol=1e-6)
+
+
+def test_a_warm_up_from_zero_does_not_hold_the_rank_back():
+    def send(trained, step, round):
+        return [trained + np.roll(step, 1)] * 2
+
+    assert run_rounds(np.zeros(3), lambda model, round: model + round**2 * AXES[0], send, 50).trust.min() == 1
+
+
+def test_donated_rows_give_equal_bits_in_the_memory_of_the_last_result():
+    rows = 5 + np.random.default_rng(0).normal(size=(4, 200_000))
+    arguments = rows, np.full(4, 0.25)
+    screen = StepClipping()
+    memory = screen(*arguments, screen.init(Bowl(rows[0]), view(3)), None, None).memory
+    expected = screen(*arguments, memory, None, None).value
+    with donate_rows(rows):
+        output = screen(*arguments, memory, None, None)
+    np.testing.assert_array_equal(output.value, expected)
+    assert output.value is output.memory.last_result is memory.last_result
+
+
+@pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
+@pytest.mark.parametrize("attack", ["sign-flip", "forge"])
+@pytest.mark.parametrize("loss", ["softmax", "mlp:hidden=16"])
+def test_an_outnumbered_rank_gains_from_its_honest_neighbours(loss, attack):
+    def measure_error(**job):
+        job |= {"data": "digits", "test": 0.8, "loss": loss, "rounds": 50, "twin": False, "baseline": False}
+        return dmtl.simulate(nx.circulant_graph(14, [1, 2, 3]), every=50, **job).summary().test_error.iloc[0]
+
+    error = measure_error(algorithm="diffusion:0.2", screen="auto", byzantine=[2, 3, 11, 12], attack=attack)
+    assert error < 0.8 * measure_error(algorithm="local:step_size=0.2")
