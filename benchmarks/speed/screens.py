@@ -27,6 +27,8 @@ from dmtl.screens.piped import Piped
 
 SCREENS = ("nnm:f=2+median", "ios:f=2", "faba:f=2", "geometric-median", "arc:f=2+median", "bucketing+median")
 TASKS = 200
+ROUNDS = 60
+"""The length of every run. A stopping criterion would give each screen another one."""
 
 
 def compare(work: Callable[[], object], reference: Callable[[], object], repeats: int, calls: int = 1) -> list[str]:
@@ -43,7 +45,7 @@ def simulate(screen: str, algorithm: str, attack: str | None) -> None:
     settings = {"data": "synthetic", "ranks": TASKS, "algorithm": algorithm, "screen": screen}
     if attack:
         settings |= {"byzantine": list(range(TASKS // 5)), "attack": attack}
-    dmtl.simulate("random-regular:d=6", every=10**6, twin=False, baseline=False, **settings)
+    dmtl.simulate("random-regular:d=6", rounds=ROUNDS, every=10**6, twin=False, baseline=False, **settings)
 
 
 def compare_call(d: int, repeats: int) -> list[str]:

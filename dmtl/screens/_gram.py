@@ -11,6 +11,7 @@ and memory is still read in float32.
 from __future__ import annotations
 
 from functools import cache
+from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -155,15 +156,15 @@ def _convert_gram_to_squares(gram_matrix: NDArray[np.float64]) -> tuple[NDArray[
     return squared_distances, is_inaccurate
 
 
-def select_smallest(scores: NDArray[np.float64], count: int) -> NDArray[np.float64]:
+def select_smallest(scores: Any, count: int) -> NDArray[np.float64]:
     """Return shares that are 1 for the ``count`` smallest scores along the last axis, and 0 for the others.
 
     Scores that tie at the cut-off get equal fractions, so that the shares sum to ``count``.
     """
-    if type(scores) is Batched:  # type: ignore[comparison-overlap]
-        return Batched(select_smallest(scores.rows, count))
+    if type(scores) is Batched:
+        return cast("NDArray[np.float64]", Batched(select_smallest(scores.rows, count)))
     cutoff = np.sort(scores)[..., count - 1 : count]
-    is_selected = scores <= cutoff * (1 + TIE_TOLERANCE)
+    is_selected: NDArray[np.bool_] = scores <= cutoff * (1 + TIE_TOLERANCE)
     if np.count_nonzero(is_selected) == count * cutoff.size:
         return is_selected.astype(np.float64)
     is_below_cutoff = scores < cutoff * (1 - TIE_TOLERANCE)

@@ -175,9 +175,9 @@ class Personalised(Wrapped[State]):
         first_models = None if state.first_models is None else state.first_models[state.is_heard].astype(np.float64)
         last_models = state.models[state.is_heard].astype(np.float64)
         if self.keeps_model:
-            model = state.x.astype(np.float64)
+            iterate = state.x.astype(np.float64)
             all_rows = task._include_held_out_rows()
-            model = limit_model(all_rows, local, model, first_models, last_models, self.ranks, scales)
+            model = limit_model(all_rows, local, iterate, first_models, last_models, self.ranks, scales)
             return model.astype(state.x.dtype)
         if state.sends_models and first_models is not None:
             return self.group_step(task._include_held_out_rows(), local, first_models, last_models, self.ranks).astype(
