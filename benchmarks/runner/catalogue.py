@@ -19,6 +19,11 @@ PAGES = {
         "compression": "robustness/compression.py",
         "demonstration": "figures/demonstration.py --out docs/images/demonstration.png",
     },
+    "screens": {
+        "screens-digits": "screens/ranking.py digits --figure docs/images/screens.png",
+        "screens-network": "screens/ranking.py network",
+        "screens-schools": "screens/ranking.py schools",
+    },
     "guarantees": {
         "faults": "robustness/guarantees.py --draws 1000",
         "widths": "robustness/widths.py",

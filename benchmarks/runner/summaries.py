@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pandas as pd
 
-from benchmarks.runner.catalogue import FIVE_SETS, REAL_TABLES
+from benchmarks.runner.catalogue import FIVE_SETS, PAGES, REAL_TABLES
 from benchmarks.runner.results import Table, read_result
 
 SIX = "six neighbours"
@@ -161,12 +161,27 @@ def tabulate_tables(root: Path) -> Table:
     return rows
 
 
+def tabulate_screens(root: Path) -> Table:
+    """Return the errors of each screen in all settings, sorted by its mean place under the worst attack."""
+    cells: dict[str, list[str]] = {}
+    errors: dict[str, list[float]] = {}
+    for name in PAGES["screens"]:
+        for spec, honest, attacked, *_ in read_result(root, name).tables[0][1:]:
+            screen, _, tuned = spec.partition(":")
+            cells.setdefault(screen, []).append(f"{honest}; {attacked}" + (f" ({tuned})" if tuned else ""))
+            errors.setdefault(screen, []).append(pd.to_numeric(attacked, errors="coerce"))
+    places = pd.DataFrame(errors).rank(axis=1, na_option="bottom").mean().sort_values(kind="stable")
+    rows = [["learning alone" if screen == "alone" else f"`{screen}`", *cells[screen]] for screen in places.index]
+    return [["screen", "digits, error rate", "network, error rate", "schools, RMSE"], *rows]
+
+
 SUMMARIES: dict[str, tuple[Iterable[str], Callable[[Path], Table]]] = {
     "headline": ([FIVE_SETS], tabulate_headline),
     "headline-zh": ([FIVE_SETS], partial(tabulate_headline, words=CHINESE)),
     "by-attack": ([FIVE_SETS], tabulate_attacks),
     "by-site": ([FIVE_SETS], tabulate_sites),
     "by-method": (REAL_TABLES, tabulate_methods),
+    "ranking": (PAGES["screens"], tabulate_screens),
     "by-table": (REAL_TABLES, tabulate_tables),
 }
 """For each summary, the measurements that it reads and the function that makes it."""

@@ -42,6 +42,7 @@ their coupling if messages do not fit their rows.
 
 ## What to try first
 
+Choose from [the ranking](../benchmarks/screens.md).
 `--screen auto` [chooses a defence](experiments.md#byzantine-ranks) for you.
 
 One attack says little about a defence, so `attack=standard` [runs a suite](experiments.md#the-worst-attack):
