@@ -134,7 +134,7 @@ def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--sets", nargs="+", choices=TEST_SHARES, default=list(TEST_SHARES))
     flags.add_argument("--seeds", type=int, nargs="+", default=SEEDS)
-    flags.add_argument("--methods", nargs="+", choices=METHODS, default=METHODS)
+    flags.add_argument("--methods", nargs="+", default=METHODS, help="a slash adds a screen, as in laplacian/auto")
     flags.add_argument("--attacks", nargs="+", help="run these attacks in all draws, and no pilot")
     options = flags.parse_args()
     warnings.simplefilter("ignore")  # Many of these runs are beyond any guarantee.

@@ -26,6 +26,7 @@ PAGES = {
     },
     "guarantees": {
         "faults": "robustness/guarantees.py --draws 1000",
+        "outnumbered": "robustness/outnumbered.py",
         "widths": "robustness/widths.py",
         "long-tails": "robustness/long_tails.py",
         "missing-messages": "robustness/missing_messages.py",

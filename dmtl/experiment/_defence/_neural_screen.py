@@ -58,9 +58,11 @@ def _is_neural(config: Config, facts: RunFacts) -> bool:
 def _has_one_linear_model(config: Config, method: Method, facts: RunFacts) -> bool:
     """Return whether one model serves all ranks, and the general rules would not bound a local majority.
 
-    They do so by personalising, by a method's own bound, or on changing links by validating each message.
+    They do so by personalising, by a method's own bound, or by validating each message where a rank may get only one.
     """
-    can_validate = facts.network.changing and facts.can_hold_out and config.test_set != "common"
+    topology = facts.network.topology
+    has_leaves = any(len(topology.sources(rank)) == 1 for rank in range(topology.size))
+    can_validate = (facts.network.changing or has_leaves) and facts.can_hold_out and config.test_set != "common"
     has_own_rule = method._declare_bound() or has_auto_strength(method)
     return not (facts.tasks_differ or config.personalise or can_validate or has_own_rule)
 
