@@ -22,7 +22,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks.harness import alternated, parser, spread, table
-from dmtl.screens import NNM, Median
+from dmtl.screens import NNM, CSPlus, Gate, Median, StepClipping
+from dmtl.screens._step_clipping import Memory, StepHistory
 from dmtl.screens.piped import Piped
 
 SCREENS = ("nnm:f=2+median", "ios:f=2", "faba:f=2", "geometric-median", "arc:f=2+median", "bucketing+median")
@@ -59,6 +60,14 @@ def compare_call(d: int, repeats: int) -> list[str]:
     return compare(call, lambda: aggregate(mix(rows)), repeats, max(50_000 // d, 1))
 
 
+def compare_clipping(d: int, repeats: int) -> list[str]:
+    """Compare 'step-clipping' on seven float32 vectors of length ``d`` with a gate and CS+."""
+    rows = (5 + np.random.default_rng(0).normal(size=(7, d))).astype(np.float32)
+    weights = np.full(7, 1 / 7, np.float32)
+    call = partial(StepClipping(), rows, weights, Memory(weights @ rows, StepHistory(1)), None, None)
+    return compare(call, partial(Piped((Gate(),), CSPlus(2)), rows, weights, (), None, None), repeats, 10)
+
+
 def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--screens", nargs="*", default=SCREENS)
@@ -74,6 +83,7 @@ def main() -> None:
         for screen in options.screens
     ]
     rows += [[f"one call, d={d}", "ByzFL", *compare_call(d, options.repeats)] for d in options.dims]
+    rows.append(["step-clipping, d=1000000", "gate+cs-plus", *compare_clipping(10**6, options.repeats)])
     print(table(["work", "reference", "ms", "ms of the reference", "ratio (range)"], rows))
 
 

@@ -182,7 +182,7 @@ class Piped(Screen):
         for is_rejected in rejections:
             status = None if status is None else np.where(is_rejected, np.int8(Status.FAR), status)
             trust = np.where(is_rejected, 0.0, trust)
-        return Mixed(output.value, trust, output.memory, status)
+        return type(output)(output.value, trust, output.memory, status)  # The type tells whether there is any trust.
 
     def _screen_in_place(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mixed:
         """Apply a coordinate-wise screen in chunks to rows that may be overwritten, with the result in row 0."""

@@ -56,6 +56,11 @@ AFFECTED_RUNS = [
     ("few distinct rows", 14, {"algorithm": "auto:summaries=false"}),
     ("gross misfit", 14, {"algorithm": "auto"}),
     ("level of its targets", 14, {"algorithm": "auto", "stream": 1}),
+    ("Large sites", 15, {"algorithm": "empirical-bayes"}),
+    ("predicted counts", 15, {"algorithm": "local", "data": "produc", "tasks": "0-2", "task": "poisson"}),
+    ("negated neural network", 15, {"algorithm": "auto", "task": "mlp"}),
+    ("whole attack", 15, {"algorithm": "auto", "ranks": 6, "byzantine": "1", "attack": "sign-flip"}),
+    ("in few slopes", 15, GOSSIP | {"screen": "auto"}),
     ("its recent targets", 15, {"algorithm": "auto", "stream": 1}),
 ]
 """Words of a correction, the last format that it affects, and the settings of an affected run."""

@@ -64,10 +64,10 @@ def test_unused_credit_fades():
     assert 0 < output.value[2] < 1.01 * np.hypot(10, 1) / np.sqrt(200)
 
 
-@pytest.mark.parametrize(("direction", "trust"), [(AXES[2], 0), (-AXES[1], 0), (AXES[1], 0.2)])
+@pytest.mark.parametrize(("direction", "trust"), [(AXES[2], 0), (-AXES[1], 0), (AXES[1], 0.25)])
 def test_a_distant_majority_is_dropped_unless_the_own_step_points_at_it(direction, trust):
     def send(trained, step, round):
-        return [trained - step, *[trained + direction] * 2]
+        return [trained - step, *[trained + 0.8 * direction] * 2]
 
     output = run_rounds(AXES[0], lambda model, round: model + 0.1 * AXES[1], send, 5)
     np.testing.assert_allclose(output.trust, [1, trust, trust])
@@ -83,6 +83,14 @@ def test_a_minority_is_clipped_at_the_median_distance():
 def test_a_rank_that_does_not_train_joins_neighbours_that_started_elsewhere():
     output = run_rounds(AXES[0], lambda model, round: model, lambda *_: [AXES[1]] * 6, 10)
     np.testing.assert_allclose(output.value, AXES[1], atol=1e-6)
+
+
+@pytest.mark.parametrize("idle_neighbours", [0, 1])
+def test_idle_ranks_that_start_at_zero_follow_the_others(idle_neighbours):
+    def send(trained, step, round):
+        return [3 * (1 - 0.9**round) * AXES[0]] * 4 + [trained + 1e-4 * AXES[1]] * idle_neighbours
+
+    np.testing.assert_allclose(run_rounds(np.zeros(3), lambda model, _: model, send, 60).value, 3 * AXES[0], atol=0.02)
 
 
 def test_a_warm_up_from_zero_does_not_hold_the_rank_back():
@@ -105,7 +113,7 @@ def test_donated_rows_give_equal_bits_in_the_memory_of_the_last_result():
 
 
 @pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
-@pytest.mark.parametrize("attack", ["sign-flip", "forge"])
+@pytest.mark.parametrize("attack", ["sign-flip", "ipm", "forge"])
 @pytest.mark.parametrize("loss", ["softmax", "mlp:hidden=16"])
 def test_an_outnumbered_rank_gains_from_its_honest_neighbours(loss, attack):
     def measure_error(**job):

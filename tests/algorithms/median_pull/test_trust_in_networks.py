@@ -29,6 +29,17 @@ def test_related_sites_gain_and_conflicting_ones_lose_nothing(camps, byzantine, 
     assert measure(make_sites(camps), 1, byzantine) < most * measure(make_sites(camps), 0, None)
 
 
+def test_a_negated_network_gets_no_trust_although_it_predicts_well(monkeypatch):
+    def measure_trust():
+        settings = {"data": "digits", "ranks": 5, "task": "mlp:hidden=32", "algorithm": "auto", "topology": "complete"}
+        plan = dmtl.plan(dmtl.load(settings | {"byzantine": "4", "attack": "sign-flip"}))
+        return max(state.model.trust[-1] for state in run_nodes([plan.node(rank) for rank in range(5)], 6)[:4])
+
+    assert measure_trust() == 0
+    monkeypatch.setattr("dmtl.algorithms._median_pull.pull_checks.MIN_PROJECTION", -np.inf)
+    assert measure_trust() > 0
+
+
 @pytest.mark.parametrize("private", [{}, {"private": "head"}])
 def test_the_model_of_a_rank_has_been_trained_since_its_last_pull(private):
     settings = {"data": "digits", "ranks": 5, "task": "mlp:hidden=16", "algorithm": "auto", **private}
