@@ -162,7 +162,7 @@ class DefenceRules:
         return [{"name": "step-clipping"}]
 
     def choose_pre_screens(self, config: Config, method: Method, network: Network, tasks: Sequence[Task]) -> list[Spec]:
-        """Return pre-screens for a third of the neighbours if gossip learns its strength, and otherwise none.
+        """Return NNM for a third of the neighbours if the gossip of a regression learns its strength, or nothing.
 
         ``tasks`` are those that the user has built, if any.
 
@@ -170,20 +170,17 @@ class DefenceRules:
         median stays alone on a complete graph, where it withstands any minority, and where a rank has so many
         neighbours that it could withstand two more.
 
-        Among classifiers, NNM with the whole budget loses much of what a few large sites teach. So it drops one
-        proposal fewer, and ARC clips for the whole budget.
+        Among classifiers, NNM loses much of what a few large sites teach, so they keep the median too.
         """
-        if not (config.personalise and has_auto_strength(method)) or config.screen[:-1]:
+        loss = (config.task or {}).get("name")
+        is_regression = getattr(tasks[0], "has_noise", False) if tasks else loss in _REGRESSION_LOSSES
+        if not (is_regression and config.personalise and has_auto_strength(method)) or config.screen[:-1]:
             return []
         degrees = [len(network.topology.sources(rank)) for rank in range(network.topology.size)]
         third = min(degrees) / 3
         if third < 1 or min(degrees) == len(degrees) - 1 or (max(degrees) - 1) / 2 > third + 1:
             return []
-        budget = round(third)
-        parts: list[Spec] = [{"name": "nnm", "f": budget}]
-        loss = (config.task or {}).get("name")
-        if not (getattr(tasks[0], "has_noise", False) if tasks else loss in _REGRESSION_LOSSES):
-            parts = [{"name": "arc", "f": budget}, {"name": "nnm", "f": budget - 1}] if budget > 1 else []
+        parts: list[Spec] = [{"name": "nnm", "f": round(third)}]
         screen = make_screen([*parts, {"name": "median"}])
         return [] if network.changing and warn_of_low_degrees(screen, network.changing, (), config) else parts
 
