@@ -203,8 +203,10 @@ def test_the_server_solves_the_ridge_regression_of_all_rows():
 def test_every_draw_of_the_five_sets_has_all_runs():
     from benchmarks.robustness.five_sets import METHODS, PILOT_SEED, SEEDS, choose_attacks, list_runs
 
-    (_, *rows), (_, *pilot_rows) = read_result(ROOT, FIVE_SETS).tables
-    assert [tuple(row[:4]) for row in pilot_rows] == [*product(SETS, [str(PILOT_SEED)], METHODS, STANDARD_ATTACKS)]
+    result = read_result(ROOT, FIVE_SETS)
+    (_, *rows), (_, *pilot_rows) = result.tables
+    suite = STANDARD_ATTACKS[:12] if result.release == "0.15.0" else STANDARD_ATTACKS  # It had no large noise.
+    assert [tuple(row[:4]) for row in pilot_rows] == [*product(SETS, [str(PILOT_SEED)], METHODS, suite)]
     attacks = {name: {method: choose_attacks(pilot_rows, name, method) for method in METHODS} for name in SETS}
     assert sorted(row[:4] for row in rows) == sorted(
         [name, str(seed), *run] for name in SETS for seed in SEEDS for run in list_runs(name, attacks[name])
