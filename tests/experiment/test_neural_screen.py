@@ -89,7 +89,7 @@ def test_one_linear_model_gets_the_same_screen_and_outnumbered_ranks_are_counted
     assert "its own steps" in plan(**settings, byzantine="1").guarantee
     attacked = plan(**settings, byzantine="1,3")
     assert not attacked.guarantee
-    assert any("at 1 of 8 honest ranks. Give each rank more neighbours" in warning for warning in attacked.warnings)
+    assert any("at 1 of 8 honest ranks, which need more neighbours" in warning for warning in attacked.warnings)
 
 
 def test_given_tasks_get_the_same_screen():

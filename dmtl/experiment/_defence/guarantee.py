@@ -128,9 +128,8 @@ def assess_guarantee(plan: Plan) -> Guarantee:
         count_text := describe_outnumbered(method, plan.screen, topology, plan.byzantine)
     ):
         weakness = "a Byzantine majority of neighbours can slowly spoil a model"
-        text = f"{BEYOND_GUARANTEE}{weakness}. {count_text}"
-        warning = add_remedy(text, Change.GRAPH, "Give each rank more neighbours.", Kind.UNBOUNDED)
-        return Guarantee(weakness=weakness, warning=warning)
+        text = f"{BEYOND_GUARANTEE}{weakness}. {count_text.removesuffix('.')}, which need more neighbours."
+        return Guarantee(weakness=weakness, warning=tag_sentence(Kind.UNBOUNDED, text))
     screen_guarantee = (
         _assess_anchor(plan, attacker_counts) if plan.screen.anchored else _assess_range(plan, attacker_counts)
     )
