@@ -2,7 +2,8 @@
 
 A screen that measures messages only against each other lets a local majority set its radius. A rank's own steps are a
 unit that no neighbour can vote on. They do not suffice for a rank that joins late, starts elsewhere or takes tiny
-steps, so its nearest neighbour also counts, within an allowance that shrinks with the rounds.
+steps, so the nearest third of its neighbours also counts, within an allowance that shrinks with the rounds. A single
+neighbour would not do, because two ranks with the same few classes would fall behind together.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ GATE_IN_RADII = 3.0
 MIN_COSINE = 0.1
 """The cosine with the rank's own step above which a distant message is only clipped, so that ranks can meet again."""
 IDLE_SHARE = 0.1
-"""The share of the median distance below which steps count as idle. Two idle ranks would hold each other back."""
+"""The share of the median distance below which steps count as idle. A rank that stays at zero has no allowance."""
 CREDIT_DECAY = 0.9
 """The share of unused credit that a round keeps. Without it, attackers could undo all progress at once."""
 
@@ -62,7 +63,7 @@ class StepClipping(Screen):
     value = x + clip(sum_j w_j clip(x_j - x, tau), sqrt(c)),  clip(z, tau) = z min(1, tau / |z|).
     The rank's step is x minus the last value. Its scale is the norm of its first vector, plus what
     its own steps have added to that norm. In round t its allowance a is the scale over sqrt(t). The step's length s
-    counts up to a, or up to the longest one counted before. n is the distance of the nearest differing message, at most
+    counts up to a, or up to the longest one counted before. n is the lower tertile of the distances, at most
     a. If n and the steps are below a tenth of the median distance, n rises to that distance or to min_scale / sqrt(t).
     tau is the largest of n, 2 s and twice the root mean square of all s, and at most the median distance. A message
     beyond 3 tau is dropped, unless the step points towards it.
@@ -102,10 +103,11 @@ class StepClipping(Screen):
         distances = compute_distances(rows)
         former_distances = compute_distances_from(rows, last_result)
         step = number(former_distances[0]) * (history.rounds > 0)
-        nearest = number(np.where(distances > 0, distances, inf).min(initial=inf))
-        median = number(np.sort(distances)[(len(distances) - 1) // 2]) if len(distances) else 0.0
+        sorted_distances = np.sort(distances) if len(distances) else np.zeros(1)
+        tertile = number(sorted_distances[(len(sorted_distances) - 1) // 3])
+        median = number(sorted_distances[(len(sorted_distances) - 1) // 2])
         norms = _compute_norm(rows[0]), _compute_norm(last_result)
-        history, radius = each(self._add_step, history, step, nearest, median, *norms)
+        history, radius = each(self._add_step, history, step, tertile, median, *norms)
         step_products = (np.square(former_distances[1:]) - np.square(distances) - step * step) / 2
         is_ahead = (step_products > MIN_COSINE * step * distances) & (step > 0)
         shares = compute_clip_shares(distances, radius) * ((distances <= GATE_IN_RADII * radius) | is_ahead)
@@ -123,9 +125,9 @@ class StepClipping(Screen):
         return Mixed(result, trust, memory, make_status_codes(trust, Status.FAR))
 
     def _add_step(
-        self, history: StepHistory, step: float, nearest: float, median: float, norm: float, former_norm: float
+        self, history: StepHistory, step: float, tertile: float, median: float, norm: float, former_norm: float
     ) -> tuple[StepHistory, float]:
-        """Return the history after a step, and the radius for messages with this nearest and this median distance."""
+        """Return the history after a step, and the radius for messages whose distances have these quantiles."""
         scale = max(history.scale, min(norm, history.scale + norm - former_norm))
         rounds = history.rounds + 1
         allowance = scale / sqrt(rounds)
@@ -133,7 +135,7 @@ class StepClipping(Screen):
         step = min(step, max(allowance, history.longest_step))
         squared_steps = history.squared_steps + step * step
         typical_step = max(step, sqrt(squared_steps / rounds))
-        floor = min(nearest, median, allowance)
+        floor = min(tertile, allowance)
         if max(typical_step, floor) < IDLE_SHARE * median:
             floor = max(floor, min(median, self.min_scale / sqrt(rounds)))
         credit = CREDIT_DECAY * history.credit + max(step * step, floor * floor)
