@@ -124,7 +124,7 @@ def test_an_attack_of_a_user_slows_only_its_own_ranks_and_runs_once_a_round():
     assert attack.calls == [(round, rank) for round in range(3) for rank in range(10)]
 
 
-@pytest.mark.parametrize(("screen", "expected"), [("median", []), ("faba", ["the screen of 16 nodes"])])
+@pytest.mark.parametrize(("screen", "expected"), [("median", []), ("faba", []), ("smea", ["the screen of 16 nodes"])])
 def test_check_says_what_falls_back(screen, expected):
     checked = command("check", "--ranks", "16", "--topology", "torus", "--rounds", "9", "--screen", screen, "--json")
     fallbacks = json.loads(checked.stdout)["batches of tasks in one process"]["falls_back"]

@@ -66,9 +66,12 @@ class MedianPull(Algorithm[State]):
     must correlate above 0.25 with the targets, with an RMSE within two standard deviations. Second, its bounded loss on
     the rows that it learnt first must stay within 0.07 of its recent best; once most neighbours fail this, all vote 0
     for good. Third, it must be no copy: along the rank's updates, it must lag at least 0.6 times as far as over a third
-    of the neighbours. The first test also fails if its weights project on the rank's own by less than 0.15 of them.
+    of the neighbours.
     The cut holds for any messages, and a Byzantine minority cannot move the mean beyond honest votes. Neither bounds
     the test error, or keeps out a backdoor.
+
+    A negated network may predict well, so the first test also fails if the projection of a neighbour's weights on the
+    rank's own is below 0.15 of them.
 
     The rule of the defaults, and below 64 parameters, with psi_k being x_k after local training in round t:
     a_k+ = a_k + psi_k - x_k;  x_k+ = psi_k + clip(s min(1, 2 / sqrt(t)) median{0, g_kl (psi_l - psi_k)}, r_k).
