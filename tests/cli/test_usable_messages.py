@@ -23,7 +23,8 @@ def test_the_named_attackers_can_be_given_to_byzantine_and_the_report_has_the_ve
 @pytest.mark.parametrize(("ranks", "advice"), [(4, "Try --screen auto."), (7, "Raise b;")])
 def test_a_higher_budget_is_advised_only_if_the_graph_allows_it(ranks, advice):
     settings = {"ranks": ranks, "topology": "complete", "screen": "trimmed-mean:b=1", "byzantine": "2", "force": True}
-    assert f"has 2. {advice}" in " ".join(plan(parse_config(settings)).warnings)
+    count = f"Attackers are too many at {ranks - 2} of {ranks - 2} honest ranks."
+    assert f"has 2. {count} {advice}" in " ".join(plan(parse_config(settings)).warnings)
 
 
 @pytest.mark.parametrize("width", [0, 60])
