@@ -92,6 +92,10 @@ def test_one_linear_model_gets_the_same_screen_and_outnumbered_ranks_are_counted
     assert any("at 1 of 8 honest ranks, which need more neighbours" in warning for warning in attacked.warnings)
 
 
+def test_a_coupled_method_with_a_common_test_set_keeps_the_gate():
+    assert name_screen(plan(algorithm="laplacian:step_size=0.05", test_set="common")) == "gate+cs-plus:3"
+
+
 def test_given_tasks_get_the_same_screen():
     tasks = [node.task for node in plan().nodes(range(10))]
     config = dmtl.load({key: SETTINGS[key] for key in ("algorithm", "topology", "rounds", "screen")})
