@@ -43,9 +43,9 @@ their coupling if messages do not fit their rows.
 ## What to try first
 
 Begin with `--screen auto`, which [chooses a defence](experiments.md#byzantine-ranks) and leads
-[the ranking](../benchmarks/screens.md). Compare a new rule with `nnm+median`, `geometric-median` and `ios`, which do well
-in all three settings. The plain median is a weak baseline where classes are skewed. `step-clipping` suits methods that
-average models, such as `diffusion`, but keeps little of the gain of `laplacian`.
+[the ranking](../benchmarks/screens.md). Compare a new rule with `nnm+median`, `geometric-median` and `ios`, which
+do well in all three settings. The plain median is a weak baseline where classes are skewed. `step-clipping` suits
+methods that average models, such as `diffusion`, but keeps little of the gain of `laplacian`.
 
 One attack says little about a defence, so `attack=standard` [runs a suite](experiments.md#the-worst-attack):
 {suite}.
