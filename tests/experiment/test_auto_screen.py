@@ -40,14 +40,15 @@ def plan(**settings):
         ({"algorithm": "scaffold-gossip"}, "median", 0),
         ({"algorithm": "diffusion:0.1", "task": "mlp"}, "step-clipping", 0),
         ({"data": "exam", "tasks": "44-49"}, "median", 0),  # One of these schools has two pupils.
-        ({"partition": "iid", "topology": "ring"}, "median", 0),
+        ({"partition": "iid", "topology": "ring"}, "step-clipping", 0),
+        ({"partition": "iid", "algorithm": "laplacian"}, "median", 0),
         ({"partition": "iid", "topology": "star"}, "gate-cap-anchor", 0.3),
         ({"algorithm": "fedem", "personalise": None}, "anchored-median", 0),
         ({"algorithm": "pdmm", "personalise": None}, "anchored-median", 0),
         ({"algorithm": "ditto", "topology": "ring", "byzantine": "0,2", "attack": "alie"}, "median", 0),
         ({"data": "digits", "partition": "shards", "personalise": None}, "anchored-median", 0),
-        ({"data": "digits", "partition": "shards", "personalise": None, "test_set": "common"}, "geometric-median", 0),
-        ({"data": "digits", "partition": "iid", "personalise": None}, "median", 0),
+        ({"data": "digits", "partition": "shards", "personalise": None, "test_set": "common"}, "step-clipping", 0),
+        ({"data": "digits", "partition": "iid", "personalise": None}, "step-clipping", 0),
     ],
 )
 def test_the_choice_suits_method_graph_and_tasks_and_is_stored(settings, screen, held_out):
