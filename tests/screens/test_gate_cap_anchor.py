@@ -446,14 +446,14 @@ def test_single_precision_gives_the_same_model():
 MULTI = {"data": "synthetic:rows=20,features=3", "ranks": 6, "topology": "complete", "rounds": 3, "personalise": False}
 
 
-def test_auto_is_this_screen_where_ranks_differ_in_task_and_else_the_median():
+def test_auto_is_this_screen_where_ranks_differ_in_task_and_else_step_clipping():
     several = plan(parse_config({**MULTI, "screen": "auto"})).config
     assert several.screen[0]["name"] == "gate-cap-anchor"
     assert several.held_out == 0.3
     assert "held_out = 0.3" in to_toml(several)
     assert plan(parse_config({**MULTI, "screen": "auto", "held_out": 0.2})).config.held_out == 0.2
     same = plan(parse_config({**MULTI, "screen": "auto", "partition": "iid"})).config
-    assert (same.screen, same.held_out) == ([{"name": "median"}], 0.0)
+    assert (same.screen, same.held_out) == ([{"name": "step-clipping", "min_scale": 1.0}], 0.0)
     attacked = {**MULTI, "screen": "auto", "partition": "iid", "ranks": 9, "format": 8}
     for topology, among in (("complete", 3), ("exponential", 2)):  # Format 8 counted the attackers.
         planned = plan(
