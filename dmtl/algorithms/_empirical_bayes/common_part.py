@@ -164,15 +164,15 @@ def compute_work_weights(work: Block, is_accepted: Mask) -> Vec:
     return weights
 
 
-def mark_supported_forces(duals: Block, common_part: Block, fold: int, frame: Frame) -> Mask:
+def mark_supported_forces(duals: Block, common_part: Block, mean_slopes: Mat, fold: int, frame: Frame) -> Mask:
     """Return a mask (k,) of the forces that improve the fit of the rank's rows in their held-out ``fold``.
 
-    None counts once these rows find the mean long enough, because an attacker can feign support by returning the rank's
-    own gradient.
+    None counts once these rows find the ``mean_slopes`` (F, d) long enough, because an attacker can feign support by
+    returning the rank's own gradient.
     """
-    mean = common_part[fold][0]
-    gradient = mean * frame.curvature - frame.pull
-    is_supported: Mask = (np.vecdot(duals[:, :, 0], gradient).T[fold] > 0) & (np.vecdot(mean, gradient) < 0)
+    gradient = common_part[fold][0] * frame.curvature - frame.pull
+    is_too_short = np.vecdot(mean_slopes[fold], gradient) < 0
+    is_supported: Mask = (np.vecdot(duals[:, :, 0], gradient).T[fold] > 0) & is_too_short
     return is_supported
 
 

@@ -462,7 +462,7 @@ def _update_common_part(
     work = state.edge_work + np.zeros(duals.shape[:-1])  # A state of an earlier release has a single 0.
     weights = np.ones(len(duals))
     if is_hedged:
-        is_supported = mark_supported_forces(duals, common_in_frame, fold, frame)
+        is_supported = mark_supported_forces(duals, common_in_frame, extended_part[:, -1], fold, frame)
         weights = np.where(is_supported, 1.0, compute_work_weights(work, screen_trust > 0))
     step_in_frame = compute_primal_step(common_in_frame, extended_part[:, -1], duals, weights, fold, frame)
     if is_hedged:

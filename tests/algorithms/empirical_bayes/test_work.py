@@ -66,7 +66,8 @@ def test_a_push_on_one_fold_counts_more_than_the_same_work_on_all_folds_or_on_a_
 def test_rows_support_a_force_towards_their_optimum_only_while_the_mean_is_too_short(length, expected):
     frame = Frame(*np.ones((4, 3)), gradient=2.0, worth=1.0)  # The optimum is a vector of ones.
     means = np.stack([np.ones((1, 3)), np.full((1, 3), length)])
-    assert mark_supported_forces(np.stack([means - 1, 1 - means]), means, 1, frame).tolist() == expected
+    duals = np.stack([means - 1, 1 - means])
+    assert mark_supported_forces(duals, means, means[:, 0], 1, frame).tolist() == expected
 
 
 @pytest.mark.parametrize(("graph", "is_limited"), [(GRAPH, True), ("ring", False)])
