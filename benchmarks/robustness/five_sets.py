@@ -3,19 +3,21 @@
     dmtl fetch school computer-survey landmine parkinsons wisdm
     python benchmarks/robustness/five_sets.py [--sets school wisdm] [--seeds 801 802]
 
-A pilot draw of each set runs the suite of attack=standard, and the other draws each method's two worst attacks in it.
-The script prints a row for each run. benchmarks/defence.md describes the runs and has their summaries. Finished runs
-are kept in .cache/ until the table is printed, so the same command goes on after an interruption. The seconds that the
-runner stores then omit the earlier runs.
+Two pilot draws of each set run the suite of attack=standard. The other draws run each method's two worst attacks in
+them, and the attacks that are known to harm it. The script prints a row for each run. benchmarks/defence.md describes
+the runs and has their summaries. Finished runs are kept in .cache/ until the table is printed, so the same command goes
+on after an interruption. The seconds that the runner stores then omit the earlier runs.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
+import os
 import sys
 import warnings
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from functools import cache, lru_cache
 from itertools import product
 from pathlib import Path
@@ -37,10 +39,43 @@ from dmtl.study._suite import STANDARD_ATTACKS
 TEST_SHARES = {"school": 0.8, "computer-survey": 0.6, "landmine": 0.9, "parkinsons": 0.9, "wisdm": 0.8}
 CLASS_SETS = ("landmine", "wisdm")
 SEEDS = (801, 802, 803, 804, 805)
-PILOT_SEED = 800
+PILOT_SEEDS = (799, 800)
 TOPOLOGY = "random-regular:d=6"
 ALONE = "local:best=true"
-METHODS = ("auto", "empirical-bayes", "laplacian:strength=auto/median")
+MEDIAN = "laplacian:strength=auto/median"
+"""It has no pilot, since its known attacks suffice to show that it fails."""
+KNOWN_ATTACKS = {
+    "auto": {
+        "school": ("forge:aim=pull", "forge:aim=echo"),
+        "computer-survey": ("forge:aim=mislead", "noise-features"),
+        "landmine": ("forge:aim=mislead", "noise-features"),
+        "parkinsons": ("forge:aim=pull", "forge:aim=echo"),
+        "wisdm": ("forge:aim=erase", "forge:aim=mislead", "forge:aim=pull"),
+    },
+    "empirical-bayes": {
+        "school": ("forge:aim=erase", "forge:aim=pull"),
+        "computer-survey": ("forge:aim=mislead", "forge:aim=pull"),
+        "landmine": ("forge:aim=pull", "noise-features"),
+        "parkinsons": ("forge:aim=pull", "drag"),
+        "wisdm": ("forge:aim=erase", "min-max"),
+    },
+    "laplacian:strength=auto/auto": {
+        "school": ("forge:aim=erase", "fang-trim", "ipm"),
+        "computer-survey": ("forge:aim=erase", "drag", "ipm"),
+        "landmine": ("forge:aim=mislead", "min-max"),
+        "parkinsons": ("forge:aim=mislead", "drag"),
+        "wisdm": ("sign-flip", "fang-trim", "ipm"),
+    },
+    MEDIAN: {
+        "school": ("forge:aim=erase", "fang-trim"),
+        "computer-survey": ("forge:aim=erase", "drag"),
+        "landmine": ("forge:aim=mislead", "min-max"),
+        "parkinsons": ("forge:aim=mislead", "drag"),
+        "wisdm": ("sign-flip", "fang-trim"),
+    },
+}
+"""The attacks that always run, since a pilot can miss them. Add any attack of the suite that proves worse."""
+METHODS = (*KNOWN_ATTACKS,)
 """The methods that are attacked, each with its screen after a slash."""
 HEAD = (
     *("set", "seed", "method", "attack", "error", "honest used", "Byzantine used"),
@@ -56,9 +91,17 @@ def list_runs(name: str, attacks: Mapping[str, Sequence[str]]) -> list[tuple[str
 
 
 def choose_attacks(pilot_rows: Sequence[Sequence[str]], name: str, method: str) -> list[str]:
-    """Return the two attacks under which a method had the largest errors in the pilot draw of a set."""
-    errors = {row[3]: float(row[4]) for row in pilot_rows if (row[0], row[2]) == (name, method)}
-    return sorted(errors, key=errors.__getitem__, reverse=True)[:2]
+    """Return a method's known attacks on a set, and the two with the largest mean errors in the pilot draws.
+
+    Attacks with equal errors are one attack against this method, and count once.
+    """
+    errors: dict[str, float] = {}
+    for set_name, _, run_method, attack, error, *_ in pilot_rows:
+        if (set_name, run_method) == (name, method):
+            errors[attack] = errors.get(attack, 0) + np.nan_to_num(float(error), nan=np.inf)
+    attack_by_error = {error: attack for attack, error in reversed(errors.items())}
+    worst_attacks = [attack_by_error[error] for error in sorted(attack_by_error, reverse=True)[:2]]
+    return [*dict.fromkeys([*KNOWN_ATTACKS.get(method, {}).get(name, ()), *worst_attacks])]
 
 
 @lru_cache(maxsize=2)
@@ -109,8 +152,10 @@ def measure_sites(name: str, seed: int, method: str, attack: str) -> tuple[np.nd
     return np.delete(errors, attackers), shares
 
 
-def measure_run(name: str, seed: int, method: str, attack: str) -> list[str]:
+def measure_run(run: tuple[str, int, str, str]) -> list[str]:
     """Return the row of a run."""
+    name, seed, method, attack = run
+    warnings.simplefilter("ignore")  # Many of these runs are beyond any guarantee.
     start = process_time()
     errors, shares = measure_sites(name, seed, method, attack)
     seconds = process_time() - start
@@ -119,14 +164,15 @@ def measure_run(name: str, seed: int, method: str, attack: str) -> list[str]:
     return [name, str(seed), method, attack, f"{errors.mean():.5g}", *shares, *map(str, counts), f"{seconds:.1f}"]
 
 
-def measure_runs(runs: Sequence[tuple[str, int, str, str]], journal: Path) -> list[list[str]]:
+def measure_runs(runs: Sequence[tuple[str, int, str, str]], journal: Path, jobs: int) -> list[list[str]]:
     """Return the row of each run, and keep the finished ones in a file, which may hold later runs too."""
     rows = json.loads(journal.read_text("utf-8")) if journal.exists() else []
     journal.parent.mkdir(exist_ok=True)
-    for run in runs[len(rows) :]:
-        rows.append(measure_run(*run))
-        replace_file(journal, json.dumps(rows))
-        say(" ".join(rows[-1]))
+    with ProcessPoolExecutor(jobs) as pool:
+        for row in (pool.map if jobs > 1 else map)(measure_run, runs[len(rows) :]):
+            rows.append(row)
+            replace_file(journal, json.dumps(rows))
+            say(" ".join(row))
     return rows[: len(runs)]
 
 
@@ -136,19 +182,20 @@ def main() -> None:
     flags.add_argument("--seeds", type=int, nargs="+", default=SEEDS)
     flags.add_argument("--methods", nargs="+", default=METHODS, help="a slash adds a screen, as in laplacian/auto")
     flags.add_argument("--attacks", nargs="+", help="run these attacks in all draws, and no pilot")
+    flags.add_argument("--jobs", type=int, default=os.cpu_count(), help="the number of processes")
     options = flags.parse_args()
-    warnings.simplefilter("ignore")  # Many of these runs are beyond any guarantee.
     digest = hashlib.sha256(repr((options, digest_sources(ROOT))).encode()).hexdigest()[:16]
     journal = ROOT / ".cache" / f"five-sets-{digest}.json"
-    runs = [] if options.attacks else [*product(options.sets, [PILOT_SEED], options.methods, STANDARD_ATTACKS)]
+    piloted_methods = [] if options.attacks else [method for method in options.methods if method != MEDIAN]
+    runs = [*product(options.sets, PILOT_SEEDS, piloted_methods, STANDARD_ATTACKS)]
     try:
-        pilot_rows = measure_runs(runs, journal)
+        pilot_rows = measure_runs(runs, journal, options.jobs)
         for seed, name in product(options.seeds, options.sets):
             attacks = {
                 method: options.attacks or choose_attacks(pilot_rows, name, method) for method in options.methods
             }
             runs += [(name, seed, *run) for run in list_runs(name, attacks)]
-        rows = measure_runs(runs, journal)[len(pilot_rows) :]
+        rows = measure_runs(runs, journal, options.jobs)[len(pilot_rows) :]
     except dmtl.ConfigError as error:
         sys.exit(str(error))
     print("\n\n".join(table(HEAD, part) for part in (rows, pilot_rows) if part))
