@@ -7,14 +7,17 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
 from dmtl.cli._console import format_bytes, format_count, print_notice
 from dmtl.cli._diagnosis import count_local_ranks
 from dmtl.cli._figures import Request
-from dmtl.cli.options import make_settings_reader, require_code_consent
+from dmtl.cli.options import require_code_consent
 from dmtl.core.errors import ConfigError, DmtlError
+from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands
+from dmtl.experiment.settings import merge_options
 from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
 from dmtl.results._absent_ranks import COPY_ADVICE
 from dmtl.runtime._resources import count_cores, count_threads, limit_processes, measure_resident_memory
@@ -72,9 +75,12 @@ def parse_study(file: str, over: Sequence[str], seeds: int | None, **flags: Any)
     out = flags.pop("out", None) or f"runs/{file.rpartition('/')[2].removesuffix('.toml') or 'study'}"
     has_consent = flags.pop("trust_code", False)
     stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
+    study = read_study(file, stated_options, parse_over(over), seeds)
+    configs = [Path(str(path)) for path in study.over.get("config", [study.fixed.get("config")]) if path]
+    require_code_consent(configs, [*map(str, chain(study.fixed.values(), *study.over.values()))], has_consent)
     if file:  # Somebody else's file may name code.
         require_code_consent([Path(file)], [*map(str, stated_options.values()), *over], has_consent)
-    return expand_suite(read_study(file, stated_options, parse_over(over), seeds)), out
+    return expand_suite(study), out
 
 
 def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **options: Any) -> int:
@@ -186,8 +192,8 @@ def compute_study(
 
 
 def _read_options(options: dict[str, Any]) -> dict[str, Any]:
-    """Return the settings of one run from its command-line options."""
-    return make_settings_reader(options)()
+    """Return the settings of one run from its command-line options. ``parse_study`` guards the code of all runs."""
+    return expand_shorthands(merge_options({key: options[key] for key in options if key not in SHORTHANDS}), options)
 
 
 def _print_run_notes(grid: Grid, results: Mapping[str, Done], warnings: Iterable[str]) -> None:

@@ -21,6 +21,7 @@ from dmtl.experiment._shorthands import SHORTHANDS
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import list_component_names, look_up_alias
+from dmtl.experiment.settings import apply_overrides
 from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES, FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
 from dmtl.network.generators.common import DisconnectedDrawError
 from dmtl.results.earlier.corrections import list_corrections
@@ -301,7 +302,19 @@ def _read_cell(study: Study, labels: Mapping[str, Any], read_options: Reader) ->
     repeatable_options = {
         key: (options[key],) for key in ("partition", "splits", "assignments") if isinstance(options.get(key), str)
     }
-    return read_options(options | repeatable_options)
+    settings = read_options(options | repeatable_options)
+    return _omit_settings(settings, omitted_keys if "config" in options else omitted_keys.intersection(labels))
+
+
+def _omit_settings(settings: Mapping[str, Any], omitted_keys: set[str]) -> dict[str, Any]:
+    """Return the settings without the optional ones that are 'none', which --config or --set may have given too."""
+    kept = {key: value for key, value in settings.items() if key not in omitted_keys.intersection(_OPTIONAL_SETTINGS)}
+    if "attack" in omitted_keys:
+        kept.pop("byzantine", None)
+    elif "poison" in omitted_keys and "byzantine" in kept:
+        groups = apply_overrides({}, {"byzantine": kept["byzantine"]})["byzantine"]
+        kept["byzantine"] = [group | {"poison": None} for group in groups if group.get("attack")]
+    return kept
 
 
 def split_method_and_screen(text: str) -> tuple[str, str]:

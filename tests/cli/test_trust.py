@@ -107,6 +107,26 @@ def test_a_settings_file_is_trusted_if_it_belongs_to_the_user(monkeypatch):
     assert dmtl("check", "--config", "my.toml", "--trust-code").code == 0
 
 
+@pytest.mark.parametrize("source", [("--config", "my.toml"), ("--over", "config=my.toml"), ("study.toml",)])
+def test_a_study_decides_once_on_the_code_of_its_settings_file(source, monkeypatch):
+    Path("my.toml").write_text(f'data = "synthetic:classes=2,rows=20"\nranks = 3\ntask = "{write("own.py")}"\n')
+    Path("study.toml").write_text('config = "my.toml"')
+    study = ("study", *source, "--over", "rounds=1,2", "--seeds", "1", "--jobs", "1")
+    monkeypatch.setattr(os, "getuid", lambda: 12345)
+    assert dmtl(*study).code == 2
+    assert not ran()
+    done = dmtl(*study, "--trust-code")
+    assert (done.code, " ".join(done.stderr.split()).count("which my.toml names")) == (0, 1)
+
+
+def test_code_among_the_values_of_a_study_is_not_ascribed_to_its_settings_file():
+    Path("my.toml").write_text('data = "synthetic:classes=2,rows=20"\nranks = 3\nrounds = 2\n')
+    values = f"task={write('own.py')},logistic"
+    done = dmtl("study", "--config", "my.toml", "--over", values, "--seeds", "1", "--jobs", "1")
+    assert (done.code, ran()) == (0, True)
+    assert "runs the code" not in done.stderr
+
+
 @pytest.mark.parametrize(
     ("text", "code"),
     [('name = "own.py:X"', True), ('module = "a.b:Net"', True), ('path = "data/x.csv"', False), ("test = 0.3", False)],

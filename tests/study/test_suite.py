@@ -1,7 +1,9 @@
 """The value ``attack=standard``, and the table and figure of the worst attack."""
 
 import numpy as np
+import pandas as pd
 import pytest
+import tomli_w
 
 from dmtl import ConfigError, load, plan, run_study, simulate
 from dmtl.cli._docstrings import read_page
@@ -11,6 +13,7 @@ from dmtl.experiment.registry import list_component_names
 from dmtl.study import _suite, runs
 from dmtl.study._results import Grid
 from dmtl.study._suite import FORGERIES, STANDARD_ATTACKS, find_identical_attacks
+from dmtl.study.grid import name_setting
 from tests.support.commands import dmtl
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
@@ -35,6 +38,25 @@ def test_the_suite_is_small_and_knows_no_victims_rows():
 def test_a_file_names_the_suite_and_no_attack_runs_twice(text, tmp_path):
     (tmp_path / "study.toml").write_text(text)
     assert parse_study(str(tmp_path / "study.toml"), (), 1)[0].over["attack"] == ["none", *STANDARD_ATTACKS]
+
+
+@pytest.mark.parametrize(
+    ("setting", "stated", "kept"),
+    [
+        ("attack", {"byzantine": 1}, {}),
+        ("attack", {"byzantine": 1, "attack": "ipm"}, {}),
+        ("poison", {"byzantine": 1, "poison": "label-flip"}, {}),
+        ("poison", {"byzantine": 1, "poison": "label-flip", "attack": "drag"}, {"byzantine": 1, "attack": "drag"}),
+        ("compress", {"compress": "top-k"}, {}),
+    ],
+)
+def test_the_value_none_also_leaves_out_what_a_settings_file_states(setting, stated, kept, tmp_path):
+    (tmp_path / "run.toml").write_text(tomli_w.dumps(SMALL | stated))
+    options = ("--over", f"{setting}=none", "--seeds", "1", "--jobs", "1", "--out", str(tmp_path / "study"))
+    assert dmtl("study", "--config", str(tmp_path / "run.toml"), *options).code == 0
+    errors = pd.read_csv(tmp_path / "study/results.csv").query(f"{name_setting(setting)} == 'none'").test_rmse
+    expected = run_study({"algorithm": ["diffusion"]}, seeds=1, **SMALL, **kept).runs
+    np.testing.assert_allclose(errors, expected.test_rmse)
 
 
 def test_labels_neither_call_up_the_suite_nor_replace_its_attacks():
