@@ -46,6 +46,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_REUSED_FORGERIES",
     "FIRST_FORMAT_WITH_REVISED_SCALES",
     "FIRST_FORMAT_WITH_SAMPLES",
+    "FIRST_FORMAT_WITH_SCALED_GROUPS",
     "FIRST_FORMAT_WITH_SEALED_LIES",
     "FIRST_FORMAT_WITH_SELECTION",
     "FIRST_FORMAT_WITH_SHARED_ROWS",
@@ -59,7 +60,9 @@ __all__ = [
     "FIRST_FORMAT_WITH_TUNING_FOLDS",
     "FIRST_FORMAT_WITH_T_TESTS",
     "FIRST_FORMAT_WITH_WEIGHED_NOISE",
+    "FIRST_FORMAT_WITH_WHOLE_LIES",
     "FORMAT",
+    "LAST_FORMAT_WITH_GATE",
     "SETTINGS",
 ]
 
@@ -181,6 +184,8 @@ FIRST_FORMAT_WITH_WHOLE_LIES = 16
 """Before this format, a summary that sealed an attack's model kept a part of the attacker's true model."""
 FIRST_FORMAT_WITH_SCALED_GROUPS = 16
 """Before this format, the last step of gossip with strength=auto ignored the scales that its rounds had learnt."""
+LAST_FORMAT_WITH_GATE = 15
+"""Up to this format, ``--screen auto`` never chose 'step-clipping'."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

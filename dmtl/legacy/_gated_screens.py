@@ -1,4 +1,4 @@
-"""The screens that ``--screen auto`` gave to neural networks in formats 10 to 15, which stored jobs keep."""
+"""The choice of ``--screen auto`` for neural networks in formats 10 to 15, and where 'step-clipping' is too slow."""
 
 from __future__ import annotations
 

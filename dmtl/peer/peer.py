@@ -16,6 +16,7 @@ from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Vec
+from dmtl.formats.table import LAST_FORMAT_WITH_GATE
 from dmtl.peer._checkpoints.saved import Checkpoints
 from dmtl.peer._exchange.backend import PeerBackend
 from dmtl.peer._exchange.records import EVENT_FIELDS
@@ -40,8 +41,6 @@ __all__ = ["Peer", "close_at_exit", "end_training", "flush_steps"]
 D = TypeVar("D")
 M = TypeVar("M")
 Optimizer = TypeVar("Optimizer")
-_LAST_FORMAT_WITH_GATE = 15
-"""The format whose choice of ``screen="auto"`` a loop keeps if an earlier release has saved its state."""
 
 
 class Peer:
@@ -426,7 +425,7 @@ class Peer:
             "averages": self.averages,
             "earlier_auto": self._has_earlier_auto,
             "auto_screen_clips": True,
-            "auto_screen_follows_steps": self._backend.settings.get("format") != _LAST_FORMAT_WITH_GATE,
+            "auto_screen_follows_steps": self._backend.settings.get("format") != LAST_FORMAT_WITH_GATE,
             "lanes": {str(key): dict(state) for key, state in channels.items()},
             "models": self._models.state_dict(),
             "optimizers": self._optimizers.state_dict(),
@@ -458,7 +457,7 @@ class Peer:
             issue_warnings(_describe_changed_screen(saved_state, self._backend.settings))
         has_earlier_screen = "lanes" in saved_state and not saved_state.get("auto_screen_follows_steps")
         if has_earlier_screen and {"name": "auto"} in self._backend.settings.get("screen", ()):
-            self._backend.settings["format"] = _LAST_FORMAT_WITH_GATE
+            self._backend.settings["format"] = LAST_FORMAT_WITH_GATE
         self._scheduler.saved_channels = {int(key): channel for key, channel in saved_state.get("lanes", {}).items()}
         self._models.load_state_dict(saved_state.get("models", {}))
         self._optimizers.load_state_dict(saved_state.get("optimizers", []))

@@ -58,7 +58,7 @@ class Memory(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StepClipping(Screen):
-    """Step clipping: any number of neighbours can move a rank only about as far as its own training steps do.
+    """Step clipping: a rank's own training steps, plus a shrinking allowance, limit how far its neighbours move it.
 
     value = x + clip(sum_j w_j clip(x_j - x, tau), sqrt(c)),  clip(z, tau) = z min(1, tau / |z|).
     The rank's step is x minus the last value. Its scale is the norm of its first vector, plus what

@@ -86,10 +86,10 @@ def test_one_linear_model_gets_the_same_screen_and_outnumbered_ranks_are_counted
     settings = settings | {"data": "digits", "task": "softmax", "topology": "ring"}
     assert name_screen(plan(**settings)) == "step-clipping"
     assert "median" in name_screen(plan(**settings, format=15))
-    assert "its own steps" in plan(**settings, byzantine="1").guarantee
+    assert "its own steps do, plus an allowance" in plan(**settings, byzantine="1").guarantee
     attacked = plan(**settings, byzantine="1,3")
     assert not attacked.guarantee
-    assert any("at 1 of 8 honest ranks, which need more neighbours" in warning for warning in attacked.warnings)
+    assert any("at 1 of 8 honest ranks. These need more neighbours" in warning for warning in attacked.warnings)
 
 
 def test_a_coupled_method_with_a_common_test_set_keeps_the_gate():

@@ -17,6 +17,7 @@ from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config
 from dmtl.experiment.specs import Spec, find_builtin_method
 from dmtl.experiment.stages.network import Network
+from dmtl.formats.table import LAST_FORMAT_WITH_GATE
 from dmtl.legacy._defence_rules import choose_defence_rules
 from dmtl.tasks.rows import NetworkTask
 
@@ -24,7 +25,6 @@ __all__ = ["NEURAL_LOSSES", "choose_averaging_screen"]
 
 NEURAL_LOSSES = ("cnn", "mlp", "torch")
 _USER_LOOP_TASK = "dmtl.peer.pieces:OwnModel"
-_LAST_FORMAT_WITH_GATE = 15
 _UNSUITED_METHODS = ("ifca", "mgda")
 """The methods whose measured errors are several times as large with a gate and clipping as with the median."""
 
@@ -44,7 +44,7 @@ def choose_averaging_screen(config: Config, method: Method, facts: RunFacts) -> 
     pre_screen_names = {spec["name"] for spec in config.screen[:-1]}
     # A method that only pulls towards the screen's result builds up that pull too slowly to reach a common model.
     is_too_slow = not getattr(method, "consensus", False) and (config.test_set == "common" or not is_neural)
-    rules = choose_defence_rules(_LAST_FORMAT_WITH_GATE) if is_too_slow else facts.rules
+    rules = choose_defence_rules(LAST_FORMAT_WITH_GATE) if is_too_slow else facts.rules
     parts = rules.choose_clipping(network, is_neural)
     parts = [spec for spec in parts if spec["name"] not in pre_screen_names]
     return parts if parts and is_screen_feasible(parts[-1], config, method, network) else []

@@ -124,11 +124,9 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     if has_unknown_payload(method, topology):
         weakness = f"the messages of {name!r} are not all models, so what passes the screen can add up"
         return Guarantee(weakness=weakness, holds_per_round=True)
-    if plan.screen._follows_steps and (
-        count_text := describe_outnumbered(method, plan.screen, topology, plan.byzantine)
-    ):
+    if plan.screen._follows_steps and (ranks := describe_outnumbered(method, plan.screen, topology, plan.byzantine)):
         weakness = "a Byzantine majority of neighbours can slowly spoil a model"
-        text = f"{BEYOND_GUARANTEE}{weakness}. {count_text.removesuffix('.')}, which need more neighbours."
+        text = f"{BEYOND_GUARANTEE}{weakness}. {ranks} These need more neighbours."
         return Guarantee(weakness=weakness, warning=tag_sentence(Kind.UNBOUNDED, text))
     screen_guarantee = (
         _assess_anchor(plan, attacker_counts) if plan.screen.anchored else _assess_range(plan, attacker_counts)
@@ -275,7 +273,7 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
             return Guarantee(weakness=f"the rows of rank {rank} may not resist a slow drift of its model")
 
     if screen._follows_steps:
-        width = "neighbours move a rank only about as far as its own steps do"
+        width = "neighbours move a rank about as far as its own steps do, plus an allowance that shrinks"
         return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; their moves can add up", Evidence.ENFORCED).describe())
     min_capacity = min(capacities.values())
     max_capacity = max(capacities.values())
