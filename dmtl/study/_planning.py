@@ -279,8 +279,11 @@ def _read_cell(study: Study, labels: Mapping[str, Any], read_options: Reader) ->
     if "attack" in omitted_keys or ("poison" in omitted_keys and "attack" not in options):
         for key in ("byzantine", "poison"):
             options.pop(key, None)
-    if isinstance(assignment := varied_options.get("assignments"), str):
-        options["assignments"] = (*study.fixed.get("assignments", ()), *[assignment] * (assignment != NONE))
+    texts = [stated] if isinstance(stated := study.fixed.get("assignments", ()), str) else stated
+    # An assignment would override the varied setting that it names, and so make its labels false.
+    assignments = [text for text in texts if text.partition("=")[0].strip().replace("-", "_") not in study.over]
+    if isinstance(assignment := varied_options.get("assignments", NONE), str):
+        options["assignments"] = (*assignments, *[assignment] * (assignment != NONE))
     options = {key: value for key, value in options.items() if not (key in _OPTIONAL_SETTINGS and key in omitted_keys)}
     method, screen = (
         split_method_and_screen(options["algorithm"]) if isinstance(options.get("algorithm"), str) else ("", "")
@@ -299,9 +302,7 @@ def _read_cell(study: Study, labels: Mapping[str, Any], read_options: Reader) ->
         raise make_unknown_name_error("setting", unknown_key, allowed_keys)
     if isinstance(options.get("byzantine"), int | float):
         options["byzantine"] = str(options["byzantine"])
-    repeatable_options = {
-        key: (options[key],) for key in ("partition", "splits", "assignments") if isinstance(options.get(key), str)
-    }
+    repeatable_options = {key: (options[key],) for key in ("partition", "splits") if isinstance(options.get(key), str)}
     settings = read_options(options | repeatable_options)
     return _omit_settings(settings, omitted_keys if "config" in options else omitted_keys.intersection(labels))
 

@@ -59,6 +59,12 @@ def test_the_value_none_also_leaves_out_what_a_settings_file_states(setting, sta
     np.testing.assert_allclose(errors, expected.test_rmse)
 
 
+def test_a_varied_setting_overrides_an_assignment_of_the_same_setting():
+    assigned = run_study({"screen": ["none", "median"]}, assignments="screen=median", seeds=1, **SMALL).runs
+    plain = run_study({"screen": ["none", "median"]}, seeds=1, **SMALL).runs
+    assert assigned.test_rmse.tolist() == plain.test_rmse.tolist()
+
+
 def test_labels_neither_call_up_the_suite_nor_replace_its_attacks():
     assert {*run_study({"attack": {"standard": "ipm"}}, byzantine=1, seeds=1, **SMALL).runs.attack} == {"standard"}
     with pytest.raises(ConfigError, match="another label"):
