@@ -4,7 +4,7 @@
 
 * ``auto`` for the best models, neural networks included;
 * ``empirical-bayes`` for linear models, if no summary such as X'X may leave a site;
-* ``laplacian:strength=auto`` to study screens, attacks and topologies.
+* ``laplacian:strength=auto`` to gossip behind a screen of your choice.
 
 With all three, sites exchange models and by default the means and variances of their columns.
 

@@ -80,7 +80,7 @@ def cli() -> None:
           --byzantine 2 --attack sign-flip --screen median
 
     As --algorithm, choose auto for the best models, neural networks included. Choose empirical-bayes for linear models,
-    if no summary such as X'X may leave a site. Choose laplacian:strength=auto to study screens, attacks and topologies.
+    if no summary such as X'X may leave a site. Choose laplacian:strength=auto to gossip behind a screen of your choice.
 
     Each task is a rank: a process under mpirun or srun, or simulated with all others in one process. Methods, graphs,
     screens and attacks are written NAME or NAME:VALUE,KEY=VALUE, such as torus:2x4 or diffusion:step_size=0.1;

@@ -123,7 +123,7 @@ RECOMMENDATIONS: Mapping[str, str] = MappingProxyType(
     {
         "auto": "for the best models, neural networks included",
         "empirical-bayes": "for linear models, if no summary such as X'X may leave a site",
-        "laplacian:strength=auto": "to study screens, attacks and topologies",
+        "laplacian:strength=auto": "to gossip behind a screen of your choice",
     }
 )
 """The methods to try first, as ``--algorithm`` takes them, and the purpose of each."""

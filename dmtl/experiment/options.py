@@ -130,7 +130,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             metavar="METHOD",
             help="Method; see 'dmtl list algorithms'. Default: diffusion, which trains one model for all tasks. "
             "Choose auto for the best models, neural networks included; empirical-bayes for linear models, if no "
-            "summary such as X'X may leave a site; laplacian:strength=auto to study screens, attacks and topologies. "
+            "summary such as X'X may leave a site; laplacian:strength=auto to gossip behind a screen of your choice. "
             "empirical-bayes and pdmm are primal-dual, and local learns alone.",
         ),
         click.option(
