@@ -17,18 +17,21 @@ from tempfile import TemporaryDirectory
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, table
-from benchmarks.suites.demonstration import STEPS, compute_errors, name_change, read_steps, run_steps
+from benchmarks.suites.demonstration import STEPS, compute_errors, read_steps, run_steps
 from dmtl.results.report.figures import COLOURS, RED, make_empty_figure, render_png
 from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import RunReport
-from dmtl.results.report.trust_map import RELATIVE_USE_LABEL, draw_trust
+from dmtl.results.report.trust_map import draw_trust
 
-ON_GRAPH = {
-    "3-attacked": "no screen",
-    "4-screened": "gossip with a median",
-    "5-primal-dual": "empirical-bayes",
+TITLES = {
+    "1-alone": "Learning alone",
+    "2-gossip": "Gossip",
+    "3-attacked": "Gossip with two attackers",
+    "4-screened": "Attacked, with --screen auto",
+    "5-primal-dual": "Attacked, with empirical-bayes",
 }
-"""The steps whose graph is drawn, with their defence. They have the same attack."""
+ON_GRAPH = ("3-attacked", "4-screened", "5-primal-dual")
+"""The steps whose graph is drawn. They have the same attack."""
 
 
 def draw(runs: Sequence[Run], summaries: Sequence[RunReport]) -> bytes:
@@ -38,22 +41,18 @@ def draw(runs: Sequence[Run], summaries: Sequence[RunReport]) -> bytes:
     panels = above.subplots(1, len(ON_GRAPH))
     drawn = [pair for pair in zip(runs, summaries, strict=True) if pair[1].name in ON_GRAPH]
     for axes, (run, summary) in zip(panels, drawn, strict=True):
-        colours = draw_trust(axes, run, f"{summary.name}: {ON_GRAPH[summary.name]}", is_relative=True)
-    above.colorbar(colours, ax=panels, shrink=0.7, label=RELATIVE_USE_LABEL, extend="max")
+        colours = draw_trust(axes, run, TITLES[summary.name], is_relative=True)
+    above.colorbar(colours, ax=panels, shrink=0.7, label="weight of a message (1 = equal share)", extend="max")
     handles = dict(zip(*reversed(panels[0].get_legend_handles_labels()), strict=True))
     above.legend(handles.values(), handles.keys(), loc="outside lower center", ncols=2, frameon=False, markerscale=0.6)
     axes = below.add_subplot()
-    names = [f"{step.name}: {name_change(step, run)}" for step, run in zip(STEPS, runs, strict=True)]
+    names = [TITLES[step.name] for step in STEPS]
     errors = compute_errors(runs)
     fills = ["0.6", *(COLOURS[0] if error < errors[0] else RED for error in errors[1:])]
     bars = axes.barh(names, errors, color=fills)
-    labels = [
-        f"{error:.2f}" + (f", from {errors[step.reference - 1]:.2f} in step {step.reference}" if step.reference else "")
-        for step, error in zip(STEPS, errors, strict=True)
-    ]
-    axes.bar_label(bars, labels, padding=4)
-    axes.set_xlabel("test error of the honest ranks' own models; lower is better")
-    axes.margins(x=0.33, y=0.02)
+    axes.bar_label(bars, fmt="%.2f", padding=4)
+    axes.set_xlabel("test error rate of the honest ranks; lower is better")
+    axes.margins(x=0.1, y=0.02)
     axes.invert_yaxis()
     axes.spines[["top", "right"]].set_visible(False)
     return render_png(figure)
