@@ -77,6 +77,8 @@ LEARNT_RUNS = {"learnt-strength": f"{ATTACKED} --algorithm laplacian:strength=au
 """of 23 rounds, from 0.11.0 on"""
 STREAM_RUNS = {"stream": f"{ATTACKED.replace('=20', '=40')} --algorithm auto --stream 1 --attack ipm"}
 """of 23 rounds, from 0.14.0 on"""
+CLIPPED_RUNS = {"step-clipping": f"{ATTACKED} {STEP} --screen step-clipping --attack alie"}
+"""of 23 rounds, from 0.16.0 on"""
 FITS = {"fit": "", "fit-curves": "--features auto"}
 FORMULAS = {"fit-formula": "y~a*b+I(a^2)", "fit-classical": "y~a+b+(a|site) --no-robust"}
 """from 0.5.0 on"""
@@ -194,6 +196,8 @@ def _store() -> None:
         runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in LEARNT_RUNS.items()}
     if hasattr(import_module("dmtl.algorithms"), "HedgedStream"):
         runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in STREAM_RUNS.items()}
+    if hasattr(import_module("dmtl.screens"), "StepClipping"):
+        runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in CLIPPED_RUNS.items()}
     Path("known.json").write_text(json.dumps({**known, "runs": runs}))
 
 

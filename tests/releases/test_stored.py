@@ -23,6 +23,7 @@ from dmtl.experiment.specs import make_from_spec
 from dmtl.formats.settings import detect_format
 from dmtl.formats.table import FORMAT, SETTINGS
 from tests.releases.store import (
+    CLIPPED_RUNS,
     FITS,
     FORMULAS,
     GUARDED_RUNS,
@@ -125,6 +126,7 @@ def test_every_release_has_all_runs():
     assert set(known("0.11.0")["runs"]) == {*known("0.10.0")["runs"], *LEARNT_RUNS}
     assert set(known("0.13.0")["runs"]) == set(known("0.12.0")["runs"]) == set(known("0.11.0")["runs"])
     assert set(known("0.15.0")["runs"]) == set(known("0.14.0")["runs"]) == {*known("0.13.0")["runs"], *STREAM_RUNS}
+    assert set(known("0.16.0")["runs"]) == {*known("0.15.0")["runs"], *CLIPPED_RUNS}
     assert {*FITS, *FORMULAS} <= set(known("0.5.0"))
 
 
