@@ -89,7 +89,7 @@ def read_five_sets(root: Path) -> pd.DataFrame:
 
 def tabulate_headline(root: Path, words: dict[str, str] = ENGLISH) -> Table:
     """Return the mean ratio of each method on each set, without an attack and under the worst one."""
-    runs = read_five_sets(root)
+    runs = read_five_sets(root).query("method != @LEARNT")  # The table of attacks has the plain median.
     rows = [[words.get(title, title) for title in ("method", *SETS.values(), "worst draw")]]
     for (method, is_attacked), group in runs.groupby([runs["method"], runs["attack"] != "none"], sort=False):
         ratios = find_worst(group)
@@ -99,20 +99,18 @@ def tabulate_headline(root: Path, words: dict[str, str] = ENGLISH) -> Table:
 
 
 def tabulate_attacks(root: Path) -> Table:
-    """Return each method's ratios without an attack, and under the two attacks that it meets on each set."""
+    """Return each method's ratios without an attack, and under the attack with the largest mean on each set."""
     rows = [["method", *SETS.values()]]
     for method, runs in read_five_sets(root).groupby("method", sort=False):
-        columns = [
-            [
-                f"`{attack}` {format_cell(draws)}"
-                for attack, draws in runs[runs["set"] == name].groupby("attack", sort=False)
-                if attack != "none"
-            ]
-            for name in SETS
-        ]
-        if any(columns):
+        attacked_runs = runs[runs["attack"] != "none"].fillna({"ratio": float("inf")})
+        if len(attacked_runs):
+            means = attacked_runs.groupby(["set", "attack"])["ratio"].mean()
+            worst_attacks = {name: means[name].idxmax() for name in SETS}
             rows.append([label_method(method), *(format_cell(runs, set=name, attack="none") for name in SETS)])
-            rows += [["", *cells] for cells in zip(*columns, strict=True)]
+            cells = (
+                f"`{attack}` {format_cell(runs, set=name, attack=attack)}" for name, attack in worst_attacks.items()
+            )
+            rows.append(["", *cells])
     return rows
 
 

@@ -119,6 +119,7 @@ def test_the_headline_divides_by_learning_alone_in_the_same_draw_and_takes_its_w
     tables = [[["set", "seed", "method", "attack", "error"], *rows]]
     write_result(root, FIVE_SETS, Result("", "", "", "", 0, "", tables))
     assert [row[1:] for row in tabulate_headline(root)[1:]] == [["0.60"] * 5 + ["0.70"], ["0.90"] * 5 + ["1.10"]]
+    assert [row[1] for row in SUMMARIES["by-attack"][1](root)[1:]] == ["0.60 (0.70)", "`alie` 0.85 (1.10)"]
 
 
 def test_the_headline_shows_the_best_outside_model_of_each_set_and_not_of_each_draw(root):
@@ -160,13 +161,14 @@ def test_the_server_gives_no_weight_to_noise_beside_a_separating_feature():
     assert model[1:-1].max() < 0.01 * model[0].max()
 
 
-@pytest.mark.parametrize("interrupted_call", [2, 14])
+@pytest.mark.parametrize("interrupted_call", [2, 28])
 def test_the_five_sets_go_on_after_an_interruption_and_then_forget_their_runs(tmp_path, monkeypatch, interrupted_call):
     from benchmarks.robustness import five_sets
 
     calls = []
 
-    def measure_run(name, seed, method, attack):
+    def measure_run(run):
+        name, seed, method, attack = run
         calls.append((seed, attack))
         if len(calls) == interrupted_call:
             raise KeyboardInterrupt
@@ -174,14 +176,23 @@ def test_the_five_sets_go_on_after_an_interruption_and_then_forget_their_runs(tm
 
     monkeypatch.setattr(five_sets, "measure_run", measure_run)
     monkeypatch.setattr(five_sets, "ROOT", tmp_path)
-    monkeypatch.setattr("sys.argv", ["five_sets.py", "--sets", "school", "--methods", "auto", "--seeds", "1"])
+    monkeypatch.setattr("sys.argv", ["five_sets.py", "--sets=school", "--methods=auto", "--seeds=1", "--jobs=1"])
     with pytest.raises(KeyboardInterrupt):
         five_sets.main()
     five_sets.main()
     del calls[interrupted_call - 1]
-    pilot = [(five_sets.PILOT_SEED, attack) for attack in STANDARD_ATTACKS]
-    assert calls == [*pilot, (1, "none"), (1, "none"), (1, "drag"), (1, "ipm")]
+    attacks = ("none", "none", *five_sets.KNOWN_ATTACKS["auto"]["school"], "drag", "ipm")
+    assert calls == [*product(five_sets.PILOT_SEEDS, STANDARD_ATTACKS), *product([1], attacks)]
     assert not list(tmp_path.glob(".cache/*"))
+
+
+@pytest.mark.parametrize(("last", "chosen"), [("1", ["ipm", "drag"]), ("nan", ["alie", "ipm"])])
+def test_both_pilots_choose_the_attacks_and_identical_ones_count_once(last, chosen):
+    from benchmarks.robustness.five_sets import choose_attacks
+
+    errors = {"alie": ("4", last), "ipm": ("1", "9"), "copy": ("1", "9"), "drag": ("3", "3"), "hug": ("1", "4.5")}
+    rows = [["school", str(seed), "mine", attack, errors[attack][seed]] for seed in (0, 1) for attack in errors]
+    assert choose_attacks(rows, "school", "mine") == chosen
 
 
 def test_the_server_solves_the_ridge_regression_of_all_rows():
@@ -201,12 +212,11 @@ def test_the_server_solves_the_ridge_regression_of_all_rows():
 
 
 def test_every_draw_of_the_five_sets_has_all_runs():
-    from benchmarks.robustness.five_sets import METHODS, PILOT_SEED, SEEDS, choose_attacks, list_runs
+    from benchmarks.robustness.five_sets import MEDIAN, METHODS, PILOT_SEEDS, SEEDS, choose_attacks, list_runs
 
-    result = read_result(ROOT, FIVE_SETS)
-    (_, *rows), (_, *pilot_rows) = result.tables
-    suite = STANDARD_ATTACKS[:12] if result.release == "0.15.0" else STANDARD_ATTACKS  # It had no large noise.
-    assert [tuple(row[:4]) for row in pilot_rows] == [*product(SETS, [str(PILOT_SEED)], METHODS, suite)]
+    (_, *rows), (_, *pilot_rows) = read_result(ROOT, FIVE_SETS).tables
+    piloted = [method for method in METHODS if method != MEDIAN]
+    assert [tuple(row[:4]) for row in pilot_rows] == [*product(SETS, map(str, PILOT_SEEDS), piloted, STANDARD_ATTACKS)]
     attacks = {name: {method: choose_attacks(pilot_rows, name, method) for method in METHODS} for name in SETS}
     assert sorted(row[:4] for row in rows) == sorted(
         [name, str(seed), *run] for name in SETS for seed in SEEDS for run in list_runs(name, attacks[name])
