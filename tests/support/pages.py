@@ -33,6 +33,7 @@ __all__ = [
     "differences",
     "follow",
     "pictures",
+    "save_readme_files",
     "typed",
 ]
 
@@ -92,6 +93,13 @@ def follow(page: str, folder: Path, installed: Path | None = None) -> Iterator[t
             yield block, printed
         else:
             raise AssertionError(f"a block of kind '{block.kind}', which nobody runs:\n{block.text}")
+
+
+def save_readme_files(folder: Path) -> None:
+    """Give a folder what the README's commands find in a clone, and the screen that its reader saves."""
+    (folder / "examples").symlink_to(ROOT / "examples")
+    texts = (block.text for block in blocks((ROOT / "README.md").read_text("utf-8")))
+    (folder / "mine.py").write_text(next(text for text in texts if text.startswith("# mine.py")), "utf-8")
 
 
 def pictures(page: str, folder: Path) -> dict[str, Path]:

@@ -19,7 +19,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser
-from tests.support.pages import ROOT, TUTORIALS, blocks, differences, follow, typed
+from tests.support.pages import ROOT, TUTORIALS, blocks, differences, follow, save_readme_files, typed
 
 PAGES = {"readme": ROOT / "README.md", **{path.stem: path for path in TUTORIALS}}
 
@@ -33,6 +33,7 @@ def faults(path: Path, folder: Path, installed: Path) -> Iterator[str]:
         return
     rows = (f"clinic {row % 8},{20 + row},{row / 4 + row % 3}\n" for row in range(80))
     (folder / "clinics.csv").write_text("clinic,age,dose\n" + "".join(rows))  # This stands for the reader's own table.
+    save_readme_files(folder)
     commands = []
     for index, block in enumerate(blocks(page)):
         if block.kind != "python":
