@@ -119,7 +119,7 @@ def tabulate_sites(root: Path) -> Table:
     rows = [["method", "sites that gain", "sites that lose over a quarter", "use"]]
     for method, runs in read_five_sets(root).groupby("method", sort=False):
         is_attacked = runs["attack"] != "none"
-        if is_attacked.any():
+        if is_attacked.any() and method != LEARNT:
             counts = runs.loc[~is_attacked, ["sites", "gain", "lose a quarter"]].astype(int)
             shares = [f"{100 * (counts[name] / counts['sites']).mean():.0f} %" for name in ("gain", "lose a quarter")]
             byzantine, honest = (pd.to_numeric(runs[column]).mean() for column in ("Byzantine used", "honest used"))
