@@ -309,13 +309,14 @@ def _read_cell(study: Study, labels: Mapping[str, Any], read_options: Reader) ->
 
 def _omit_settings(settings: Mapping[str, Any], omitted_keys: set[str]) -> dict[str, Any]:
     """Return the settings without the optional ones that are 'none', which --config or --set may have given too."""
-    kept = {key: value for key, value in settings.items() if key not in omitted_keys.intersection(_OPTIONAL_SETTINGS)}
+    optional_keys = omitted_keys.intersection(_OPTIONAL_SETTINGS)
+    raw_config = {key: value for key, value in settings.items() if key not in optional_keys}
     if "attack" in omitted_keys:
-        kept.pop("byzantine", None)
-    elif "poison" in omitted_keys and "byzantine" in kept:
-        groups = apply_overrides({}, {"byzantine": kept["byzantine"]})["byzantine"]
-        kept["byzantine"] = [group | {"poison": None} for group in groups if group.get("attack")]
-    return kept
+        raw_config.pop("byzantine", None)
+    elif "poison" in omitted_keys and "byzantine" in raw_config:
+        groups = apply_overrides({}, {"byzantine": raw_config["byzantine"]})["byzantine"]
+        raw_config["byzantine"] = [group | {"poison": None} for group in groups if group.get("attack")]
+    return raw_config
 
 
 def split_method_and_screen(text: str) -> tuple[str, str]:

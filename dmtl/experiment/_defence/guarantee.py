@@ -124,9 +124,11 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     if has_unknown_payload(method, topology):
         weakness = f"the messages of {name!r} are not all models, so what passes the screen can add up"
         return Guarantee(weakness=weakness, holds_per_round=True)
-    if plan.screen._follows_steps and (ranks := describe_outnumbered(method, plan.screen, topology, plan.byzantine)):
+    if plan.screen._follows_steps and (
+        count_text := describe_outnumbered(method, plan.screen, topology, plan.byzantine)
+    ):
         weakness = "a Byzantine majority of neighbours can slowly spoil a model"
-        text = f"{BEYOND_GUARANTEE}{weakness}. {ranks} These need more neighbours."
+        text = f"{BEYOND_GUARANTEE}{weakness}. {count_text} These need more neighbours."
         return Guarantee(weakness=weakness, warning=tag_sentence(Kind.UNBOUNDED, text))
     screen_guarantee = (
         _assess_anchor(plan, attacker_counts) if plan.screen.anchored else _assess_range(plan, attacker_counts)
