@@ -66,7 +66,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 16
+FORMAT = 17
 """The format that this version writes."""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """Before this format, a rank of a large mixed model kept its nearest tasks and no common sample."""
@@ -281,6 +281,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     14: {},
     15: {},
     16: {},
+    17: {},
 }
 """The value that each added setting had in all earlier formats.
 
@@ -318,5 +319,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     14: (),
     15: ("*.edge_work", "*.filters.level_column", "*.filters.totals.*", "*.used_change"),
     16: (),
+    17: (),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""
