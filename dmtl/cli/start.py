@@ -278,6 +278,7 @@ def _execute_plan(
 
 def rejoin_run(settings: Mapping[str, Any], rank: int, quiet: bool) -> int:
     """Run one rank of the run with these ``settings``, whose other ranks are running; return the exit code."""
+    from dmtl.formats.numbers import declare_format
     from dmtl.runtime.tcp.backend import Rejoining
 
     backend = Rejoining(parse_config(settings), rank)
@@ -286,4 +287,5 @@ def rejoin_run(settings: Mapping[str, Any], rank: int, quiet: bool) -> int:
     files = RunningFiles(plan, state.view.round)
     console = Console(plan, backend, quiet)
     runner = Runner(plan, backend, [console], files=files, states=[state], signals=True, progress=not quiet)
-    return runner.run().exit_code
+    with declare_format(files.job_format):
+        return runner.run().exit_code

@@ -65,6 +65,7 @@ class _Start(msgspec.Struct):
 
     event: str
     rank: _Count = 0
+    format: Any = 0
     stamp: str = ""
     run: str = ""
     """The hash of settings and inputs."""
@@ -191,6 +192,11 @@ class ChosenFiles:
     def latest_stamp(self) -> Stamp:
         """The stamp of the latest start, which has only a number in earlier formats."""
         return Stamp.parse(self._latest_start.stamp)._replace(number=self._latest_start.sort_key[0])
+
+    @property
+    def latest_format(self) -> int:
+        """The format of the release that made the latest start, or 0 if it is unknown."""
+        return self._latest_start.format if type(self._latest_start.format) is int else 0
 
     @property
     def latest_hashes(self) -> tuple[str, Mapping[str, str]]:

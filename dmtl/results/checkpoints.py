@@ -39,6 +39,7 @@ from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import describe_as_spec, make_from_spec
 from dmtl.formats._run_files import choose_files, format_loss_marker_name
 from dmtl.formats.host_files import HostFiles, Place
+from dmtl.formats.numbers import declared_format
 from dmtl.formats.settings import add_format_version, map_specs
 from dmtl.formats.table import FIRST_FORMAT_WITH_SHARED_ROWS, FORMAT
 from dmtl.network.weights import compute_eccentricity
@@ -164,7 +165,7 @@ def pack_state(state: Any, origin: Origin | None = None, **extra_arrays: Any) ->
             **flatten_to_arrays(state),
             **flatten_to_arrays(origin, "origin"),
             **extra_arrays,
-            "format": np.asarray(FORMAT),
+            "format": np.asarray(declared_format.get()),
         }
     )
 

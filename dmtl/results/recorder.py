@@ -23,7 +23,7 @@ from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.specs import describe_as_spec
 from dmtl.formats.host_files import HostFiles
-from dmtl.formats.table import FORMAT
+from dmtl.formats.numbers import declared_format
 from dmtl.legacy.keys import make_former_round_keys
 from dmtl.results._defence_table import Influence
 from dmtl.results._edited_code import describe_code
@@ -165,7 +165,7 @@ def _write_start_events(recorders: Sequence[Recorder], resumed_round: int | None
             | notes.get(rank, {})
             | ({"alone": baselines[rank]} if rank in baselines else {})
         )
-        return rank, {"event": "start", "format": FORMAT, **rank_fields, **common_fields}
+        return rank, {"event": "start", "format": declared_format.get(), **rank_fields, **common_fields}
 
     with translate_write_errors(files.folder):
         files.log_all(map(build_start_event, recorders))

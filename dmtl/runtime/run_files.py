@@ -425,6 +425,7 @@ class RunningFiles(RunFiles):
         files = choose_files(self.folder)
         self._run_number = files.number or self._start_number
         self._stamp = files.latest_stamp
+        self.job_format = files.latest_format
         self.has_uneven_rounds = True
 
     def find_last_start(self) -> int:
