@@ -2,8 +2,9 @@
 # make quick     install into .venv, lint, and test the core; about a minute
 # make test      try every method and transport, on real MPI ranks too; PyTorch only if it is installed
 # make test-long run the longer tests, which CI runs as well
+# make test-release run the further cases that CI leaves out; TESTS=tests/peer runs those of one folder
 # make test-slow run the slow tests, which a scheduled job runs
-# make test-all  run all three
+# make test-all  run all four
 # make accuracy  rewrite the table of errors that the longer tests hold; ROWS=gossip rewrites some rows
 # make durations measure the tests, and renew the list of the longer ones
 # make test-mpis run the tests of real ranks with MPICH, Intel MPI, Open MPI 4.1 and the lowest versions
@@ -19,11 +20,12 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist worksteal
+PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist worksteal --durations=20
+TIERS := not long and not release and not slow
 QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_node_batches.py
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules
 
-.PHONY: help setup quick test test-long test-slow test-all accuracy durations test-mpis matrix check format docs dist release bench benchmarks clean
+.PHONY: help setup quick test test-long test-release test-slow test-all accuracy durations test-mpis matrix check format docs dist release bench benchmarks clean
 
 help:
 	@sed -n 's/^# //p' Makefile
@@ -37,17 +39,20 @@ quick: setup
 	$(PYTEST) -q -m "not mpi and not long and not slow" $(QUICK_TESTS)
 
 test: setup
-	$(PYTEST) -m "not long and not slow"
+	$(PYTEST) -m "$(TIERS)"
 
 test-long: setup
-	$(PYTEST) -m "long and not slow"
+	$(PYTEST) -m "long and not release and not slow"
+
+test-release: setup
+	$(PYTEST) -m "release and not slow" $(TESTS)
 
 ## Slow MPI jobs need gigabytes of memory or a Slurm cluster, so they run one at a time.
 test-slow: setup
 	$(PYTEST) -m "slow and not mpi"
 	$(BIN)/python -m pytest -m "slow and mpi"
 
-test-all: test test-long test-slow
+test-all: test test-long test-release test-slow
 
 accuracy: setup
 	OPENBLAS_NUM_THREADS=1 $(BIN)/python -m tests.support.accuracy $(ROWS)

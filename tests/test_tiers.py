@@ -1,4 +1,4 @@
-"""The division of the tests between 'make test' and 'make test-long'."""
+"""The division of the tests between 'make test', 'make test-long' and 'make test-release'."""
 
 from __future__ import annotations
 
@@ -25,17 +25,32 @@ def test_the_list_keeps_the_seconds_of_long_tests(tmp_path):
 
 def test_the_two_targets_run_every_test_once_and_begin_with_the_longest_file(tmp_path):
     (tmp_path / "tests").mkdir()
-    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n long\n quick\n")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n long\n quick\n release\n every_case\n")
     listed = "tests/test_it.py::test_1\t1.0\ntests/test_it.py::test_2\ntests/test_more.py::test_3\t9.0\n"
     (tmp_path / "tests" / "long.txt").write_text(listed)
     (tmp_path / "tests" / "test_more.py").write_text("def test_3(): pass\ndef test_4(): pass\n")
     source = "import pytest\ndef test_0(): pass\ndef test_1(): pass\n@pytest.mark.quick\ndef test_2(): pass\n"
     (tmp_path / "tests" / "test_it.py").write_text(source)
+    assert (list_tests(tmp_path, "not long"), list_tests(tmp_path, "long")) == (["0", "2", "4"], ["3", "1"])
+
+
+def test_only_further_costly_cases_wait_for_a_release(tmp_path):
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n long\n quick\n release\n every_case\n")
+    seconds = {"cheap": 0.2, "further": 3.0, "quickest": 2.0, "README.md": 9.0}
+    lines = []
+    for name, heading in {"plain": "", "marked": "@pytest.mark.every_case", "killing": "# SIGKILL"}.items():
+        source = (
+            f"import pytest\n{heading}\n@pytest.mark.parametrize('case', {[*seconds]})\ndef test_{name}(case): pass"
+        )
+        (tmp_path / "tests" / f"test_{name}.py").write_text(source)
+        lines += [f"tests/test_{name}.py::test_{name}[{case}]\t{seconds[case]}\n" for case in seconds]
+    (tmp_path / "tests" / "long.txt").write_text("".join(lines))
+    assert list_tests(tmp_path, "release") == ["plain[further]"]
+
+
+def list_tests(folder, markers):
     variables = {"PYTHONPATH": str(Path(__file__).parent / "support"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-
-    def list_tests(markers):
-        command = [sys.executable, "-m", "pytest", "-p", "tiers", "--verbose", "-m", markers]
-        done = subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, timeout=TIMEOUT)
-        return re.findall(r"::test_(\d) PASSED", done.stdout.decode())
-
-    assert (list_tests("not long"), list_tests("long")) == (["0", "2", "4"], ["3", "1"])
+    command = [sys.executable, "-m", "pytest", "-p", "tiers", "--verbose", "-m", markers]
+    done = subprocess.run(command, cwd=folder, env=os.environ | variables, capture_output=True, timeout=TIMEOUT)
+    return re.findall(r"::test_(\S+) PASSED", done.stdout.decode())

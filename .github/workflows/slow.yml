@@ -20,4 +20,4 @@ jobs:
       - uses: actions/checkout@v4
       - run: .ci/packages slurm-wlm munge iproute2
       - run: make setup && .venv/bin/pip install 'torch==2.13.0+cpu' --editable '.[dev-torch]'
-      - run: make test-slow
+      - run: make --keep-going test-release test-slow

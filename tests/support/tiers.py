@@ -1,8 +1,11 @@
-"""A pytest plug-in that gives the marker ``long`` to the tests in tests/long.txt, and renews that list.
+"""A pytest plug-in that gives the markers ``long`` and ``release`` by tests/long.txt, and renews that list.
 
 'make test' leaves these tests out, and 'make test-long' runs them. A new test is not listed until 'make durations'
 has measured it, so 'make test' runs it. The quickest test of each file stays there too, and so does every test with the
 marker ``quick``.
+
+Of a function with several costly cases, CI runs the quickest and the README's. The others get the marker ``release``,
+for 'make test-release'. Files that kill a process keep all their cases in CI, as does the marker ``every_case``.
 
 The list also has the processor seconds of its tests, so that the files with the longest ones can start first.
 ``pytest --store-durations`` adds what it measures to build/durations.json, and ``python -m tests.support.tiers`` renews
@@ -13,14 +16,17 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
 
-LONG = 0.2
+LONG = 0.1
 """Processor seconds above which a test is long. Those of its child processes count."""
+COSTLY = 0.3
+"""The same for a case that may be left to 'make test-release'."""
 LONGEST_KEPT = 8.0
 """The same for the quickest test of a file."""
 LONG_TIMEOUT = 900
@@ -63,10 +69,26 @@ def pytest_collection_modifyitems(config, items):
     items.sort(key=lambda item: (not item.get_closest_marker("mpi"), -longest[item.path]))
 
 
+def choose_release_tests(long_tests: Mapping[str, float]) -> set[str]:
+    cases = defaultdict(list)
+    for name in sorted(long_tests, key=long_tests.__getitem__):
+        if long_tests[name] > COSTLY:
+            cases[name.partition("[")[0]].append(name)
+    return {name for names in cases.values() for name in names[1:] if "README.md" not in name}
+
+
+def must_stay_in_ci(item) -> bool:
+    is_marked = item.get_closest_marker("quick") or item.get_closest_marker("every_case")
+    return bool(is_marked or re.search(r"SIGKILL|\bkill[(_]", item.path.read_text("utf-8")))
+
+
 def add_markers(items, long_tests: Mapping[str, float]) -> None:
+    release_tests = choose_release_tests({item.nodeid: long_tests.get(item.nodeid, 0) for item in items})
     for item in items:
         if item.nodeid in long_tests and not item.get_closest_marker("quick"):
             item.add_marker(pytest.mark.long)
+        if item.nodeid in release_tests and not must_stay_in_ci(item):
+            item.add_marker(pytest.mark.release)
         if item.get_closest_marker("timeout"):
             continue
         if item.get_closest_marker("slow"):
