@@ -13,7 +13,7 @@ from dmtl.attacks._neighbourhoods import Neighbourhood, Observation
 from dmtl.attacks.alie import compute_z_max
 from dmtl.attacks.minimisers import TargetVectors, find_minimiser
 from dmtl.attacks.omniscient import Knowledge, Omniscient
-from dmtl.core._screen_result import call_screen
+from dmtl.core._screen_result import FiniteGuard
 from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import restrict_view
 from dmtl.core.types import Block, Inbox, Mat, Vec, View
@@ -149,7 +149,7 @@ def make_deviation_measure(
     memory = knowledge.screen.init(task, target_view)
 
     def apply_screen(rows: Mat, screen_view: View) -> Vec:
-        return call_screen(knowledge.screen, rows, screen_view.weights, memory, task, screen_view).value
+        return FiniteGuard(knowledge.screen)(rows, screen_view.weights, memory, task, screen_view).value
 
     honest_output = apply_screen(
         neighbourhood.honest_vectors, restrict_view(target_view, ~neighbourhood.byzantine)

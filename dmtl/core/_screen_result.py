@@ -10,9 +10,20 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import MAX_NORM
 from dmtl.core.types import Mat, Mixed
 
-__all__ = ["TRUST_REMEDY", "Unjudged", "call_screen", "check_finite", "is_built_in", "name_screen"]
+__all__ = ["TRUST_REMEDY", "FiniteGuard", "Unjudged", "call_screen", "check_finite", "is_built_in", "name_screen"]
 
 TRUST_REMEDY = "Use 'diffusion' or 'laplacian', or write a dmtl.Screen that returns dmtl.Mixed(value, trust)."
+_NAN_REMEDY = "Look for an empty mean or a division by zero, since rows may be equal."
+_MAX_FAILURES = 20
+"""The number of failures after which a screen that has never worked on a rank ends the run."""
+
+
+class _NotFiniteError(ConfigError):
+    """A user's screen has made NaN or infinity of finite rows."""
+
+    def __init__(self, name: str, memory: Any = None) -> None:
+        super().__init__(f"{name} returned NaN or infinity")
+        self.memory = memory
 
 
 class Unjudged(Mixed):
@@ -52,17 +63,52 @@ def call_screen(screen: Any, rows: Mat, weights: Any, memory: Any, task: Any, vi
             f"{name_screen(screen)} returned {shape[-1]} values of trust for {len(rows) - 1} neighbours. "
             "Return one for each row but the first."
         )
-    check_finite(screen, rows, result.value)
+    check_finite(screen, rows, result.value, result.memory)
     return result
 
 
-def check_finite(screen: object, rows: Mat, output: Any) -> None:
+def check_finite(screen: object, rows: Mat, output: Any, memory: Any) -> None:
     """Raise ConfigError if a user's screen made NaN or infinity, unless the rows are huge, as in a diverging run."""
     if (
         not (is_built_in(screen) or np.isfinite(output).all())
         and abs(rows).max() < MAX_NORM[rows.dtype.itemsize] ** 0.5
     ):
-        raise ConfigError(
-            f"{name_screen(screen)} returned NaN or infinity for {len(rows)} finite rows. "
-            "Look for an empty mean or a division by zero, since rows may be equal."
-        )
+        raise _NotFiniteError(name_screen(screen), memory)
+
+
+class FiniteGuard:
+    """The caller of a user's screen on one rank, which keeps its own vector if the result is not finite.
+
+    Its records serve only warnings and errors, so no checkpoint needs them.
+    """
+
+    def __init__(self, screen: Any) -> None:
+        self._screen = screen
+        self._failures = 0
+        self._has_worked = False
+        self.complaint = ""
+        """A clause on the last result that was not finite, or an empty string."""
+
+    def __call__(self, rows: Mat, weights: Any, memory: Any, task: Any, view: Any) -> Mixed:
+        is_first_test = not self._has_worked and bool((rows != rows[0]).any())
+        try:
+            result = call_screen(self._screen, rows, weights, memory, task, view)
+        except _NotFiniteError as error:
+            if view.rank not in view.colluders:  # The fate of a Byzantine rank concerns nobody.
+                self.complaint = str(error)
+                self._failures += is_first_test
+                self.check_failures(_MAX_FAILURES)
+            return Mixed(rows[0].copy(), np.zeros(len(rows) - 1), error.memory)
+        self._has_worked |= is_first_test
+        return result
+
+    def check_failures(self, limit: int) -> None:
+        """Raise ConfigError if the screen has failed this often on unequal rows, and has never worked on such rows."""
+        if self._failures >= limit and not self._has_worked:
+            raise ConfigError(
+                f"{self.complaint} in every round of a rank, although its rows were finite. {_NAN_REMEDY}"
+            )
+
+    def describe_failures(self, rank: int) -> str:
+        """Return the warning on results that were not finite."""
+        return f"{self.complaint}, as on rank {rank}. In such a round a rank keeps its own vector. {_NAN_REMEDY}"

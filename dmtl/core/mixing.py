@@ -15,7 +15,6 @@ checked one by one only if it is above. All vectors of a message are averaged in
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any
 
 import numpy as np
@@ -23,7 +22,7 @@ from numpy.typing import NDArray
 
 from dmtl.core._batched.values import number
 from dmtl.core._donation import select_rows
-from dmtl.core._screen_result import TRUST_REMEDY, Unjudged, call_screen, is_built_in
+from dmtl.core._screen_result import TRUST_REMEDY, FiniteGuard, Unjudged, is_built_in
 from dmtl.core._vacancies import Vacancies
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.mailbox import MAX_NORM, compute_weighted_sum, make_inbox, restrict_view
@@ -43,6 +42,7 @@ class Rule:
         "algorithm",
         "divides_rows",
         "dtype",
+        "guard",
         "limit",
         "linear",
         "ones",
@@ -63,7 +63,11 @@ class Rule:
         dtype: np.dtype[Any],
         follows_draws: bool = False,
     ) -> None:
-        self.screen: Callable[..., Mixed] = screen if is_built_in(screen) else partial(call_screen, screen)
+        is_trusted = is_built_in(screen) and all(
+            map(is_built_in, (*getattr(screen, "pre", ()), getattr(screen, "screen", screen)))
+        )
+        self.guard = None if is_trusted else FiniteGuard(screen)
+        self.screen: Callable[..., Mixed] = self.guard or screen
         self.algorithm = algorithm
         self.task = task
         self.vectors = vectors

@@ -1,4 +1,4 @@
-"""Detects a user's method that never calls its screen. The contract tests check this for built-in methods."""
+"""Detects a user's method that never calls its screen, and a user's screen whose results are not finite."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ class ScreenWatch:
         """Wrap the screen of each node, unless the method is built in or needs no screen, or the screen is linear."""
         self._config = plan.config
         self._first_round = first_round
+        self._guards = {node.view.rank: node.rule.guard for node in nodes if node.rule.guard}
         is_built_in = type(plan.method).__module__.startswith("dmtl.")
         self._awaits_call = not (is_built_in or plan.screen.linear or Needs.UNSCREENED in plan.algorithm.needs)
         for node in nodes if self._awaits_call else ():
@@ -29,6 +30,12 @@ class ScreenWatch:
     def _call_screen(self, screen: Callable[..., Mixed], *arguments: Any) -> Mixed:
         self._awaits_call = False
         return screen(*arguments)
+
+    def check_results(self) -> str:
+        """Return any warning on results that were not finite. Raise ConfigError if a rank had no others."""
+        for guard in self._guards.values():
+            guard.check_failures(limit=2)
+        return next((guard.describe_failures(rank) for rank, guard in self._guards.items() if guard.complaint), "")
 
     def describe_unused_screen(self, round: int) -> str:
         """Return a warning if rounds have run up to ``round`` without a call of the screen, or else an empty string."""

@@ -303,6 +303,8 @@ class Runner:
                 self.files.add_final_files(self._twin.pack(self.round, is_final=True))
             with name_activity("running again with the attackers silent"):
                 influences = self._twin.finish(self.states)
+        if screen_warning := self._screen_watch.check_results():
+            self.notify(screen_warning, warning=True, urgent=True)  # No other process knows of it.
         if screen_warning := self._screen_watch.describe_unused_screen(self.round):
             self.notify(screen_warning, warning=True)
             self.note(Kind.UNASKED.value)

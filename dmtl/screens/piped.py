@@ -157,7 +157,7 @@ class Piped(Screen):
         for part in self.pre:
             was_local = None if get_donated_view(rows) is None else _mark_local_copies(rows)
             input_rows, rows = rows, part(rows, weights, task, view)
-            check_finite(part, input_rows, rows)
+            check_finite(part, input_rows, rows, memory)
             group_indices = part.groups(len(input_rows) - 1, view)
             if group_indices is not None:
                 group_weights = np.bincount(group_indices, weights[1:], len(rows) - 1)

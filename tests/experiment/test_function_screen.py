@@ -132,3 +132,25 @@ def test_a_broken_screen_is_reported_even_if_the_method_would_ignore_it(screen, 
 def test_an_overflow_on_huge_rows_is_a_divergence():
     with pytest.raises(dmtl.DivergedError):
         run(lambda rows: rows.max(axis=0) ** 5, attack="extreme:kind=cap")
+
+
+@dataclass(frozen=True)
+class Flaky(dmtl.Screen):
+    """The mean, but a multiple of the own vector in two rounds, and always on Byzantine ranks."""
+
+    factor: float
+
+    def init(self, task, view):
+        return 0
+
+    def __call__(self, rows, weights, memory, task, view):
+        value = self.factor * rows[0] if memory in (0, 3) or view.rank in view.colluders else rows.mean(axis=0)
+        return dmtl.Mixed(value, np.ones(len(rows) - 1), memory + 1)
+
+
+@pytest.mark.parametrize("front", [[], ["gate"]])
+def test_a_round_with_nan_keeps_the_own_vector_and_is_reported_once(front):
+    with pytest.warns(UserWarning, match=".") as caught:
+        models = run([*front, Flaky(np.nan)]).models
+    np.testing.assert_array_equal(models, run([*front, Flaky(1.0)]).models)
+    assert sum("'Flaky' returned NaN" in str(warning.message) for warning in caught) == 1
