@@ -206,7 +206,9 @@ class Learner:
 
 def _name_cells(row: Any) -> dict[str, Any]:
     """Return the cells of a dict, a named tuple or a Series by name, or nothing if the row has only positions."""
-    row = row._asdict() if hasattr(row, "_asdict") else row
+    # Names such as '_1' are placeholders for those that are no identifiers, as in the rows of DataFrame.itertuples.
+    if hasattr(row, "_asdict") and not any(name == f"_{index}" for index, name in enumerate(row._asdict())):
+        row = row._asdict()
     items = [*row.items()] if hasattr(row, "items") else []
     cells = {str(name): cell for name, cell in items if isinstance(name, str) or isinstance(row, Mapping)}
     return cells if len(cells) == len(items) else {}

@@ -52,7 +52,7 @@ class AnchoredMedian(Screen):
         return 1 if neighbours == 1 else neighbours // 2
 
     def init(self, task: Task, view: View) -> Memory:
-        return Memory(np.zeros(task.dim, view.weights.dtype))
+        return Memory(np.zeros(0, view.weights.dtype))
 
     def __call__(self, rows: Mat, weights: Vec, memory: Memory, task: Task, view: View) -> Mixed:
         anchor = memory.anchor if memory.has_anchor else rows[0].copy()

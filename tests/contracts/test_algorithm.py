@@ -111,7 +111,9 @@ class ByHand:
             saved, file = make_checkpoint(state), BytesIO()
             np.savez(file, **flatten_to_arrays(saved))
             file.seek(0)
-            back = unflatten_from_arrays(saved, dict(np.load(file, allow_pickle=False)))
+            back = unflatten_from_arrays(
+                make_checkpoint(self.nodes[rank].start()), dict(np.load(file, allow_pickle=False))
+            )
             assert type(back.model) is type(state.model)
             view = state.view._replace(round=back.round, trust=back.trust)
             self.states[rank] = state._replace(view=view, model=back.model, memory=back.memory)

@@ -150,6 +150,14 @@ def test_rows_with_names_are_matched_by_them(features, kind):
         np.testing.assert_array_equal(peer.learner(features).partial_fit(rows, y).predict(rows[1:]), expected)
 
 
+def test_the_placeholders_of_itertuples_are_no_names():
+    x, y = draw_rows(0, 6)
+    frame = pd.DataFrame(x, columns=["a", "wind speed", "PM2.5"])
+    with dmtl.join() as peer:
+        learner = peer.learner(3).partial_fit([*frame.itertuples(index=False)], y)
+        np.testing.assert_array_equal(learner.predict(frame), learner.predict(x))
+
+
 def test_a_series_without_the_names_is_read_by_position():
     with dmtl.join() as peer:
         learner = peer.learner(["a", "b"]).partial_fit([pd.Series([1, 2])], [1])

@@ -182,7 +182,8 @@ class InnerOuter(Algorithm[State]):
         size = 0 if steps.rule == "sgd" else len(x0)
         moments = Moments(np.zeros(size, x0.dtype), np.zeros(size, x0.dtype), 0)
         if outer.opens:
-            return State(x0, Inner(x0, x0, np.zeros_like(x0), steps.number, view.round), memory, moments)
+            gradient = np.zeros_like(x0) if outer.tracks else x0[:0]
+            return State(x0, Inner(x0, x0, gradient, steps.number, view.round), memory, moments)
         inner, moments = self._train(x0, memory, moments, task, view, 0)
         return State(x0, inner, memory, moments)
 

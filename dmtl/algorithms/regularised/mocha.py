@@ -174,6 +174,8 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
 
     def curvature(self, task: Task) -> float:
         """Return the task's strong convexity, or the smallest curvature of the ridges if that is larger."""
+        if not isinstance(task, Dual):  # The rank will refuse this task, with a remedy.
+            return 0.0
         return max(task.strong_convexity, float(self.precision.bound_curvature(task).min()))
 
     def init(self, x0: Vec, task: Task, view: View) -> State:

@@ -34,7 +34,7 @@ class DroppedNeighbours:
         """Count the messages that an exchange has dropped, and warn at most once."""
         trust, age, invalid, status, squares = statistics
         is_valid = age >= 0 if invalid is None else (age >= 0) & ~invalid
-        is_used = is_valid & (trust > 0)
+        is_used = is_valid & (trust != 0)  # The trust of a function is NaN.
         self._counts = (self._counts + (is_valid & self._is_watched)) * ~is_used
         if self.needs_distances and squares is not None:
             is_due = is_valid & (self._counts >= _MAX_DROPS)

@@ -290,6 +290,7 @@ def test_earlier_models_do_not_flatter_the_online_error_unnoticed(method, tmp_pa
     baseline = parse_config(make_baseline_config(merge_options(settings), planned))
     for config in (planned, baseline):
         assert dmtl.plan(config).node(0).start().x.any() == (method != "auto")
+    assert dmtl.plan(dmtl.load(settings | {"format": 15})).node(0).start().x.any() == (method == "dmtc")
 
 
 def test_the_catalogue_gives_a_stream_to_a_method_that_needs_one():
