@@ -23,7 +23,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import dmtl
 from benchmarks.harness import alternated, parser, spread, table
 from dmtl.screens import NNM, CSPlus, Gate, Median, StepClipping
-from dmtl.screens._step_clipping import Memory, StepHistory
+from dmtl.screens._step_clipping import Memory
+from dmtl.screens._step_limits import StepHistory
 from dmtl.screens.piped import Piped
 
 SCREENS = ("nnm:f=2+median", "ios:f=2", "faba:f=2", "geometric-median", "arc:f=2+median", "bucketing+median")
@@ -64,7 +65,14 @@ def compare_clipping(d: int, repeats: int) -> list[str]:
     """Compare 'step-clipping' on seven float32 vectors of length ``d`` with a gate and CS+."""
     rows = (5 + np.random.default_rng(0).normal(size=(7, d))).astype(np.float32)
     weights = np.full(7, 1 / 7, np.float32)
-    call = partial(StepClipping(), rows, weights, Memory(weights @ rows, StepHistory(1)), None, None)
+    call = partial(
+        StepClipping(),
+        rows,
+        weights,
+        Memory(weights @ rows, StepHistory(1), np.arange(6), np.zeros(6, bool)),
+        None,
+        None,
+    )
     return compare(call, partial(Piped((Gate(),), CSPlus(2)), rows, weights, (), None, None), repeats, 10)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-__all__ = ["Needs", "Payload", "Recovery", "Sharing"]
+__all__ = ["Content", "Needs", "Payload", "Recovery", "Sharing"]
 
 
 class Needs(enum.Flag):
@@ -51,6 +51,17 @@ class Needs(enum.Flag):
     """The task weights rows by their losses: it is ``Reweighting``."""
     LIKELIHOOD = enum.auto()
     """The task is the likelihood of a linear model: it is a ``Likelihood``."""
+
+
+class Content:
+    """The codes for what one vector of a message is. They are plain integers, because a screen's state stores them."""
+
+    MODEL = 0
+    GRADIENT = 1
+    """A vector that is computed anew in each round, and acts on the model."""
+    METRIC = 2
+    UNKNOWN = 3
+    """A plain array of a user's loop."""
 
 
 class Payload(enum.Enum):

@@ -20,6 +20,7 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
+from dmtl.core._needs import Content, Payload
 from dmtl.core.channel import Channel, ChannelState
 from dmtl.core.errors import DivergedError, make_divergence_error
 from dmtl.core.mailbox import Mailbox, expand_outbox, make_silent_inbox
@@ -28,12 +29,17 @@ from dmtl.core.random import Purpose, make_rng
 from dmtl.core.task import Task, as_task
 from dmtl.core.types import Algorithm, Attack, Block, Inbox, Outbox, Screen, Vec, View
 
-__all__ = ["Node", "NodeState"]
+__all__ = ["Node", "NodeState", "label_memory"]
 
 # Calling this constructor takes half the time of calling a NamedTuple class, which matters in every round.
 _new_tuple = tuple.__new__
 
 _TOO_EXTREME = "Data or settings are too extreme for this method."
+
+
+def label_memory(memory: Any, content: int) -> Any:
+    """Return a screen's initial state with the ``Content`` of its vector, if the state has a field for that."""
+    return memory._replace(vector_content=content) if hasattr(memory, "vector_content") else memory
 
 
 class NodeState(NamedTuple):
@@ -255,6 +261,8 @@ class Node:
             raise DivergedError(f"rank {view.rank} diverged before round 0: {error}. {_TOO_EXTREME}") from error
         # A screen judges each vector of a message separately, so it has a state for each.
         memory = tuple([self.screen.init(task, self.view) for task in self.rule.tasks(model, self.view)])
+        if len(memory) > 1 and self.algorithm._payload is Payload.MODEL_FIRST:
+            memory = (memory[0], *[label_memory(part, Content.GRADIENT) for part in memory[1:]])
         attack_state = ()
         if self.attack is not None:
             attack_state = self.attack.init(self.algorithm.message_task(model, self.task), self.view)

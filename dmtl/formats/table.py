@@ -319,6 +319,9 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     14: (),
     15: ("*.edge_work", "*.filters.level_column", "*.filters.totals.*", "*.used_change"),
     16: (),
-    17: (),
+    17: (
+        *("memory.*.neighbours", "memory.*.is_far", "memory.*.first_vector", "memory.*.pull_moments"),
+        *("memory.*.vector_content", "memory.*.recomputed_rounds", "memory.*.is_drifting"),
+    ),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""

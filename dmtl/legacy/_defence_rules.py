@@ -18,7 +18,12 @@ from dmtl.experiment.stages.network import Network
 __all__ = ["choose_defence_rules"]
 
 
-class _Format15(DefenceRules):
+class _Format16(DefenceRules):
+    defends_equal_tasks = False
+    watches_norms = False
+
+
+class _Format15(_Format16):
     def choose_clipping(self, network: Network, is_neural: bool) -> list[Spec]:
         from dmtl.legacy._gated_screens import choose_screen_for_graph  # New runs need not load it.
 
@@ -82,7 +87,7 @@ class _Format6(_Format7):
         return [{"name": "cs-plus", "b": self.choose_budget(network)}]
 
 
-_EARLIER_RULES = {6: _Format6, 7: _Format7, 8: _Format8, 9: _Format9, 15: _Format15}
+_EARLIER_RULES = {6: _Format6, 7: _Format7, 8: _Format8, 9: _Format9, 15: _Format15, 16: _Format16}
 
 
 def choose_defence_rules(format_version: int) -> DefenceRules:

@@ -16,7 +16,7 @@ from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Vec
-from dmtl.formats.table import LAST_FORMAT_WITH_GATE
+from dmtl.formats.table import FORMAT, LAST_FORMAT_WITH_GATE
 from dmtl.peer._checkpoints.saved import Checkpoints
 from dmtl.peer._exchange.backend import PeerBackend
 from dmtl.peer._exchange.records import EVENT_FIELDS
@@ -426,6 +426,7 @@ class Peer:
             "earlier_auto": self._has_earlier_auto,
             "auto_screen_clips": True,
             "auto_screen_follows_steps": self._backend.settings.get("format") != LAST_FORMAT_WITH_GATE,
+            "auto_screen_format": self._backend.settings.get("format", FORMAT),
             "lanes": {str(key): dict(state) for key, state in channels.items()},
             "models": self._models.state_dict(),
             "optimizers": self._optimizers.state_dict(),
@@ -455,9 +456,12 @@ class Peer:
             self._optimizers.set_coupling(self._method)
         if self.rank == 0:
             issue_warnings(_describe_changed_screen(saved_state, self._backend.settings))
-        has_earlier_screen = "lanes" in saved_state and not saved_state.get("auto_screen_follows_steps")
+        screen_format = LAST_FORMAT_WITH_GATE
+        if saved_state.get("auto_screen_follows_steps"):
+            screen_format = int(saved_state.get("auto_screen_format", LAST_FORMAT_WITH_GATE + 1))
+        has_earlier_screen = "lanes" in saved_state and screen_format < FORMAT
         if has_earlier_screen and {"name": "auto"} in self._backend.settings.get("screen", ()):
-            self._backend.settings["format"] = LAST_FORMAT_WITH_GATE
+            self._backend.settings["format"] = screen_format
         self._scheduler.saved_channels = {int(key): channel for key, channel in saved_state.get("lanes", {}).items()}
         self._models.load_state_dict(saved_state.get("models", {}))
         self._optimizers.load_state_dict(saved_state.get("optimizers", []))

@@ -15,6 +15,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling, get_loop_form
+from dmtl.core._needs import Content
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Inbox, Mat, Method, Mix, Needs, Vec, View
@@ -52,6 +53,8 @@ class TensorView:
     """The model (d,) after the loop's latest training, for a multi-task method."""
     gradient: Vec | None = None
     """The pseudo-gradient (d,) with which one step of the method would have reached ``trained``."""
+    content: int = Content.MODEL
+    """The ``Content`` of the first vector. Further vectors beside a model are its gradients or their moments."""
 
 
 class Loop:
@@ -67,6 +70,8 @@ class Loop:
         """The metrics with which 'auto' reports how far the rank has followed its neighbours."""
         self.bytes_sent = 0
         """The total size in bytes of all models that the rank has sent."""
+        self.warnings: set[str] = set()
+        """The warnings on its screen that the rank has issued, for any group of tensors."""
 
 
 loops: dict[int, Loop] = {}

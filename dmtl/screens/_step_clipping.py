@@ -1,59 +1,56 @@
-"""A clipped average whose radius follows the rank's own training steps.
-
-A screen that measures messages only against each other lets a local majority set its radius. A rank's own steps are a
-unit that no neighbour can vote on. They do not suffice for a rank that joins late, starts elsewhere or takes tiny
-steps, so the nearest third of its neighbours also counts, within an allowance that shrinks with the rounds. A single
-neighbour would not do, because two ranks with the same few classes would fall behind together.
-"""
+"""A clipped average whose radius follows the rank's own training steps. ``_step_limits`` gives the reasons."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from math import inf, sqrt
+from math import inf
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
-from dmtl.core._batched.values import each, number
-from dmtl.core._donation import get_donated_view
+from dmtl.core._batched.values import choose_array, each, is_true_on_any_node, number
+from dmtl.core._donation import get_donated_view, make_writable
+from dmtl.core._needs import Content
 from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
-from dmtl.core.types import Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import compute_clip_shares, compute_distances, compute_distances_from
+from dmtl.core.types import Block, Mask, Mat, Mixed, Screen, Task, Vec, View
+from dmtl.screens import _step_limits as limits
+from dmtl.screens._distances import compute_clip_shares, compute_distances_from
+from dmtl.screens._geometry import LAST, ZERO, Geometry, measure_geometry
+from dmtl.screens._judging import find_sender_indices
+from dmtl.screens._recomputed import average_around_median
 from dmtl.screens._status import make_status_codes
+from dmtl.screens._steady_pull import compute_pull_shares, record_changes, start_moments
 
 __all__ = ["StepClipping"]
 
-RADIUS_IN_STEPS = 2.0
-"""The largest clipping radius. Two opposite steps from one model end this far apart."""
-GATE_IN_RADII = 3.0
-"""The distance beyond which a message is dropped."""
 MIN_COSINE = 0.1
 """The cosine with the rank's own step above which a distant message is only clipped, so that ranks can meet again."""
-IDLE_SHARE = 0.1
-"""The share of the median distance below which steps count as idle. A rank that stays at zero has no allowance."""
-CREDIT_DECAY = 0.9
-"""The share of unused credit that a round keeps. Without it, attackers could undo all progress at once."""
-
-
-class StepHistory(NamedTuple):
-    """The lengths that limit the moves of a rank; see ``StepClipping``."""
-
-    rounds: int = 0
-    scale: float = 0.0
-    longest_step: float = 0.0
-    squared_steps: float = 0.0
-    credit: float = 0.0
-    """The squared length of the longest move that is allowed."""
+RECOMPUTED_SHARE = 0.25
+"""The share of its norm by which an unknown vector must differ from the last result to be taken for a gradient."""
 
 
 class Memory(NamedTuple):
     """The state of the screen between rounds."""
 
     last_result: Vec
-    history: StepHistory
+    """It is empty before the first round, because a method may send more numbers than its model has."""
+    history: limits.StepHistory
+    neighbours: NDArray[np.int64]
+    """The ranks of all neighbours, whether their messages arrive or not."""
+    is_far: Mask
+    """Whether each neighbour's latest message was beyond the gate."""
+    first_vector: Vec
+    """It stays empty without a tolerance."""
+    pull_moments: Block
+    vector_content: int = Content.MODEL
+    recomputed_rounds: int = 0
+    """The number of consecutive rounds in which an unknown vector has not continued the last result."""
+    is_drifting: bool = False
+    """Whether the rank has refused an average of gradients, which the other ranks may have used."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,27 +58,43 @@ class StepClipping(Screen):
     """Step clipping: a rank's own training steps, plus a shrinking allowance, limit how far its neighbours move it.
 
     value = x + clip(sum_j w_j clip(x_j - x, tau), sqrt(c)),  clip(z, tau) = z min(1, tau / |z|).
-    The rank's step is x minus the last value. Its scale is the norm of its first vector, plus what
-    its own steps have added to that norm. In round t its allowance a is the scale over sqrt(t). The step's length s
-    counts up to a, or up to the longest one counted before. n is the lower tertile of the distances, at most
-    a. If n and the steps are below a tenth of the median distance, n rises to that distance or to min_scale / sqrt(t).
-    tau is the largest of n, 2 s and twice the root mean square of all s, and at most the median distance. A message
-    beyond 3 tau is dropped, unless the step points towards it.
-    The credit c gains max(s, n)^2 in each round, pays for the squared move, and loses a tenth of the rest.
+    The rank's step is x minus the last value. Its scale is the norm of its first vector, plus what its own steps have
+    added to that norm. In round t the step's length s counts up to the scale over sqrt(t), or up to the longest one
+    counted before. A step of over twice that length is shortened first, if it raises the norm and most neighbours
+    stayed behind. That is no move in the sense below.
+    The allowance a is the scale over sqrt(t) too. For it, a rank with short steps borrows the lower tertile of its
+    neighbours' norms, up to twice their smallest norm, and up to 100 scales or 1,000 steps. A rank that has not
+    trained yet borrows up to 100 times the smallest norm or min_scale, and its scale rises to the smallest norm.
+    A task with several layers borrows nothing.
+    n is the lower tertile of the distances, at most a. If n and the steps are below a tenth of the median distance, n
+    rises to that distance or to min_scale / sqrt(t). tau is the largest of n, 2 s and twice the root mean square of all
+    s, and at most the median distance. A message beyond 3 tau is dropped, unless the step points towards it or the rank
+    is left behind. The credit c gains max(s, n)^2 in each round, pays for the squared move, and loses a tenth of the
+    rest.
 
     So for all messages, the squared moves of a run sum to at most the sum of max(s, N)^2, where N is the larger of
-    a and min_scale / sqrt(t). Under 'diffusion' with full gradients and a step size mu <= 1 / L, the rank's loss never
-    exceeds its initial value plus the sum of N^2 / (2 mu).
-    That bounds no test error: attackers who stay within the radius can still spoil a model.
-    It needs no count of attackers, and the vectors must be models. A step size at which a rank diverges alone is
-    not safe here, even if the plain average would make it so.
+    a and min_scale / sqrt(t). One honest message in each round ties a to an honest norm. Under 'diffusion' with full
+    gradients, a step size mu <= 1 / L and no shortened step, the rank's loss never exceeds its initial value plus the
+    sum of N^2 / (2 mu). That bounds no test error: attackers who stay within the radius can still spoil a model.
+    It needs no count of attackers. A step size at which a rank diverges alone is not safe here.
+
+    With a tolerance, a rank keeps the running mean m of how a neighbour's clipped messages would shorten its model, or
+    its distance from the first one, as a whole, in the last layer and in the others. Lengthening counts a quarter.
+    If m exceeds the tolerance times the typical change r, the neighbour keeps (tolerance r / m)^4 of its weight. r is
+    the root mean square for the own steps, or its lower tertile for the neighbours if that is larger. An attack that
+    keeps all these lengths passes. The rule costs one copy of the model.
+
+    All this is for models. Tracked gradients, and a loop's gradients and metrics, are clipped around their
+    coordinate-wise median instead, which needs an honest majority. That moves a gradient by at most two scales.
     Trust: the share of a difference that is used. Weights are used.
 
     There is no paper on it.
     """
 
     min_scale: float = 1.0
-    """the scale of a rank that hardly trains; if it starts at zero, it needs about the norm of a trained model"""
+    """the scale with which a rank begins to follow its neighbours if it starts at zero and hardly trains"""
+    tolerance: float = inf
+    """the steady pull on the model's norms, in typical changes, beyond which a neighbour is weakened; inf for never"""
 
     units = MappingProxyType({"min_scale": "length"})
     measures_from_zero = True
@@ -90,65 +103,144 @@ class StepClipping(Screen):
     def __post_init__(self) -> None:
         if not 0 <= self.min_scale < inf:
             raise ConfigError(f"'step-clipping' has min_scale={self.min_scale}. Give a finite length, at least 0.")
+        if not self.tolerance > 0:
+            raise ConfigError(f"'step-clipping' has tolerance={self.tolerance}. Give a positive number, such as 1.4.")
+
+    @property
+    def by_neighbour(self) -> bool:
+        """Whether the screen keeps a record of each neighbour's pull."""
+        return self.tolerance < inf
 
     def capacity(self, neighbours: int) -> int:
         """Return the number of all neighbours."""
         return neighbours
 
     def init(self, task: Task, view: View) -> Memory:
-        return Memory(np.zeros(task.dim, view.weights.dtype), StepHistory())
+        neighbours = np.array(view.sources, np.int64)
+        empty = np.zeros(0, view.weights.dtype)
+        is_far = np.zeros(len(neighbours), bool)
+        return Memory(empty, limits.StepHistory(), neighbours, is_far, empty, start_moments(len(neighbours)))
 
     def __call__(self, rows: Mat, weights: Vec, memory: Memory, task: Task, view: View) -> Mixed:
-        last_result, history = memory
-        distances = compute_distances(rows)
-        former_distances = compute_distances_from(rows, last_result)
-        step = number(former_distances[0]) * (history.rounds > 0)
-        sorted_distances = np.sort(distances) if len(distances) else np.zeros(1)
-        tertile = number(sorted_distances[(len(sorted_distances) - 1) // 3])
-        median = number(sorted_distances[(len(sorted_distances) - 1) // 2])
-        norms = _compute_norm(rows[0]), _compute_norm(last_result)
-        history, radius = each(self._add_step, history, step, tertile, median, *norms)
-        step_products = (np.square(former_distances[1:]) - np.square(distances) - step * step) / 2
-        is_ahead = (step_products > MIN_COSINE * step * distances) & (step > 0)
-        shares = compute_clip_shares(distances, radius) * ((distances <= GATE_IN_RADII * radius) | is_ahead)
+        if not len(memory.last_result):
+            first_vector = rows[0].copy() if self.by_neighbour else memory.first_vector
+            memory = memory._replace(last_result=np.zeros_like(rows[0]), first_vector=first_vector)
+        if memory.vector_content != Content.MODEL:
+            memory, output = self._average_if_recomputed(rows, weights, memory)
+            if output:
+                return output
+        last_result = memory.last_result
+        head_start = _find_head(task, rows.shape[1])
+        geometry, lengths = _measure_rows(rows, memory, head_start)
+        step_share = each(limits.choose_step_share, memory.history, lengths)
+        if len(rows) > 1 and is_true_on_any_node(step_share < 1):
+            rows = make_writable(rows)
+            shortened = choose_array(step_share > 0, last_result + step_share * (rows[0] - last_result), last_result)
+            rows[0] = choose_array(step_share < 1, shortened, rows[0])
+            geometry, lengths = _measure_rows(rows, memory, head_start)
+        if head_start:  # A task with several layers has its scale from its random start, and borrows none.
+            lengths = lengths._replace(tertile_norm=0.0, median_norm=0.0)
+        memory, shares = self._choose_shares(geometry, lengths, memory, view)
 
-        factors = weights[1:] * shares * (distances > 0)
+        factors = weights[1:] * shares * (geometry.squares[0, :LAST] > 0)
         factors = np.concatenate(([-factors.sum()], factors)).astype(rows.dtype)
         is_donated = get_donated_view(rows) is not None and last_result.dtype == rows.dtype
         result, squared_move = compute_weighted_sum(factors, rows, last_result if is_donated else None)
-        history, move_share = each(_pay_for_move, history, number(squared_move))
+        history, move_share = each(limits.pay_for_move, memory.history, number(squared_move))
         result *= move_share
         result += rows[0]
         trust = shares * move_share
         # A method may train its result in place.
-        memory = Memory(result if is_donated else result.copy(), history)
+        memory = memory._replace(last_result=result if is_donated else result.copy(), history=history)
         return Mixed(result, trust, memory, make_status_codes(trust, Status.FAR))
 
-    def _add_step(
-        self, history: StepHistory, step: float, tertile: float, median: float, norm: float, former_norm: float
-    ) -> tuple[StepHistory, float]:
-        """Return the history after a step, and the radius for messages whose distances have these quantiles."""
-        scale = max(history.scale, min(norm, history.scale + norm - former_norm))
-        rounds = history.rounds + 1
-        allowance = scale / sqrt(rounds)
-        # A rank that is pulled away takes longer steps, which must not allow an ever stronger pull.
-        step = min(step, max(allowance, history.longest_step))
-        squared_steps = history.squared_steps + step * step
-        typical_step = max(step, sqrt(squared_steps / rounds))
-        floor = min(tertile, allowance)
-        if max(typical_step, floor) < IDLE_SHARE * median:
-            floor = max(floor, min(median, self.min_scale / sqrt(rounds)))
-        credit = CREDIT_DECAY * history.credit + max(step * step, floor * floor)
-        radius = min(max(RADIUS_IN_STEPS * typical_step, floor), median)
-        return StepHistory(rounds, scale, max(step, history.longest_step), squared_steps, credit), radius
+    def _choose_shares(
+        self, geometry: Geometry, lengths: limits.Lengths, memory: Memory, view: View
+    ) -> tuple[Memory, Vec]:
+        """Return the memory after a step, and the share (k,) of each difference that is used."""
+        distances = np.sqrt(geometry.squares[0, :LAST])
+        slots = _find_slots(memory.neighbours, len(distances), view)
+        is_far = memory.is_far.copy()
+        is_far[slots] = True
+        knows_majority = 2 * number(is_far.sum()) > len(is_far)
+        has_three_neighbours = len(distances) == len(is_far) == 3
+        history, radius, gate, wide_gate = each(
+            limits.choose_limits, memory.history, lengths, self.min_scale, has_three_neighbours, knows_majority
+        )
+        is_far[slots] = distances > gate
+        is_ahead = -geometry.products[0, :LAST, LAST] > MIN_COSINE * lengths.step * distances
+        is_used = (distances <= gate) | (distances <= wide_gate) | (is_ahead & (lengths.step > 0))
+        shares = compute_clip_shares(distances, radius)
+        moments = memory.pull_moments
+        if self.by_neighbour and len(distances) and memory.vector_content != Content.GRADIENT and lengths.step > 0:
+            # The steps of a small site are stretched, or all other sites would seem to pull.
+            stretch = np.maximum(radius / (limits.RADIUS_IN_STEPS * lengths.step), np.ones(1))
+            moments = record_changes(moments, slots, geometry, np.concatenate((shares, stretch)))
+            shares = (
+                shares * compute_pull_shares(moments, self.tolerance, radius / len(memory.last_result) ** 0.5)[slots]
+            )
+        return memory._replace(history=history, is_far=is_far, pull_moments=moments), shares * is_used
+
+    def _average_if_recomputed(self, rows: Mat, weights: Vec, memory: Memory) -> tuple[Memory, Mixed | None]:
+        """Return the memory, and the output for a vector that is no model, or None if it is to be clipped like one.
+
+        The average of anything but a metric must lie within two scales, so that a majority cannot make a rank diverge.
+        """
+        history = memory.history
+        norm = _compute_norm(rows[0])
+        step = number(compute_distances_from(rows[:1], memory.last_result)[0]) if history.rounds else 0.0
+        if memory.vector_content == Content.UNKNOWN and history.rounds:
+            if step <= RECOMPUTED_SHARE * norm:
+                return memory._replace(recomputed_rounds=0 if step else memory.recomputed_rounds), None
+            memory = memory._replace(recomputed_rounds=memory.recomputed_rounds + 1)
+        if not norm < inf:  # A median would hide that the rank has diverged.
+            return memory, None
+        scale = each(limits.raise_scale, history.scale, norm, _compute_norm(memory.last_result))
+        result, trust = average_around_median(rows, weights)
+        move = number(compute_distances_from(rows[:1], result)[0])
+        max_move = each(max, limits.RADIUS_IN_STEPS * scale, self.min_scale)
+        if memory.vector_content != Content.METRIC and not move <= max_move:
+            return memory._replace(is_drifting=True), None
+        history = each(limits.count_step, history, step, scale)[0]
+        memory = memory._replace(last_result=result.copy(), history=history)
+        return memory, Mixed(result, trust, memory, make_status_codes(trust, Status.FAR))
 
 
 def _compute_norm(vector: Vec) -> float:
     return number(np.sqrt(np.vecdot(vector, vector)))
 
 
-def _pay_for_move(history: StepHistory, squared_move: float) -> tuple[StepHistory, float]:
-    """Return the history after a move of this squared length, and the share of the move that its credit covers."""
-    if squared_move > history.credit:
-        return history._replace(credit=0.0), sqrt(history.credit / squared_move)
-    return history._replace(credit=history.credit - squared_move), 1.0
+def _find_slots(neighbours: NDArray[np.int64], message_count: int, view: View) -> Any:
+    """Return the index of each message's sender among the neighbours. Merged messages take those of the first ones."""
+    if message_count in (0, len(neighbours)):
+        return slice(message_count)
+    return find_sender_indices(neighbours, view)[:message_count]
+
+
+def _find_head(task: Task, length: int) -> int:
+    """Return the index at which the last layer begins, or 0 if the task names no layers in a vector of this length."""
+    layers = task.layers.values() if task else ()
+    return max((layer.where.start for layer in layers if layer.where.stop <= length), default=0)
+
+
+def _measure_rows(rows: Mat, memory: Memory, head_start: int) -> tuple[Geometry, limits.Lengths]:
+    first_vector = memory.first_vector if len(memory.first_vector) else memory.last_result
+    geometry = measure_geometry(rows, memory.last_result, first_vector, head_start)
+    distances = np.sqrt(geometry.squares[0])
+    norms = geometry.compute_distances(ZERO)[0]
+    return geometry, limits.Lengths(
+        step=number(distances[LAST]) * (memory.history.rounds > 0),
+        norm=number(distances[ZERO]),
+        former_norm=_compute_norm(memory.last_result),
+        smallest_norm=_find_lower_quantile(norms[:LAST], len(norms)),
+        tertile_norm=_find_lower_quantile(norms[:LAST], 3),
+        median_norm=_find_lower_quantile(norms[:LAST], 2),
+        tertile_distance=_find_lower_quantile(distances[:LAST], 3),
+        median_distance=_find_lower_quantile(distances[:LAST], 2),
+        median_step=_find_lower_quantile(geometry.compute_distances(LAST)[0, :LAST], 2),
+    )
+
+
+def _find_lower_quantile(values: Vec, parts: int) -> float:
+    """Return the largest value in the lowest of so many equal parts, or 0 if there are no values."""
+    return number(np.sort(values)[(len(values) - 1) // parts]) if len(values) else 0.0

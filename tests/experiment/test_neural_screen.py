@@ -92,6 +92,23 @@ def test_one_linear_model_gets_the_same_screen_and_outnumbered_ranks_are_counted
     assert any("at 1 of 8 honest ranks. These need more neighbours" in warning for warning in attacked.warnings)
 
 
+def test_a_pre_screen_keeps_the_claim_of_step_clipping():
+    assert "its own steps do" in plan(data="digits", task="softmax", byzantine="1", screen="gate+auto").guarantee
+
+
+def test_one_linear_model_on_a_changing_graph_validates_its_messages():
+    assert name_screen(plan(data="digits", task="softmax", time_varying="matching")) == "gate-cap-anchor"
+
+
+def test_mgda_keeps_the_median():
+    assert name_screen(plan(algorithm="mgda:step_size=0.05")) == "median"
+
+
+@pytest.mark.parametrize("method", ["laplacian", "ditto", "fednova-gossip"])
+def test_stored_studies_of_equal_classifiers_keep_the_median(method):
+    assert name_screen(plan(data="digits", task="softmax", algorithm=method, format=16)) == "median"
+
+
 def test_a_coupled_method_with_a_common_test_set_keeps_the_gate():
     assert name_screen(plan(algorithm="laplacian:step_size=0.05", test_set="common")) == "gate+cs-plus:3"
 
@@ -111,8 +128,8 @@ def test_rare_classes_are_learnt_beside_attackers():
     assert measure_error("auto") < 0.6 * measure_error("median")
 
 
-@pytest.mark.parametrize(("is_earlier", "share"), [(True, 1.0), (False, 0.5**0.5)])
-def test_a_loop_keeps_what_single_ranks_have_learnt_and_its_stored_screen(is_earlier, share):
+@pytest.mark.parametrize("is_earlier", [True, False])
+def test_a_loop_keeps_what_single_ranks_have_learnt_and_its_stored_screen(is_earlier):
     def train():
         with dmtl.join(topology="complete", screen="auto", byzantine=[6], attack="constant:value=100") as peer:
             state = peer.state_dict()
@@ -122,7 +139,8 @@ def test_a_loop_keeps_what_single_ranks_have_learnt_and_its_stored_screen(is_ear
             assert peer.state_dict()["auto_screen_follows_steps"] != is_earlier
             return peer.average(np.eye(7)[peer.rank])
 
-    np.testing.assert_allclose(dmtl.spawn(train, ranks=7)[0], np.array([7 - 5 * share, *[share] * 5, 0]) / 7)
+    expected = np.array([1 + is_earlier, *[1] * 5, 0]) / 7
+    np.testing.assert_allclose(dmtl.spawn(train, ranks=7)[0], expected, atol=0 if is_earlier else 0.003)
 
 
 @pytest.mark.parametrize(

@@ -64,7 +64,21 @@ def known(release: str) -> dict:
         return json.load(archive.extractfile("./known.json"))
 
 
-CASES = [(release, name) for release in RELEASES for name in known(release)["runs"]]
+def list_cases():
+    """Yield all stored runs. CI takes those of the last release, and the oldest with each result."""
+    numbered = sorted(
+        (release for release in RELEASES if "." in release), key=lambda text: [*map(int, text.split("."))]
+    )
+    results = set()
+    for release in (FIRST, "71b63e5", *numbered):
+        for name, stored_models in known(release)["runs"].items():
+            result = name, f"{np.linalg.norm(stored_models):.8g}"
+            is_repeated = result in results and release != numbered[-1]
+            results.add(result)
+            yield pytest.param(release, name, marks=pytest.mark.release if is_repeated else pytest.mark.every_case)
+
+
+CASES = [*list_cases()]
 
 
 @pytest.fixture(scope="module")
@@ -152,6 +166,13 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
         wanted = known(release)["runs"][name]
         for folder in ("again", name):
             assert np.linalg.norm(np.subtract(models(Path(folder)), wanted)) < 0.1 * np.linalg.norm(wanted)
+    elif (release, name) == ("0.16.0", "step-clipping"):
+        assert "leave an honest rank behind" in said[0]
+        wanted = np.array(known(release)["runs"][name])
+        for folder in ("again", name):
+            reached = np.array(models(Path(folder)))
+            assert reached.var(axis=0).sum() < 1.001 * wanted.var(axis=0).sum()
+            assert np.linalg.norm((reached - wanted).mean(axis=0)) < 0.2 * np.linalg.norm(wanted.mean(axis=0))
     elif name in ("held-out", "trusting-network", "cautious-network") and release in WITH_LOST_VOTES:
         assert all(len(text.splitlines()) == 1 and "most of the votes" in text for text in said)
         wanted = known(release)["runs"][name]
@@ -200,6 +221,7 @@ def test_a_method_that_starts_anew_does_so_at_the_stored_models(enter):
 
 
 @pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.every_case
 def test_a_run_resumes_twice_and_keeps_its_format(enter, release):
     enter(release, "own-file")
     number = detect_format(tomllib.loads(Path("own-file/config.toml").read_text()))

@@ -12,15 +12,16 @@ from tests.contracts.test_screen import Bowl, view
 AXES = np.eye(3)
 
 
-def iterate_rounds(start, train, send, rounds):
+def iterate_rounds(start, train, send, rounds, degree=0):
     """Yield the trained model and the screen's output of each round of one rank."""
     screen = StepClipping()
-    memory = screen.init(Bowl(start), view(1))
+    memory = None
     model = start
     for round in range(rounds):
         trained = train(model, round)
         rows = np.array([trained, *send(trained, trained - model, round)])
-        output = screen(rows, np.full(len(rows), 1 / len(rows)), memory, None, None)
+        memory = memory or screen.init(Bowl(start), view(degree or len(rows) - 1))
+        output = screen(rows, np.full(len(rows), 1 / len(rows)), memory, Bowl(start), view(len(rows) - 1))
         model, memory = output.value, output.memory
         yield trained, output
 
@@ -35,7 +36,7 @@ def test_attackers_raise_the_loss_only_by_the_allowance(size, is_uphill):
     curvatures = np.array([1.0, 0.1, 0.01])
 
     def send(trained, step, round):
-        return [trained + size * (-step if is_uphill else np.linalg.norm(step) * AXES[2])] * 6
+        return [trained + size * (-step if is_uphill else np.linalg.norm(step) * AXES[2])] * 6 + [np.zeros(3)]
 
     limit = curvatures.sum() / 2
     for _, output in iterate_rounds(np.ones(3), lambda model, round: model - curvatures * model, send, 500):
@@ -50,7 +51,7 @@ def test_noisy_steps_that_grow_with_the_pull_do_not_strengthen_it():
         return model * (0.0 if round % 20 == 19 else 0.99)
 
     def send(trained, step, round):
-        return [trained + np.linalg.norm(trained - step) * AXES[0]] * 6
+        return [trained + np.linalg.norm(trained - step) * AXES[0]] * 6 + [np.zeros(3)]
 
     moves = [output.value - trained for trained, output in iterate_rounds(AXES[0], train, send, 400)]
     assert np.abs(moves).max() <= 2
@@ -105,6 +106,51 @@ def test_a_warm_up_from_zero_does_not_hold_the_rank_back():
         return [trained + np.roll(step, 1)] * 2
 
     assert run_rounds(np.zeros(3), lambda model, round: model + round**2 * AXES[0], send, 50).trust.min() == 1
+
+
+@pytest.mark.parametrize("length", [3.0, 1e4])
+def test_a_rank_returns_after_a_long_step(length):
+    def train(model, round):
+        return model + 0.01 * AXES[1] + (round == 97) * length * AXES[2]
+
+    output = run_rounds(AXES[0], train, lambda trained, step, round: [AXES[0] + 0.01 * round * AXES[1]] * 6, 100)
+    assert abs(output.value[2]) < 0.01
+
+
+def test_a_long_step_of_all_ranks_is_kept():
+    def train(model, round):
+        return model + 0.01 * AXES[1] + (round == 9) * 50 * AXES[2]
+
+    assert run_rounds(AXES[0], train, lambda trained, *_: [trained] * 6, 10).value[2] == 50
+
+
+@pytest.mark.parametrize(
+    ("message", "degree", "is_used"),
+    [(20 * AXES[2], 2, True), (20 * AXES[2], 6, False), (1e3 * AXES[2], 2, False), (-AXES[0], 2, False)],
+    ids=["larger models", "of a minority", "huge models", "negated models"],
+)
+def test_the_gate_opens_only_for_credible_models_of_a_majority(message, degree, is_used):
+    def send(trained, step, round):
+        return [message if round == 29 else trained] * 2
+
+    assert run_rounds(AXES[0], lambda model, _: model + 1e-3 * AXES[1], send, 30, degree).trust.any() == is_used
+
+
+def test_one_honest_neighbour_limits_the_borrowed_scale():
+    rounds = iterate_rounds(
+        AXES[0], lambda model, _: model + 1e-3 * AXES[1], lambda *_: [AXES[0], *[50 * AXES[2]] * 5], 30
+    )
+    assert sum(np.square(output.value - trained).sum() for trained, output in rounds) < (4 / np.arange(1, 31)).sum()
+
+
+@pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
+@pytest.mark.parametrize("attack", ["gaussian:sigma=10", "constant:value=10", "constant:value=1e30", "sign-flip:20"])
+def test_a_rank_without_an_honest_neighbour_does_not_diverge(attack):
+    job = {"data": "synthetic:rows=20,features=3", "loss": "mlp:hidden=8", "algorithm": "diffusion:0.05", "twin": False}
+    result = dmtl.simulate(
+        "ring", ranks=6, screen="auto", byzantine=[1, 5], attack=attack, baseline=False, rounds=300, **job
+    )
+    assert np.abs(result.models[0]).max() < 30
 
 
 def test_donated_rows_give_equal_bits_in_the_memory_of_the_last_result():

@@ -17,16 +17,18 @@ from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config
 from dmtl.experiment.specs import Spec, find_builtin_method
 from dmtl.experiment.stages.network import Network
-from dmtl.formats.table import LAST_FORMAT_WITH_GATE
-from dmtl.legacy._defence_rules import choose_defence_rules
 from dmtl.tasks.rows import NetworkTask
 
 __all__ = ["NEURAL_LOSSES", "choose_averaging_screen"]
 
 NEURAL_LOSSES = ("cnn", "mlp", "torch")
 _USER_LOOP_TASK = "dmtl.peer.pieces:OwnModel"
+_PULL_TOLERANCE = 1.4
+"""The setting ``tolerance`` of 'step-clipping'. ``benchmarks/robustness/mini_batches.py`` measures it."""
 _UNSUITED_METHODS = ("ifca", "mgda")
 """The methods whose measured errors are several times as large with a gate and clipping as with the median."""
+_METHODS_WITH_SHARED_MODEL = ("apfl", "ditto", "fednova-gossip", "pfedme")
+"""The methods that lack ``consensus``, although the screen's result replaces the model that they share."""
 
 
 def choose_averaging_screen(config: Config, method: Method, facts: RunFacts) -> list[Spec]:
@@ -42,10 +44,17 @@ def choose_averaging_screen(config: Config, method: Method, facts: RunFacts) -> 
     if find_builtin_method(method) in _UNSUITED_METHODS or not _is_model_averaging(method, facts, network):
         return []
     pre_screen_names = {spec["name"] for spec in config.screen[:-1]}
+    has_shared_model = facts.rules.defends_equal_tasks and find_builtin_method(method) in _METHODS_WITH_SHARED_MODEL
     # A method that only pulls towards the screen's result builds up that pull too slowly to reach a common model.
-    is_too_slow = not getattr(method, "consensus", False) and (config.test_set == "common" or not is_neural)
-    rules = choose_defence_rules(LAST_FORMAT_WITH_GATE) if is_too_slow else facts.rules
-    parts = rules.choose_clipping(network, is_neural)
+    if getattr(method, "consensus", False) or ((is_neural or has_shared_model) and config.test_set != "common"):
+        parts = facts.rules.choose_clipping(network, is_neural)
+        # A pre-screen may merge the neighbours, and the norms of coupled models differ by design.
+        if facts.rules.watches_norms and is_neural and getattr(method, "consensus", False) and not pre_screen_names:
+            parts = [{**parts[-1], "tolerance": _PULL_TOLERANCE}]
+    else:
+        from dmtl.legacy._gated_screens import choose_screen_for_graph  # Other runs need not load it.
+
+        parts = choose_screen_for_graph(network) if is_neural else []
     parts = [spec for spec in parts if spec["name"] not in pre_screen_names]
     return parts if parts and is_screen_feasible(parts[-1], config, method, network) else []
 

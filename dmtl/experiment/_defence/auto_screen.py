@@ -101,6 +101,10 @@ class DefenceRules:
     """Whether a run with ``auto`` and ``--tune`` has a fixed length, as one without ``--tune`` has."""
     clips_neural_networks = True
     """Whether ``auto`` has a separate rule for neural networks."""
+    watches_norms = True
+    """Whether ``auto`` gives 'step-clipping' a tolerance where ranks learn one neural network."""
+    defends_equal_tasks = True
+    """Whether ``auto`` may clip or personalise equal linear classifiers under a method without ``consensus``."""
 
     def has_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
         """Return whether the ranks are best served by different models. ``config`` has its partition filled in."""

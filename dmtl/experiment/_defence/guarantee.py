@@ -276,7 +276,9 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
 
     if screen._follows_steps:
         width = "neighbours move a rank about as far as its own steps do, plus an allowance that shrinks"
-        return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; their moves can add up", Evidence.ENFORCED).describe())
+        return Guarantee(
+            Claim(width, "assumes one honest neighbour; the moves can add up", Evidence.ENFORCED).describe()
+        )
     min_capacity = min(capacities.values())
     max_capacity = max(capacities.values())
     capacity_text = f"{min_capacity} to {max_capacity}" if min_capacity < max_capacity else max_capacity

@@ -27,15 +27,17 @@ from numpy.typing import NDArray
 
 from dmtl.attacks.omniscient import walk_attacks
 from dmtl.core._donation import donate_rows
+from dmtl.core._needs import Content
 from dmtl.core.errors import STEP_SIZE_ADVICE, DivergedError
 from dmtl.core.mailbox import Mailbox, list_silent_rows, make_inbox
 from dmtl.core.mixing import Mixer
-from dmtl.core.node import Node, NodeState
+from dmtl.core.node import Node, NodeState, label_memory
 from dmtl.core.types import Algorithm, Block, Exchange, Inbox, Mat, Outbox, ProtocolAttack, Vec, View
 from dmtl.peer._exchange.backend import Connection, Wire
 from dmtl.peer._exchange.dropped import DroppedNeighbours
 from dmtl.peer._exchange.handshake import CHUNK_LENGTH, ActiveEdges
 from dmtl.peer._exchange.records import MessageStatistics, compute_squared_distances
+from dmtl.peer._exchange.screen_warnings import ScreenWarnings
 from dmtl.peer._exchange.states import flatten_state, restore_state
 from dmtl.peer._exchange.weights import DEFAULT_WEIGHT_LIMIT, apply_site_weights
 from dmtl.peer.pieces import Loop, OwnLoop, State, TensorView
@@ -147,6 +149,7 @@ class TensorChannel:
         self.statistics = MessageStatistics.make_initial(self.view)
         self.uses_site_weights = True
         self._dropped = DroppedNeighbours(view, plan.byzantine)
+        self._warnings = ScreenWarnings(plan, self.node, loop.warnings)
         self._wire = cast(Wire, connection.wire)
         self._asynchronous_exchange = cast(Exchange, connection.wire)
         self._loop = loop
@@ -175,7 +178,12 @@ class TensorChannel:
         """Return the state; before the first round, create it from the checkpoint or from the model ``x`` (d,)."""
         self._loop.tensors = tensors
         if self.state is None:
-            self.state = restore_state(self.node.start(x), self._saved_state)
+            start = self.node.start(x)
+            if isinstance(self.node.algorithm, OwnLoop):
+                further_content = Content.GRADIENT if tensors.content == Content.MODEL else tensors.content
+                contents = [tensors.content, *[further_content] * (len(start.memory) - 1)]
+                start = start._replace(memory=tuple(map(label_memory, start.memory, contents)))
+            self.state = restore_state(start, self._saved_state)
             self._saved_state = {}
             self.view = self.view._replace(trust=self.state.view.trust)
         return self.state
@@ -234,6 +242,7 @@ class TensorChannel:
         with donate_rows(self._mailbox_memory) if can_overwrite_messages and edges else nullcontext():
             state = node.step(state, inbox)
         self.state = state
+        self._warnings.check(state.memory)
         self.view = self.view._replace(round=state.view.round, trust=state.view.trust)
         trust = node.algorithm.metrics(state.model, state.view).get("trust", state.view.trust)
         statistics = statistics or MessageStatistics.from_inbox(state.inbox, self._needs_distances)
@@ -312,6 +321,7 @@ class TensorChannel:
                     distance_squares += compute_squared_distances(inbox.rows[0])
         self.statistics = MessageStatistics.from_chunks(chunk_statistics, distance_squares)
         self.view = self.view._replace(round=view.round + 1)
+        self._warnings.check(())
 
     def _screen_chunk(self, mixer: Mixer, access: ChunkAccess, offset: int, length: int) -> MessageStatistics:
         """Write the screened averages of one chunk, and return the statistics of its messages.

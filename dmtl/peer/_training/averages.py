@@ -20,7 +20,7 @@ from dmtl.peer._tensors.arrays import FlatTensors, Signature, flatten_model, is_
 from dmtl.peer._tensors.judging import Judge
 from dmtl.peer._tensors.names import BufferMonitor, SharingRules, refuse_buffers
 from dmtl.peer._training.probed import make_coupled_tensors
-from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors
+from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors, classify_arrays
 from dmtl.peer._training.starts import InitialWeights
 from dmtl.peer.pieces import TensorView
 
@@ -124,7 +124,7 @@ class ModelAverager:
         has_optimizer = any(group.always_served for group in self._scheduler.groups)
         coupling = None if is_metric or has_optimizer else self.coupling
         tensors = self._flatten_model(model, coupling)
-        group = self._groups.get(tensors.signature) or self._add_group(model, tensors.signature, coupling)
+        group = self._groups.get(tensors.signature) or self._add_group(model, tensors, coupling)
         self._models[tensors.signature] = model
         if weight is not None:
             group.weight = weight
@@ -143,10 +143,11 @@ class ModelAverager:
         return flatten_model(model, rules, buffers=coupling is None)
 
     def _add_group(
-        self, model: Any, signature: Signature, coupling: Coupling | None
+        self, model: Any, tensors: FlatTensors, coupling: Coupling | None
     ) -> AveragedTensors | CoupledTensors:
         """Add a group that replaces earlier groups of the same object or, if there are too many, the oldest one."""
         scheduler = self._scheduler
+        signature = tensors.signature
         outdated_signatures = [
             old_signature for old_signature, known_model in self._models.items() if known_model is model
         ]
@@ -170,6 +171,8 @@ class ModelAverager:
         else:
             group = AveragedTensors(scheduler, get_tensors)
             group.checks_initialisation = is_module(model) and not (scheduler.exchange_count or scheduler.connection)
+            if not (is_module(model) or type(tensors.tensors[0]).__name__ == "Parameter"):
+                group.content = classify_arrays(scheduler, tensors.size)
         scheduler.groups.append(group)
         self._groups[signature] = group
         return group

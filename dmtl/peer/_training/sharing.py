@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling, Pace
+from dmtl.core._needs import Content
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, make_vector_access
@@ -24,13 +25,22 @@ from dmtl.peer._tensors.judging import Judge
 from dmtl.peer.pieces import TensorView
 from dmtl.runtime.observers import issue_warnings
 
-__all__ = ["AveragedTensors", "CoupledTensors", "NamedTensors", "SharedVectors"]
+__all__ = ["AveragedTensors", "CoupledTensors", "NamedTensors", "SharedVectors", "classify_arrays"]
 
 _MAX_ISOLATED_EXCHANGES = 10
 """The number of consecutive exchanges without a trusted neighbour after which the user is warned"""
 _MIN_NORM_RATIO = 0.8
 """If the first average shrinks the norm of a model below this ratio, the ranks were initialised differently."""
 _MIN_SIZE_FOR_NORM = 256
+
+
+def classify_arrays(scheduler: ExchangeScheduler, size: int) -> int:
+    """Return the ``Content`` of plain arrays with so many numbers.
+
+    A single number is a metric, and so are arrays in a loop that shares a module or an optimiser.
+    """
+    has_model = any(getattr(group, "content", None) == Content.MODEL for group in scheduler.groups)
+    return Content.METRIC if has_model or size == 1 else Content.UNKNOWN
 
 
 class NamedTensors(SharedTensors):
@@ -42,6 +52,7 @@ class NamedTensors(SharedTensors):
         self.get_tensors = get_tensors
         self.tag = tag
         self.judge: Judge | None = None
+        self.content = Content.MODEL
 
     def set_tensors(self, model: FlatTensors) -> None:
         """Set the tensors that are exchanged next, and update the group's key and view."""
@@ -50,7 +61,7 @@ class NamedTensors(SharedTensors):
         self.signature = model.signature
         self.dtype = model.dtype
         self.key = hash_key(self.tag, model.signature, model.dtype.char, model.half_precision) if model.size else 0
-        self.view = TensorView(model.size, model.to_vector)
+        self.view = TensorView(model.size, model.to_vector, content=self.content)
         if self.judge:
             self.view.judge = partial(self.judge, model)
             self.view.rows = self.judge.count_rows()
@@ -123,7 +134,7 @@ class SharedVectors(SharedTensors):
         self.dtype = vectors[0].dtype
         self.signature = (("vectors", (len(vectors), len(vectors[0]))),)
         self.key = hash_key(self.signature, self.dtype.char)
-        self.view = TensorView(len(vectors[0]), vectors[0].copy)
+        self.view = TensorView(len(vectors[0]), vectors[0].copy, content=classify_arrays(scheduler, len(vectors[0])))
 
     @property
     def averages(self) -> tuple[Vec, ...]:

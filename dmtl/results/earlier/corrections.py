@@ -351,4 +351,9 @@ CORRECTIONS = (
         ),
         "A negated neural network could pass the test of its predictions.",
     ),
+    Correction(
+        17,
+        lambda plan: plan.screen._follows_steps,
+        "Step clipping could leave an honest rank behind, and clipped gradients as if they were models.",
+    ),
 )

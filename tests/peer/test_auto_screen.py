@@ -1,0 +1,128 @@
+"""What ``screen="auto"`` does with the models, gradients and metrics of a user's loop."""
+
+import warnings
+
+import numpy as np
+import pytest
+
+import dmtl
+from tests.support.honest_loops import train_regressions
+
+
+def spawn_and_record(train, **options):
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        results = dmtl.spawn(train, **{"ranks": 6, "topology": "complete", "screen": "auto"} | options)
+    return np.array(results), " ".join(str(warning.message) for warning in caught)
+
+
+@pytest.mark.parametrize(
+    ("sizes", "options"),
+    [
+        ([60] * 5 + [1], {"unit": 1e6}),
+        ([60] * 5 + [0], {"unit": 1e6}),
+        ([60] * 5 + [2], {"unit": 1e-6}),
+        ([60] * 4 + [0, 3], {}),
+        ([60, 60, 2, 3], {}),
+        ([60, 60, 0, 0], {}),
+        ([60, 3], {}),
+        ([60] * 5 + [2], {"topology": "ring"}),
+        ([60] * 5 + [2], {"time_varying": "matching"}),
+        ([60] * 5 + [2], {"link": "drop=0.4"}),
+    ],
+    ids=str,
+)
+def test_small_sites_keep_up_with_the_plain_average(sizes, options):
+    for seed in (1, 2):
+        plain_error = train_regressions(sizes, seed, screen="average", **options)
+        assert train_regressions(sizes, seed, **options) < 1.1 * plain_error
+
+
+def descend_by_averaged_gradients():
+    with dmtl.join() as peer:
+        optimum = np.random.default_rng(peer.rank).normal(size=30)
+        model = np.zeros(30)
+        for _ in range(30):
+            model -= 0.1 * peer.average(model - optimum)
+    return model
+
+
+@pytest.mark.parametrize("ranks", [2, 4, 9])
+def test_honest_gradients_get_the_plain_average(ranks):
+    models, text = spawn_and_record(descend_by_averaged_gradients, ranks=ranks)
+    np.testing.assert_allclose(
+        models, spawn_and_record(descend_by_averaged_gradients, ranks=ranks, screen="average")[0]
+    )
+    assert not text
+
+
+@pytest.mark.parametrize("attackers", [[5], [2, 3, 4, 5]])
+def test_huge_false_gradients_are_not_applied(attackers):
+    models, _ = spawn_and_record(descend_by_averaged_gradients, byzantine=attackers, attack="constant:value=1e6")
+    assert np.abs(models[:2]).max() < 3
+
+
+@pytest.mark.parametrize("options", [{"topology": "ring"}, {"link": "drop=0.2"}], ids=str)
+def test_a_job_whose_gradients_drift_apart_says_so_once(options):
+    assert spawn_and_record(descend_by_averaged_gradients, **options)[1].count("average the model after its step") == 1
+
+
+def test_a_rank_that_refuses_the_average_of_gradients_says_so():
+    def train():
+        with dmtl.join() as peer:
+            for _ in range(30):
+                peer.average(np.full(2, 1e3 if peer.rank else 20.0))
+
+    assert spawn_and_record(train)[1].count("drift apart") == 1
+
+
+def test_a_single_number_is_averaged_whatever_the_own_value_is():
+    def train():
+        with dmtl.join() as peer:
+            return peer.average(np.array([0.0, 700, 800, 1000])[[peer.rank]])
+
+    np.testing.assert_allclose(spawn_and_record(train, ranks=4)[0], 625)
+
+
+def test_arrays_beside_a_module_are_metrics():
+    torch = pytest.importorskip("torch")
+
+    def train():
+        with dmtl.join() as peer:
+            peer.average(torch.nn.LayerNorm(2))
+            return peer.average(np.full(2, 100.0 * peer.rank))
+
+    np.testing.assert_allclose(spawn_and_record(train)[0], 250)
+
+
+def approach_own_rank():
+    with dmtl.join() as peer:
+        model = peer.average(np.zeros(3))
+        for _ in range(25):
+            model = peer.average(0.9 * model + 0.1 * peer.rank)
+    return model
+
+
+def test_a_function_is_not_said_to_drop_models():
+    assert not spawn_and_record(approach_own_rank, screen=lambda rows: rows.mean(axis=0))[1]
+
+
+def test_each_rank_warns_once_of_an_occasional_nan_and_a_constant_one_is_an_error():
+    models, text = spawn_and_record(approach_own_rank, screen=lambda rows: rows.mean(axis=0) * rows.max() / rows.max())
+    np.testing.assert_allclose(models, 2.5 * (1 - 0.9**25))
+    assert text.count("returned NaN") == 6
+    with pytest.raises(dmtl.ConfigError, match="in every round"):
+        spawn_and_record(approach_own_rank, screen=lambda rows: np.nan * rows[0])
+
+
+@pytest.mark.parametrize("attack", ["constant:value=10", "gaussian:sigma=10", "sign-flip:20"])
+def test_a_rank_without_an_honest_neighbour_survives_being_led_to_where_its_training_overflows(attack):
+    def train():
+        with dmtl.join() as peer, np.errstate(all="ignore"):
+            model = np.full(20, 0.9)
+            for _ in range(40):
+                for _ in range(10):
+                    model -= 0.05 * model * (model**2 - 1) * (np.abs(model).max() > 8 or 0.01)
+                peer.average(model)
+        return model
+
+    assert np.abs(spawn_and_record(train, topology="ring", byzantine=[1, 5], attack=attack)[0][0]).max() < 100
