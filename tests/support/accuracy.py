@@ -10,9 +10,11 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
+import networkx as nx
 import numpy as np
 
 import dmtl
+from tests.support import honest_loops
 
 TABLE = Path(__file__).parents[1] / "accuracy.json"
 SEEDS = (11, 12, 13)
@@ -20,6 +22,7 @@ GRAPH = "random-regular:d=6"
 SITES = 12
 FEATURES = 30
 ATTACKERS = [4, 9]
+NOISE = "gaussian:sigma=100"
 SHAPES = ("equal-sites", "two-large-sites", "log-normal-sizes", "unequal-noise", "two-groups")
 METHODS = {
     "auto": {"algorithm": "auto"},
@@ -83,6 +86,40 @@ def measure_stream(false_rows, seed):
     return np.sqrt(np.square(predictions - y)[700:].mean())
 
 
+def measure_linked_streams(seed):
+    """Return the RMSE of sensors with one model and few rows, beside a sensor that sends noise."""
+    slopes = np.random.default_rng(seed).normal(size=20)
+
+    def learn():
+        with dmtl.join() as peer:
+            rng = np.random.default_rng([seed, peer.rank])
+            learner = peer.learner(features=20)
+            for row in rng.normal(size=(30, 20)):
+                learner.partial_fit([row], [row @ slopes + 2 * rng.normal()])
+        x = rng.normal(size=(200, 20))
+        return np.sqrt(np.square(learner.predict(x) - x @ slopes).mean() + 4)
+
+    return np.mean(dmtl.spawn(learn, ranks=6, topology="complete", byzantine=[5], attack=NOISE, seed=seed)[:5])
+
+
+def measure_weak_rows(seed):
+    """Return the RMSE under a steady pull along features that hardly vary, which only the limit on work stops."""
+    rng = np.random.default_rng(seed)
+    sites = []
+    for x in rng.normal(size=(SITES, 210, 12)) * np.geomspace(1, 0.1, 12):
+        y = x[:, :4].sum(axis=1)
+        sites.append((x[:10], y[:10] + rng.normal(size=10), x[10:], y[10:]))
+    return measure_job(seed, tasks=sites, algorithm="empirical-bayes", attack="forge:aim=pull")
+
+
+def measure_outnumbered_rank(seed):
+    """Return the error rate of a rank with four Byzantine neighbours and two honest ones."""
+    job = DIGITS | NEURAL_METHODS["diffusion"] | {"partition": "iid", "rounds": 50, "twin": False, "baseline": False}
+    graph = nx.circulant_graph(SITES, [1, 2, 3])
+    result = dmtl.simulate(graph, byzantine=[2, 3, 9, 10], attack="sign-flip", seed=seed, every=10**6, **job)
+    return result.summary().test_error.iloc[0]
+
+
 def list_experiments():
     """Yield the name of each row, and the function of a seed that gives its error."""
     for name, method in METHODS.items():
@@ -93,6 +130,12 @@ def list_experiments():
     for name, method in NEURAL_METHODS.items():
         yield f"{name} neural honest", partial(measure_job, **DIGITS, **method)
         yield f"{name} neural under-sign-flip", partial(measure_job, attack="sign-flip", **DIGITS, **method)
+    yield "auto under-noise", partial(measure_sites, "equal-sites", "numbers", attack=NOISE, algorithm="auto")
+    yield "empirical-bayes weak-rows", measure_weak_rows
+    yield "diffusion neural outnumbered-rank", measure_outnumbered_rank
+    for name, measure_loop in honest_loops.LOOPS.items():
+        yield f"loop {name} worst-rank", measure_loop
+    yield "stream neighbours", measure_linked_streams
     yield "stream true-targets", partial(measure_stream, 0)
     yield "stream false-targets", partial(measure_stream, 24)
 
