@@ -46,6 +46,7 @@ COMPONENTS = {
         "omit": "omit:Omit",
         "oversize": "malformed.oversize:Oversize",
         "push": "push:Push",
+        "rewind": "_rewind:Rewind",
         "shrink": "shrink:Shrink",
         "side-channel": "malformed.side_channel:SideChannel",
         "sign-flip": "sign_flip:SignFlip",
@@ -66,6 +67,7 @@ COMPONENTS = {
 
 if TYPE_CHECKING:
     from dmtl.attacks._lure import Lure as Lure
+    from dmtl.attacks._rewind import Rewind as Rewind
     from dmtl.attacks._teaching import Backdoor as Backdoor
     from dmtl.attacks._teaching import Creep as Creep
     from dmtl.attacks._teaching import Edge as Edge

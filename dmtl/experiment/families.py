@@ -100,7 +100,8 @@ _ATTACKS = (
     _make_family(
         "neighbours",
         "from the messages of honest neighbours",
-        "alie boost dissensus drag fang-krum fang-trim forge hidden ipm mimic min-max min-sum mirror sybil zero-sum",
+        "alie boost dissensus drag fang-krum fang-trim forge hidden ipm mimic min-max min-sum mirror rewind sybil "
+        "zero-sum",
     ),
     _make_family(
         "networks", "from the messages of honest neighbours, and gradients at them", "backdoor creep edge teach"
