@@ -19,9 +19,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import ROOT, parser, say, table
 from benchmarks.runner.results import digest_sources
-from dmtl.cli.options import make_settings_reader
 from dmtl.cli.study import compute_study
 from dmtl.experiment.registry import BUILTIN
+from dmtl.experiment.settings import resolve_entries
 from dmtl.formats.table import FORMAT
 from dmtl.results.report.formatting import format_number
 from dmtl.study._outputs import make_table
@@ -54,7 +54,7 @@ def tune_screen(file: str, screen: str, folder: Path) -> str:
     setting, values = CANDIDATES[screen]
     specs = [f"{screen}:{setting}={value}" for value in values]
     study = read_study(file, {}, {"screen": specs, "attack": TUNING_ATTACKS}, 1)
-    grid = plan_study(study, FORMAT, lambda options: make_settings_reader(options)(), is_part=True).grid
+    grid = plan_study(study, FORMAT, resolve_entries, is_part=True).grid
     worst_errors = defaultdict[str, float](float)
     stored_runs = read_stored_runs(folder)
     for name, labels in grid.runs.items():

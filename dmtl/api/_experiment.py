@@ -17,13 +17,13 @@ from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
 from dmtl.data.pool import Data
 from dmtl.experiment._planner.inferences import log_inferences
-from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands
+from dmtl.experiment._shorthands import SHORTHANDS
 from dmtl.experiment.config import Config
 from dmtl.experiment.settings import combine_settings, to_spec
 from dmtl.experiment.specs import Given
 from dmtl.runtime.observers import Message, Observer
 
-__all__ = ["NoteLogger", "build_experiment_settings", "is_data"]
+__all__ = ["NoteLogger", "attach_frame", "build_experiment_settings", "convert_arguments", "is_data"]
 
 _TABLE_SETTINGS = {field.name for field in fields(Frame)} - {*Config.__struct_fields__, *SHORTHANDS, "path"}
 """The table settings that ``simulate`` takes as options, since a frame has no path to which they could be appended."""
@@ -51,6 +51,13 @@ def build_experiment_settings(
     ``arguments`` are the named arguments of ``simulate`` keyed by the names of their settings, and ``options`` are its
     further keyword arguments.
     """
+    return attach_frame(combine_settings({}, convert_arguments(data, tasks, arguments, options)), data)
+
+
+def convert_arguments(
+    data: Any, tasks: Any, arguments: Mapping[str, Any], options: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the arguments of ``build_experiment_settings`` as options of ``dmtl run``, with a frame as a file."""
     if not is_data(data):
         raise ConfigError(
             f"data is of type {type(data).__name__}. Give the name of a data set, a path or a data frame, or give "
@@ -84,9 +91,12 @@ def build_experiment_settings(
     for key in flags.keys() & {"drop", "categories"}:
         names = map(str, [flags[key]] if isinstance(flags[key], str | int) else flags[key])
         flags[key] = [f"[{name}]" if _is_ambiguous_column_name(name, data) else name for name in names]
-    settings = combine_settings({}, {key: value for key, value in flags.items() if key not in SHORTHANDS})
-    settings = expand_shorthands(settings, flags)
-    if is_frame:
+    return flags
+
+
+def attach_frame(settings: dict[str, Any], data: Any) -> dict[str, Any]:
+    """Return the settings with the frame ``data`` as their source, if they have the file that stands for it."""
+    if hasattr(data, "columns") and to_spec("data", settings["data"], "data").get("path") == "the frame":
         table_settings = {key: value for key, value in settings["data"].items() if key != "name"}
         settings["data"] = Given({"name": "frame", **table_settings}, Frame(**table_settings).attach_frame(data))
     return settings

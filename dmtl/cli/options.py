@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands, replace_option_synonyms
+from dmtl.experiment._shorthands import replace_option_synonyms
 from dmtl.experiment.options import OPTIONS, add_experiment_options
 from dmtl.runtime._own_process import prepare_own_process
 
@@ -169,15 +169,17 @@ _BATCH_OPTIONS = [
 ]
 
 
-def make_settings_reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
+def make_settings_reader(flags: dict[str, Any], quiet: bool = True) -> Callable[[], dict[str, Any]]:
     """Return a function that turns the command-line options ``flags`` into the settings of a run.
 
     The function also reads the configuration file and the settings of a resumed run, and requires consent to any code
-    that these files name.
+    that these files name. Unless ``quiet``, rank 0 warns of overridden options and of a file's discarded attack.
     """
     from pathlib import Path
 
-    from dmtl.experiment.settings import merge_options
+    from dmtl.cli._console import print_notice
+    from dmtl.experiment.settings import CONFIG, describe_override, is_fault_lost, resolve_options
+    from dmtl.runtime.mpi.world import detect_launcher
 
     stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
     path = stated_options.get("config")
@@ -197,10 +199,10 @@ def make_settings_reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
             require_code_consent(
                 [Path(path)] if path else [], texts, has_consent, Path(resume, "config.toml") if resume else None
             )
-        settings = merge_options(
-            {key: value for key, value in stated_options.items() if key not in SHORTHANDS}, saved_run_settings
-        )
-        settings = expand_shorthands(settings, stated_options)
+        settings, overrides = resolve_options(stated_options, saved_run_settings)
+        for entry, later in () if quiet or resume or detect_launcher().rank else overrides:
+            if entry.priority > CONFIG or is_fault_lost(entry, later, settings):
+                print_notice(describe_override(entry, later, settings), warning=True)
         if resume and (experiment := get_submitted_experiment()):
             check_experiment(Path(resume), experiment)
         return settings

@@ -7,7 +7,6 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +15,7 @@ from dmtl.cli._diagnosis import count_local_ranks
 from dmtl.cli._figures import Request
 from dmtl.cli.options import require_code_consent
 from dmtl.core.errors import ConfigError, DmtlError
-from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands
-from dmtl.experiment.settings import merge_options
+from dmtl.experiment.settings import resolve_entries
 from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
 from dmtl.results._absent_ranks import COPY_ADVICE
 from dmtl.runtime._resources import count_cores, count_threads, limit_processes, measure_resident_memory
@@ -76,8 +74,8 @@ def parse_study(file: str, over: Sequence[str], seeds: int | None, **flags: Any)
     has_consent = flags.pop("trust_code", False)
     stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
     study = read_study(file, stated_options, parse_over(over), seeds)
-    configs = [Path(str(path)) for path in study.over.get("config", [study.fixed.get("config")]) if path]
-    require_code_consent(configs, [*map(str, chain(study.fixed.values(), *study.over.values()))], has_consent)
+    typed_values = [*over, *(str(entry.value) for entry in study.fixed)]
+    require_code_consent([*map(Path, study.configs)], typed_values, has_consent)
     if file:  # Somebody else's file may name code.
         require_code_consent([Path(file)], [*map(str, stated_options.values()), *over], has_consent)
     return expand_suite(study), out
@@ -114,7 +112,7 @@ def compute_study(
     the table. With ``mpi`` each run is a job of MPI ranks. With ``is_dry_run`` the runs are only counted, and their
     time and memory are estimated. With ``may_move`` the study takes another folder if ``folder`` has another study.
     """
-    path = choose_folder(Path(folder), study, _read_options, mpi) if may_move else Path(folder)
+    path = choose_folder(Path(folder), study, resolve_entries, mpi) if may_move else Path(folder)
     was_free = not is_study(str(path))
     format_version = read_format(path)
     launch = detect_launcher()
@@ -126,7 +124,7 @@ def compute_study(
     part_count *= launch.size
     is_silent = quiet or launch.rank > 0
     study_plan = plan_study(
-        study, format_version, _read_options, is_dry=is_dry_run, is_part=part_count > 1 and not is_dry_run, mpi=mpi
+        study, format_version, resolve_entries, is_dry=is_dry_run, is_part=part_count > 1 and not is_dry_run, mpi=mpi
     )
     grid = study_plan.grid
     runs = grid.settings
@@ -158,7 +156,7 @@ def compute_study(
             )
         return
     if may_move and was_free and is_study(str(path)):  # Another study may have begun while this one was planned.
-        path = choose_folder(Path(folder), study, _read_options, mpi)
+        path = choose_folder(Path(folder), study, resolve_entries, mpi)
         results = read_finished_runs(path, runs)
     for sentence in prepare_folder(path, grid, format_version, bool(pending_runs or reused_runs)):
         _print_unless_quiet(sentence, is_silent)
@@ -191,11 +189,6 @@ def compute_study(
         print(format_table(table, "text"), end="", flush=True)
 
 
-def _read_options(options: dict[str, Any]) -> dict[str, Any]:
-    """Return the settings of one run from its command-line options. ``parse_study`` guards the code of all runs."""
-    return expand_shorthands(merge_options({key: options[key] for key in options if key not in SHORTHANDS}), options)
-
-
 def _print_run_notes(grid: Grid, results: Mapping[str, Done], warnings: Iterable[str]) -> None:
     """Print the reasons of failed runs, how far neural networks have followed their neighbours, and the warnings."""
     for sentence in (*describe_failures(run.why for run in results.values()), *grid.describe_following(results)):
@@ -206,7 +199,7 @@ def _print_run_notes(grid: Grid, results: Mapping[str, Done], warnings: Iterable
 
 def count_runs(study: Study) -> int:
     """Return the number of runs of a study, the impossible ones included; raise ConfigError for wrong input."""
-    runs = list(generate_run_settings(study, FORMAT, _read_options, mpi=False, inferences=[]))
+    runs = list(generate_run_settings(study, FORMAT, resolve_entries, mpi=False, inferences=[]))
     for values, run_settings in runs:
         if not values["seed"]:
             try_plan(run_settings, [])

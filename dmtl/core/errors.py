@@ -175,7 +175,7 @@ class ResultsError(DmtlError, OSError):
     exit_code = 5
 
 
-def make_unknown_name_error(kind: str, name: str, allowed_names: Iterable[str]) -> ConfigError:
+def make_unknown_name_error(kind: str, name: str, allowed_names: Iterable[str], advice: str = "") -> ConfigError:
     """Create the error for an unknown ``name`` of some ``kind``. It suggests the closest match and lists all names."""
     # The names are sorted, so that all ranks produce the same text and one of them can print it for all.
     names = sorted(allowed_names)
@@ -183,6 +183,6 @@ def make_unknown_name_error(kind: str, name: str, allowed_names: Iterable[str]) 
 
     close_matches = get_close_matches(name, names, n=1)
     hint = f" Did you mean {close_matches[0]!r}?" if close_matches else ""
-    error = ConfigError(f"unknown {kind} {name!r}.{hint} Allowed: {', '.join(names) or 'none'}.")
+    error = ConfigError(f"unknown {kind} {name!r}.{hint}{advice} Allowed: {', '.join(names) or 'none'}.")
     error._unknown_name = (name, tuple(names))
     return error

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cache
 from typing import Any, TypeVar
 
 import click
 
 from dmtl.core.errors import ConfigError
 
-__all__ = ["OPTIONS", "SYNONYMS", "add_experiment_options", "parse_options"]
+__all__ = ["OPTIONS", "SYNONYMS", "add_experiment_options", "format_option", "name_setting", "parse_options"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -360,6 +361,25 @@ def select_options(*names: str) -> Callable[[F], F]:
         return function
 
     return add_options
+
+
+def format_option(key: str) -> str:
+    """Return the flag that states a setting or a shorthand."""
+    return "--" + {"task": "loss", "task_column": "task", "splits": "split"}.get(key, key).replace("_", "-")
+
+
+def name_setting(option: str) -> str:
+    """Return the name of the setting of an option of ``dmtl run``, such as ``task`` for ``loss``."""
+    flag = "--" + option.strip().replace("_", "-")
+    name = SYNONYMS.get(flag, flag).removeprefix("--").replace("-", "_")
+    return _map_flags_to_settings().get(name, name)
+
+
+@cache
+def _map_flags_to_settings() -> dict[str, str]:
+    """Return the name of the setting for each flag of ``dmtl run``, whose dashes are stripped or become underscores."""
+    options = vars(add_experiment_options(lambda: None))["__click_params__"]
+    return {flag.removeprefix("--").replace("-", "_"): option.name for option in options for flag in option.opts}
 
 
 def parse_options(arguments: Sequence[str], marker: str) -> dict[str, Any]:

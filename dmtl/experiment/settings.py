@@ -9,7 +9,8 @@ need ``attack=``, ``poison=`` or both:
     {3: "alie", 7: SignFlip()}             each rank with its attack or poison
     [{"count": 2, "attack": "alie"}, ..]   groups, as a configuration stores them
 
-``config.parse_config`` then validates the values.
+Each source of settings is read into entries, ``resolve_entries`` merges them, and ``config.parse_config`` validates the
+result.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ import tomllib
 import zlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -34,8 +35,10 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import PreScreen
 from dmtl.data.pool import Poison
 from dmtl.experiment._defence.byzantine_count import parse_count
+from dmtl.experiment._shorthands import LIST_OPTIONS, SHORTHANDS, can_be_loss_name, expand_shorthands, list_texts
 from dmtl.experiment._stored_code import admit_stored_settings
-from dmtl.experiment.registry import BUILTIN, list_component_names
+from dmtl.experiment.options import format_option, name_setting
+from dmtl.experiment.registry import BUILTIN, list_component_names, look_up_alias
 from dmtl.experiment.specs import Given, GivenClass, Spec, describe_as_spec, parse_screen_chain, parse_spec
 from dmtl.experiment.user_code import BASES, as_component
 from dmtl.formats.settings import add_format_version, is_dump
@@ -73,64 +76,218 @@ _FETCHED_SETS = ("school", "landmine", "computer-survey", "parkinsons", "wisdm")
 _FAULTS = ("attack", "poison")
 _COUNT_PATTERN = re.compile(r"[-+.\d\s]*|[-+.,\d\s%]*@.*|.*%\s*")
 """The pattern of a number or share of Byzantine ranks, even a malformed one, as opposed to the names of tasks."""
+CONFIG, STUDY_FILE, FLAG, ASSIGNMENT, VARIED = range(5)
+"""The priorities of ``--config``, a study's file, flags, ``--set`` and a study's varied values. The highest counts."""
+
+
+class Entry(NamedTuple):
+    """One value that the user has given. Its ``origin`` names the flag or the file, for messages."""
+
+    priority: int
+    origin: str
+    key: str
+    value: Any
+    is_assignment: bool = False
+
+    @property
+    def path(self) -> tuple[str, ...]:
+        """The setting, followed by the keys within it if the entry states only a part, such as a method's step size."""
+        return ("byzantine", self.key) if self.key in _FAULTS else (*SHORTHANDS.get(self.key, self.key).split("."),)
+
+
+Resolution = tuple[dict[str, Any], list[tuple[Entry, Entry]]]
+"""The settings of a run, and each entry that they do not fully contain together with the entry that overrides it."""
 
 
 def merge_options(flags: Mapping[str, Any], stored_settings: Mapping[str, Any] | None = None) -> dict[str, Any]:
-    """Merge command-line options into settings.
+    """Return the settings of ``resolve_options`` for a caller that has its own arguments for columns and method."""
+    return resolve_options(flags, stored_settings, SHORTHANDS)[0]
 
-    From the lowest priority to the highest, the sources are the ``stored_settings`` of a resumed run, the file
-    named by the option ``config``, the other options, and the option ``assignments``. An option that is None was not
-    given.
-    """
+
+def resolve_options(
+    flags: Mapping[str, Any], stored_settings: Mapping[str, Any] | None = None, refused_keys: Collection[str] = ()
+) -> Resolution:
+    """Merge the ``stored_settings`` of a resumed run, the file of ``config``, and the options that are not None."""
     options = {
         key: value for key, value in flags.items() if not (value is None or (type(value) is tuple and not value))
     }
     path = options.pop("config", None)
-    assignments = options.pop("assignments", ())
-    file_settings = add_format_version(read_settings_file(os.fspath(path)), path) if path else {}
+    entries = read_entries(os.fspath(path), CONFIG) if path else []
     if stored_settings:
-        file_settings = {
-            **apply_overrides(stored_settings, file_settings),
-            "format": stored_settings["format"],
-            "out": stored_settings["out"],
-        }
-    settings = combine_settings(file_settings, options, assignments)
+        entries = list_entries(stored_settings, CONFIG) + [
+            entry for entry in entries if entry.key not in ("format", "out")
+        ]
+    entries += list_entries(options, FLAG)
+    if refused := next((entry for entry in entries if entry.key in ("over", "seeds", *refused_keys)), None):
+        command = "run" if refused.key in refused_keys else "study"
+        raise ConfigError(f"{refused.origin} is an option of 'dmtl {command}'. Leave it out, or use that command.")
+    settings, overrides = resolve_entries(entries)
     if path:
         # An attack alone is valid if the file has the Byzantine ranks.
-        explicit_settings = apply_overrides({"byzantine": 1}, options)
-        admit_stored_settings(Path(path), settings, explicit_settings)
-    return settings
+        admit_stored_settings(Path(path), settings, apply_overrides({"byzantine": 1}, options | {"assignments": ()}))
+    return settings, overrides
 
 
-def read_settings_file(path: str) -> dict[str, Any]:
-    """Return the settings in a TOML file."""
+def read_settings_file(path: str, source: str = "--config") -> dict[str, Any]:
+    """Return the settings in a TOML file. ``source`` precedes its path in errors."""
     try:
         return tomllib.loads(read_input(path))
     except ConfigError:  # It is a ValueError too, and already says what is wrong.
         raise
     except OSError as error:
-        raise ConfigError(f"--config {path}: {error.strerror or error}. Give the path of a TOML file.") from None
+        raise ConfigError(f"{source} {path}: {error.strerror or error}. Give the path of a TOML file.") from None
     except (ValueError, RecursionError) as error:  # The parser raises these for huge numbers and deep nesting.
-        raise ConfigError(f"--config {path} is not TOML: {error}.") from None
+        raise ConfigError(f"{source} {path} is not TOML: {error}.") from None
+
+
+def read_entries(path: str, priority: int) -> list[Entry]:
+    """Return the entries of a study's file or of ``--config``. As on the command line, ``task`` may name a column."""
+    content = read_settings_file(path, "--config" if priority == CONFIG else "study")
+    task = content.get("task")
+    if isinstance(task, str) and not (can_be_loss_name(task) or look_up_alias("task", task)):
+        content["task_column"] = content.pop("task")
+    return list_entries(add_format_version(content, path) if priority == CONFIG else content, priority, path)
+
+
+def list_entries(options: Mapping[str, Any], priority: int, file: str = "") -> list[Entry]:
+    """Return the options of one source as entries. Files and assignments may use every synonym of a flag."""
+    if "@" in str(options.get("partition")):
+        network_options = {key: options[key] for key in ("partition", "split", "splits") if key in options}
+        options = {key: options[key] for key in options if key not in network_options}
+        options |= apply_overrides({}, network_options)
+    entries = []
+    for name, value in options.items():
+        key = name_setting(name) if file else _SETTING_BY_FLAG.get(name, str(name).replace("-", "_"))
+        origin = f"{name} in {file}" if file else f"the varied {key}" if priority == VARIED else format_option(key)
+        _check_depth(key, value)
+        if key == "assignments":
+            entries += [_parse_assignment(text, priority, file) for text in list_texts(value) if text != "none"]
+        elif value is not None or key not in ("byzantine", *_FAULTS):
+            entries.append(Entry(priority, origin, key, value))
+    return entries
+
+
+def _parse_assignment(text: str, priority: int, file: str) -> Entry:
+    """Return the entry of an assignment ``key.key=value`` in a source of that ``priority``."""
+    path, equals, value = text.partition("=")
+    if not equals:
+        raise ConfigError(f"--set {text!r} has no '='. Write --set algorithm.step_size=0.1.")
+    name, *inner_keys = path.strip().replace("-", "_").split(".")
+    NESTING.check(f"--set {name}", 1 + len(inner_keys))
+    check_nesting(f"--set {name}", value)
+    key = "splits" if name == "partition" and "@" in value else ".".join([name_setting(name), *inner_keys])
+    origin = f"set {path} in {file}" if file else f"the varied {path}" if priority == VARIED else f"--set {path}"
+    return Entry(max(priority, ASSIGNMENT), origin, key, _parse_value(value.strip()), is_assignment=True)
 
 
 def combine_settings(
     file_settings: Mapping[str, Any], flags: Mapping[str, Any], assignments: Sequence[str] = ()
 ) -> dict[str, Any]:
     """Return the settings of a file, overridden by flags, and both by ``key.key=value`` assignments."""
-    settings = apply_overrides(apply_overrides({}, file_settings), flags)
-    changed_keys = [str(key).replace("-", "_") for key in flags]
-    for text in assignments:
-        path, equals, value = text.partition("=")
-        if not equals:
-            raise ConfigError(f"--set {text!r} has no '='. Write --set algorithm.step_size=0.1.")
-        keys = path.strip().replace("-", "_").split(".")
-        NESTING.check(f"--set {keys[0]}", len(keys))
-        check_nesting(f"--set {keys[0]}", value)
-        _assign_nested(settings, keys, _parse_value(value.strip()))
-        changed_keys.append(keys[0])
+    entries = list_entries(file_settings, CONFIG) + list_entries({"assignments": assignments, **flags}, FLAG)
+    return resolve_entries(entries)[0]
+
+
+def resolve_entries(entries: Sequence[Entry]) -> Resolution:
+    """Merge entries by their priority, and then by their order. Lists of columns in files and flags are joined.
+
+    An entry for a part of a setting, such as a step size, changes the entry that counts for the whole setting, unless
+    that comes later and states the part too. Two flags that disagree in this way raise ConfigError.
+    """
+    entries = sorted(_read_task_as_loss(entries), key=lambda entry: (entry.priority, entry.is_assignment))
+    latest: dict[tuple[str, ...], Entry] = {}
+    overrides = []
+    for entry in entries:
+        earlier = latest.pop(entry.path, None)
+        latest[entry.path] = entry
+        if earlier and earlier.key == entry.key in LIST_OPTIONS and entry.priority <= FLAG:
+            latest[entry.path] = entry._replace(value=list_texts(earlier.value) + list_texts(entry.value))
+        elif earlier and not _is_same_value(earlier.value, entry.value):
+            overrides.append((earlier, entry))
+    settings = apply_overrides({}, {entry.key: entry.value for entry in entries if len(entry.path) == 1})
+    shorthands = {entry.key: None for entry in entries if entry.key in SHORTHANDS}
+    for part in (entry for path, entry in latest.items() if len(path) > 1):
+        if whole := latest.get(part.path[:1]):
+            stated = _find_stated_part(whole, part.path[1:])
+            is_joined = part.key in LIST_OPTIONS and not (whole.is_assignment and part.priority <= FLAG)
+            differs = not (stated is None or is_joined or _is_same_value(stated, part.value))
+            if differs and part.key in SHORTHANDS and whole.priority == part.priority == FLAG:
+                conflict = f"{part.origin} is {part.value}, and {whole.origin} has {part.path[1]}={stated}"
+                raise ConfigError(f"{conflict}. Give only one of the two.")
+            if (differs and whole.priority > part.priority) or _is_discarded(part, whole, entries):
+                overrides.append((part, whole))
+                continue
+            overrides += [(whole, part)] * differs
+        if part.key in SHORTHANDS:
+            shorthands[part.key] = part.value
+        elif part.key in _FAULTS:
+            settings = apply_overrides(settings, {"byzantine": settings.get("byzantine"), part.key: part.value})
+        else:
+            _assign_nested(settings, [*part.path], part.value)
     # A file that dmtl has written names every setting, so the result no longer shows which of them were changed.
-    return mark_stated(settings, changed_keys) if is_dump(settings) and not is_dump(flags) else settings
+    changes = {entry.key: entry.value for entry in entries if entry.priority > CONFIG}
+    settings = mark_stated(settings, changes) if is_dump(settings) and not is_dump(changes) else settings
+    return expand_shorthands(settings, shorthands), overrides
+
+
+def _read_task_as_loss(entries: Sequence[Entry]) -> Sequence[Entry]:
+    """Return the entries with ``task_column`` as the loss if there is no table, since --task has both meanings."""
+    values = {entry.key: entry.value for entry in sorted(entries, key=lambda entry: entry.priority)}
+    if "task_column" not in values or to_spec("data", values.get("data", DEFAULTS["data"]), "data")["name"] == "file":
+        return entries
+    has_loss = any(entry.key == "task" and entry.priority in (FLAG, VARIED) for entry in entries)
+    return [entry._replace(key="task") if entry.key == "task_column" and not has_loss else entry for entry in entries]
+
+
+def _find_stated_part(whole: Entry, keys: Sequence[str]) -> Any:
+    """Return the value that an entry for a whole setting states under these nested keys, or None."""
+    if whole.key == "byzantine":
+        return next((group[keys[0]] for group in _parse_groups(whole.value) if group.get(keys[0])), None)
+    value = normalise_specs(whole.key, apply_overrides({}, {whole.key: whole.value}).get(whole.key))
+    for key in keys:
+        value = value.get(key) if isinstance(value, Mapping) else None
+    return value
+
+
+def _is_discarded(part: Entry, whole: Entry, entries: Sequence[Entry]) -> bool:
+    """Return whether a later entry for a whole setting removes a part that it does not state.
+
+    Byzantine ranks lose their attack and poison if ``--set`` replaces them, or if anything replaces those of
+    ``--config``. A nested assignment is lost if a later assignment replaces its component, or if that is left out.
+    """
+    if part.key in _FAULTS:
+        had_ranks = any(entry.key == "byzantine" and entry is not whole for entry in entries)
+        return had_ranks and (
+            part.priority <= FLAG if whole.is_assignment else part.priority == CONFIG < whole.priority
+        )
+    is_later = next(entry is part for entry in entries if entry is part or entry is whole)
+    return is_later and part.is_assignment and (whole.is_assignment or whole.value is None)
+
+
+def is_fault_lost(entry: Entry, later: Entry, settings: Mapping[str, Any]) -> bool:
+    """Return whether the Byzantine ranks of a ``later`` entry lack the attack or the poison of an overridden one."""
+    faults = [
+        key for key in _FAULTS if entry.key == key or (entry.key == "byzantine" and _find_stated_part(entry, [key]))
+    ]
+    groups = settings.get("byzantine", ()) if later.key == "byzantine" else ()
+    return any(not group.get(key) for group in groups for key in faults)
+
+
+def describe_override(entry: Entry, later: Entry, settings: Mapping[str, Any]) -> str:
+    """Return the sentence that the ``settings`` lack an entry, or a part of it, because of a ``later`` one."""
+    if is_fault_lost(entry, later, settings):
+        loss = "the attack or poison of " * (entry.key == "byzantine") + entry.origin
+        return f"{later.origin} discards {loss}. To keep it, give it as --set attack=NAME or --set poison=NAME."
+    part = f"the {later.path[-1]} of " * (len(later.path) > len(entry.path))
+    return f"{later.origin} overrides {part}{entry.origin}."
+
+
+def _is_same_value(first: Any, second: Any) -> bool:
+    """Return whether two values are equal as texts or as numbers."""
+    try:
+        return str(first) == str(second) or float(first) == float(second)
+    except (TypeError, ValueError):
+        return False
 
 
 def mark_stated(settings: Mapping[str, Any], stated_keys: Collection[str]) -> dict[str, Any]:

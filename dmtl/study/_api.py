@@ -14,12 +14,12 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
-from dmtl.api._experiment import build_experiment_settings
+from dmtl.api._experiment import attach_frame, convert_arguments
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import import_optional_module
 from dmtl.data.tables.frames import to_pandas
 from dmtl.experiment._planner.inferences import log_inferences
-from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine_settings, normalise_specs
+from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, Entry, Resolution, normalise_specs, resolve_entries
 from dmtl.experiment.specs import GivenClass
 from dmtl.results.report.reader import format_spec
 from dmtl.runtime.observers import issue_warnings
@@ -244,7 +244,7 @@ def run_study(
         raise ConfigError(f"jobs is {jobs!r}. Give the number of runs side by side, which is at least 1.")
     study = _build_study(over, seeds, options)
     values = [
-        *study.fixed.values(),
+        *options.values(),
         *(value for values_by_label in study.labelled.values() for value in values_by_label.values()),
     ]
     has_own_objects = any(map(_has_user_object, values))
@@ -283,6 +283,8 @@ def _build_study(over: Any, seeds: int, options: Mapping[str, Any]) -> Study:
     fixed_options = {_get_option_name(name): value for name, value in options.items() if value is not None}
     if repeated_options := fixed_options.keys() & values_by_label.keys():
         raise ConfigError(f"{min(repeated_options)} is given in over and as a keyword. Leave out one of them.")
+    if "config" in {*fixed_options, *values_by_label}:
+        raise ConfigError("config is an option of the command 'dmtl study'. Give the file's settings as keywords.")
     study = read_study("", fixed_options, {name: [*values] for name, values in values_by_label.items()}, seeds)
     return expand_suite(study._replace(labelled=values_by_label))
 
@@ -354,18 +356,20 @@ def _has_user_object(value: Any) -> bool:
     return not is_standard_type or (callable(value) and package in ("builtins", "numpy", "scipy"))
 
 
-def _read_options(options: dict[str, Any]) -> dict[str, Any]:
+def _read_options(entries: Sequence[Entry]) -> Resolution:
     """Return the settings of one run. A data frame's path gains a digest of its cells, which identifies the run."""
-    arguments = dict(options)
-    data = arguments.pop("data", DEFAULTS["data"])
-    tasks = arguments.pop("tasks", None)
-    assignments = arguments.pop("assignments", ())
-    settings = combine_settings(build_experiment_settings(data, tasks, arguments, {}), {}, assignments)
-    if settings["data"]["name"] == "frame":
+    arguments = {entry.key: entry.value for entry in entries if not entry.is_assignment}
+    data = arguments.get("data", DEFAULTS["data"])
+    flags = convert_arguments(data, arguments.get("tasks"), arguments, {})
+    entries = [entry if entry.is_assignment else entry._replace(value=flags.get(entry.key)) for entry in entries]
+    settings, overrides = resolve_entries(entries)
+    settings = attach_frame({"data": flags["data"]} | settings, data)
+    if normalise_specs("data", settings["data"])["name"] == "frame":
         frame = to_pandas(data)
         row_hashes = import_optional_module("data", "pandas", "pandas").util.hash_pandas_object(frame, index=False)
         columns = [(name, repr(dtype)) for name, dtype in frame.dtypes.items()]
         digest = hashlib.sha256(repr(columns).encode() + row_hashes.to_numpy().tobytes()).hexdigest()
         settings["data"]["path"] += f" {digest}"
     # Graphs and other objects become specs, which can be stored and compared.
-    return {key: value if isinstance(value, str) else normalise_specs(key, value) for key, value in settings.items()}
+    specs = {key: normalise_specs(key, value) for key, value in settings.items() if not isinstance(value, str)}
+    return settings | specs, overrides

@@ -16,8 +16,9 @@ from typing import Any
 from dmtl.core.errors import ResultsError
 from dmtl.results.folder import translate_write_errors
 from dmtl.results.report._canvas import locate_caption
+from dmtl.study._cells import Reader
 from dmtl.study._outputs import NOTES_FILE, RESULTS_FILE
-from dmtl.study._planning import Reader, hash_cells, plan_study, read_finished_runs
+from dmtl.study._planning import hash_cells, plan_study, read_finished_runs
 from dmtl.study._plots.course import load_course
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study._suite import STANDARD_ATTACKS

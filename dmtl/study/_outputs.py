@@ -24,10 +24,10 @@ from dmtl.formats.table import (
 )
 from dmtl.results.earlier.corrections import CORRECTED_RUN
 from dmtl.results.folder import open_atomically, translate_write_errors
+from dmtl.study._cells import THREATS, split_method_and_screen
 from dmtl.study._comparison import Note, list_replacements
 from dmtl.study._figures import choose_width, write_table_figure
 from dmtl.study._former_stars import restore_former_stars
-from dmtl.study._planning import THREATS, split_method_and_screen
 from dmtl.study._results import UNPERSONALISED_PREFIX, Grid, Ranks, Result, read_format
 from dmtl.study.runs import Done
 from dmtl.study.statistics import (

@@ -8,23 +8,20 @@ bound the attack. The command line and ``dmtl.run_study`` differ only in how the
 from __future__ import annotations
 
 import hashlib
-import re
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from dmtl._inputs.kinds import Kind
-from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
-from dmtl.experiment._shorthands import SHORTHANDS
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import list_component_names, look_up_alias
-from dmtl.experiment.settings import apply_overrides
 from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES, FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
 from dmtl.network.generators.common import DisconnectedDrawError
 from dmtl.results.earlier.corrections import list_corrections
+from dmtl.study._cells import THREATS, Reader, read_cell
 from dmtl.study._common_plans import has_common_reference, make_data_key, plan_connected_draw
 from dmtl.study._comparison import Outline, drop_common_settings, outline_config
 from dmtl.study._references import (
@@ -44,8 +41,6 @@ from dmtl.study.grid import Study, generate_combinations
 from dmtl.study.runs import Done, compute_and_store_runs, compute_run_key, describe_weakness, read_stored_runs
 
 __all__ = [
-    "THREATS",
-    "Reader",
     "StudyPlan",
     "backfill_weaknesses",
     "generate_run_settings",
@@ -53,25 +48,13 @@ __all__ = [
     "is_weakness_unknown",
     "plan_study",
     "read_finished_runs",
-    "split_method_and_screen",
     "try_plan",
 ]
 
-NONE = "none"
-"""The value that leaves an option out. With the attack 'none', no rank is Byzantine."""
-_OPTIONAL_SETTINGS = (
-    *("attack", "poison", "compressor", "features", "shift", "time_varying", "private", "tune", "stop", "start_from"),
-    *("link", "splits", "join", "slow", "assignments"),
-)
-"""The settings that are removed if their value is 'none', because they have no other value that switches them off."""
 _DEFAULT_BUDGET_NOTE = (
     "screens without b or f take the most Byzantine neighbours of an honest rank, if the graph allows."
 )
 """The sentence that replaces those of the single runs about the Byzantine budget of their screens."""
-THREATS = ("attack", "poison")
-
-Reader = Callable[[dict[str, Any]], dict[str, Any]]
-"""A function from the options of ``dmtl run`` to the settings of a run."""
 _Run = tuple[dict[str, Any], dict[str, Any]]
 """The labels and the settings of a run."""
 
@@ -106,7 +89,8 @@ def plan_study(
     With ``is_part``, the job computes only a part of the study, and plans only the combinations that are needed to
     define the baselines. Stored runs count as finished only if they were computed with the same ``key_suffix``.
     """
-    for transport in study.over.get("transport", [study.fixed.get("transport", "auto")]):
+    transports = [entry.value for entry in study.fixed if entry.key == "transport" and not entry.is_assignment]
+    for transport in study.over.get("transport", transports[-1:]):
         if transport != "auto" and (transport in ("sync", "async")) != mpi:
             remedy = "Leave out --mpi" if mpi else "Add --mpi"
             raise ConfigError(f"transport is {transport!r}, and a study runs sync and async with --mpi. {remedy}.")
@@ -152,7 +136,7 @@ def plan_study(
         if not labels["seed"]:
             shared_solvers = {} if cell_config in own_solver_configs else solvers
         raw_config = apply_shared_solver(cell_config, shared_solvers) | scales
-        outline = outline if labels["seed"] else outline_config(parse_config(_read_cell(study, labels, read_options)))
+        outline = outline if labels["seed"] else outline_config(parse_config(read_cell(study, labels, read_options)))
         key = compute_run_key(raw_config) + suffix
         first_seed_config = first_seed_config if labels["seed"] else raw_config
         data_key = make_data_key(first_seed_config)
@@ -217,7 +201,7 @@ def _collect_corrections(raw_configs: Iterable[Mapping[str, Any]]) -> list[str]:
 def hash_cells(study: Study, read_options: Reader, mpi: bool) -> list[str]:
     """Return sorted digests of the cells' stated settings, which depend neither on files nor on the other cells."""
     setups = (
-        format_setup(_read_cell(study, labels, read_options) | {"format": None, "planning": None, "mpi": mpi})
+        format_setup(read_cell(study, labels, read_options) | {"format": None, "planning": None, "mpi": mpi})
         for labels in generate_combinations(study._replace(seeds=1))
     )
     return sorted({hashlib.sha256(repr(sorted(setup.items())).encode()).hexdigest()[:16] for setup in setups})
@@ -242,9 +226,9 @@ def generate_run_settings(
     """Yield the labels of each run, including its seed, and all its settings in the format ``format_version``.
 
     The settings gain a common order of the ranks, ``force`` if there are attackers, and any missing Byzantine budgets
-    of the screen. Sentences on the order and the budgets are appended to ``inferences``.
+    of the screen. Sentences on overridden values, the order and the budgets are appended to ``inferences``.
     """
-    cells = [(labels, _read_cell(study, labels, read_options)) for labels in generate_combinations(study)]
+    cells = [(labels, read_cell(study, labels, read_options, inferences)) for labels in generate_combinations(study)]
     for _, cell_config in cells:
         # Further runs keep the format of the study, so that they stay comparable with earlier ones.
         cell_config["format"] = min(cell_config.get("format", format_version), format_version)
@@ -265,75 +249,6 @@ def generate_run_settings(
                 raw_config = fill_screen_budgets(raw_config, networks.build(raw_config))
             inferences.append(_DEFAULT_BUDGET_NOTE)
         yield labels, raw_config
-
-
-def _read_cell(study: Study, labels: Mapping[str, Any], read_options: Reader) -> dict[str, Any]:
-    """Return the raw configuration of the run that has these ``labels``, from the fixed and the varied options.
-
-    Optional settings with the value 'none' are removed, and METHOD/SCREEN is split. Raises ConfigError for an unknown
-    setting, or if the screen is given twice.
-    """
-    varied_options = {name: study.get_value(name, label) for name, label in labels.items()}
-    options = {**study.fixed, **varied_options}
-    omitted_keys = {key for key, value in options.items() if isinstance(value, str) and value == NONE}
-    if "attack" in omitted_keys or ("poison" in omitted_keys and "attack" not in options):
-        for key in ("byzantine", "poison"):
-            options.pop(key, None)
-    texts = [stated] if isinstance(stated := study.fixed.get("assignments", ()), str) else stated
-    # An assignment would override the varied setting that it names, and so make its labels false.
-    assignments = [text for text in texts if text.partition("=")[0].strip().replace("-", "_") not in study.over]
-    if isinstance(assignment := varied_options.get("assignments", NONE), str):
-        options["assignments"] = (*assignments, *[assignment] * (assignment != NONE))
-    options = {key: value for key, value in options.items() if not (key in _OPTIONAL_SETTINGS and key in omitted_keys)}
-    method, screen = (
-        split_method_and_screen(options["algorithm"]) if isinstance(options.get("algorithm"), str) else ("", "")
-    )
-    alias = look_up_alias("algorithm", method.partition(":")[0])
-    if alias and alias.screen and (screen or "screen" in study.over):
-        raise ConfigError(f"the algorithm {method!r} includes its screen. Compare screens with {alias.component!r}.")
-    if screen:
-        if "screen" in options:
-            raise ConfigError(
-                f"the algorithm {options['algorithm']!r} names its screen. Leave out the setting 'screen'."
-            )
-        options |= {"algorithm": method, "screen": screen}
-    allowed_keys = {*Config.__struct_fields__, "attack", "poison", "config", "assignments", *SHORTHANDS}
-    if unknown_key := next((key for key in options if key not in allowed_keys), ""):
-        raise make_unknown_name_error("setting", unknown_key, allowed_keys)
-    if isinstance(options.get("byzantine"), int | float):
-        options["byzantine"] = str(options["byzantine"])
-    repeatable_options = {key: (options[key],) for key in ("partition", "splits") if isinstance(options.get(key), str)}
-    settings = read_options(options | repeatable_options)
-    return _omit_settings(settings, omitted_keys if "config" in options else omitted_keys.intersection(labels))
-
-
-def _omit_settings(settings: Mapping[str, Any], omitted_keys: set[str]) -> dict[str, Any]:
-    """Return the settings without the optional ones that are 'none', which --config or --set may have given too."""
-    optional_keys = omitted_keys.intersection(_OPTIONAL_SETTINGS)
-    raw_config = {key: value for key, value in settings.items() if key not in optional_keys}
-    if "attack" in omitted_keys:
-        raw_config.pop("byzantine", None)
-    elif "poison" in omitted_keys and "byzantine" in raw_config:
-        groups = apply_overrides({}, {"byzantine": raw_config["byzantine"]})["byzantine"]
-        raw_config["byzantine"] = [group | {"poison": None} for group in groups if group.get("attack")]
-    return raw_config
-
-
-def split_method_and_screen(text: str) -> tuple[str, str]:
-    """Split METHOD/SCREEN into its parts. The screen is empty if every slash belongs to a path or a setting."""
-    screens = {"auto", *list_component_names("screen"), *list_component_names("pre-screen")}
-    for slash in re.finditer(r"/(?!t/)", text):  # A step size may be 3/t.
-        method = text[: slash.start()]
-        screen = text[slash.end() :]
-        is_method = ":" in method or (
-            method in list_component_names("algorithm") and not Path(text.partition(":")[0]).is_file()
-        )
-        is_user_screen = is_method and method.count("(") == method.count(")") and re.match(r"[^:,=()]+:[^\W\d]", screen)
-        name = re.split("[:+]", screen)[0]
-        is_alias = look_up_alias("screen", name) or look_up_alias("pre-screen", name)
-        if method and (name in screens or is_alias or is_user_screen):
-            return method, screen
-    return text, ""
 
 
 def try_plan(raw_config: Mapping[str, Any], inferences: list[str]) -> tuple[Config | None, str]:

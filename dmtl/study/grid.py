@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
-from functools import cache
-from itertools import product
+from itertools import chain, product
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from dmtl._inputs.files import read_input
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.options import SYNONYMS, add_experiment_options
+from dmtl.experiment.options import name_setting
+from dmtl.experiment.settings import CONFIG, FLAG, STUDY_FILE, Entry, list_entries, read_entries
 
 __all__ = ["Study", "generate_combinations", "name_setting", "parse_over", "read_study"]
 
@@ -22,14 +20,16 @@ _RESERVED_SETTINGS = ("out", "name", "overwrite", "resume", "seed", "checkpoint_
 class Study(NamedTuple):
     """A comparison of all combinations of some settings, each with several seeds."""
 
-    fixed: Mapping[str, Any]
-    """The options of ``dmtl run`` that all runs share, keyed by their names."""
+    fixed: Sequence[Entry]
+    """The entries of the study's file and of its flags."""
     over: Mapping[str, Sequence[str]]
     """The values to compare for each option that varies."""
     seeds: int
     labelled: Mapping[str, Mapping[str, Any]] = MappingProxyType({})
     """For some options, the value that each of their labels in ``over`` stands for."""
     has_suite: bool = False
+    configs: Mapping[str, Sequence[Entry]] = MappingProxyType({})
+    """The entries of each file that the option ``config`` names."""
 
     def get_value(self, option: str, label: Any) -> Any:
         """Return the value of an option that has this label."""
@@ -39,44 +39,42 @@ class Study(NamedTuple):
 def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[str]], seeds: int | None) -> Study:
     """Return the study of a TOML file (``path`` may be empty), overridden by options.
 
-    The file has options of ``dmtl run``, a table ``over`` with lists of values, and ``seeds``.
+    That file and the one of ``config`` have options of ``dmtl run``, a table ``over`` of lists, and ``seeds``.
     """
-    content: dict[str, Any] = {}
-    if path:
-        try:
-            content = tomllib.loads(read_input(path))
-        except OSError as error:
-            raise ConfigError(f"study {path!r}: {error.strerror or error}. Give the path of a TOML file.") from None
-        except ConfigError:
-            raise
-        except ValueError as error:
-            raise ConfigError(f"study {path!r} is not TOML: {error}.") from None
-    file_grid, seed_count = content.pop("over", {}), content.pop("seeds", 5)
-    if not isinstance(file_grid, dict) or not all(isinstance(values, list) and values for values in file_grid.values()):
-        raise ConfigError(
-            f"study {path!r} has no table 'over' of lists. Write [over] and algorithm = ['local', 'mocha']."
-        )
-    fixed_options = {name_setting(key): value for key, value in content.items()} | dict(fixed)
-    varied_options = {name_setting(key): [str(value) for value in values] for key, values in file_grid.items()} | dict(
-        over
-    )
-    if fixed_options.get("attack") == "standard":
+    entries = (read_entries(path, STUDY_FILE) if path else []) + list_entries(fixed, FLAG)
+    varied_configs = over.get("config") or _read_lists(entries).get("config")
+    files = varied_configs or [str(entry.value) for entry in entries if entry.key == "config"][-1:]
+    configs = {file: read_entries(file, CONFIG) for file in files if file}
+    shared_entries = entries if varied_configs else [*chain(*configs.values()), *entries]
+    options = {entry.key: entry.value for entry in shared_entries if not entry.is_assignment}
+    file_lists = _read_lists(shared_entries)
+    varied_options = {name: [*dict.fromkeys(values)] for name, values in (file_lists | dict(over)).items()}
+    if options.get("attack") == "standard":
         varied_options.setdefault("attack", ["standard"])
     if not varied_options:
         raise ConfigError("the study compares nothing. Write --over algorithm=local,laplacian.")
-    if reserved_key := next((key for key in _RESERVED_SETTINGS if key in fixed_options or key in varied_options), ""):
+    keys = {*varied_options, *(entry.key for entry in entries if not entry.is_assignment or entry.key == "seed")}
+    if reserved_key := next((key for key in _RESERVED_SETTINGS if key in keys), ""):
         raise ConfigError(
             f"{reserved_key} is up to the study. Leave it out; --seeds and --out are options of the study."
         )
-    seed_count = seed_count if seeds is None else seeds
+    seed_count = options.get("seeds", 5) if seeds is None else seeds
     if not (isinstance(seed_count, int) and seed_count >= 1):
         raise ConfigError(f"seeds is {seed_count!r}. It is a number of at least 1.")
-    # Assignments that vary come after those that do not, and replace none.
-    return Study(
-        {key: value for key, value in fixed_options.items() if key not in varied_options.keys() - {"assignments"}},
-        varied_options,
-        seed_count,
-    )
+    return Study(entries, varied_options, seed_count, configs=configs)
+
+
+def _read_lists(entries: Sequence[Entry]) -> dict[str, list[str]]:
+    """Return the values in the tables ``over`` among the entries, as they are written on the command line."""
+    lists = {}
+    for _, origin, _, table, _ in (entry for entry in entries if entry.key == "over"):
+        if not isinstance(table, dict) or not all(isinstance(values, list) and values for values in table.values()):
+            raise ConfigError(f"{origin} is no table 'over' of lists. Write [over] and algorithm = ['local', 'mocha'].")
+        lists |= {name_setting(key): [*values] for key, values in table.items()}
+    for index, ranks in enumerate(lists.get("byzantine", ())):
+        if isinstance(ranks, list):  # Without a comma, one rank would be read as a count.
+            lists["byzantine"][index] = ",".join(map(str, ranks)) + "," * (len(ranks) == 1) or "0"
+    return {name: [*map(str, values)] for name, values in lists.items()}
 
 
 def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[str]]:
@@ -106,20 +104,6 @@ def generate_combinations(study: Study) -> Iterator[dict[str, Any]]:
     for values in product(*study.over.values()):
         for seed in range(study.seeds):
             yield {**dict(zip(study.over, values, strict=True)), "seed": seed}
-
-
-def name_setting(option: str) -> str:
-    """Return the name of the setting of an option of ``dmtl run``, such as ``task`` for ``loss``."""
-    flag = "--" + option.strip().replace("_", "-")
-    name = SYNONYMS.get(flag, flag).removeprefix("--").replace("-", "_")
-    return _map_flags_to_settings().get(name, name)
-
-
-@cache
-def _map_flags_to_settings() -> dict[str, str]:
-    """Return the name of the setting for each flag of ``dmtl run``, whose dashes are stripped or become underscores."""
-    options = vars(add_experiment_options(lambda: None))["__click_params__"]
-    return {flag.removeprefix("--").replace("-", "_"): option.name for option in options for flag in option.opts}
 
 
 def _is_continuation(setting: str, value: str, part: str) -> bool:

@@ -13,7 +13,7 @@ import pytest
 
 from dmtl import run_study
 from dmtl.core.errors import ConfigError
-from dmtl.study import _api, _results
+from dmtl.study import _results
 from dmtl.study.runs import run_once
 from tests.support.commands import dmtl
 
@@ -199,7 +199,7 @@ def test_graphs_of_one_size_share_the_baseline_that_each_would_have():
     assert len({*result._grid.references.values()}) == 2
     assert len(result.plot().axes) == 3
     for topology, rows in result.runs.groupby("topology"):
-        alone = run_once("", _api._read_options({"topology": topology, "algorithm": "local:best=true"}))
+        alone = run_once("", {"topology": topology, "algorithm": "local:best=true"})
         assert rows["alone_test_rmse"].tolist() == [row["test_rmse"] for row in alone.rows]
 
 

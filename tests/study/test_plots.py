@@ -16,7 +16,7 @@ from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.report.figures import plot_errors
 from dmtl.results.report.metrics import summarise_run
 from dmtl.results.report.reader import read_run
-from dmtl.study._planning import split_method_and_screen
+from dmtl.study._cells import split_method_and_screen
 from dmtl.study._plots import drawing
 from dmtl.study._plots.sources import arrange_runs
 from tests.releases.store import STORED, STUDY

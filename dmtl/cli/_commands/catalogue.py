@@ -79,7 +79,7 @@ def check(as_json: bool, b: int | None, hosts: int, **flags: Any) -> None:
     import_seconds = process_time()
     from dmtl.cli.check import print_check
 
-    print_check(make_settings_reader(flags)(), as_json, b, hosts, import_seconds)
+    print_check(make_settings_reader(flags, quiet=False)(), as_json, b, hosts, import_seconds)
 
 
 @click.command()

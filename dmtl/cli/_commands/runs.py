@@ -44,7 +44,7 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
     if is_first_import:
         gc.freeze()  # Later collections, including the one at exit, need not visit these objects.
     gc.enable()
-    read_settings = make_settings_reader(flags)
+    read_settings = make_settings_reader(flags, quiet)
     if print_config:
         return print_plan(read_settings())
     is_forced = bool(flags["force"]) or "force=true" in (text.replace(" ", "") for text in flags["assignments"])
