@@ -1,4 +1,4 @@
-"""Forged means, directions and votes, as far from the victim's own as its screen accepts.
+"""Forged means, directions and votes, which suit the method. It never probes the screen of ``--screen``.
 
 A message of 'empirical-bayes' holds the mean of the tasks' models, directions in which they differ, and votes, which
 are proposals for the shared hyperparameters. The aim selects the kind of forgery.
@@ -38,13 +38,14 @@ _CREDULOUS_VOTE_CHANGE = 10 * np.array([-1.0, -1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0
 
 @dataclass(frozen=True, slots=True)
 class Forge(Rushing):
-    """Forge: every part of a message is moved as far as the method's own screen accepts, which a search finds.
+    """Forge: forgeries for methods that defend themselves; against gossip it makes no search, and sends from afar.
 
     z_i = x_i + c s_i u for each vector: x_i is the target's, s_i the median distance of the honest messages from it.
     With aim=erase u points from x_i to 0, and the votes say that tasks have nothing in common. With aim=mislead u is a
     random direction of each vector's own, the same for all colluders and in all rounds, and the votes say that all
     tasks are alike. The attacker runs the honest method too. In each round it tries seven values of c from 1 to 64 on
-    that copy, and takes half of the largest one that gets full trust. Where a method has no votes, c = 4.
+    that copy, and takes half of the largest one that gets full trust. Where a method has no votes, as in gossip,
+    it makes no search and c = 4, so a gate drops the message. 'rewind' stays inside such screens.
     Three more aims use the layout of the messages of 'empirical-bayes', and are aim=mislead against other methods.
     With aim=pull the mean moves by 0.4 of the accepted distance along a common vector in which rows vary little, the
     directions move at random, and the votes ask for a prior that a task's rows cannot correct. With aim=flatten the
@@ -61,8 +62,9 @@ class Forge(Rushing):
     Against a penalty with screened=true it signs models of the median length, which are not clipped. They oppose the
     honest mean (erase), share one false direction (mislead), span a false subspace (flatten), tilt the leading true
     direction (pull), or return one victim's latest model with noise (echo). Only aim=erase votes for learning alone.
+    Neither these models nor the sealed records come from a search.
 
-    Against 'median-pull' and 'bounded-pull', c = 1 and u holds the signs of the recent gradients of
+    Against 'median-pull' and 'bounded-pull' it makes no search: c = 1 and u holds the signs of the recent gradients of
     the attacker's own loss at x_i. Against the checks of 'median-pull', which 'auto' switches on, it takes short steps:
     c = 0.6, from a quarter of the way to the other honest models, and hardly faster than the target moves. With
     trust_majority, as in 'auto', a rank with two honest neighbours often recognises these as copies. aim=pull passes

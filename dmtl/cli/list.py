@@ -26,7 +26,7 @@ _KIND_PURPOSES = {
     "algorithm": "methods; those to try first are below",
     "topology": "graphs; against Byzantine ranks take random-regular:d=6",
     "screen": "robust aggregation rules; --screen auto chooses one",
-    "attack": "messages of Byzantine ranks; try forge on fit, and alie on a screen",
+    "attack": "messages of Byzantine ranks; try forge on fit, and rewind on a screen",
     "task": "losses and kinds of models, for --loss",
     "data": "your own table (file), and data sets to try",
     "features": "maps for nonlinear models; auto needs no settings",

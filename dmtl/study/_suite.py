@@ -18,8 +18,9 @@ STANDARD_ATTACKS = (
     *("sign-flip", "ipm", "alie", "min-max", "fang-trim", "drag", "label-flip", "noise-features"),
     *FORGERIES,
     "gaussian:sigma=100",
+    *("rewind:reach=0.5", "rewind:reach=0.75", "rewind:reach=2"),
 )
-"""Values of ``--attack`` that apply to every method, and know no victim's rows."""
+"""Values of ``--attack`` that apply to every method, and know no victim's rows. ``benchmarks/screens`` audits them."""
 
 
 def expand_suite(study: Study) -> Study:

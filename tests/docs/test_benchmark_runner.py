@@ -214,9 +214,11 @@ def test_the_server_solves_the_ridge_regression_of_all_rows():
 def test_every_draw_of_the_five_sets_has_all_runs():
     from benchmarks.robustness.five_sets import MEDIAN, METHODS, PILOT_SEEDS, SEEDS, choose_attacks, list_runs
 
-    (_, *rows), (_, *pilot_rows) = read_result(ROOT, FIVE_SETS).tables
+    result = read_result(ROOT, FIVE_SETS)
+    (_, *rows), (_, *pilot_rows) = result.tables
+    suite = STANDARD_ATTACKS[:13] if result.release == "0.16.0" else STANDARD_ATTACKS
     piloted = [method for method in METHODS if method != MEDIAN]
-    assert [tuple(row[:4]) for row in pilot_rows] == [*product(SETS, map(str, PILOT_SEEDS), piloted, STANDARD_ATTACKS)]
+    assert [tuple(row[:4]) for row in pilot_rows] == [*product(SETS, map(str, PILOT_SEEDS), piloted, suite)]
     attacks = {name: {method: choose_attacks(pilot_rows, name, method) for method in METHODS} for name in SETS}
     assert sorted(row[:4] for row in rows) == sorted(
         [name, str(seed), *run] for name in SETS for seed in SEEDS for run in list_runs(name, attacks[name])

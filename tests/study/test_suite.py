@@ -29,7 +29,7 @@ def study():
 
 
 def test_the_suite_is_small_and_knows_no_victims_rows():
-    assert len(STANDARD_ATTACKS) <= 13
+    assert len(STANDARD_ATTACKS) <= 16
     for name in {spec.partition(":")[0] for spec in STANDARD_ATTACKS} - {*list_component_names("poison")}:
         assert read_knowledge(read_page("attack", name)) in (KNOWLEDGE["own"], KNOWLEDGE["rushing"])
 
@@ -161,12 +161,24 @@ def test_a_continued_study_gains_large_noise_which_exposes_a_small_budget(tmp_pa
     settings = SMALL | {"out": tmp_path, "seeds": 1, "jobs": 1, "byzantine": 2, "screen": "trimmed-mean:b=1"}
     command = ["study", "--over=attack=standard", *(f"--{name}={value}" for name, value in settings.items())]
     with monkeypatch.context() as patch:
-        patch.setattr(_suite, "STANDARD_ATTACKS", STANDARD_ATTACKS[:-1])
+        patch.setattr(_suite, "STANDARD_ATTACKS", STANDARD_ATTACKS[:12])
         dmtl(*command)
     continued = dmtl(*command)
-    assert "has grown by gaussian:sigma=100" in continued.stderr
+    assert "has grown by gaussian:sigma=100, rewind:reach=0.5" in continued.stderr
     assert "(gaussian:sigma=100)" in continued.stdout
     assert "has grown" not in dmtl(*command).stderr
+
+
+def test_the_suite_harms_a_neural_network_from_inside_its_screen():
+    job = {"data": "digits", "ranks": 8, "byzantine": [6, 7], "partition": "dirichlet:alpha=0.5", "test_set": "common"}
+    job |= {"loss": "mlp:hidden=16,batch=8", "algorithm": "diffusion:step_size=0.3", "screen": "ios", "rounds": 40}
+
+    def measure_error(attack):
+        result = simulate("complete", attack=attack, every=40, twin=False, baseline=False, **job)
+        return result.summary().query("not byzantine").test_error.mean()
+
+    silent_error = measure_error("silent")
+    assert any(measure_error(attack) > 2.5 * silent_error for attack in reversed(STANDARD_ATTACKS))
 
 
 def refuse_noise(rows):
