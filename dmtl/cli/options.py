@@ -61,13 +61,22 @@ class Sectioned(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments, in which an option may have the name that other programs give it."""
         valid_flags = {flag for param in self.params for flag in (*param.opts, *param.secondary_opts)}
+        ctx.allow_extra_args = True
         try:
-            return super().parse_args(ctx, replace_option_synonyms(args, valid_flags))
+            extra_words = super().parse_args(ctx, replace_option_synonyms(args, valid_flags))
         except click.NoSuchOption as error:
             if error.option_name.startswith("--async") and "--transport" in valid_flags:
                 advice = "Give --transport async under mpirun, or else --transport simulated-async."
                 raise click.NoSuchOption(error.option_name, f"{error.message.rstrip('.')}. {advice}", ctx=ctx) from None
             raise
+        if extra_words and not ctx.resilient_parsing:
+            advice = ""
+            if extra_words[0].endswith(".toml"):
+                advice = f" Give a file of settings as --config {extra_words[0]}."
+            elif "table" in ctx.params and "." in extra_words[0]:
+                advice = " Put several tables into a folder of their own, and give that folder as DATA."
+            ctx.fail(f"Got unexpected extra argument{'s' * (len(extra_words) > 1)} ({' '.join(extra_words)}).{advice}")
+        return extra_words
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command in a process that is prepared for computing."""

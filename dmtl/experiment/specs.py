@@ -119,6 +119,8 @@ def parse_spec(text: Any, setting_name: str) -> Spec:
     if name == "networkx":  # Its lists may be written as in Python.
         settings_text = settings_text.replace("[", "(").replace("]", ")")
         settings_text = re.sub(r"^(\w+):", r"\1,", settings_text)  # Other components have a colon after their name.
+    if re.fullmatch(r"([\w-]+=[-\d.e%]+[:,])+[\w-]+=[^:]+", settings_text):  # After a number, a colon means a comma.
+        settings_text = settings_text.replace(":", ",")
     for part in _split_settings(settings_text) if settings_text else []:
         key, equals, value = part.partition("=")
         if not equals:

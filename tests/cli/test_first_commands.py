@@ -117,7 +117,7 @@ def test_a_shorthand_overrides_a_file_and_yields_to_set(options, component, sett
     ("command", "message"),
     [
         ("run --lr 0.1 --algorithm diffusion:step_size=0.5", "--step-size is 0.1, and --algorithm has step_size=0.5"),
-        ("study --lr 0.1 --over algorithm=diffusion:step_size=0.5,diffusion", "--algorithm has step_size=0.5"),
+        ("study --lr 0.1 --algorithm diffusion:step_size=0.5 --over rounds=1", "--algorithm has step_size=0.5"),
         ("run --local-steps 2 --algorithm local:steps=3", "--local-steps is 2, and --algorithm has steps=3"),
         ("run --local-steps 2", "Use --algorithm fedavg-gossip"),
         ("run --lr-decay 0.9", "needs a constant step size"),
@@ -194,3 +194,17 @@ def test_a_study_takes_the_same_guesses_and_says_each_inference_once():
     assert done.code == 0, done.stderr
     for text in ("'TrMean' runs as", "the attack is 'sign-flip'", "random-regular:d=6, the", "screens without b or f"):
         assert done.stderr.count(text) == 1
+
+
+@pytest.mark.parametrize(
+    ("arguments", "form"), [("run a.toml", "--config a.toml"), ("fit a.csv b.csv --target y", "that folder as DATA")]
+)
+def test_a_misplaced_file_is_refused_with_the_form_that_works(arguments, form):
+    done = dmtl(*arguments.split())
+    assert done.code == 2
+    assert form in done.stderr
+
+
+def test_a_colon_after_a_number_separates_settings():
+    colon, comma = (dmtl("run", "--topology", f"watts-strogatz:k=6{sign}p=0.2", "--print-config") for sign in ":,")
+    assert (colon.code, colon.stdout) == (0, comma.stdout)

@@ -122,3 +122,12 @@ def test_a_lattice_that_is_a_ring_or_a_path_says_so(topology, ranks, actual):
     if actual:
         assert nx.is_isomorphic(plan.topology.graph, make_plan(ranks, topology=actual).topology.graph)
         assert make_plan(ranks, topology=re.search(r"use (\S+)\.$", plan.warnings[0])[1]).warnings == ()
+
+
+@pytest.mark.parametrize("kind", [nx.Graph, nx.DiGraph])
+@pytest.mark.parametrize("factor", [1, 3])
+def test_a_mixing_matrix_in_a_networkx_graph_is_said_to_be_unused(kind, factor):
+    matrix = np.array([[0.9, 0.1, 0, 0], [0.1, 0.5, 0.4, 0], [0, 0.4, 0.5, 0.1], [0, 0, 0.1, 0.9]])
+    graph = nx.from_numpy_array(factor * matrix, create_using=kind)
+    warnings = make_plan(4, topology=graph, algorithm="diffusion").warnings
+    assert any("not used for mixing" in warning for warning in warnings) == (factor == 1)

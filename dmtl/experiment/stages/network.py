@@ -238,6 +238,16 @@ def _warn_of_degenerate_lattice(spec: Spec, topology: Topology) -> list[str]:
     return [add_remedy(finding, Change.GRAPH, remedy, Kind.DEGENERATE)]
 
 
+def _is_mixing_matrix(graph: Any) -> bool:
+    """Return whether a graph of networkx has fractional weights that sum to 1 in all rows or in all columns."""
+    if "mixing" in graph.graph or not any(weight % 1 for _, _, weight in graph.edges(data="weight", default=1)):
+        return bool(graph.graph.get("mixing"))  # The reader of a file has seen the diagonal, which the graph lacks.
+    return any(
+        all(abs(sum(link.get("weight", 1) for link in links.values()) - 1) <= 0.02 for links in side.values())
+        for side in (graph.adj, getattr(graph, "pred", graph.adj))
+    )
+
+
 def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
     """Return a warning if a column of weights is unused, or the edge weights seem to be mixing weights or counts."""
     if isinstance(graph, Links):
@@ -247,9 +257,9 @@ def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
             f"the column {column[:60]!r} of the graph's file is not used, so all links couple their tasks equally. "
             "If its numbers are the strengths of the coupling, call it weight; otherwise give file:PATH,weighted=false."
         ]
-    if graph.graph.get("mixing") and not is_import_path(weights):
+    if _is_mixing_matrix(graph) and not is_import_path(weights):
         return [
-            f"the graph's file is a mixing matrix, but its numbers are not used for mixing: they only couple tasks, as "
+            f"the graph is a mixing matrix, but its numbers are not used for mixing: they only couple tasks, as "
             f"in 'laplacian', and the mixing weights are {weights!r}. To mix with your matrix, give "
             f"--weights FILE.py:FUNCTION, a function of the graph that returns it."
         ]
