@@ -185,6 +185,13 @@ def read_ending(
     error_line, is_worse_than_baseline = _describe_mean_error(
         _collect_errors(last_evaluations), baseline_folders, config, ranks, byzantine, unfinished_ranks
     )
+    is_judged = should_judge_losses and has_run_all_rounds and not any(map(config.get, ("stop", "stream", "tune")))
+    if (
+        is_judged
+        and not ending.unconverged
+        and 0 < (interval := 2 * config["rounds"] // 3) < config.get("eval_every", 0)
+    ):
+        advice = f"convergence was not judged, which needs --eval-every {interval} or less. {advice}".strip()
     if is_worse_than_baseline:
         advice = f"{advice} {advise_on_neural_network(config)}".strip()
     if successes := [event["backdoor_success"] for event in last_evaluations.values() if "backdoor_success" in event]:

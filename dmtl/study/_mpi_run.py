@@ -11,6 +11,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.core.errors import ConfigError, DivergedError, TransportError
 from dmtl.experiment.families import is_screened_variant
@@ -45,6 +47,7 @@ def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = Non
     Raises TransportError if the job could not start or was killed, which says nothing about the run.
     """
     from dmtl.experiment._defence.cut_warnings import warn_of_cuts
+    from dmtl.experiment._planner.evaluations import shorten_interval
     from dmtl.experiment.config import parse_config
     from dmtl.experiment.plan import plan_for_runner
     from dmtl.results.files import read_events, read_rank_logs
@@ -59,6 +62,7 @@ def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = Non
     except Exception as error:
         return record_error(Done(key, []), error, study)
     run = Done(key, [], "", [*warn_of_cuts(plan), *plan.warnings, *plan.data_warnings()], describe_weakness(plan))
+    config = msgspec.structs.replace(config, eval_every=shorten_interval(plan.config) or config.eval_every)
     with TemporaryDirectory(prefix="dmtl-") as folder:
         settings_path = Path(folder, "settings.toml")
         run_folder = Path(folder, "run")

@@ -106,6 +106,8 @@ def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None)
     ``key`` is the digest of the run. If ``study`` is given, the run's curves are stored in that folder. A run that
     diverges or is refused returns no rows, and has the reason in ``why``; ``record_error`` decides on other errors.
     """
+    from dmtl.experiment._checked_run import copy_plan
+    from dmtl.experiment._planner.evaluations import shorten_interval
     from dmtl.experiment.config import parse_config
     from dmtl.experiment.plan import plan_for_runner
     from dmtl.results._defence import tally_message_use
@@ -121,6 +123,8 @@ def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None)
     course_log = None
     try:
         plan = plan_for_runner(parse_config(raw_config))
+        if interval := shorten_interval(plan.config):
+            plan = copy_plan(plan, config=msgspec.structs.replace(plan.config, eval_every=interval))
         weakness = describe_weakness(plan)
         course_log = CourseLog(plan)
         message_log = MessageLog(plan)

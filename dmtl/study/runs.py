@@ -55,6 +55,7 @@ _PROGRESS_SECONDS = 15.0
 
 def compute_run_key(raw_config: Mapping[str, Any]) -> str:
     """Return a digest of everything that can change a run's result: its settings and the files that they name."""
+    from dmtl.experiment._planner.evaluations import shorten_interval
     from dmtl.experiment.config import get_true_format, hash_config, is_stated, parse_config, select_result_settings
     from dmtl.experiment.specs import GivenClass
     from dmtl.legacy._defence_rules import choose_defence_rules
@@ -76,6 +77,8 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
         text += f" stated screen: {is_stated(config, 'screen')}"  # An unstated 'average' becomes the median.
     if config.ranks and get_true_format(config) >= FIRST_FORMAT_WITH_COMPETING_GRAPHS:
         text += f" {config.ranks} ranks"
+    if shorten_interval(config):  # Up to release 0.16.0, such a run was stored without a verdict on convergence.
+        text += " judged"
     settings = select_result_settings(config)
     if isinstance(config.screen[-1], GivenClass):  # Its runs are never reused, and its package may be huge.
         del settings["screen"]

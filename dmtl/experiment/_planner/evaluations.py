@@ -24,7 +24,7 @@ from dmtl.experiment._checked_run import Plan, apply_decisions, get_datasets, ge
 from dmtl.experiment.config import Config
 from dmtl.experiment.stages.data import GivenTasks
 
-__all__ = ["can_sample", "decide_evaluations"]
+__all__ = ["can_sample", "decide_evaluations", "shorten_interval"]
 
 LARGE_NETWORK_RANKS = 1000
 """From this many ranks on, a run evaluates a fifth as often, because one evaluation costs several rounds."""
@@ -43,6 +43,12 @@ _MIN_SAMPLE_ROWS = 200
 """An error rate on this number of rows has a standard error of at most 0.035 for one rank."""
 _CHEAP_ROWS = 1000
 """A user's PyTorch module is evaluated as often as any other model if an evaluation takes at most this many rows."""
+
+
+def shorten_interval(config: Config) -> int:
+    """Return the ``eval_every`` that a run needs to judge its convergence, or 0 if it needs no shorter one."""
+    last_third = config.planning.last_third or 2 * config.rounds // 3
+    return last_third if config.eval_every > last_third and not (config.stop or config.stream) else 0
 
 
 def decide_evaluations(plan: Plan) -> Plan:

@@ -51,6 +51,11 @@ def make_empty_figure(width: float, height: float) -> Figure:
     return figure
 
 
+def mark_sparse_points(values: ArrayLike) -> dict[str, Any]:
+    """Return the style that marks a curve's points if it has at most ten, since its lines may then mislead."""
+    return {"marker": "o", "markersize": 3.5} if np.isfinite(values).sum() <= 10 else {}
+
+
 def make_panels(
     titles: Sequence[str], width: float, min_width: float, height: float, shares_scale: bool = False
 ) -> tuple[Figure, list[Axes]]:

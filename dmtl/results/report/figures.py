@@ -13,7 +13,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.results._sampled_rows import describe_samples
-from dmtl.results.report._canvas import ALONE_LINE, add_legend, choose_scale, make_empty_figure, render_png, style_axes
+from dmtl.results.report._canvas import (
+    ALONE_LINE,
+    add_legend,
+    choose_scale,
+    make_empty_figure,
+    mark_sparse_points,
+    render_png,
+    style_axes,
+)
 from dmtl.results.report.formatting import name_metric
 from dmtl.results.report.lettering import escape_label
 from dmtl.results.report.summary import Outcome, RunReport, align_tasks, average_known
@@ -81,9 +89,8 @@ def plot_learning_curves(summaries: Sequence[RunReport]) -> Figure:
         style_axes(axes)
         for index, summary in enumerate(summaries):
             values = _mask_huge_values(getattr(summary.series, key))
-            axes.plot(
-                summary.series.rounds, values, label=escape_label(summary.name), **_get_line_style(summaries, index)
-            )
+            style = _get_line_style(summaries, index) | mark_sparse_points(values)
+            axes.plot(summary.series.rounds, values, label=escape_label(summary.name), **style)
         levels = {round(level, 9) for report in summaries if (level := _average_recorded_baseline(summaries, report))}
         for level in sorted(levels) if key == "error" else ():
             axes.axhline(level, **ALONE_LINE)
@@ -226,7 +233,7 @@ def plot_stream_errors(summaries: Sequence[RunReport]) -> Figure | None:
         for index, name, online in stream_runs:
             spread = getattr(online, key)
             means, lows, highs = (_mask_huge_values(values) for values in (spread.mean, spread.low, spread.high))
-            style = _get_line_style(summaries, index)
+            style = _get_line_style(summaries, index) | mark_sparse_points(means)
             axes.plot(spread.rounds, means, label=escape_label(name), **style)
             axes.fill_between(spread.rounds, lows, highs, color=style["color"], alpha=0.15, linewidth=0)
         choose_scale(axes)

@@ -32,6 +32,7 @@ from dmtl.results.report._canvas import (
     draw_rings,
     fix_layout,
     make_panels,
+    mark_sparse_points,
     render_figure,
     style_axes,
 )
@@ -345,7 +346,7 @@ def _draw_line(axes: Axes, points: Mapping[str, Any], x_quantity: str, label: st
     if not np.nan_to_num(x).any():
         axes.axhline(mean[-1], **plot_options)
         return
-    axes.plot(x, mean, **plot_options)
+    axes.plot(x, mean, **plot_options, **mark_sparse_points(mean))
     last_finite_index = np.flatnonzero(np.isfinite(mean))[-1:]
     axes.plot(x[last_finite_index], mean[last_finite_index], ".", color=colour, markersize=4)
     axes.fill_between(x, low, high, color=colour, alpha=0.15, linewidth=0)
