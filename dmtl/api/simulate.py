@@ -219,8 +219,8 @@ def simulate(
     algorithm: Method | str | None = None,
     *,
     screen: Screen | Callable[..., Any] | str = _AVERAGE,
-    byzantine: Mapping[Any, Attack | str] | Iterable[Any] | float | str | None = None,
-    attack: Attack | str | None = None,
+    byzantine: Mapping[Any, Attack | Callable[..., Any] | str] | Iterable[Any] | float | str | None = None,
+    attack: Attack | Callable[..., Any] | str | None = None,
     rounds: int = 0,
     stop: str = "",
     every: int = 0,
@@ -265,9 +265,10 @@ def simulate(
         The Byzantine ranks: a mapping from ranks to their attacks, a list of ranks, or a number or share of ranks to
         draw at random, such as ``2``, ``0.2`` or ``"20%"``. ``"20%@hubs"`` takes those with the most neighbours, and
         ``"20%@cut"`` those that cut the graph worst.
-    attack : Attack or str, optional
+    attack : Attack, callable or str, optional
         The attack of the Byzantine ranks, if `byzantine` is not a mapping. The default is ``"sign-flip"``, or
-        ``"forge"`` against methods that sign their messages.
+        ``"forge"`` against methods that sign their messages. A function gets the honest neighbours' vectors, one in
+        each row, and returns the vector to send. An argument ``victim`` receives each target's vector in turn.
     rounds : int, default=0
         The number of communication rounds. With 0, the run continues until convergence. Where ranks cannot detect that
         together, as with lossy links or Byzantine ranks, it has at least 300 rounds and warns if these were too few.

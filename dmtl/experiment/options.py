@@ -203,8 +203,9 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option(
             "--attack",
             metavar="ATTACK",
-            help="What the ranks of --byzantine do: sign-flip, alie, ipm, gaussian, label-flip, or another from 'dmtl "
-            "list attacks'. Default: sign-flip, or forge against methods that sign their messages, such as auto.",
+            help="What the ranks of --byzantine do: sign-flip, alie, ipm, gaussian, label-flip, another from 'dmtl "
+            "list attacks', or FILE.py:FUNCTION. Default: sign-flip, or forge against methods that sign their "
+            "messages, such as auto.",
         ),
         click.option("--poison", metavar="POISON", help="How their data are falsified; see 'dmtl list poisons'."),
         click.option(

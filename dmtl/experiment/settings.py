@@ -381,11 +381,11 @@ def to_spec(kind: str, component: Any, setting_name: str) -> Spec:
         raise ConfigError(
             f"{setting_name} is the class {component.__name__}. Give an object of it: {component.__name__}()."
         )
-    if kind == "screen" and _is_function_of_rows(component):
-        from dmtl.experiment._function_screen import describe_function, make_screen_class
+    if kind in ("screen", "attack") and _is_function_of_rows(component):
+        from dmtl.experiment._function_component import describe_function, make_function_class
 
-        path, bound_values = describe_function(component)
-        return GivenClass({"name": path, **bound_values}, make_screen_class(component, path, bound_values))
+        path, bound_values = describe_function(kind, component)
+        return GivenClass({"name": path, **bound_values}, make_function_class(kind, component, path, bound_values))
     if dataclasses.is_dataclass(component) and not isinstance(component, BASES[kind]):
         if other_kind := next((other_kind for other_kind, bases in BASES.items() if isinstance(component, bases)), ""):
             raise ConfigError(
@@ -400,11 +400,11 @@ def to_spec(kind: str, component: Any, setting_name: str) -> Spec:
     )
 
 
-def _is_function_of_rows(screen: Any) -> bool:
-    """Return whether an object is callable, and neither a component nor a dataclass with a screen's five arguments."""
-    if not callable(screen) or isinstance(screen, Component):
+def _is_function_of_rows(value: Any) -> bool:
+    """Return whether an object is callable, and neither a component nor a dataclass with five arguments like one."""
+    if not callable(value) or isinstance(value, Component):
         return False
-    return not (dataclasses.is_dataclass(screen) and can_call_with(screen, 5))
+    return not (dataclasses.is_dataclass(value) and can_call_with(value, 5))
 
 
 def _check_depth(setting: str, value: Any) -> None:

@@ -323,7 +323,10 @@ def _make_label(option: str, value: Any) -> str:
     if any(hasattr(value, name) for name in ("columns", "nodes", "ndim")) and option in ("data", "topology"):
         raise ConfigError(f"over[{option!r}] has a frame or a graph without a name. Give {{'NAME': value, ...}}.")
     if option in ("attack", "poison"):
-        return format_spec(normalise_specs("byzantine", [{option: value}])[0][option])
+        spec = normalise_specs("byzantine", [{option: value}])[0][option]
+        if isinstance(spec, GivenClass):
+            return format_spec(spec | {"name": re.sub(r"\..*:", ":", spec["name"])}).removeprefix("__main__:")
+        return format_spec(spec)
     if option in (*SPEC_KEYS, "screen"):
         specs = normalise_specs(option, value)
         if option == "screen" and isinstance(specs[-1], GivenClass):  # A function is labelled without its submodules.

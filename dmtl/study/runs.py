@@ -82,6 +82,8 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
     settings = select_result_settings(config)
     if isinstance(config.screen[-1], GivenClass):  # Its runs are never reused, and its package may be huge.
         del settings["screen"]
+    if any(isinstance(group.attack, GivenClass) for group in config.byzantine):
+        del settings["byzantine"]
     return hashlib.sha256(text.encode() + hash_files(settings)).hexdigest()
 
 

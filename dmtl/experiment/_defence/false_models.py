@@ -58,6 +58,7 @@ def _call_attack(plan: Plan, rank: int, attack: Attack, models: dict[int, Vec], 
     """Return the change that an attack makes to a rank's model, or None if it cannot take plain ``models``."""
     from dmtl.algorithms.one_model.diffusion import Diffusion  # Honest runs need not load these.
     from dmtl.attacks.omniscient import Knowledge, bind_knowledge
+    from dmtl.experiment._function_attack import FunctionAttackError
     from dmtl.screens.median import Median
 
     view = plan.topology.view(rank, plan.config.seed, False, RankSet(sorted(plan.byzantine)))
@@ -69,6 +70,8 @@ def _call_attack(plan: Plan, rank: int, attack: Attack, models: dict[int, Vec], 
     with np.errstate(all="ignore"):
         try:
             outbox, _ = node.send(node.start(block[0, 0])._replace(inbox=inbox))
+        except FunctionAttackError:
+            raise
         except (AttributeError, IndexError, ValueError):  # A mere mistake recurs in round 0, which reports it.
             return None
         shifts = node._expand(outbox)[np.argsort(np.isin(view.targets, view.colluders), kind="stable"), 0] - block[0]
