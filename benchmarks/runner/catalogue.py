@@ -23,6 +23,7 @@ PAGES = {
         "screens-digits": "screens/ranking.py digits --figure docs/images/screens.png",
         "screens-network": "screens/ranking.py network",
         "screens-schools": "screens/ranking.py schools",
+        "audit": "screens/audit.py",
     },
     "guarantees": {
         "faults": "robustness/guarantees.py --draws 1000",
@@ -51,4 +52,5 @@ PAGES = {
     },
 }
 """For each page, the name and the command of each measurement."""
+RANKINGS = [name for name in PAGES["screens"] if name.startswith("screens-")]
 COMMANDS = {name: command for page in PAGES.values() for name, command in page.items()}

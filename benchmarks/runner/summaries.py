@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pandas as pd
 
-from benchmarks.runner.catalogue import FIVE_SETS, PAGES, REAL_TABLES
+from benchmarks.runner.catalogue import FIVE_SETS, RANKINGS, REAL_TABLES
 from benchmarks.runner.results import Table, read_result
 
 SIX = "six neighbours"
@@ -163,7 +163,7 @@ def tabulate_screens(root: Path) -> Table:
     """Return the errors of each screen in all settings, sorted by its mean place under the worst attack."""
     cells: dict[str, list[str]] = {}
     errors: dict[str, list[float]] = {}
-    for name in PAGES["screens"]:
+    for name in RANKINGS:
         for spec, honest, attacked, *_ in read_result(root, name).tables[0][1:]:
             screen, _, tuned = spec.partition(":")
             cells.setdefault(screen, []).append(f"{honest}; {attacked}" + (f" ({tuned})" if tuned else ""))
@@ -179,7 +179,7 @@ SUMMARIES: dict[str, tuple[Iterable[str], Callable[[Path], Table]]] = {
     "by-attack": ([FIVE_SETS], tabulate_attacks),
     "by-site": ([FIVE_SETS], tabulate_sites),
     "by-method": (REAL_TABLES, tabulate_methods),
-    "ranking": (PAGES["screens"], tabulate_screens),
+    "ranking": (RANKINGS, tabulate_screens),
     "by-table": (REAL_TABLES, tabulate_tables),
 }
 """For each summary, the measurements that it reads and the function that makes it."""

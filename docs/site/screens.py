@@ -44,11 +44,14 @@ their coupling if messages do not fit their rows.
 
 Begin with `--screen auto`, which [chooses a defence](experiments.md#byzantine-ranks) and leads
 [the ranking](../benchmarks/screens.md). Compare a new rule with `nnm+median`, `geometric-median` and `ios`, which
-do well in all three settings. The plain median is a weak baseline where classes are skewed. `step-clipping` suits
+do well in all three settings. The ranking omits `rewind`, which can defeat the last two on neural networks.
+The plain median is a weak baseline where classes are skewed. `step-clipping` suits
 methods that average models, such as `diffusion`, but keeps little of the gain of `laplacian`.
 
 One attack says little about a defence, so `attack=standard` [runs a suite](experiments.md#the-worst-attack):
 {suite}.
+In [an audit](../benchmarks/screens.md#what-the-suite-finds), `teach:lesson=ascent` did more harm to the trimmed
+mean and the geometric median with full gradients.
 `hug` also shows what an attacker can do who knows its victims' rows.
 
 `dmtl show NAME` has the settings, the exact rule and all sources. The tables name the first source, which for some rows
