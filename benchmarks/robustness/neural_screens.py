@@ -37,7 +37,7 @@ CASES = {
     "cnn": CNN,
     "cnn-shards": CNN | {"partition": "shards"},
 }
-AIMS = ("ascent", "zero", "apart")
+AIMS = ("ascent", "apart")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +47,8 @@ class InsideGate(Omniscient):
     The attackers count as the farthest neighbours, which raises the median distance. They know the target's rows.
     """
 
-    aim: Literal["ascent", "zero", "apart"] = "ascent"
-    """The direction: up the target's loss, towards the zero model, or away from its honest neighbours."""
+    aim: Literal["ascent", "apart"] = "ascent"
+    """The direction: up the target's loss, or away from its honest neighbours."""
     reach: float = 2.5
     """The length in median distances. The gate allows 3, but on a sparse graph the attacker can only estimate them."""
 
@@ -64,10 +64,7 @@ class InsideGate(Omniscient):
             differences = neighbourhood.honest_vectors[1:] - model
             distances = np.sort(np.linalg.norm(differences, axis=1))
             median = distances[min((len(neighbourhood.byzantine) - 1) // 2, len(distances) - 1)]
-            if self.aim == "ascent":
-                direction = known.task(target).grad(model)
-            else:
-                direction = -model if self.aim == "zero" else -differences.sum(axis=0)
+            direction = known.task(target).grad(model) if self.aim == "ascent" else -differences.sum(axis=0)
             malicious[index, 0] = model + self.reach * median * normalise_vector(direction)
         return malicious
 
@@ -99,7 +96,9 @@ def main() -> None:
     flags = parser(__doc__, data=True)
     flags.add_argument("--cases", nargs="+", choices=CASES, default=["six", "ring", "shards", "common"])
     flags.add_argument("--screens", nargs="+", default=["median", "auto"])
-    flags.add_argument("--attacks", nargs="+", default=["none", "sign-flip", "drift", *AIMS])
+    flags.add_argument(
+        "--attacks", nargs="+", default=["none", "sign-flip", "drift", "rewind:aim=zero,reach=2.5", *AIMS]
+    )
     flags.add_argument("--attackers", nargs="+", type=int, default=[2, 7])
     flags.add_argument("--rounds", type=int, default=100)
     flags.add_argument("--seeds", nargs="+", type=int, default=[2, 3])
