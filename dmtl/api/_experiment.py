@@ -13,7 +13,7 @@ from dataclasses import fields
 from numbers import Integral
 from typing import Any
 
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.data._frame import Frame
 from dmtl.data.pool import Data
 from dmtl.experiment._planner.inferences import log_inferences
@@ -98,6 +98,8 @@ def attach_frame(settings: dict[str, Any], data: Any) -> dict[str, Any]:
     """Return the settings with the frame ``data`` as their source, if they have the file that stands for it."""
     if hasattr(data, "columns") and to_spec("data", settings["data"], "data").get("path") == "the frame":
         table_settings = {key: value for key, value in settings["data"].items() if key != "name"}
+        if unknown_keys := table_settings.keys() - (allowed_keys := {field.name for field in fields(Frame)}):
+            raise make_unknown_name_error("setting of a frame:", min(unknown_keys), allowed_keys)
         settings["data"] = Given({"name": "frame", **table_settings}, Frame(**table_settings).attach_frame(data))
     return settings
 

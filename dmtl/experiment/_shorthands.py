@@ -7,7 +7,7 @@ under another name such as ``--lr``, the last value counts, but ``--drop`` and `
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from dmtl._inputs.advice import join_names
@@ -77,19 +77,17 @@ def split_columns(values: Iterable[str]) -> list[str]:
     return [re.sub(r"^\[(.*,.*)\]$", r"\1", name) for name in names]
 
 
-def expand_shorthands(settings: Mapping[str, Any], shorthands: Mapping[str, Any]) -> dict[str, Any]:
-    """Return settings with the ``shorthands`` written into their components. One that is overridden is None."""
-    from dmtl.experiment.settings import DEFAULTS, to_spec
-
-    new_settings = dict(settings)
+def expand_shorthands(shorthands: Mapping[str, Any], read_spec: Callable[[str], dict[str, Any]]) -> dict[str, Any]:
+    """Return the components that ``shorthands`` change, which ``read_spec`` supplies. An overridden one is None."""
+    new_settings: dict[str, Any] = {}
     for key, change in (("step_size", None), ("local_steps", _set_local_steps), ("lr_decay", _decay_step_size)):
         if (value := shorthands.get(key)) is not None:
-            method = to_spec("algorithm", new_settings.get("algorithm", DEFAULTS["algorithm"]), "algorithm")
+            method = new_settings.get("algorithm") or read_spec("algorithm")
             new_settings["algorithm"] = change(method, value) if change else method | {key: value}
     columns = {key: shorthands[key] for key in _COLUMN_OPTIONS if key in shorthands}
     if not columns:
         return new_settings
-    data = to_spec("data", settings.get("data", DEFAULTS["data"]), "data")
+    data = read_spec("data")
     if data["name"] == "file":
         return new_settings | {"data": _set_table_columns(data, columns)}
     option = format_option(next(iter(columns)))

@@ -227,13 +227,18 @@ def resolve_entries(entries: Sequence[Entry]) -> Resolution:
     # A file that dmtl has written names every setting, so the result no longer shows which of them were changed.
     changes = {entry.key: entry.value for entry in entries if entry.priority > CONFIG}
     settings = mark_stated(settings, changes) if is_dump(settings) and not is_dump(changes) else settings
-    return expand_shorthands(settings, shorthands), overrides
+    return settings | expand_shorthands(shorthands, lambda key: read_spec(settings, key)), overrides
+
+
+def read_spec(settings: Mapping[str, Any], key: str) -> Spec:
+    """Return the spec of a component among the settings, or of its default."""
+    return to_spec(key.replace("_", "-"), settings.get(key, DEFAULTS.get(key, {})), key)
 
 
 def _read_task_as_loss(entries: Sequence[Entry]) -> Sequence[Entry]:
     """Return the entries with ``task_column`` as the loss if there is no table, since --task has both meanings."""
     values = {entry.key: entry.value for entry in sorted(entries, key=lambda entry: entry.priority)}
-    if "task_column" not in values or to_spec("data", values.get("data", DEFAULTS["data"]), "data")["name"] == "file":
+    if "task_column" not in values or read_spec(values, "data")["name"] == "file":
         return entries
     has_loss = any(entry.key == "task" and entry.priority in (FLAG, VARIED) for entry in entries)
     return [entry._replace(key="task") if entry.key == "task_column" and not has_loss else entry for entry in entries]
@@ -510,7 +515,7 @@ def _assign_nested(settings: dict[str, Any], path: list[str], value: Any) -> Non
         return
     table = settings.get(key, {})
     if key in SPEC_KEYS:
-        table = to_spec(key.replace("_", "-"), settings.get(key, DEFAULTS.get(key, {})), key)
+        table = read_spec(settings, key)
     elif not isinstance(table, dict):
         raise ConfigError(f"--set {'.'.join(path)}: {key!r} is a single value. Write --set {key}=VALUE.")
     settings[key] = dict(table)

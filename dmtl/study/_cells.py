@@ -11,17 +11,7 @@ from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.experiment._shorthands import SHORTHANDS
 from dmtl.experiment.config import Config
 from dmtl.experiment.registry import list_component_names, look_up_alias
-from dmtl.experiment.settings import (
-    CONFIG,
-    DEFAULTS,
-    STUDY_FILE,
-    VARIED,
-    Entry,
-    Resolution,
-    describe_override,
-    list_entries,
-    to_spec,
-)
+from dmtl.experiment.settings import CONFIG, VARIED, Entry, Resolution, describe_override, list_entries, read_spec
 from dmtl.study._stated import format_setting
 from dmtl.study.grid import Study
 
@@ -72,7 +62,7 @@ def read_cell(
             )
         if notes is not None:
             notes.append(describe_override(entry, later, settings))
-    method = to_spec("algorithm", settings.get("algorithm", DEFAULTS["algorithm"]), "algorithm")["name"]
+    method = read_spec(settings, "algorithm")["name"]
     if "screen" in varied_keys and (alias := look_up_alias("algorithm", method)) and alias.screen:
         raise ConfigError(f"the algorithm {method!r} includes its screen. Compare screens with {alias.component!r}.")
     return {key: value for key, value in settings.items() if key not in (*omitted, "config")}
@@ -86,7 +76,9 @@ def _list_cell_entries(study: Study, labels: Mapping[str, Any]) -> list[Entry]:
     entries = []
     for entry in (*config_entries, *study.fixed, *varied_entries):
         word = entry.value if isinstance(entry.value, str) and not entry.is_assignment else ""
-        is_shared = entry.priority <= STUDY_FILE and not (entry.priority == CONFIG and "config" in labels)
+        is_shared = not (
+            entry.is_assignment or entry.key in labels or (entry.priority == CONFIG and "config" in labels)
+        )
         if (is_shared and entry.key in ("over", "seeds")) or (entry.key == "attack" and word == "standard"):
             continue
         key = entry.path[0] if entry.is_assignment else entry.key

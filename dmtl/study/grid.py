@@ -66,7 +66,7 @@ def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[
 
 def _read_lists(entries: Sequence[Entry]) -> dict[str, list[str]]:
     """Return the values in the tables ``over`` among the entries, as they are written on the command line."""
-    lists = {}
+    lists: dict[str, list[Any]] = {}
     for _, origin, _, table, _ in (entry for entry in entries if entry.key == "over"):
         if not isinstance(table, dict) or not all(isinstance(values, list) and values for values in table.values()):
             raise ConfigError(f"{origin} is no table 'over' of lists. Write [over] and algorithm = ['local', 'mocha'].")

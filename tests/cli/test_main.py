@@ -31,7 +31,7 @@ def test_errors_of_the_user_have_an_exit_code_and_no_traceback(arguments, code, 
 
 
 def test_other_errors_end_with_1_and_a_traceback(monkeypatch):
-    monkeypatch.setattr("dmtl.cli._commands.runs.make_settings_reader", lambda flags: {}["missing"])
+    monkeypatch.setattr("dmtl.cli._commands.runs.make_settings_reader", lambda *_: {}["missing"])
     done = dmtl("run")
     assert done.code == 1
     assert "Traceback" in done.stderr
