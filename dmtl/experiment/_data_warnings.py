@@ -14,7 +14,7 @@ from dmtl.data.pool import Pool
 from dmtl.data.scale import Scale, Statistics, bound_rounding_error, compute_deviation_ratios, split_feature_blocks
 from dmtl.data.sparse import is_sparse
 
-__all__ = ["get_column_name", "warn_of_missing_values", "warn_of_scales"]
+__all__ = ["get_column_name", "warn_of_large_inputs", "warn_of_missing_values", "warn_of_scales"]
 
 _MAX_WARNED_COLUMNS = 5
 """The maximum number of columns that get a warning of one kind."""
@@ -23,6 +23,8 @@ _MIN_SPREAD_RATIO = 1e-4
 """A task's column is on another scale if its spread, in common standard deviations, lies outside these two limits."""
 _MIN_SPREAD_JUMP = 5.0
 """Different units cause a jump by this factor in the sorted spreads of the tasks, whereas skewness causes none."""
+_MAX_INPUT_DEVIATION = 10.0
+"""The deviation of a task's standardised column beyond which a neural network learns better on the task's own scale."""
 
 
 def get_column_name(pool: Pool, feature: int) -> str:
@@ -65,6 +67,22 @@ def warn_of_scales(pool: Pool, task_names: Sequence[str], statistics: Sequence[S
         f"the column {column!r} is on another scale in {names} than in the other tasks. Check its units."
         for column, names in _list_tasks_by_column(pool, task_names, is_off_scale).items()
     ]
+
+
+def warn_of_large_inputs(
+    pool: Pool, task_names: Sequence[str], statistics: Sequence[Statistics], scale: Scale
+) -> list[str]:
+    """Return a warning about the first column that the common scale leaves too large for some tasks' neural networks.
+
+    The scale is not widened for these tasks, because a false minority could then inflate it.
+    """
+    deviations = (np.sqrt(np.abs(moments.variance)) for moments in statistics)
+    is_large = np.array([deviation > _MAX_INPUT_DEVIATION * scale.deviation for deviation in deviations])
+    return [
+        f"the column {column!r} spreads over {_MAX_INPUT_DEVIATION:g} times as much in {names} as in a typical task, "
+        "which can ruin a neural network on the common scale." + advise("standardise", "own", " Try {}.")
+        for column, names in _list_tasks_by_column(pool, task_names, is_large).items()
+    ][:1]
 
 
 def _find_outlying_scales(pool: Pool, statistics: Sequence[Statistics], scale: Scale, block: slice) -> Mask:

@@ -32,7 +32,7 @@ from dmtl.data.split import (
     replace_training_rows,
 )
 from dmtl.experiment._caches import cache_on_instance
-from dmtl.experiment._data_warnings import warn_of_missing_values, warn_of_scales
+from dmtl.experiment._data_warnings import warn_of_large_inputs, warn_of_missing_values, warn_of_scales
 from dmtl.experiment._planner.scales import is_scale_part_of_model
 from dmtl.experiment._preprocessing.baseline import BaselineRows
 from dmtl.experiment._preprocessing.hashing import HashedRows
@@ -59,6 +59,8 @@ class Datasets(ScaledRows, HashedRows):
                 warnings.append(f"new tasks begin at the mean of the earlier models: {quote_names(new_tasks)}.")
         elif scale := self._agree_on_scale():
             warnings += warn_of_scales(self.pool, names, self._gather_feature_statistics(), scale)
+            if (self.config.task or {}).get("name") in ("mlp", "torch") and not self._has_pixels:
+                warnings += warn_of_large_inputs(self.pool, names, self._gather_feature_statistics(), scale)
         return warnings
 
     def agree_on_preprocessing(self) -> None:

@@ -45,6 +45,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_RENEWED_SCALES",
     "FIRST_FORMAT_WITH_REUSED_FORGERIES",
     "FIRST_FORMAT_WITH_REVISED_SCALES",
+    "FIRST_FORMAT_WITH_ROTATED_PIXELS",
     "FIRST_FORMAT_WITH_SAMPLES",
     "FIRST_FORMAT_WITH_SCALED_GROUPS",
     "FIRST_FORMAT_WITH_SEALED_LIES",
@@ -184,6 +185,8 @@ FIRST_FORMAT_WITH_WHOLE_LIES = 16
 """Before this format, a summary that sealed an attack's model kept a part of the attacker's true model."""
 FIRST_FORMAT_WITH_SCALED_GROUPS = 16
 """Before this format, the last step of gossip with strength=auto ignored the scales that its rounds had learnt."""
+FIRST_FORMAT_WITH_ROTATED_PIXELS = 17
+"""Before this format, each pixel of a rotated table had its own deviation, on which the stored models depend."""
 LAST_FORMAT_WITH_GATE = 15
 """Up to this format, ``--screen auto`` never chose 'step-clipping'."""
 

@@ -166,3 +166,29 @@ def test_the_unit_of_a_column_with_gaps_is_that_of_its_known_values(tmp_path):
             parse_config({"data": f"{tmp_path / 't.csv'},missing=mean", "test": 0, "standardise": standardise})
         )
         assert planned.scaling(0)[0].deviation == pytest.approx(3)
+
+
+@pytest.mark.parametrize("standardise", ["common", "own"])
+def test_rotated_pixels_share_one_deviation_and_stored_runs_keep_theirs(standardise):
+    def count_deviations(**settings):
+        config = parse_config({"data": "digits", "ranks": 4, "standardise": standardise} | settings)
+        return len(set(plan(config).scaling(1)[0].deviation))
+
+    assert count_deviations(shift="rotation") == 1
+    assert count_deviations(shift="rotation", format=16) > 32
+    assert count_deviations(shift="noise") > 32
+
+
+@pytest.mark.parametrize(
+    ("factor", "settings", "warns"),
+    [(15, {}, True), (6, {}, False), (15, {"task": "least-squares"}, False), (15, {"standardise": "own"}, False)],
+)
+def test_a_minority_with_wide_columns_leaves_the_scale_but_warns_a_neural_network(tmp_path, factor, settings, warns):
+    rng = np.random.default_rng(0)
+    task = np.arange(500) % 5
+    x = rng.normal(size=(500, 3)) * np.where(task[:, None] > 2, [1, factor, factor], 1)
+    np.savez(tmp_path / "t.npz", x=x, y=rng.normal(size=500), task=task)
+    planned = plan(parse_config({"data": str(tmp_path / "t.npz"), "algorithm": "diffusion", "task": "mlp"} | settings))
+    assert planned.scaling(0)[0].deviation.max() < 1.3
+    assert len(planned.data_warnings()) == warns
+    assert all("'3', '4'" in text and "--standardise own" in text for text in planned.data_warnings())

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from dmtl.cli.main import cli
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
-from dmtl.data.scale import standardise
+from dmtl.data.scale import compute_pixel_scale, compute_statistics, standardise
 from dmtl.data.shift import Noise, Rotation
 from dmtl.data.split import draw_dataset
 from dmtl.experiment.config import parse_config
@@ -109,7 +109,8 @@ def test_features_are_shifted_before_standardisation_and_poison() -> None:
     run = job(shift="rotation", byzantine=[{"ranks": [1], "poison": "label-flip"}])
     for rank in range(4):
         raw = draw_dataset(run.pool, run.rows[rank], 0.3, 0.0, 0, rank)
-        expected = standardise(Rotation().shifted(raw, rank, 4, 0))
+        rotated = Rotation().shifted(raw, rank, 4, 0)
+        expected = standardise(rotated, compute_pixel_scale([compute_statistics(rotated.x)]))
         data = run.dataset(rank)
         assert np.array_equal(data.x, expected.x)
         assert np.array_equal(data.test_x, expected.test_x)

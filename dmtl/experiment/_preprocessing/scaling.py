@@ -32,7 +32,9 @@ from dmtl.experiment._caches import cache_on_instance
 from dmtl.experiment._earlier_run import EarlierRun
 from dmtl.experiment._preprocessing.disclosure import Gather
 from dmtl.experiment._preprocessing.imputation import ImputedRows, has_gaps
+from dmtl.experiment.config import get_true_format
 from dmtl.experiment.saved_models import Model
+from dmtl.formats.table import FIRST_FORMAT_WITH_ROTATED_PIXELS
 
 __all__ = ["ScaledRows"]
 
@@ -47,6 +49,14 @@ class ScaledRows(ImputedRows):
         Here they always can.
         """
         return True
+
+    @property
+    def _has_pixels(self) -> bool:
+        """Whether the rows are images, because their source says so or because the run rotates them."""
+        is_rotated = (self.config.shift or {}).get("name") == "rotation"
+        return bool(self.pool.image_shape) or (
+            is_rotated and get_true_format(self.config) >= FIRST_FORMAT_WITH_ROTATED_PIXELS
+        )
 
     def _prepare_clean_data(self, rank: int) -> Dataset:
         """Return a rank's standardised data, before poisoning and the feature map."""
@@ -65,7 +75,7 @@ class ScaledRows(ImputedRows):
         """Return the scale of a rank's own training features ``x``. The pixels of images share one deviation."""
         observed_statistics = self._measure_without_gaps(rank) if self._has_gaps_to_ignore(rank) else None
         is_strict = self.config.strict_scales
-        return (compute_pixel_scale([compute_statistics(x)]) if self.pool.image_shape else None) or compute_local_scale(
+        return (compute_pixel_scale([compute_statistics(x)]) if self._has_pixels else None) or compute_local_scale(
             x, is_strict, observed_statistics
         )
 
@@ -106,7 +116,7 @@ class ScaledRows(ImputedRows):
         """Return the scale of the features on which all ranks agree, or None if each rank has its own."""
         if self.config.standardise != "common":
             return None
-        if self.pool.image_shape:
+        if self._has_pixels:
             return compute_pixel_scale(self._gather_feature_statistics())
         is_robust = self.config.preprocessing == "robust"
         scale = compute_common_scale(self._gather_feature_statistics(), is_robust, self.config.strict_scales)
