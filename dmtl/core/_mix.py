@@ -91,5 +91,9 @@ class Mix(ABC):
             The mixing weights, this rank's own first.
         """
 
+    def _find_used(self, is_valid: Mask) -> Mask:
+        """Return a mask (k_in,) of the valid messages whose first vector the screen has not dropped in this step."""
+        return is_valid
+
     def _set_view(self, view: View) -> None:  # noqa: B027
         """Replace the screen's view by that of a method that has paused, and so counts fewer rounds than its node."""

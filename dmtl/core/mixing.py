@@ -48,6 +48,7 @@ class Rule:
         "ones",
         "renormalises",
         "screen",
+        "selects_neighbours",
         "task",
         "vacancies",
         "vectors",
@@ -74,6 +75,7 @@ class Rule:
         self.dtype = dtype
         # These are cached, because ``mix`` reads them in every round and the originals may be properties.
         self.linear = screen.linear
+        self.selects_neighbours = screen._selects_neighbours
         self.divides_rows = algorithm.divides_rows
         self.renormalises = algorithm.renormalises
         self.vacancies = None if self.linear else Vacancies(screen, follows_draws)
@@ -186,6 +188,10 @@ class Mixer(Mix):
         self.inbox = make_inbox(np.concatenate((local_message, messages)), np.where(there, 0, -1))
         self.view = self.view._replace(weights=weights)
 
+    def _find_used(self, is_valid: Mask) -> Mask:
+        # A screen that reports no trust gives NaN, which drops nobody.
+        return is_valid & (self.trusted != 0) if self.rule.selects_neighbours else is_valid
+
     def _set_view(self, view: View) -> None:
         self.view = view
 
@@ -285,3 +291,6 @@ class Damped(Mix):
         """Average other messages with the exact local vector, without damping."""
         self._current = False
         self.mixer.use(messages, there, weights)
+
+    def _find_used(self, is_valid: Mask) -> Mask:
+        return self.mixer._find_used(is_valid)

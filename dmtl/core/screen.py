@@ -153,6 +153,11 @@ class Screen(_Rule):
         """Whether the screen distinguishes neighbours by their ranks, so that no pre-screen may merge them."""
         return self.needs_byzantine
 
+    @default
+    def _selects_neighbours(self) -> bool:
+        """Whether the result may ignore whole messages. A median counts even those of which it returns no value."""
+        return not self.by_coordinate
+
     def _range_capacity(self, neighbours: int) -> int:
         """Return the most Byzantine neighbours with which each coordinate of the result lies between honest values."""
         return self.capacity(neighbours) if self._keeps_range else 0

@@ -42,6 +42,7 @@ class AnchoredMedian(Screen):
     """weight of the anchor, from 0 to 1"""
 
     _starts_alone = True
+    _selects_neighbours = False
 
     def __post_init__(self) -> None:
         if not 0 <= self.tie <= 1:

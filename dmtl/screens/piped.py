@@ -67,6 +67,10 @@ class Piped(Screen):
     def _follows_steps(self) -> bool:  # type: ignore[override]
         return self.screen._follows_steps
 
+    @property
+    def _selects_neighbours(self) -> bool:
+        return self.screen._selects_neighbours
+
     def least_neighbours(self) -> int:
         """Return the smallest number of neighbours that leaves every stage enough rows."""
         min_rows = self.screen.least_neighbours()

@@ -121,19 +121,25 @@ class AdaptiveGossip(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Screen the proposals, and update the rank with the resulting centre."""
         apply_edge_weights(mix, inbox, view)
-        return call_by_branch(self.update, state, mix(0), inbox.messages, inbox.valid, task)
+        centre = mix(0)
+        is_used = mix._find_used(inbox.valid)
+        return call_by_branch(self.update, state, centre, inbox.messages, inbox.valid, task, is_used)
 
     @np.errstate(all="ignore")  # A false centre may overflow, and then has no evidence.
-    def update(self, state: State, centre: Vec, messages: Block, is_valid: Mask, task: Task) -> State:
+    def update(
+        self, state: State, centre: Vec, messages: Block, is_valid: Mask, task: Task, is_used: Mask | None = None
+    ) -> State:
         """Return the state after conditioning the rank's posterior on the screened ``centre`` (d,).
 
         The state is unchanged without a valid message, until the screen first uses a neighbour, and if the centre has
         no finite evidence. Later a median may return the rank's own proposal, which then holds earlier messages.
+        ``is_used`` marks the messages that the screen has not dropped, which by default are all valid ones.
         """
         is_own_proposal = np.linalg.norm(centre - state.proposal) <= _ROUNDING * np.linalg.norm(state.proposal)
         if not is_valid.any() or (not state.updates and is_own_proposal):
             return state
-        echo = _estimate_own_share(centre, state.proposal, messages[:, 0], is_valid) * state.echo
+        is_source = is_valid if is_used is None else is_used | (is_valid & ~is_used.any())
+        echo = _estimate_own_share(centre, state.proposal, messages[:, 0], is_source) * state.echo
         if state.is_settled and state.updates % _SETTLED_PERIOD:
             return _propose(state, centre, echo, task)
 
@@ -246,14 +252,14 @@ def _list_candidate_scales(state: State, centre: Vec, proposals: Mat) -> Mat:
     return np.array(candidates)
 
 
-def _estimate_own_share(centre: Vec, proposal: Vec, other_proposals: Mat, is_valid: Mask) -> float:
+def _estimate_own_share(centre: Vec, proposal: Vec, other_proposals: Mat, is_source: Mask) -> float:
     """Return the weight, from 0 to 1, that the screen seems to have given to the rank's own proposal.
 
     A screen that mostly returns the rank's own proposal would otherwise let the rank fit its own rows again in every
-    round.
+    round. Only the centre's sources count: seen from dropped neighbours, the rank's whole cluster looks like the rank.
     """
     sample = slice(None, None, ceil(len(centre) / _SAMPLED_PARAMETERS))
-    neighbour_median = apply_by_length(compute_median, select_entries(other_proposals[:, sample], is_valid))
+    neighbour_median = apply_by_length(compute_median, select_entries(other_proposals[:, sample], is_source))
     difference = proposal[sample] - neighbour_median
     share = number((centre[sample] - neighbour_median) @ difference / (difference @ difference))
     return either(share > 0, either(share < 1, share, 1.0), 0.0)

@@ -280,6 +280,11 @@ CORRECTIONS = (
         "The last step could lose the gain of the rounds if the tasks differed in few slopes.",
     ),
     Correction(
+        17,
+        lambda plan: has_auto_strength(plan.method) and plan.screen._selects_neighbours,
+        "Behind a screen that drops neighbours, gossip took a rank's cluster for an echo of its own rows.",
+    ),
+    Correction(
         FIRST_FORMAT_WITH_AWAITED_NEWS,
         lambda plan: (
             plan.config.asynchronous and (_has_method(plan, "empirical-bayes") or has_auto_strength(plan.method))
