@@ -166,6 +166,7 @@ class NodeFactory:
             reads_models=self._payload is not Payload.OTHER,
             group_step=choose_group_step(get_true_format(self.config)),
             keeps_model=has_auto_strength(self.method),
+            selects_neighbours=self.screen._selects_neighbours,
         )
 
     @cached_property

@@ -90,6 +90,8 @@ class Personalised(Wrapped[State]):
     """The last step that is taken if ``starts_alone`` is true."""
     keeps_model: bool = False
     """Whether the method has weighed its model against learning alone, so that the last step need only limit it."""
+    selects_neighbours: bool = False
+    """Whether the screen may drop neighbours, so that the method's model can be that of a cluster."""
 
     def __repr__(self) -> str:
         return repr(self.inner)
@@ -177,7 +179,9 @@ class Personalised(Wrapped[State]):
         if self.keeps_model:
             iterate = state.x.astype(np.float64)
             all_rows = task._include_held_out_rows()
-            model = limit_model(all_rows, local, iterate, first_models, last_models, self.ranks, scales)
+            model = limit_model(
+                all_rows, local, iterate, first_models, last_models, self.ranks, scales, self.selects_neighbours
+            )
             return model.astype(state.x.dtype)
         if state.sends_models and first_models is not None:
             return self.group_step(task._include_held_out_rows(), local, first_models, last_models, self.ranks).astype(
