@@ -15,6 +15,7 @@ import numpy as np
 
 import dmtl
 from tests.support import honest_loops
+from tests.support.clustered import CLUSTERED_JOBS
 
 TABLE = Path(__file__).parents[1] / "accuracy.json"
 SEEDS = (11, 12, 13)
@@ -127,6 +128,7 @@ def list_experiments():
             yield f"{name} {target} {shape}", partial(measure_sites, shape, target, **method)
         yield f"{name} schools", partial(measure_job, **SCHOOLS, **method)
         yield f"{name} under-forge", partial(measure_sites, "equal-sites", "numbers", attack="forge:aim=pull", **method)
+    yield from ((name, partial(measure_job, **job)) for name, job in CLUSTERED_JOBS.items())
     for name, method in NEURAL_METHODS.items():
         yield f"{name} neural honest", partial(measure_job, **DIGITS, **method)
         yield f"{name} neural under-sign-flip", partial(measure_job, attack="sign-flip", **DIGITS, **method)
