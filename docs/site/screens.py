@@ -48,6 +48,8 @@ do well in all three settings. The ranking omits `rewind`, which can defeat the 
 The plain median is a weak baseline where classes are skewed. `step-clipping` suits
 methods that average models, such as `diffusion`, but keeps little of the gain of `laplacian`.
 
+If the tasks form clusters, use `--algorithm auto`. Gossip behind `--screen auto` mixes the clusters, and gains less.
+
 One attack says little about a defence, so `attack=standard` [runs a suite](experiments.md#the-worst-attack):
 {suite}.
 In [an audit](../benchmarks/screens.md#what-the-suite-finds), `teach:lesson=ascent` did more harm to the trimmed
