@@ -70,7 +70,7 @@ def test_the_choice_does_not_follow_the_attackers_and_stored_settings_keep_their
 def test_no_guarantee_is_stated():
     attacked = plan(byzantine="1,2", attack="sign-flip")
     assert not attacked.guarantee
-    assert any("chose step-clipping, without a guarantee" in note for note in attacked.notes)
+    assert any("chose step-clipping:tolerance=1.4, without a guarantee" in note for note in attacked.notes)
     assert any("beyond the guarantee" in warning for warning in attacked.warnings)
 
 
@@ -98,6 +98,34 @@ def test_a_pre_screen_keeps_the_claim_of_step_clipping():
 
 def test_one_linear_model_on_a_changing_graph_validates_its_messages():
     assert name_screen(plan(data="digits", task="softmax", time_varying="matching")) == "gate-cap-anchor"
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"screen": "step-clipping"},
+        {"screen": "bucketing:2+auto"},
+        {"format": 16},
+        {"algorithm": "laplacian:step_size=0.05"},
+    ],
+    ids=str,
+)
+def test_only_a_new_choice_for_one_neural_network_has_a_tolerance(settings):
+    assert (plan().config.screen[-1]["tolerance"], plan(**settings).config.screen[-1]["tolerance"]) == (1.4, np.inf)
+
+
+@pytest.mark.parametrize("is_earlier", [True, False])
+def test_a_loop_of_format_16_resumes_without_a_tolerance(is_earlier):
+    def train():
+        with dmtl.join(screen="auto") as peer:
+            state = peer.state_dict()
+            if is_earlier:
+                del state["auto_screen_format"]
+            peer.load_state_dict(state)
+            peer.average(np.ones(2))
+            return peer._scheduler.connection.plan.screen.tolerance
+
+    assert dmtl.spawn(train, ranks=2)[0] == (np.inf if is_earlier else 1.4)
 
 
 def test_mgda_keeps_the_median():

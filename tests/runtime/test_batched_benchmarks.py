@@ -48,6 +48,7 @@ JOBS = {
     "network-lasso": {**attacked_by("nan"), "algorithm": "network-lasso", "screen": "median"},
     "gradient-tracking": {**MINI_BATCHES, "algorithm": "gradient-tracking"},
     "time-varying": {"time_varying": "matching", "algorithm": "diffusion"},
+    "steady pull": {**EVERYTHING, "screen": "step-clipping:tolerance=0.3", "topology": "torus"},
     "validation": {**EVERYTHING, "screen": "gate-cap-anchor:warm_up=1", "topology": "torus"},
     **{
         name: {**attacked_by("ipm"), "algorithm": "diffusion", "compressor": name}

@@ -453,7 +453,7 @@ def test_auto_is_this_screen_where_ranks_differ_in_task_and_else_step_clipping()
     assert "held_out = 0.3" in to_toml(several)
     assert plan(parse_config({**MULTI, "screen": "auto", "held_out": 0.2})).config.held_out == 0.2
     same = plan(parse_config({**MULTI, "screen": "auto", "partition": "iid"})).config
-    assert (same.screen, same.held_out) == ([{"name": "step-clipping", "min_scale": 1.0}], 0.0)
+    assert (same.screen, same.held_out) == ([{"name": "step-clipping", "min_scale": 1.0, "tolerance": np.inf}], 0.0)
     attacked = {**MULTI, "screen": "auto", "partition": "iid", "ranks": 9, "format": 8}
     for topology, among in (("complete", 3), ("exponential", 2)):  # Format 8 counted the attackers.
         planned = plan(

@@ -134,6 +134,8 @@ def list_experiments():
         yield f"{name} neural under-sign-flip", partial(measure_job, attack="sign-flip", **DIGITS, **method)
     yield "auto under-noise", partial(measure_sites, "equal-sites", "numbers", attack=NOISE, algorithm="auto")
     yield "empirical-bayes weak-rows", measure_weak_rows
+    mini_batches = DIGITS | NEURAL_METHODS["diffusion"] | {"loss": "mlp:hidden=16,batch=8", "test_set": "common"}
+    yield "diffusion neural under-rewind", partial(measure_job, attack="rewind", **mini_batches)
     yield "diffusion neural outnumbered-rank", measure_outnumbered_rank
     for name, measure_loop in honest_loops.LOOPS.items():
         yield f"loop {name} worst-rank", measure_loop
