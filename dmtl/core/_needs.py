@@ -62,6 +62,8 @@ class Content:
     METRIC = 2
     UNKNOWN = 3
     """A plain array of a user's loop."""
+    IN_PLACE = 4
+    """A plain array that the loop changes in place, as it usually does with a model."""
 
 
 class Payload(enum.Enum):

@@ -21,7 +21,7 @@ from dmtl.screens import _step_limits as limits
 from dmtl.screens._distances import compute_clip_shares, compute_distances_from
 from dmtl.screens._geometry import LAST, ZERO, Geometry, measure_geometry
 from dmtl.screens._judging import find_sender_indices
-from dmtl.screens._recomputed import average_around_median
+from dmtl.screens._recomputed import average_around_median, is_recomputed
 from dmtl.screens._status import make_status_codes
 from dmtl.screens._steady_pull import compute_pull_shares, record_changes, start_moments
 
@@ -29,8 +29,6 @@ __all__ = ["StepClipping"]
 
 MIN_COSINE = 0.1
 """The cosine with the rank's own step above which a distant message is only clipped, so that ranks can meet again."""
-RECOMPUTED_SHARE = 0.25
-"""The share of its norm by which an unknown vector must differ from the last result to be taken for a gradient."""
 
 
 class Memory(NamedTuple):
@@ -47,6 +45,7 @@ class Memory(NamedTuple):
     """It stays empty without a tolerance."""
     pull_moments: Block
     vector_content: int = Content.MODEL
+    first_result_norm: float = 0.0
     recomputed_rounds: int = 0
     """The number of consecutive rounds in which an unknown vector has not continued the last result."""
     is_drifting: bool = False
@@ -85,7 +84,8 @@ class StepClipping(Screen):
     keeps all these lengths passes. The rule costs one copy of the model.
 
     All this is for models. Tracked gradients, and a loop's gradients and metrics, are clipped around their
-    coordinate-wise median instead, which needs an honest majority. That moves a gradient by at most two scales.
+    coordinate-wise median instead, which needs an honest majority. That moves a gradient by at most two scales,
+    or min_scale.
     Trust: the share of a difference that is used. Weights are used.
 
     There is no paper on it.
@@ -176,9 +176,8 @@ class StepClipping(Screen):
             # The steps of a small site are stretched, or all other sites would seem to pull.
             stretch = np.maximum(radius / (limits.RADIUS_IN_STEPS * lengths.step), np.ones(1))
             moments = record_changes(moments, slots, geometry, np.concatenate((shares, stretch)))
-            shares = (
-                shares * compute_pull_shares(moments, self.tolerance, radius / len(memory.last_result) ** 0.5)[slots]
-            )
+            chance_change = radius / len(memory.last_result) ** 0.5
+            shares = shares * compute_pull_shares(moments, self.tolerance, chance_change)[slots]
         return memory._replace(history=history, is_far=is_far, pull_moments=moments), shares * is_used
 
     def _average_if_recomputed(self, rows: Mat, weights: Vec, memory: Memory) -> tuple[Memory, Mixed | None]:
@@ -189,17 +188,23 @@ class StepClipping(Screen):
         history = memory.history
         norm = _compute_norm(rows[0])
         step = number(compute_distances_from(rows[:1], memory.last_result)[0]) if history.rounds else 0.0
-        if memory.vector_content == Content.UNKNOWN and history.rounds:
-            if step <= RECOMPUTED_SHARE * norm:
+        last_norm = _compute_norm(memory.last_result)
+        memory = memory._replace(first_result_norm=last_norm) if history.rounds == 1 else memory
+        is_plain = memory.vector_content in (Content.UNKNOWN, Content.IN_PLACE)
+        # A loop that resumes after its first exchange cannot know this in its second, and must give the same bits.
+        is_in_place = memory.vector_content == Content.IN_PLACE and history.rounds > 1
+        is_metric = memory.vector_content == Content.METRIC or (is_plain and rows.shape[1] == 1 and not is_in_place)
+        if is_plain and history.rounds and not is_metric:
+            if not is_recomputed(step, last_norm, memory.first_result_norm, is_in_place):
                 return memory._replace(recomputed_rounds=0 if step else memory.recomputed_rounds), None
             memory = memory._replace(recomputed_rounds=memory.recomputed_rounds + 1)
         if not norm < inf:  # A median would hide that the rank has diverged.
             return memory, None
-        scale = each(limits.raise_scale, history.scale, norm, _compute_norm(memory.last_result))
+        scale = each(limits.raise_scale, history.scale, norm, last_norm)
         result, trust = average_around_median(rows, weights)
         move = number(compute_distances_from(rows[:1], result)[0])
         max_move = each(max, limits.RADIUS_IN_STEPS * scale, self.min_scale)
-        if memory.vector_content != Content.METRIC and not move <= max_move:
+        if not (is_metric or move <= max_move):
             return memory._replace(is_drifting=True), None
         history = each(limits.count_step, history, step, scale)[0]
         memory = memory._replace(last_result=result.copy(), history=history)

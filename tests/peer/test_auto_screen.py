@@ -126,3 +126,43 @@ def test_a_rank_without_an_honest_neighbour_survives_being_led_to_where_its_trai
         return model
 
     assert np.abs(spawn_and_record(train, topology="ring", byzantine=[1, 5], attack=attack)[0][0]).max() < 100
+
+
+def test_similar_gradients_that_shrink_get_the_plain_average():
+    def train():
+        with dmtl.join() as peer:
+            optimum = 1 + 0.1 * np.random.default_rng(peer.rank).normal(size=30)
+            model = np.zeros(30)
+            for _ in range(30):
+                model -= 0.05 * peer.average(model - optimum)
+        return model
+
+    np.testing.assert_allclose(spawn_and_record(train)[0], spawn_and_record(train, screen="average")[0])
+
+
+def train_in_place(length, rounds, states=None):
+    """Return a model after long steps, and the state of its peer."""
+    with dmtl.join() as peer:
+        model = states[peer.rank][0].copy() if states else np.zeros(length)
+        if states:
+            peer.load_state_dict(states[peer.rank][1])
+        for _ in range(rounds):
+            model += 0.7 * (1 + np.random.default_rng(peer.rank).normal(size=length) - model)
+            peer.average(model)
+        return model, peer.state_dict()
+
+
+def test_a_model_with_long_steps_in_place_is_not_taken_for_a_gradient():
+    assert not spawn_and_record(lambda: train_in_place(30, 15)[0], topology="ring")[1]
+
+
+def test_a_single_number_that_is_trained_in_place_withstands_a_majority():
+    attack = {"byzantine": [2, 3, 4, 5], "attack": "sleeper:t0=2,inner=(constant:value=1e6)"}
+    assert np.abs(spawn_and_record(lambda: train_in_place(1, 8)[0], **attack)[0][:2]).max() < 10
+
+
+@pytest.mark.parametrize("saved_round", [1, 2, 3])
+def test_a_loop_that_trains_in_place_resumes_with_equal_bits(saved_round):
+    states = dmtl.spawn(lambda: train_in_place(30, saved_round), ranks=6, topology="complete", screen="auto")
+    resumed_models, _ = spawn_and_record(lambda: train_in_place(30, 6 - saved_round, states)[0])
+    np.testing.assert_array_equal(resumed_models, spawn_and_record(lambda: train_in_place(30, 6)[0])[0])

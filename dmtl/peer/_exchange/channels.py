@@ -186,6 +186,8 @@ class TensorChannel:
             self.state = restore_state(start, self._saved_state)
             self._saved_state = {}
             self.view = self.view._replace(trust=self.state.view.trust)
+        if tensors.content == Content.IN_PLACE:  # That shows only at the second exchange.
+            self.state = self.state._replace(memory=(label_memory(self.state.memory[0], tensors.content),))
         return self.state
 
     def average(self, tensors: TensorView, access: ChunkAccess, edges: ActiveEdges | None) -> None:

@@ -14,7 +14,7 @@ __all__ = ["ScreenWarnings"]
 _MIN_RECOMPUTED_ROUNDS = 10
 """The number of consecutive exchanges after which arrays that do not continue their average are taken for gradients."""
 _DRIFT = (
-    "the averaged arrays look like gradients, and not all ranks get the same average. If they are gradients, the "
+    "the averaged arrays look like gradients, and the ranks may get different averages. If they are gradients, the "
     "models drift apart for good: average the model after its step instead, or use peer.optimizer."
 )
 

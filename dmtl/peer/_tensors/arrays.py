@@ -58,6 +58,12 @@ class FlatTensors:
         """Return a copy (d,) of all tensors."""
         return self.read(np.empty(self.size, self.dtype))
 
+    def shares_memory(self, other: FlatTensors) -> bool:
+        """Return whether the first tensors of two views occupy the same memory."""
+        if isinstance(self.tensors[0], np.ndarray) and isinstance(other.tensors[0], np.ndarray):
+            return np.may_share_memory(self.tensors[0], other.tensors[0])
+        return bool(_get_identity(self.tensors[0]) == _get_identity(other.tensors[0]))
+
     def norm(self) -> float:
         """Return the Euclidean norm of the vector."""
         buffer = np.empty(min(self.size, _TILE_LENGTH))

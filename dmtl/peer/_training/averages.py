@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling
+from dmtl.core._needs import Content
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.peer._exchange.channels import split_into_chunks
@@ -128,6 +129,8 @@ class ModelAverager:
         self._models[tensors.signature] = model
         if weight is not None:
             group.weight = weight
+            if group.content == Content.UNKNOWN and group.key and tensors.shares_memory(group.model):
+                group.content = Content.IN_PLACE
         if judge and group.judge:
             group.judge.closure = judge
         elif judge or weight is not None:

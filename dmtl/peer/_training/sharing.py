@@ -35,12 +35,9 @@ _MIN_SIZE_FOR_NORM = 256
 
 
 def classify_arrays(scheduler: ExchangeScheduler, size: int) -> int:
-    """Return the ``Content`` of plain arrays with so many numbers.
-
-    A single number is a metric, and so are arrays in a loop that shares a module or an optimiser.
-    """
-    has_model = any(getattr(group, "content", None) == Content.MODEL for group in scheduler.groups)
-    return Content.METRIC if has_model or size == 1 else Content.UNKNOWN
+    """Return the ``Content`` of plain arrays with so many numbers. Beside a larger model they are metrics."""
+    models = (group for group in scheduler.groups if group.key and group.view.content == Content.MODEL)
+    return Content.METRIC if any(size < model.view.dim for model in models) else Content.UNKNOWN
 
 
 class NamedTensors(SharedTensors):
