@@ -70,6 +70,8 @@ class Loop:
         """The metrics with which 'auto' reports how far the rank has followed its neighbours."""
         self.bytes_sent = 0
         """The total size in bytes of all models that the rank has sent."""
+        self.max_dim = 0
+        """The length of the longest vector that the rank has exchanged."""
         self.warnings: set[str] = set()
         """The warnings on its screen that the rank has issued, for any group of tensors."""
 

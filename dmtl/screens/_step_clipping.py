@@ -168,8 +168,11 @@ class StepClipping(Screen):
             limits.choose_limits, memory.history, lengths, self.min_scale, has_three_neighbours, knows_majority
         )
         is_far[slots] = distances > gate
-        is_ahead = -geometry.products[0, :LAST, LAST] > MIN_COSINE * lengths.step * distances
-        is_used = (distances <= gate) | (distances <= wide_gate) | (is_ahead & (lengths.step > 0))
+        step_products = -geometry.products[0, :LAST, LAST] * (lengths.step > 0)
+        is_ahead = step_products > MIN_COSINE * lengths.step * distances
+        # A rank that is left behind between two camps follows the one towards which it trains.
+        is_opposed = (step_products < 0) & is_ahead.any()
+        is_used = (distances <= gate) | is_ahead | ((distances <= wide_gate) & ~is_opposed)
         shares = compute_clip_shares(distances, radius)
         moments = memory.pull_moments
         if self.by_neighbour and len(distances) and memory.vector_content != Content.GRADIENT and lengths.step > 0:

@@ -166,3 +166,13 @@ def test_a_loop_that_trains_in_place_resumes_with_equal_bits(saved_round):
     states = dmtl.spawn(lambda: train_in_place(30, saved_round), ranks=6, topology="complete", screen="auto")
     resumed_models, _ = spawn_and_record(lambda: train_in_place(30, 6 - saved_round, states)[0])
     np.testing.assert_array_equal(resumed_models, spawn_and_record(lambda: train_in_place(30, 6)[0])[0])
+
+
+def test_metrics_beside_longer_arrays_are_not_said_to_drift():
+    def train():
+        with dmtl.join() as peer:
+            for epoch in range(15):
+                peer.average(np.ones(5))
+                peer.average(0.8**epoch * np.array([1, 1 + 0.01 * peer.rank]))
+
+    assert not spawn_and_record(train, topology="ring")[1]

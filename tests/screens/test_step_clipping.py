@@ -136,6 +136,13 @@ def test_the_gate_opens_only_for_credible_models_of_a_majority(message, degree, 
     assert run_rounds(AXES[0], lambda model, _: model + 1e-3 * AXES[1], send, 30, degree).trust.any() == is_used
 
 
+def test_a_rank_between_two_distant_camps_follows_the_one_towards_which_it_trains():
+    def send(trained, step, round):
+        return trained + (round == 29) * np.outer([1, -1, -1, -1, -1, -1], AXES[1])
+
+    assert np.flatnonzero(run_rounds(AXES[0], lambda model, _: model + 1e-3 * AXES[1], send, 30).trust).tolist() == [0]
+
+
 def test_one_honest_neighbour_limits_the_borrowed_scale():
     rounds = iterate_rounds(
         AXES[0], lambda model, _: model + 1e-3 * AXES[1], lambda *_: [AXES[0], *[50 * AXES[2]] * 5], 30

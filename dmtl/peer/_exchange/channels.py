@@ -149,7 +149,8 @@ class TensorChannel:
         self.statistics = MessageStatistics.make_initial(self.view)
         self.uses_site_weights = True
         self._dropped = DroppedNeighbours(view, plan.byzantine)
-        self._warnings = ScreenWarnings(plan, self.node, loop.warnings)
+        self._warnings = ScreenWarnings(plan, self.node, loop)
+        loop.max_dim = max(loop.max_dim, loop.tensors.dim)
         self._wire = cast(Wire, connection.wire)
         self._asynchronous_exchange = cast(Exchange, connection.wire)
         self._loop = loop

@@ -7,6 +7,7 @@ from typing import Any
 
 from dmtl.core.node import Node
 from dmtl.experiment.plan import Plan
+from dmtl.peer.pieces import Loop
 from dmtl.runtime.observers import issue_warnings
 
 __all__ = ["ScreenWarnings"]
@@ -20,11 +21,11 @@ _DRIFT = (
 
 
 class ScreenWarnings:
-    """The warnings of one group of tensors. ``issued_warnings`` holds those that its rank must not repeat."""
+    """The warnings of one group of tensors."""
 
-    def __init__(self, plan: Plan, node: Node, issued_warnings: set[str]) -> None:
+    def __init__(self, plan: Plan, node: Node, loop: Loop) -> None:
         self._node = node
-        self._issued_warnings = issued_warnings
+        self._loop = loop
         size = plan.topology.size
         is_complete = all(len(plan.topology.sources(rank)) == size - 1 for rank in range(size))
         self._has_equal_rows = is_complete and not (node.channel or plan.byzantine or plan.config.asynchronous)
@@ -36,10 +37,11 @@ class ScreenWarnings:
         if guard and guard.complaint:
             self._warn_once(guard.describe_failures(self._node.view.rank))
         has_gradients = len(memory) == 1 and getattr(memory[0], "recomputed_rounds", 0) >= _MIN_RECOMPUTED_ROUNDS
+        has_gradients &= self._node.message_shape[1] >= self._loop.max_dim  # Shorter vectors may be metrics.
         if has_gradients and (memory[0].is_drifting if self._has_equal_rows else self._is_first):
             self._warn_once(_DRIFT)
 
     def _warn_once(self, text: str) -> None:
-        if text not in self._issued_warnings:
-            self._issued_warnings.add(text)
+        if text not in self._loop.warnings:
+            self._loop.warnings.add(text)
             issue_warnings([text])
