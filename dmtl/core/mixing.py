@@ -75,7 +75,7 @@ class Rule:
         self.dtype = dtype
         # These are cached, because ``mix`` reads them in every round and the originals may be properties.
         self.linear = screen.linear
-        self.selects_neighbours = screen._selects_neighbours
+        self.selects_neighbours = getattr(screen, "_selects_neighbours", False)
         self.divides_rows = algorithm.divides_rows
         self.renormalises = algorithm.renormalises
         self.vacancies = None if self.linear else Vacancies(screen, follows_draws)

@@ -62,6 +62,7 @@ AFFECTED_RUNS = [
     ("whole attack", 15, {"algorithm": "auto", "ranks": 6, "byzantine": "1", "attack": "sign-flip"}),
     ("in few slopes", 15, GOSSIP | {"screen": "auto"}),
     ("cluster for an echo", 16, GOSSIP | {"screen": "nna"}),
+    ("honest rank behind", 16, SCREENED | {"screen": "step-clipping"}),
     ("its recent targets", 15, {"algorithm": "auto", "stream": 1}),
 ]
 """Words of a correction, the last format that it affects, and the settings of an affected run."""
