@@ -27,6 +27,10 @@ class Last(NamedTuple):
     known: bool
     """Whether there has been an output yet."""
 
+    @property
+    def _resizable(self) -> tuple[str, ...]:
+        return ("value",)  # A method may send more numbers than its model has.
+
 
 @dataclass(frozen=True, slots=True)
 class CentredClipping(Screen):
@@ -67,11 +71,11 @@ class CentredClipping(Screen):
         return Bound(0.0, self.iterations * self.tau) if self.tau < np.inf else None
 
     def init(self, task: Task, view: View) -> Last:
-        return Last(np.zeros(0, view.weights.dtype), False)
+        return Last(np.zeros(task.dim, view.weights.dtype), False)
 
     def __call__(self, rows: Mat, weights: Vec, memory: Last, task: Task, view: View) -> Mixed:
         centre, share = rows[0], np.ones(len(rows))
-        memory = memory if len(memory.value) else Last(np.zeros_like(centre), False)
+        memory = memory if len(memory.value) == len(centre) else Last(np.zeros_like(centre), False)
         if len(rows) == 1:
             centre = centre.copy()
         else:

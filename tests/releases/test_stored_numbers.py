@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import pickle
 import tomllib
+from contextvars import ContextVar
 from pathlib import Path
 
 import numpy as np
@@ -58,7 +59,10 @@ def test_each_file_of_a_run_has_the_number():
 )
 def test_a_newer_file_of_a_run_is_refused(monkeypatch, writer, words):
     with monkeypatch.context() as later:
-        later.setattr(f"dmtl.{writer}.FORMAT", FORMAT + 1)
+        if writer == "experiment.config":
+            later.setattr(f"dmtl.{writer}.FORMAT", FORMAT + 1)
+        else:
+            later.setattr(f"dmtl.{writer}.declared_format", ContextVar("format", default=FORMAT + 1))
         assert dmtl(*RUN).code == 0
     assert_refused(words)
 
