@@ -43,7 +43,7 @@ def test_the_commands_of_the_mnist_tutorial_run_on_made_up_images(tmp_path, monk
     commands = re.findall(r"(?m)^(?:mpirun .*?)?dmtl (.*)", script.replace("\\\n", ""))
     assert [command.split()[0] for command in commands] == ["run", "study", "report"]
     for command in commands:
-        done = dmtl(*shlex.split(re.sub(r"--rounds \d+", "--rounds 1", command).replace("--mpi", "--jobs 1")))
+        done = dmtl(*shlex.split(re.sub(r"--rounds \d+", "--rounds 1", command).replace("--seeds", "--jobs 1 --seeds")))
         assert done.code == 0, done.stderr
         assert "common test set" in " ".join((done.stdout + done.stderr).split())
 
