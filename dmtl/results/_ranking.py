@@ -53,7 +53,9 @@ def select_deciding_aucs(rankings: Mapping[int, Ranking]) -> dict[int, float]:
 
 def get_test_labels(task: RowTask) -> NDArray[np.int64]:
     """Return the class of each test row of a classifier's task, counted from 0."""
-    targets = task.parts.test.y
+    targets = np.asarray(task.parts.test.y)
+    if targets.ndim == 1 and targets.dtype.kind == "i":  # PyTorch's tasks keep the indices of the classes.
+        return np.asarray(np.maximum(targets, 0), np.int64)
     return np.asarray(targets.argmax(axis=1) if targets.ndim == 2 else targets > 0, np.int64)
 
 
