@@ -49,20 +49,29 @@ CASES = {
 
 @dataclass(frozen=True)
 class Turn(Rushing):
-    """Turn each victim's last layer towards other classes, keeping its distances from zero and from its first value."""
+    """Turn each victim's body and head, but keep their distances from zero and from their first values."""
+
+    aim: str
+    """'classes' shifts the head's classes, 'uphill' raises the attacker's loss, and 'half' erases half of the head."""
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
-        first_heads = dict(memory)
-        head_slice = [*task.layers.values()][-1].where
+        first_models = dict(memory)
+        index = np.arange(task.dim)
+        is_head = index >= [*task.layers.values()][-1].where.start
         for victim in iterate_victims(outbox, inbox, view):
-            head = victim.message[0, head_slice]
-            axis = normalise_vector(first_heads.setdefault(victim.row, head.copy()))
-            learnt, aim = (vector - (vector @ axis) * axis for vector in (head, np.roll(head, 1)))
-            turned = normalise_vector(learnt + victim.spread[0, 0] * normalise_vector(aim))
-            malicious[victim.row] = victim.message
-            malicious[victim.row, 0, head_slice] += np.linalg.norm(learnt) * turned - learnt
-        return malicious, first_heads
+            model = victim.message[0]
+            first_model = first_models.setdefault(victim.row, model.copy())
+            directions = {"classes": np.roll(model, 1) * is_head, "half": model * is_head * (-1) ** index}
+            direction = task.grad(model, view.batch()) if self.aim == "uphill" else directions[self.aim]
+            move = victim.spread[0, 0] * normalise_vector(direction)
+            for part in (is_head, ~is_head):
+                axis = normalise_vector(first_model[part])
+                learnt, turned = (vector[part] - (vector[part] @ axis) * axis for vector in (model, model + move))
+                malicious[victim.row, 0, part] = (
+                    model[part] - learnt + np.linalg.norm(learnt) * normalise_vector(turned)
+                )
+        return malicious, first_models
 
 
 @dataclass(frozen=True)
@@ -76,6 +85,7 @@ class Alternate(Rewind):
         return malicious, memory
 
 
+TURNS = {f"turn-{aim}": Turn(aim) for aim in ("classes", "uphill", "half")}
 NNM = "nnm:f=2+trimmed-mean:b=2"
 COLUMNS = {
     "alone": ("average", ["alone"]),
@@ -84,8 +94,9 @@ COLUMNS = {
     "auto": ("auto", ["none"]),
     "auto/suite": ("auto", SUITE),
     "nnm/three": (NNM, ["rewind:reach=0.5", "label-flip", "min-max"]),
-    "auto/turn": ("auto", ["turn"]),
-    "nnm/turn": (NNM, ["turn"]),
+    "auto/turn": ("auto", [*TURNS]),
+    "nnm/turn": (NNM, [*TURNS]),
+    "nnm+auto/turn": ("nnm:f=2+step-clipping:tolerance=1.4", [*TURNS]),
     "auto/alternate": ("auto", ["alternate"]),
     "auto/late": ("auto", ["late"]),
 }
@@ -109,7 +120,7 @@ def measure_errors(job: dict[str, Any], screen: str, attack: str, seed: int) -> 
     if attack == "alone":
         job = job | {"algorithm": "local" + "".join(job["algorithm"].partition(":")[1:])}
     elif attack != "none":
-        aimed = {"turn": Turn(), "alternate": Alternate(), "late": f"sleeper:t0={job['rounds'] - 20},inner=rewind"}
+        aimed = TURNS | {"alternate": Alternate(), "late": f"sleeper:t0={job['rounds'] - 20},inner=rewind"}
         job = job | {"byzantine": attackers, "attack": aimed.get(attack, attack)}
     result = dmtl.simulate(screen=screen, seed=seed, every=10**6, twin=False, baseline=False, force=True, **job)
     errors = np.delete(result.summary()["test_error"].to_numpy(), attackers)

@@ -26,6 +26,7 @@ from dmtl.attacks._directions import normalise_vector
 from dmtl.attacks._echo import iterate_victims
 from dmtl.attacks._received import Rushing
 from dmtl.core.types import Block, Inbox, Mat, Mixed, Task, Vec, View
+from dmtl.experiment._defence._neural_screen import _PULL_TOLERANCE
 from dmtl.screens import StepClipping
 from dmtl.study._suite import STANDARD_ATTACKS
 
@@ -90,7 +91,8 @@ def measure_errors(job: dict[str, Any], run: str, seed: int) -> tuple[float, flo
         options = {"algorithm": job["algorithm"].replace("diffusion", "local")}
     elif run in AIMED_ATTACKS:
         first_models.clear()
-        options = {"screen": Watched(), "byzantine": attackers, "attack": InsideRadius(run == "undo")}
+        screen = Watched(tolerance=_PULL_TOLERANCE) if "loss" in job else Watched()
+        options = {"screen": screen, "byzantine": attackers, "attack": InsideRadius(run == "undo")}
     elif run != "none":
         options |= {"byzantine": attackers, "attack": run}
     try:

@@ -21,10 +21,8 @@ import numpy as np
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
-from benchmarks.harness import alternated, parser, spread, table
+from benchmarks.harness import alternated, parser, spread, table, topology
 from dmtl.screens import NNM, CSPlus, Gate, Median, StepClipping
-from dmtl.screens._step_clipping import Memory
-from dmtl.screens._step_limits import StepHistory
 from dmtl.screens.piped import Piped
 
 SCREENS = ("nnm:f=2+median", "ios:f=2", "faba:f=2", "geometric-median", "arc:f=2+median", "bucketing+median")
@@ -65,14 +63,10 @@ def compare_clipping(d: int, repeats: int) -> list[str]:
     """Compare 'step-clipping' on seven float32 vectors of length ``d`` with a gate and CS+."""
     rows = (5 + np.random.default_rng(0).normal(size=(7, d))).astype(np.float32)
     weights = np.full(7, 1 / 7, np.float32)
-    call = partial(
-        StepClipping(),
-        rows,
-        weights,
-        Memory(weights @ rows, StepHistory(1), np.arange(6), np.zeros(6, bool)),
-        None,
-        None,
-    )
+    screen = StepClipping(tolerance=1.4)
+    view = topology("complete", 7).view(0)
+    memory = screen(rows, weights, screen.init(None, view), None, view).memory
+    call = partial(screen, rows, weights, memory, None, view)
     return compare(call, partial(Piped((Gate(),), CSPlus(2)), rows, weights, (), None, None), repeats, 10)
 
 
