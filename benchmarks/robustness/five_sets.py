@@ -11,8 +11,6 @@ on after an interruption. The seconds that the runner stores then omit the earli
 
 from __future__ import annotations
 
-import hashlib
-import json
 import os
 import sys
 import warnings
@@ -32,7 +30,8 @@ import dmtl
 from benchmarks.harness import ROOT, parser, say, table
 from benchmarks.robustness.outside_models import CLASSIFIERS, REGRESSORS, fit_each_task
 from benchmarks.robustness.tuned_server import CENTRAL_FITS, measure_test_errors, read_tasks
-from benchmarks.runner.results import digest_sources, replace_file
+from benchmarks.runner.catalogue import FIVE_SETS
+from benchmarks.runner.journal import Journal, Run, add_changed_flag
 from dmtl.data import Dataset
 from dmtl.study._suite import STANDARD_ATTACKS
 
@@ -152,7 +151,7 @@ def measure_sites(name: str, seed: int, method: str, attack: str) -> tuple[np.nd
     return np.delete(errors, attackers), shares
 
 
-def measure_run(run: tuple[str, int, str, str]) -> list[str]:
+def measure_run(run: Run) -> list[str]:
     """Return the row of a run."""
     name, seed, method, attack = run
     warnings.simplefilter("ignore")  # Many of these runs are beyond any guarantee.
@@ -164,16 +163,14 @@ def measure_run(run: tuple[str, int, str, str]) -> list[str]:
     return [name, str(seed), method, attack, f"{errors.mean():.5g}", *shares, *map(str, counts), f"{seconds:.1f}"]
 
 
-def measure_runs(runs: Sequence[tuple[str, int, str, str]], journal: Path, jobs: int) -> list[list[str]]:
-    """Return the row of each run, and keep the finished ones in a file, which may hold later runs too."""
-    rows = json.loads(journal.read_text("utf-8")) if journal.exists() else []
-    journal.parent.mkdir(exist_ok=True)
+def measure_runs(runs: Sequence[Run], journal: Journal, jobs: int) -> list[list[str]]:
+    """Return the row of each run, and measure those that the journal lacks."""
+    new_runs = [run for run in runs if run not in journal.rows]
     with ProcessPoolExecutor(jobs) as pool:
-        for row in (pool.map if jobs > 1 else map)(measure_run, runs[len(rows) :]):
-            rows.append(row)
-            replace_file(journal, json.dumps(rows))
+        for run, row in zip(new_runs, (pool.map if jobs > 1 else map)(measure_run, new_runs), strict=True):
+            journal.add(run, row)
             say(" ".join(row))
-    return rows[: len(runs)]
+    return [journal.rows[run] for run in runs]
 
 
 def main() -> None:
@@ -183,9 +180,9 @@ def main() -> None:
     flags.add_argument("--methods", nargs="+", default=METHODS, help="a slash adds a screen, as in laplacian/auto")
     flags.add_argument("--attacks", nargs="+", help="run these attacks in all draws, and no pilot")
     flags.add_argument("--jobs", type=int, default=os.cpu_count(), help="the number of processes")
+    add_changed_flag(flags)
     options = flags.parse_args()
-    digest = hashlib.sha256(repr((options, digest_sources(ROOT))).encode()).hexdigest()[:16]
-    journal = ROOT / ".cache" / f"five-sets-{digest}.json"
+    journal = Journal(ROOT, FIVE_SETS, options.changed)
     piloted_methods = [] if options.attacks else [method for method in options.methods if method != MEDIAN]
     runs = [*product(options.sets, PILOT_SEEDS, piloted_methods, STANDARD_ATTACKS)]
     try:
@@ -199,7 +196,7 @@ def main() -> None:
     except dmtl.ConfigError as error:
         sys.exit(str(error))
     print("\n\n".join(table(HEAD, part) for part in (rows, pilot_rows) if part))
-    journal.unlink()
+    journal.path.unlink()
 
 
 if __name__ == "__main__":

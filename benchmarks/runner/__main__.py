@@ -1,6 +1,6 @@
 """Measure the benchmarks, store their tables, and renew the pages, the READMEs and the pictures.
 
-    python -m benchmarks.runner [PAGE or MEASUREMENT ...] [--again] [--fill]
+    python -m benchmarks.runner [PAGE or MEASUREMENT ...] [--again] [--fill] [--changed NAME ...]
 
 Results of the present code are kept, so the same command goes on after an interruption.
 """
@@ -10,7 +10,8 @@ from __future__ import annotations
 import sys
 
 from benchmarks.harness import ROOT, parser
-from benchmarks.runner.catalogue import COMMANDS, PAGES
+from benchmarks.runner.catalogue import COMMANDS, FIVE_SETS, PAGES, RANKINGS
+from benchmarks.runner.journal import add_changed_flag
 from benchmarks.runner.pages import fill_pages
 from benchmarks.runner.pictures import draw_pictures
 from benchmarks.runner.results import renew_results
@@ -28,10 +29,13 @@ def main() -> None:
     flags.add_argument("names", nargs="*", help=f"by default all of: {', '.join(PAGES | COMMANDS)}")
     flags.add_argument("--again", action="store_true", help="also measure what is up to date")
     flags.add_argument("--fill", action="store_true", help="measure nothing, and only renew pages and pictures")
+    add_changed_flag(flags)
     given = flags.parse_args()
     commands = select_commands(given.names)
+    if given.changed is not None:
+        commands = {name: command for name, command in commands.items() if name in (FIVE_SETS, *RANKINGS)}
     try:
-        failures = [] if given.fill else renew_results(ROOT, commands, given.again)
+        failures = [] if given.fill else renew_results(ROOT, commands, given.again, given.changed)
     except KeyboardInterrupt:
         sys.exit("The finished measurements are stored. Start again, without --again, to measure the others.")
     fill_pages(ROOT)

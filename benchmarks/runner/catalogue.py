@@ -9,6 +9,7 @@ FIVE_SETS = "five-sets"
 REAL_TABLES = {
     f"real-{table.lower()}": table for table in ("Produc", "Cigar", "prison", "USSeatBelts", "Hsb82", "egsingle")
 }
+RANKINGS = {f"screens-{setting}": setting for setting in ("digits", "mini-batches", "network", "schools", "clusters")}
 PAGES = {
     "defence": {
         FIVE_SETS: "robustness/five_sets.py",
@@ -20,9 +21,7 @@ PAGES = {
         "demonstration": "figures/demonstration.py --out docs/images/demonstration.png",
     },
     "screens": {
-        "screens-digits": "screens/ranking.py digits --figure docs/images/screens.png",
-        "screens-network": "screens/ranking.py network",
-        "screens-schools": "screens/ranking.py schools",
+        **{name: f"screens/ranking.py {setting}" for name, setting in RANKINGS.items()},
         "audit": "screens/audit.py",
     },
     "guarantees": {
@@ -52,5 +51,4 @@ PAGES = {
     },
 }
 """For each page, the name and the command of each measurement."""
-RANKINGS = [name for name in PAGES["screens"] if name.startswith("screens-")]
 COMMANDS = {name: command for page in PAGES.values() for name, command in page.items()}

@@ -9,7 +9,7 @@ import re
 import shlex
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -106,7 +106,22 @@ def is_current(root: Path, name: str, command: str) -> bool:
     return (stored.command, stored.sources, stored.processor) == (command, digest_sources(root), name_processor())
 
 
-def renew_results(root: Path, commands: Mapping[str, str], again: bool = False) -> list[str]:
+def measure_changes(root: Path, name: str, command: str, changed: Sequence[str]) -> Result | None:
+    """Measure only the runs that are new or have a ``changed`` name. The result names the origins of all its runs."""
+    stored = read_result(root, name)
+    if not (result := measure(root, f"{command} --changed {shlex.join(changed)}")):
+        return None
+    commit, processor = (
+        old if new in old.split(" and ") else f"{old} and {new}"
+        for old, new in ((stored.commit, result.commit), (stored.processor, result.processor))
+    )
+    seconds = round(stored.seconds + result.seconds, 1)
+    return result._replace(command=command, commit=commit, processor=processor, seconds=seconds)
+
+
+def renew_results(
+    root: Path, commands: Mapping[str, str], again: bool = False, changed: Sequence[str] | None = None
+) -> list[str]:
     """Measure and store what is not current. Return the names that failed, whose former results stay."""
     failures = []
     for name, command in commands.items():
@@ -114,7 +129,7 @@ def renew_results(root: Path, commands: Mapping[str, str], again: bool = False) 
             say(f"{name} is up to date.")
             continue
         say(f"{name}: python benchmarks/{command}")
-        if result := measure(root, command):
+        if result := (measure(root, command) if changed is None else measure_changes(root, name, command, changed)):
             write_result(root, name, result)
         else:
             failures.append(name)

@@ -159,18 +159,29 @@ def tabulate_tables(root: Path) -> Table:
     return rows
 
 
+def summarise_screens(table: Table) -> pd.DataFrame:
+    """Return each screen's mean error without attack, and under the worst of the attacks that ran on all seeds."""
+    runs = pd.DataFrame(table[1:], columns=table[0]).astype({"error": float})
+    means = runs.pivot(index=["screen", "attack"], columns="seed", values="error").mean(axis=1, skipna=False).unstack()
+    honest_errors = means.pop("none")
+    return pd.DataFrame({"no attack": honest_errors, "worst attack": means.max(axis=1).fillna(honest_errors)})
+
+
 def tabulate_screens(root: Path) -> Table:
     """Return the errors of each screen in all settings, sorted by its mean place under the worst attack."""
     cells: dict[str, list[str]] = {}
     errors: dict[str, list[float]] = {}
     for name in RANKINGS:
-        for spec, honest, attacked, *_ in read_result(root, name).tables[0][1:]:
+        summary = summarise_screens(read_result(root, name).tables[0]).round(3)
+        for spec, honest, attacked in summary.itertuples():
             screen, _, tuned = spec.partition(":")
-            cells.setdefault(screen, []).append(f"{honest}; {attacked}" + (f" ({tuned})" if tuned else ""))
-            errors.setdefault(screen, []).append(pd.to_numeric(attacked, errors="coerce"))
-    places = pd.DataFrame(errors).rank(axis=1, na_option="bottom").mean().sort_values(kind="stable")
+            mark = "**" if attacked == summary["worst attack"].min() else ""
+            cell = f"{honest:.3f}; {mark}{attacked:.3f}{mark}"
+            cells.setdefault(screen, []).append(f"{cell} ({tuned})" if tuned else cell)
+            errors.setdefault(screen, []).append(attacked)
+    places = pd.DataFrame(errors).rank(axis=1).mean().sort_values(kind="stable")
     rows = [["learning alone" if screen == "alone" else f"`{screen}`", *cells[screen]] for screen in places.index]
-    return [["screen", "digits, error rate", "network, error rate", "schools, RMSE"], *rows]
+    return [["screen", *RANKINGS.values()], *rows]
 
 
 SUMMARIES: dict[str, tuple[Iterable[str], Callable[[Path], Table]]] = {

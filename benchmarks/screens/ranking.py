@@ -1,107 +1,132 @@
-"""Rank all screens and the usual chains by their error under the worst standard attack, in one setting.
+"""Measure all screens and the usual chains under the standard attacks, in one setting.
 
-    python benchmarks/screens/ranking.py digits [--screens median huber] [--figure FILE.png]
+    python benchmarks/screens/ranking.py digits [--screens median mine.py:trim] [--repeated 16]
 
-The setting is a study file beside this script, and screens.md explains the table. Finished runs of the present code are
-kept in .cache/, so the same command goes on after an interruption. The runner's seconds then omit the earlier runs.
+The setting is a study file beside this script. The script prints a row for each run, and then a summary, which
+screens.md explains. Finished runs are kept in .cache/ until then, so the same command goes on after an interruption.
+The runner's seconds then omit the earlier runs.
 """
 
 from __future__ import annotations
 
-import shutil
 import sys
-from collections import defaultdict
+from functools import cache
 from math import inf
 from pathlib import Path
 from statistics import fmean
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import ROOT, parser, say, table
-from benchmarks.runner.results import digest_sources
-from dmtl.cli.study import compute_study
+from benchmarks.runner.journal import Journal, Run, add_changed_flag
+from benchmarks.runner.summaries import summarise_screens
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.settings import resolve_entries
 from dmtl.formats.table import FORMAT
-from dmtl.results.report.formatting import format_number
-from dmtl.study._outputs import make_table
 from dmtl.study._planning import plan_study
-from dmtl.study._results import read_grid
-from dmtl.study._suite import expand_suite
+from dmtl.study._references import make_baseline_config
+from dmtl.study._suite import STANDARD_ATTACKS, expand_suite
 from dmtl.study.grid import read_study
-from dmtl.study.runs import compute_and_store_runs, compute_run_key, read_stored_runs
-from dmtl.study.statistics import Cell, Layout
+from dmtl.study.runs import run_once
 
 FILES = {path.stem: str(path) for path in sorted(Path(__file__).parent.glob("*.toml"))}
 CHAINS = (*(f"{name}+median" for name in BUILTIN["pre-screen"] if name != "clip"), "nnm+trimmed-mean")
+SCREENS = ("auto", *BUILTIN["screen"], *CHAINS)
+SEEDS = (901, 902, 903)
+"""Design no screen on these seeds."""
+HEAD = ("setting", "seed", "screen", "attack", "error")
+NEURAL_SETTINGS = ("mini-batches", "network")
 TUNING_SEED = 100
-TUNING_ATTACKS = ("alie", "ipm", "gaussian:sigma=100")
+TUNING_ATTACKS = ("alie", "ipm", "gaussian:sigma=100", "rewind:reach=2")
 _RADII = (0.01, 0.03, 0.1, 0.3, 1, 3)
 _RATIOS = (0.25, 0.5, 1, 2, 4)
 CANDIDATES = {
     "balance": ("gamma", _RATIOS),
     "centred-clipping": ("tau", _RADII),
+    "evidential": ("least", (0.1, 0.3, 0.5, 0.7, 0.9)),
     "gate-cap-anchor": ("step_size", (0.1, 0.3, 1)),
     "huber": ("tau", _RADII),
     "sketch-guard": ("gamma", _RATIOS),
     "tv": ("lam", (0.001, 0.003, 0.01, 0.03, 0.1, 0.3)),
 }
-"""For each screen with a required setting besides its budget, that setting and the values that are tried."""
+"""For each screen that is tuned, its setting and the values that are tried."""
 
 
-def tune_screen(file: str, screen: str, folder: Path) -> str:
-    """Return a screen with the value of its required setting that has the least worst error on the tuning seed."""
-    setting, values = CANDIDATES[screen]
-    specs = [f"{screen}:{setting}={value}" for value in values]
-    study = read_study(file, {}, {"screen": specs, "attack": TUNING_ATTACKS}, 1)
+@cache
+def plan_runs(setting: str, screen: str) -> dict[str, dict[str, Any]]:
+    """Return the configuration that a study gives to each attack. Attacks that repeat an earlier one are left out."""
+    if screen == "alone":
+        return {"none": make_baseline_config(plan_runs(setting, "median")["none"])}
+    study = expand_suite(read_study(FILES[setting], {}, {"screen": [screen]}, 1))
     grid = plan_study(study, FORMAT, resolve_entries, is_part=True).grid
-    worst_errors = defaultdict[str, float](float)
-    stored_runs = read_stored_runs(folder)
-    for name, labels in grid.runs.items():
-        config = {**grid.settings[name], "seed": TUNING_SEED}
-        key = compute_run_key(config)
-        (run,) = [stored_runs[key]] if key in stored_runs else compute_and_store_runs({key: config}, folder, 1)
-        errors = [row.get("test_rmse", row.get("test_error")) for row in run.rows if not row["byzantine"]]
-        worst_errors[labels["screen"]] = max(worst_errors[labels["screen"]], fmean(errors or [inf]))
-    say("; ".join(f"{spec} {error:.3f}" for spec, error in worst_errors.items()))
-    return min(specs, key=worst_errors.__getitem__)
+    return {labels["attack"]: dict(grid.settings[key]) for key, labels in grid.runs.items() if key in grid.settings}
 
 
-def format_cell(cell: Cell) -> str:
-    if cell.failed:
-        return "failed"
-    return "diverged" if cell.mean == inf else format_number(cell.mean)
+@cache
+def find_attackers(setting: str, seed: int) -> set[int]:
+    return set(plan(parse_config(plan_runs(setting, "median")["alie"] | {"seed": seed})).byzantine)
 
 
-def list_rows(folder: Path) -> list[list[str]]:
-    """Return a row for each screen of a finished study, and one for learning alone."""
-    grid = read_grid(folder)
-    summary = make_table(grid, grid.list_results(read_stored_runs(folder)), Layout(()), FORMAT)
-    rows = []
-    for row in summary.rows:
-        honest, attacked = (summary.cells[row, column] for column in summary.columns)
-        attack = attacked.worst if attacked.is_worst_distinct else "-"
-        spread = format_number(attacked.spread if attacked.spread < inf else None)
-        rows.append([row[0], format_cell(honest), format_cell(attacked), spread, attack])
-    return rows
+def measure_error(run: Run) -> float:
+    """Return the mean test error of the ranks that never attack, which is infinite if the run diverges."""
+    setting, seed, screen, attack = run
+    result = run_once("", plan_runs(setting, screen)[attack] | {"seed": seed})
+    if result.has_failed:
+        sys.exit(f"{screen} failed under {attack}: {result.why}")
+    rows = [row for row in result.rows if row["rank"] not in find_attackers(setting, seed)]
+    return fmean([float(row.get("test_rmse", row.get("test_error"))) for row in rows] or [inf])
+
+
+def measure_rows(runs: list[Run], journal: Journal) -> list[list[str]]:
+    for run in runs:
+        if run not in journal.rows:
+            journal.add(run, [*map(str, run), f"{measure_error(run):.5g}"])
+    return [journal.rows[run] for run in runs]
+
+
+def tune_screen(setting: str, screen: str, journal: Journal) -> tuple[str, list[list[str]]]:
+    """Return a screen with the value that has the least worst error on the tuning seed, and the rows of these runs."""
+    # With a linear model, 'gate-cap-anchor' derives its step size from the curvature.
+    if screen not in CANDIDATES or (screen == "gate-cap-anchor" and setting not in NEURAL_SETTINGS):
+        return screen, []
+    name, values = CANDIDATES[screen]
+    specs = [f"{screen}:{name}={value}" for value in values]
+    rows = measure_rows([(setting, TUNING_SEED, spec, attack) for spec in specs for attack in TUNING_ATTACKS], journal)
+    return min(specs, key=lambda spec: max(float(row[4]) for row in rows if row[2] == spec)), rows
+
+
+def measure_screen(setting: str, screen: str, repeated: int, journal: Journal) -> list[list[str]]:
+    """Return the rows of all attacks on the first seed, and of its ``repeated`` worst attacks on the other seeds."""
+    first_seed, *other_seeds = SEEDS
+    rows = measure_rows([(setting, first_seed, screen, attack) for attack in plan_runs(setting, screen)], journal)
+    errors = {attack: float(error) for *_, attack, error in rows if attack in STANDARD_ATTACKS}
+    attacks = ["none", *sorted(errors, key=errors.__getitem__, reverse=True)[:repeated]]
+    return rows + measure_rows([(setting, seed, screen, attack) for seed in other_seeds for attack in attacks], journal)
 
 
 def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("setting", choices=FILES)
-    flags.add_argument("--screens", nargs="+", default=["auto", *BUILTIN["screen"], *CHAINS])
-    flags.add_argument("--figure", type=Path, help="copy the study's figure to this PNG file")
+    flags.add_argument("--screens", nargs="+", default=SCREENS)
+    flags.add_argument("--repeated", type=int, default=3, help="the number of attacks that run on more than one seed")
+    add_changed_flag(flags)
     options = flags.parse_args()
-    file = FILES[options.setting]
-    folder = ROOT / ".cache" / f"screens-{options.setting}-{digest_sources(ROOT)}"
-    # With a linear model, this screen derives its step size from the curvature.
-    tuned = CANDIDATES.keys() if options.setting == "network" else CANDIDATES.keys() - {"gate-cap-anchor"}
-    screens = [tune_screen(file, name, folder / "tuning") if name in tuned else name for name in options.screens]
-    study = expand_suite(read_study(file, {}, {"screen": screens}, None))
-    compute_study(study, str(folder), jobs=1, is_dry_run=False, quiet=False)
-    if options.figure:
-        shutil.copyfile(folder / "figure.png", options.figure)
-    print("\n" + table(("screen", "no attack", "worst attack", "95 % half-width", "attack"), list_rows(folder)))
+    journal = Journal(ROOT, f"screens-{options.setting}", options.changed)
+    rows = []
+    tuning_rows = []
+    for name in (*options.screens, "alone"):
+        screen, trials = tune_screen(options.setting, name, journal)
+        tuning_rows += trials
+        # A missed attack must not flatter the screens that dmtl recommends.
+        repeated = len(STANDARD_ATTACKS) if name in ("auto", "step-clipping") else options.repeated
+        rows += measure_screen(options.setting, screen, repeated, journal)
+        say(f"{screen} is done.")
+    print("\n\n".join(table(HEAD, part) for part in (rows, tuning_rows) if part), flush=True)
+    say(summarise_screens([[*HEAD], *rows]).round(3).to_string())
+    journal.path.unlink()
 
 
 if __name__ == "__main__":
