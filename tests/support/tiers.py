@@ -25,7 +25,7 @@ import pytest
 
 LONG = 0.1
 """Processor seconds above which a test is long. Those of its child processes count."""
-COSTLY = 0.3
+COSTLY = 0.2
 """The same for a case that may be left to 'make test-release'."""
 LONGEST_KEPT = 8.0
 """The same for the quickest test of a file."""
