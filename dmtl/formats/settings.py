@@ -10,6 +10,7 @@ addition.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from copy import copy
 from functools import partial
 from typing import Any
 
@@ -169,4 +170,10 @@ def _map_nested_spec(kind: str, spec: Any, change: Change) -> Any:
     if not (isinstance(spec, Mapping) and isinstance(spec.get("name"), str)):
         return spec
     inner_kind = "attack" if kind == "attack" else "penalty"
-    return change(kind, {key: _map_nested_spec(inner_kind, value, change) for key, value in spec.items()})
+    changed_spec = change(kind, {key: _map_nested_spec(inner_kind, value, change) for key, value in spec.items()})
+    if not hasattr(spec, "component"):
+        return changed_spec
+    given_spec: Any = copy(spec)  # It carries an object of the user's, such as a data frame or a function.
+    given_spec.clear()
+    given_spec.update(changed_spec)
+    return given_spec
