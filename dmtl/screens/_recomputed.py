@@ -14,25 +14,27 @@ from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.types import Mat, Vec
 from dmtl.screens._distances import compute_clip_shares, compute_distances_from, split_columns
 
-__all__ = ["average_around_median", "is_recomputed"]
+__all__ = ["CLEAR_CHANGE", "average_around_median", "compute_max_step"]
 
 RADIUS_IN_MEDIANS = 2.0
 """The clipping radius, in median distances of the rows from their coordinate-wise median."""
 SCATTER_IN_MEDIANS = 3.0
 """The addition to the radius for single numbers. Honest distances scatter less with the root of the dimension."""
-MIN_CHANGE_IN_PLACE = 1.5
+MIN_CHANGE_OF_MODEL = 1.5
 MIN_CHANGE_IF_GROWN = 0.25
 MIN_CHANGE = 0.02
 """The changes from the last average, relative to its norm, beyond which a loop's array is taken for a gradient."""
+CLEAR_CHANGE = 0.5
+"""The relative change that counts towards a warning about gradients. The noise of a model's training stays below it."""
 
 
-def is_recomputed(change: float, last_norm: float, first_norm: float, is_in_place: bool) -> bool:
-    """Return whether a loop's array looks like a gradient, given the norms of its last and its first average.
+def compute_max_step(last_norm: float, first_norm: float, is_likely_model: bool) -> float:
+    """Return the change up to which a loop's array counts as a model, given the norms of its last and first average.
 
     No test is certain. But models are usually changed in place and grow, whereas gradients are new arrays and shrink.
     """
     min_change = MIN_CHANGE_IF_GROWN if last_norm > first_norm else MIN_CHANGE
-    return change > (MIN_CHANGE_IN_PLACE if is_in_place else min_change) * last_norm
+    return (MIN_CHANGE_OF_MODEL if is_likely_model else min_change) * last_norm
 
 
 def average_around_median(rows: Mat, weights: Vec) -> tuple[Vec, Vec]:

@@ -21,7 +21,7 @@ from dmtl.screens import _step_limits as limits
 from dmtl.screens._distances import compute_clip_shares, compute_distances_from
 from dmtl.screens._geometry import LAST, ZERO, Geometry, measure_geometry
 from dmtl.screens._judging import find_sender_indices
-from dmtl.screens._recomputed import average_around_median, is_recomputed
+from dmtl.screens._recomputed import CLEAR_CHANGE, average_around_median, compute_max_step
 from dmtl.screens._status import make_status_codes
 from dmtl.screens._steady_pull import compute_pull_shares, record_changes, start_moments
 
@@ -47,9 +47,11 @@ class Memory(NamedTuple):
     vector_content: int = Content.MODEL
     first_result_norm: float = 0.0
     recomputed_rounds: int = 0
-    """The number of consecutive rounds in which an unknown vector has not continued the last result."""
+    """The number of consecutive rounds in which an unknown vector has been far from the last result."""
     is_drifting: bool = False
     """Whether the rank has refused an average of gradients, which the other ranks may have used."""
+    was_model: bool = False
+    """Whether an unknown vector was taken for a model when it last changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,9 +200,12 @@ class StepClipping(Screen):
         is_in_place = memory.vector_content == Content.IN_PLACE and history.rounds > 1
         is_metric = memory.vector_content == Content.METRIC or (is_plain and rows.shape[1] == 1 and not is_in_place)
         if is_plain and history.rounds and not is_metric:
-            if not is_recomputed(step, last_norm, memory.first_result_norm, is_in_place):
-                return memory._replace(recomputed_rounds=0 if step else memory.recomputed_rounds), None
-            memory = memory._replace(recomputed_rounds=memory.recomputed_rounds + 1)
+            max_step = compute_max_step(last_norm, memory.first_result_norm, is_in_place or memory.was_model)
+            # A large site takes long steps, but the others then show that the ranks exchange models.
+            if not max_step < step or _measure_median_step(rows, memory.last_result) <= max_step:
+                return memory._replace(recomputed_rounds=0, was_model=True) if step else memory, None
+            rounds = memory.recomputed_rounds + 1 if step > CLEAR_CHANGE * last_norm else 0
+            memory = memory._replace(recomputed_rounds=rounds, was_model=False)
         if not norm < inf:  # A median would hide that the rank has diverged.
             return memory, None
         scale = each(limits.raise_scale, history.scale, norm, last_norm)
@@ -216,6 +221,10 @@ class StepClipping(Screen):
 
 def _compute_norm(vector: Vec) -> float:
     return number(np.sqrt(np.vecdot(vector, vector)))
+
+
+def _measure_median_step(rows: Mat, last_result: Vec) -> float:
+    return _find_lower_quantile(compute_distances_from(rows, last_result), 2)
 
 
 def _find_slots(neighbours: NDArray[np.int64], message_count: int, view: View) -> Any:

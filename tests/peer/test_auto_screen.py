@@ -1,6 +1,7 @@
 """What ``screen="auto"`` does with the models, gradients and metrics of a user's loop."""
 
 import warnings
+from functools import partial
 
 import numpy as np
 import pytest
@@ -73,6 +74,31 @@ def test_a_rank_that_refuses_the_average_of_gradients_says_so():
                 peer.average(np.full(2, 1e3 if peer.rank else 20.0))
 
     assert spawn_and_record(train)[1].count("drift apart") == 1
+
+
+def test_large_sites_keep_their_progress_if_each_step_makes_a_new_array():
+    def train(prepare):
+        with dmtl.join() as peer:
+            steps = 40 if peer.rank < 2 else 2
+            model = np.zeros(20)
+            for _ in range(20):
+                model = prepare(model)
+                model += (1 - 0.99**steps) * (1 - model)
+                peer.average(model, weight=steps)
+        return np.linalg.norm(model - 1)
+
+    in_place, copied = (spawn_and_record(partial(train, prepare))[0].mean() for prepare in (np.asarray, np.copy))
+    assert copied < 1.05 * in_place
+
+
+def test_copies_of_a_noisy_model_that_shrinks_get_no_warning_about_gradients():
+    def train():
+        with dmtl.join() as peer:
+            model = np.full(20, 2.0)
+            for noise in np.random.default_rng(peer.rank).normal(size=(30, 20)):
+                model = peer.average(model + 0.1 * (1 + noise - model))
+
+    assert not spawn_and_record(train, topology="ring")[1]
 
 
 def test_a_single_number_is_averaged_whatever_the_own_value_is():
