@@ -104,7 +104,7 @@ class DefenceRules:
     watches_norms = True
     """Whether ``auto`` gives 'step-clipping' a tolerance where ranks learn one neural network."""
     defends_equal_tasks = True
-    """Whether ``auto`` may clip or personalise equal linear classifiers under a method without ``consensus``."""
+    """Whether ``auto`` may clip equal linear classifiers under a method without ``consensus``."""
 
     def has_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
         """Return whether the ranks are best served by different models. ``config`` has its partition filled in."""

@@ -15,7 +15,6 @@ from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config
-from dmtl.experiment.specs import find_builtin_method
 from dmtl.experiment.termination import is_gap_criterion
 
 __all__ = ["MAX_FEATURES", "PERSONALISABLE_LOSSES", "can_personalise", "decide_personalising", "list_method_obstacles"]
@@ -42,8 +41,7 @@ def decide_personalising(log: DecisionLog, method: Method, facts: RunFacts) -> D
     if config.personalise is False or not is_screen_auto(config):
         return log.set_without_record(personalise=None)
     is_only_defence = rules.protects_all_methods and bool(bind_screened(method, facts.info).exposure())
-    is_preferred = rules.is_personalising_preferred(config, facts.tasks_differ)
-    if not (is_only_defence or is_preferred or (rules.defends_equal_tasks and _gains_on_equal_tasks(config, method))):
+    if not (is_only_defence or rules.is_personalising_preferred(config, facts.tasks_differ)):
         return log.decide("personalise", None, "the ranks share one task, so their models are not personalised.")
     tentative_log = log
     if is_only_defence and is_gap_criterion(config.stop):
@@ -54,15 +52,6 @@ def decide_personalising(log: DecisionLog, method: Method, facts: RunFacts) -> D
     if caveat := _describe_limited_gain(config, method, facts):
         return tentative_log.decide("personalise", True, caveat, Notice.NOTE)
     return tentative_log.decide("personalise", True, _NOTE, Notice.LOG)
-
-
-def _gains_on_equal_tasks(config: Config, method: Method) -> bool:
-    """Return whether equal classifiers gain by personalising, which also defends a rank that attackers outnumber.
-
-    With other methods, and on small tasks with two classes, it can raise the error of honest runs by a fifth.
-    """
-    has_many_classes = (config.task or {}).get("name") == "softmax"
-    return has_many_classes and config.test_set != "common" and find_builtin_method(method) == "laplacian"
 
 
 def _describe_limited_gain(config: Config, method: Method, facts: RunFacts) -> str:
