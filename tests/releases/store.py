@@ -79,6 +79,8 @@ STREAM_RUNS = {"stream": f"{ATTACKED.replace('=20', '=40')} --algorithm auto --s
 """of 23 rounds, from 0.14.0 on"""
 CLIPPED_RUNS = {"step-clipping": f"{ATTACKED} {STEP} --screen step-clipping --attack alie"}
 """of 23 rounds, from 0.16.0 on"""
+TOLERANT_RUNS = {"tolerance": f"{ATTACKED} {STEP} --loss mlp:hidden=4 --screen auto --attack rewind"}
+"""of 23 rounds, from 0.17.0 on"""
 FITS = {"fit": "", "fit-curves": "--features auto"}
 FORMULAS = {"fit-formula": "y~a*b+I(a^2)", "fit-classical": "y~a+b+(a|site) --no-robust"}
 """from 0.5.0 on"""
@@ -198,6 +200,8 @@ def _store() -> None:
         runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in STREAM_RUNS.items()}
     if hasattr(import_module("dmtl.screens"), "StepClipping"):
         runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in CLIPPED_RUNS.items()}
+    if hasattr(import_module("dmtl.attacks"), "Rewind"):
+        runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in TOLERANT_RUNS.items()}
     Path("known.json").write_text(json.dumps({**known, "runs": runs}))
 
 
