@@ -325,7 +325,7 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     17: (
         *("memory.*.neighbours", "memory.*.is_far", "memory.*.first_vector", "memory.*.pull_moments"),
         *("memory.*.vector_content", "memory.*.recomputed_rounds", "memory.*.is_drifting"),
-        "memory.*.first_result_norm",
+        *("memory.*.first_result_norm", "memory.*.was_model"),
     ),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""
