@@ -42,7 +42,7 @@ NEURAL_SETTINGS = ("mini-batches", "network")
 TUNING_SEED = 100
 TUNING_ATTACKS = ("alie", "ipm", "gaussian:sigma=100", "rewind:reach=2")
 _RADII = (0.01, 0.03, 0.1, 0.3, 1, 3)
-_RATIOS = (0.25, 0.5, 1, 2, 4)
+_RATIOS = (0.03, 0.1, 0.25, 0.5, 1, 2, 4)
 CANDIDATES = {
     "balance": ("gamma", _RATIOS),
     "centred-clipping": ("tau", _RADII),
