@@ -42,13 +42,20 @@ their coupling if messages do not fit their rows.
 
 ## What to try first
 
-Begin with `--screen auto`, which [chooses a defence](experiments.md#byzantine-ranks) and leads
-[the ranking](../benchmarks/screens.md). Compare a new rule with `nnm+median`, `geometric-median` and `ios`, which
-do well in all three settings. The ranking omits `rewind`, which can defeat the last two on neural networks.
-The plain median is a weak baseline where classes are skewed. `step-clipping` suits
-methods that average models, such as `diffusion`, but keeps little of the gain of `laplacian`.
+Begin with `--screen auto`, which [chooses a defence](experiments.md#byzantine-ranks). No screen wins everywhere in
+[the ranking](../benchmarks/screens.md), so compare a new rule with those that suit your setting:
+
+|setting|compare with|weak baselines|
+|-|-|-|
+|one model, full gradients|`auto`, `nnm+median`, `geometric-median`|`krum`; the plain `median` if classes are skewed|
+|one model, mini-batches|`auto`, `smea`, `nnm+trimmed-mean`|`ios`, `multi-krum`, and clipping without a `tolerance`|
+|related tasks|`auto`, `nnm+median`, `geometric-median`|`step-clipping`, which keeps little of the gain of `laplacian`|
+|clusters of tasks|`gate-cap-anchor`, `ubar`, `loss-weighted`|medians and trimmed means, which mix the clusters|
 
 If the tasks form clusters, use `--algorithm auto`. Gossip behind `--screen auto` mixes the clusters, and gains less.
+
+`dmtl leaderboard` orders the screens differently. It has only linear models, less skewed classes, longer runs and other
+attacks, and no clusters.
 
 One attack says little about a defence, so `attack=standard` [runs a suite](experiments.md#the-worst-attack):
 {suite}.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import runpy
 import shlex
 import tomllib
 from itertools import pairwise
@@ -159,6 +160,8 @@ def test_the_effects_of_the_readme_hold_on_other_seeds(seed, tmp_path):
     noise = {"byzantine": 2, "attack": "gaussian:sigma=100"}
     repaired = measure("schools", screen="auto", **noise)
     assert repaired.test_rmse < repaired.alone < measure("schools", **noise).test_rmse / 2
+    clip = runpy.run_path(f"{tmp_path}/mine.py")["clip"]
+    assert not clip(np.zeros((3, 2))).any()  # All models of the schools begin at zero.
 
     flipped = {"attack": "sign-flip", "baseline": False, "topology": "random-regular:d=6", "screen": "auto"}
     best_error = measure("digits", **flipped).test_error
