@@ -69,7 +69,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 18
+FORMAT = 19
 """The format that this version writes."""
 FIRST_FORMAT_WITH_JOINED_LISTS = 17
 """Before this format, the flags --drop, --categories and --set replaced the lists of a study's file."""
@@ -294,6 +294,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     16: {},
     17: {},
     18: {},
+    19: {},
 }
 """The value that each added setting had in all earlier formats.
 
