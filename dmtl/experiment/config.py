@@ -31,7 +31,7 @@ from dmtl.formats.settings import (
     is_dump,
     strip_added_settings,
 )
-from dmtl.formats.table import FIRST_FORMAT_WITH_SORTED_ENDS, FORMAT
+from dmtl.formats.table import FIRST_FORMAT_WITH_HONEST_TWIN, FIRST_FORMAT_WITH_SORTED_ENDS, FORMAT
 from dmtl.network.conditions import parse_link
 from dmtl.network.generators.common import MAX_RANKS
 
@@ -42,6 +42,7 @@ __all__ = [
     "Planning",
     "combine_settings",
     "get_true_format",
+    "has_silent_twin",
     "hash_config",
     "is_stated",
     "parse_config",
@@ -117,11 +118,13 @@ class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=
     """Whether the run has a stream that ``local:best=true`` takes, which is then its baseline."""
     restarts_stream: bool = False
     """Whether a stream takes no models from ``--start-from``, because 'auto' has chosen its method."""
+    has_screened_step: bool = False
+    """Whether the plain average takes the default step size of a screen, because a study compares the two."""
 
     def __repr__(self) -> str:
         """Leave out later fields while they are empty, so that the released signature of ``Config`` reads the same."""
         values = msgspec.structs.asdict(self)
-        later_names = ("graph", "needs_effects", "can_stream_best", "restarts_stream")
+        later_names = ("graph", "needs_effects", "can_stream_best", "restarts_stream", "has_screened_step")
         names = [name for name in values if values[name] or name not in later_names]
         return f"Planning({', '.join(f'{name}={values[name]!r}' for name in names)})"
 
@@ -258,9 +261,10 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     shared_rows : {"together", "apart"}, optional
         How tasks with the same rows, such as several targets, divide them. By default a row is a test row of all or of
         none. With ``"apart"``, as up to release 0.5.0, each task draws its own, and test errors are too low.
-    twin : bool, default=True
-        Whether a run with an attack is also repeated with silent Byzantine ranks, which doubles the work. Without that,
-        the harm of the attack is unknown.
+    twin : bool or "silent", default=True
+        Whether a run with an attack is also repeated with honest ranks in place of the Byzantine ones, which doubles
+        the work. Without that, the harm of the attack is unknown. With ``"silent"``, as in runs up to release 0.18.0,
+        these ranks send nothing in the repetition.
     baseline : bool, default=True
         Whether a run of linear tasks records in its folder the test errors of learning alone.
     personalise : bool, optional
@@ -373,7 +377,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     returns: bool = True
     preprocessing: Literal["robust", "plain"] = "robust"
     shared_rows: Literal["together", "apart"] | None = None
-    twin: bool = True
+    twin: bool | Literal["silent"] = True
     baseline: bool = True
     personalise: bool | None = None
     tune_folds: int | None = None
@@ -431,6 +435,11 @@ def get_true_format(config: Config) -> int:
     return detect_format({"format": config.format, "preprocessing": config.preprocessing})
 
 
+def has_silent_twin(settings: Mapping[str, Any]) -> bool:
+    """Return whether the Byzantine ranks of a run's twin are silent, and not honest. The settings may be stored."""
+    return settings.get("twin") == "silent" or detect_format(settings) < FIRST_FORMAT_WITH_HONEST_TWIN
+
+
 def parse_config(raw: Mapping[str, Any]) -> Config:
     """Validate settings given in any form that the module ``settings`` accepts. Raises ConfigError for a mistake."""
     settings = apply_overrides({}, add_format_version(raw))
@@ -441,6 +450,10 @@ def parse_config(raw: Mapping[str, Any]) -> Config:
             raise make_unknown_name_error("setting", key, Config.__struct_fields__)
     if isinstance(scale := settings.get("standardise"), bool):
         settings["standardise"] = "own" if scale else "none"  # A stored run may hold a boolean.
+    if isinstance(twin := settings.get("twin"), str) and twin != "silent":
+        if twin.lower() not in ("true", "false", "1", "0"):
+            raise ConfigError(f"twin is {twin!r}. Give true to compare with a run without attack, silent or false.")
+        settings["twin"] = twin.lower() in ("true", "1")
     if settings["format"] < FORMAT:
         full_settings = {**DEFAULTS, "screen": "average", **settings}
         settings = fill_format_defaults(
@@ -491,6 +504,8 @@ def to_toml(config: Config) -> str:
     import tomli_w
 
     settings = {"format": FORMAT} | msgspec.to_builtins(config) | {"format": FORMAT}  # The format is the first line.
+    if config.twin and config.byzantine and has_silent_twin(msgspec.structs.asdict(config)):
+        settings["twin"] = "silent"  # The present format would not imply it.
     if not settings["planning"]:
         del settings["planning"]
     return tomli_w.dumps({key: _drop_none(value) for key, value in settings.items() if value is not None})

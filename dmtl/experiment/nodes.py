@@ -226,7 +226,8 @@ class NodeFactory:
     @cached_property
     def _smoothness(self) -> float:
         """The Lipschitz constant on which all ranks agree before round 0."""
-        return compute_common_smoothness(self.constants(), self.screen.linear, self.algorithm.steepest, self._is_robust)
+        is_trusted = self.screen.linear and not self.config.planning.has_screened_step
+        return compute_common_smoothness(self.constants(), is_trusted, self.algorithm.steepest, self._is_robust)
 
     def _make_channel(self, view: View, shape: tuple[int, int], is_consensus: bool) -> Channel | None:
         """Return a rank's channel, which applies loss, delay, late joining, changing links and compression to messages.

@@ -20,6 +20,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_BOUNDED_FITS",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
     "FIRST_FORMAT_WITH_CHECKED_PRIVACY",
+    "FIRST_FORMAT_WITH_COMMON_STEPS",
     "FIRST_FORMAT_WITH_COMPETING_GRAPHS",
     "FIRST_FORMAT_WITH_COMPLEMENTS",
     "FIRST_FORMAT_WITH_EXACT_LOCAL",
@@ -29,6 +30,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_HEEDED_SETTINGS",
     "FIRST_FORMAT_WITH_HELD_OUT_SCORES",
     "FIRST_FORMAT_WITH_HONEST_RANK",
+    "FIRST_FORMAT_WITH_HONEST_TWIN",
     "FIRST_FORMAT_WITH_INHERITED_RULES",
     "FIRST_FORMAT_WITH_JOINED_LISTS",
     "FIRST_FORMAT_WITH_KEPT_CLASSES",
@@ -195,6 +197,10 @@ FIRST_FORMAT_WITH_SORTED_ENDS = 18
 """Before this format, the digests of a networkx graph depended on the order in which its links were added."""
 FIRST_FORMAT_WITH_CLUSTER_VOTES = 18
 """Before this format, 'auto' did not let the unrelated neighbours of a neural network abstain."""
+FIRST_FORMAT_WITH_HONEST_TWIN = 19
+"""Before this format, the Byzantine ranks of a run's twin were silent."""
+FIRST_FORMAT_WITH_COMMON_STEPS = 19
+"""Before this format, a study could give the plain average a shorter step than the screens beside it."""
 LAST_FORMAT_WITH_GATE = 15
 """Up to this format, ``--screen auto`` never chose 'step-clipping'."""
 

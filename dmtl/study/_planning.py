@@ -34,6 +34,7 @@ from dmtl.study._references import (
 from dmtl.study._results import Grid
 from dmtl.study._shared_scale import TRUTHFUL_SCALES_NOTE, is_truthful_scale_needed
 from dmtl.study._shared_solver import apply_shared_solver, choose_solvers, describe_solvers, has_own_solver
+from dmtl.study._shared_step import apply_screened_step, list_screened_methods
 from dmtl.study._stated import format_setting, format_setup
 from dmtl.study._suite import FORGERIES, find_identical_attacks
 from dmtl.study._tuning import restrict_tuning
@@ -122,6 +123,7 @@ def plan_study(
         if not labels["seed"] and format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS
     ]
     scales = {"truthful_scales": True} if is_truthful_scale_needed(matched_configs) else {}
+    screened_methods = list_screened_methods(matched_configs)
     plans: dict[str, tuple[Config | None, str]] = {}
 
     def plan_cell(raw_config: Mapping[str, Any]) -> Config | None:
@@ -136,7 +138,7 @@ def plan_study(
     for labels, cell_config in cells:
         if not labels["seed"]:
             shared_solvers = {} if cell_config in own_solver_configs else solvers
-        raw_config = apply_shared_solver(cell_config, shared_solvers) | scales
+        raw_config = apply_shared_solver(apply_screened_step(cell_config, screened_methods), shared_solvers) | scales
         outline = outline if labels["seed"] else outline_config(parse_config(read_cell(study, labels, read_options)))
         key = compute_run_key(raw_config) + suffix
         first_seed_config = first_seed_config if labels["seed"] else raw_config

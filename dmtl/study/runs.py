@@ -77,6 +77,8 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
         text += f" stated screen: {is_stated(config, 'screen')}"  # An unstated 'average' becomes the median.
     if config.ranks and get_true_format(config) >= FIRST_FORMAT_WITH_COMPETING_GRAPHS:
         text += f" {config.ranks} ranks"
+    if config.planning.has_screened_step:
+        text += " step of a screen"
     if shorten_interval(config):  # Up to release 0.16.0, such a run was stored without a verdict on convergence.
         text += " judged"
     settings = select_result_settings(config)
