@@ -191,7 +191,7 @@ class Backdoor(_AtTheEdge):
     The trigger sets the first twentieth of the features to ``value``. The messages are those of 'edge', with u_i minus
     the sum of two gradients: on the attacker's true rows, and on the same rows with the trigger and the first class.
     Every rank then reports backdoor_success: the share of its test rows of other classes that the trigger takes to the
-    first class. This needs the task 'mlp' or 'torch' with classes; on others the attack is edge:lesson=ascent.
+    first class. This needs the task 'mlp' or 'torch' with classes; on others it is edge:lesson=ascent, and warns.
     It knows its honest neighbours' messages of this round, and no other rank's rows.
 
     A direct construction against the coordinate-wise median.

@@ -74,10 +74,11 @@ def warn_of_large_inputs(
 ) -> list[str]:
     """Return a warning about the first column that the common scale leaves too large for some tasks' neural networks.
 
-    The scale is not widened for these tasks, because a false minority could then inflate it.
+    The scale is not widened for these tasks, because a false minority could then inflate it. An infinite variance is
+    the claim of a simulated attacker, and says nothing about the table.
     """
-    deviations = (np.sqrt(np.abs(moments.variance)) for moments in statistics)
-    is_large = np.array([deviation > _MAX_INPUT_DEVIATION * scale.deviation for deviation in deviations])
+    deviations = np.sqrt(np.abs([moments.variance for moments in statistics]))
+    is_large = np.isfinite(deviations) & (deviations > _MAX_INPUT_DEVIATION * scale.deviation)
     return [
         f"the column {column!r} spreads over {_MAX_INPUT_DEVIATION:g} times as much in {names} as in a typical task, "
         "which can ruin a neural network on the common scale." + advise("standardise", "own", " Try {}.")

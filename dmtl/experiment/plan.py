@@ -30,9 +30,10 @@ from dmtl.core.task import Task, as_task
 from dmtl.core.types import Method
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
-from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_decision_log
+from dmtl.experiment._checked_run import Plan, apply_decisions, copy_plan, get_datasets, get_decision_log, get_tasks
 from dmtl.experiment._defence.budget import decide_budgets
 from dmtl.experiment._defence.choice import decide_screen
+from dmtl.experiment._defence.powerless import explain_replaced_attacks
 from dmtl.experiment._defence.precedence import decide_screened_form
 from dmtl.experiment._own_components import explain_stale_inboxes
 from dmtl.experiment._planner.decisions import DecisionLog, has_auto_screen, list_reasons, name_method_and_screen
@@ -296,6 +297,7 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
         can_personalise=can_personalise(config, run.method, facts),
         can_stream_best=can_stream_best,
         restarts_stream=config.planning.restarts_stream,
+        has_screened_step=request.planning.has_screened_step,
     )
     return apply_decisions(run, get_decision_log(run).set_without_record(planning=planning))
 
@@ -303,8 +305,13 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
 def _add_messages(run: Plan, request: Config, facts: RunFacts) -> Plan:
     """Return the plan with the notes and warnings of its decisions, its components and its data."""
     explanations = [*list_explanations(request), *list_explanations(facts.network.config), *facts.data.notes]
+    is_loop = is_instance_of(run.method, "dmtl.peer.pieces:OwnLoop")
+    attack_warnings, attack_notes = explain_replaced_attacks(
+        run.algorithm, run.byzantine, None if is_loop else lambda: get_tasks(run).get(get_datasets(run).ranks[0])
+    )
     inferences = (
         *dict.fromkeys(explanations),
+        *attack_notes,
         *_explain_nodes(run, request),
         *list_reasons(run.decisions, Notice.LOG),
         *explain_stale_inboxes(attack for attack, _ in run.byzantine.values() if not run.setup),
@@ -313,6 +320,7 @@ def _add_messages(run: Plan, request: Config, facts: RunFacts) -> Plan:
     warnings = (
         *list_reasons(run.decisions, Notice.WARNING),
         *run.warnings,
+        *attack_warnings,
         *warn_of_late_faults(run),
         *warn_of_task_level_columns(run.method, run.task, run.pool, run.rows, run.own if run.apart else None),
     )

@@ -1,4 +1,4 @@
-"""Attacks that have no way to act on a method or begin too late, so that a run with them tests no defence."""
+"""Attacks that do not test what their names say: they have no way to act, begin too late, or act like another one."""
 
 from __future__ import annotations
 
@@ -6,20 +6,29 @@ from collections.abc import Callable, Container, Mapping
 from typing import Any
 
 from dmtl._inputs.kinds import Change, Kind, add_remedy
+from dmtl.attacks.omniscient import walk_attacks
 from dmtl.attacks.silent import Silent
+from dmtl.core._classifier import Classifier
 from dmtl.core._needs import Sharing
 from dmtl.core.lazy import is_instance_of
-from dmtl.core.types import Attack, Method
+from dmtl.core.types import Algorithm, Attack, Method, Task
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.stages.network import Byzantine
 from dmtl.formats.table import FIRST_FORMAT_WITH_SEALED_LIES
 
-__all__ = ["can_seal_lie", "explain_powerless_attackers", "find_first_attack_round", "warn_of_powerless_attacks"]
+__all__ = [
+    "can_seal_lie",
+    "explain_powerless_attackers",
+    "explain_replaced_attacks",
+    "find_first_attack_round",
+    "warn_of_powerless_attacks",
+]
 
 _FORGE = "dmtl.attacks.forge:Forge"
 _SEALING = (Sharing.SEALED_SUMMARIES, Sharing.SIGNED_MODELS)
 _NO_LIE = "it has no false model when records are sealed, so it is at most silence"
 _FORMER_ATTACK = "with the settings of an earlier release it alters sealed records, so it is at most silence"
+_CLASSIFIER_NEED = "it needs a neural classifier whose rows dmtl reads, and whose whole model is sent"
 
 
 def can_seal_lie(attack: Attack, method: Method, config: Config) -> bool:
@@ -69,6 +78,35 @@ def warn_of_powerless_attacks(method: Method, byzantine: Mapping[int, Byzantine]
     reasons = dict.fromkeys(explain_powerless_attackers(method, active_attackers, config, byzantine.keys).values())
     findings = (f"the attack has no way to act: {reason}." for reason in reasons)
     return [add_remedy(finding, Change.ATTACK, f"Use {remedy}.", Kind.POWERLESS) for finding in findings]
+
+
+def explain_replaced_attacks(
+    algorithm: Algorithm[Any], byzantine: Mapping[int, Byzantine], get_task: Callable[[], Task] | None
+) -> tuple[list[str], list[str]]:
+    """Return a warning if a backdoor cannot be planted, and a note for each attack that cannot teach wrong labels.
+
+    ``get_task`` returns any task of the run, and may be collective. It is None for a user's training loop.
+    """
+    names = {
+        name
+        for faults in byzantine.values()
+        for attack in walk_attacks(faults.attack)
+        for name in ("backdoor", "creep", "edge", "teach")
+        if is_instance_of(attack, f"dmtl.attacks._teaching:{name.title()}")
+        and getattr(attack, "lesson", "labels") == "labels"
+    }
+    if not (names and algorithm._sharing.has_messages):
+        return [], []
+    task = get_task() if get_task else None
+    if isinstance(task, Classifier) and task.classes and algorithm.message_shape(task)[1] == task.dim:
+        return [], []
+    finding = f"the attack 'backdoor' plants no trigger here, and acts like edge:lesson=ascent: {_CLASSIFIER_NEED}."
+    warning = add_remedy(finding, Change.ATTACK, "Use a loss such as mlp, or name that attack.")
+    notes = [
+        f"the attack {name!r} teaches no wrong labels here, and only raises the loss: {_CLASSIFIER_NEED}."
+        for name in sorted(names - {"backdoor"})
+    ]
+    return [warning] * ("backdoor" in names), notes
 
 
 def find_first_attack_round(attack: Any) -> int:
