@@ -10,7 +10,19 @@ import enum
 import re
 from typing import NamedTuple
 
-__all__ = ["BEYOND_GUARANTEE", "Change", "Kind", "add_remedy", "drop_remedy", "find_kind", "get_remedy", "tag_sentence"]
+__all__ = [
+    "BEYOND_GUARANTEE",
+    "Change",
+    "Kind",
+    "add_brief",
+    "add_reason",
+    "add_remedy",
+    "drop_remedy",
+    "find_kind",
+    "get_brief",
+    "get_remedy",
+    "tag_sentence",
+]
 
 
 class Kind(enum.StrEnum):
@@ -80,10 +92,11 @@ class Remedy(NamedTuple):
 
 
 class _Marked(str):
-    """A sentence that is tagged with its kind, and perhaps with its remedy."""
+    """A sentence that is tagged with its kind, and perhaps with its remedy and its brief form."""
 
     kind: Kind
     remedy: Remedy | None = None
+    brief: str | None = None
 
 
 def tag_sentence(kind: Kind, sentence: str, remedy: Remedy | None = None) -> str:
@@ -97,6 +110,27 @@ def tag_sentence(kind: Kind, sentence: str, remedy: Remedy | None = None) -> str
 def add_remedy(finding: str, change: Change, advice: str, kind: Kind = Kind.OTHER) -> str:
     """Return a tagged sentence in which the advice, if there is any, follows the finding."""
     return tag_sentence(kind, f"{finding} {advice}", Remedy(change, advice)) if advice else tag_sentence(kind, finding)
+
+
+def add_brief(note: str, brief: str) -> str:
+    """Return a note that is tagged with the form in which an attacked run prints it.
+
+    That form is empty if the first line or the verdict of such a run says the same.
+    """
+    tagged_note = _Marked(note)
+    tagged_note.kind = Kind.OTHER
+    tagged_note.brief = brief
+    return tagged_note
+
+
+def add_reason(finding: str, reason: str) -> str:
+    """Return a note with a finding and its reason, which an attacked run leaves to ``dmtl check``."""
+    return add_brief(f"{finding}, because {reason}.", f"{finding}.")
+
+
+def get_brief(note: str) -> str:
+    """Return the brief form with which a note is tagged, or else the note."""
+    return note.brief if isinstance(note, _Marked) and note.brief is not None else note
 
 
 def get_remedy(sentence: str) -> Remedy | None:

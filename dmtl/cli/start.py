@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -12,11 +11,10 @@ from typing import Any
 
 import msgspec
 
-from dmtl._inputs.kinds import Change, Kind, add_remedy, drop_remedy, find_kind, get_remedy, tag_sentence
+from dmtl._inputs.kinds import Change, Kind, add_remedy, drop_remedy, find_kind, get_brief, get_remedy, tag_sentence
 from dmtl._inputs.text import add_nodes
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import DmtlError
-from dmtl.experiment._defence.choice import AUTO_SCREEN_NOTE
 from dmtl.experiment._defence.cut_warnings import repeats_cut, warn_of_cuts
 from dmtl.experiment._defence.safeguard import describe_defence, name_defence
 from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
@@ -48,10 +46,6 @@ PROGRESS_SECONDS = 5.0
 """The time between two lines of progress in a batch log."""
 _MANY_ROUNDS = 1000
 """A run prints a notice if it plans more rounds than this and the user has not chosen their number."""
-_EXPLANATION = r", (because|its method for|so \S+ rejects) [^.]*(?=\. |\.?$)| (Its fast solver|The recommended) [^.]*\."
-"""The parts of notes that an attacked run leaves to ``dmtl check`` and ``dmtl report``."""
-_REPETITION = rf"{AUTO_SCREEN_NOTE} |'auto' chose \S+$|the attack is \S+ by default|(\S+) runs as the poison \1:"
-"""The beginnings of the notes that name what the first line or the verdict of an attacked run names."""
 
 
 def describe_method(plan: Plan) -> str:
@@ -94,13 +88,8 @@ class Console(Observer):
         config = plan.config
         print_notice(describe_method(plan))
         weakness = "" if repeats_cut(plan, plan.weakness) else describe_weakness(plan)
-        is_fallback = config.algorithm["name"] == "empirical-bayes"  # This choice of 'auto' needs its reason.
-        whole_notes = [
-            decision.reason for decision in plan.decisions if is_fallback and decision.setting == "algorithm"
-        ]
-        for note in filter(None, [*plan.notes, weakness]):
-            text = re.sub(_EXPLANATION, "", note) if plan.byzantine and note not in whole_notes else note
-            if not (plan.byzantine and re.match(_REPETITION, text)):
+        for note in [*plan.notes, weakness]:
+            if text := get_brief(note) if plan.byzantine else note:
                 print_notice(add_nodes(text, self._nodes))
         if self._must_announce_length and not config.stop:
             print_notice(

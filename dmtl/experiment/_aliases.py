@@ -14,6 +14,8 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from dmtl._inputs.kinds import add_brief, add_reason
+
 __all__ = ["ALIASES", "MISSING_COMPONENTS", "Alias", "describe_missing_component", "find_alias", "normalise_alias"]
 
 
@@ -35,7 +37,7 @@ _STEP_ORDER_NOTE = (
     "It takes the gradient step before combining the models, whereas the paper takes both from the same model."
 )
 _BATCH_NOTE = "Gradients use all rows unless the loss has a batch size."
-_NO_SERVER_NOTE = "Ranks average with their neighbours, because there is no server."
+_NO_SERVER_NOTE = add_reason("Ranks average with their neighbours", "there is no server")
 _GRID_SEARCH_NOTE = "It searches on a grid for each target, which is not ByzFL's search."
 _OWN_COPY_NOTE = "Give your own copy as --data FILE.npz, with the arrays X, y and task, or as a table."
 
@@ -59,7 +61,7 @@ ALIASES = (
         "algorithm",
         "primal-dual",
         "pdmm",
-        "The recommended primal-dual method is 'empirical-bayes'.",
+        add_brief("The recommended primal-dual method is 'empirical-bayes'.", ""),
     ),
     Alias("algorithm", "FedAvg", "fedavg-gossip", _NO_SERVER_NOTE),
     Alias("algorithm", "FedProx", "fedprox-gossip", _NO_SERVER_NOTE),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from dmtl._inputs.kinds import add_brief, get_brief
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.registry import BUILTIN, list_component_names, look_up_alias
 from dmtl.experiment.specs import BUDGET_KEYS, Explained, Given, Spec, get_setting_types, parse_spec
@@ -22,8 +23,9 @@ def translate_alias(kind: str, spec: Spec) -> Spec:
         implied_spec.pop(next(iter(get_setting_types(kind, implied_spec["name"]))), None)
     noun = "loss" if kind == "task" else kind
     screen = f" with the screen {alias.screen!r}" if alias.screen else ""
-    sentence = f"{spec['name']!r} runs as the {noun} {alias.component!r}{screen}. {alias.difference}"
-    return Explained({**implied_spec, **spec, "name": implied_spec["name"]}, sentence.strip())
+    sentence = f"{spec['name']!r} runs as the {noun} {alias.component!r}{screen}."
+    note = add_brief(f"{sentence} {alias.difference}".strip(), f"{sentence} {get_brief(alias.difference)}".strip())
+    return Explained({**implied_spec, **spec, "name": implied_spec["name"]}, note)
 
 
 def translate_components(components: Mapping[str, Any]) -> dict[str, Any]:
@@ -61,5 +63,5 @@ def _translate_group(group: Mapping[str, Any]) -> dict[str, Any]:
         poison = translate_alias("poison", attack)
         if poison["name"] in BUILTIN["poison"] and attack["name"] not in list_component_names("attack"):
             sentence = f"{attack['name']!r} runs as the poison {poison['name']!r}: it acts on the rows that dmtl reads."
-            return {**group, "attack": None, "poison": Explained(dict(poison), sentence)}
+            return {**group, "attack": None, "poison": Explained(dict(poison), add_brief(sentence, ""))}
     return {**group, **faults}

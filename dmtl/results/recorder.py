@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from dmtl._inputs.kinds import BEYOND_GUARANTEE, find_kind
+from dmtl._inputs.kinds import BEYOND_GUARANTEE, add_brief, find_kind, get_brief
 from dmtl.core.errors import DmtlError
 from dmtl.core.mailbox import load_inbox
 from dmtl.core.message_status import DESCRIPTIONS, find_description_indices
@@ -200,7 +200,10 @@ def has_unbounded_attack(plan: Plan) -> bool:
 def describe_weakness(plan: Plan) -> str:
     """Return a line on why an attack is not bounded, or an empty string if it is or if a warning says why not."""
     is_said = any(find_kind(text) in BEYOND_GUARANTEE or plan.weakness in text for text in plan.warnings)
-    return f"the attack is not bounded: {plan.weakness}" if has_unbounded_attack(plan) and not is_said else ""
+    if is_said or not has_unbounded_attack(plan):
+        return ""
+    opening = "the attack is not bounded: "
+    return add_brief(opening + plan.weakness, opening + get_brief(plan.weakness))
 
 
 def _describe_run(plan: Plan) -> dict[str, Any]:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, ClassVar, Literal, Self, cast, get_args
 
+from dmtl._inputs.kinds import add_brief, add_reason
 from dmtl.core._convergence import Convergence
 from dmtl.core._decision import METHOD_PREFIX, Decision, MethodFacts, Notice
 from dmtl.core._needs import Sharing
@@ -72,10 +73,9 @@ class Accelerable(Method):
             return Decision(SOLVER, "fast", "the fast solver is safe, because all messages are exact and on time.")
         if self._sharing is Sharing.SIGNED_MODELS:
             return Decision(SOLVER, "gradient", f"the screened variant of {run.name!r} does not use this setting.")
-        reason = (
-            f"{run.name!r} takes solver=gradient, which needs more rounds. Its fast solver is unsafe with a screen, "
-            f"Byzantine ranks or imperfect links."
-        )
+        finding = f"{run.name!r} takes solver=gradient, which needs more rounds."
+        danger = "Its fast solver is unsafe with a screen, Byzantine ranks or imperfect links."
+        reason = add_brief(f"{finding} {danger}", finding)
         return Decision(SOLVER, "gradient", reason, Notice.LOG)
 
 
@@ -103,7 +103,7 @@ class Formed(Accelerable):
         decisions = super()._decide_settings(run)
         if run.has_complete_rounds or (form := self.for_unreliable_links().form) == self.form:
             return decisions
-        reason = f"{run.name!r} runs in its asynchronous form, because exact averages need every message."
+        reason = add_reason(f"{run.name!r} runs in its asynchronous form", "exact averages need every message")
         notice = Notice.CHECK if self._sharing is Sharing.SIGNED_MODELS else Notice.LOG
         return [*decisions, Decision(METHOD_PREFIX + "form", form, reason, notice)]
 

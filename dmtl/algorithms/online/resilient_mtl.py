@@ -14,7 +14,7 @@ from typing import Any, ClassVar, Literal, NamedTuple, get_args
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.kinds import Change, add_remedy
+from dmtl._inputs.kinds import Change, add_brief, add_reason, add_remedy, get_brief
 from dmtl.algorithms.online._cautious import find_step_factor
 from dmtl.algorithms.online._reputation import (
     Memory,
@@ -34,9 +34,9 @@ __all__ = ["ResilientMTL", "State"]
 Rule = Literal["loss", "average", "distance", "distance-f", "none"]
 Score = Literal["next-batch", "paper", "held-out"]
 
-_HELD_OUT_NOTE = (
-    "'resilient-mtl' scores its neighbours on held-out rows (score=held-out), because only a stream has the fresh rows "
-    "that its paper uses."
+_HELD_OUT_NOTE = add_reason(
+    "'resilient-mtl' scores its neighbours on held-out rows (score=held-out)",
+    "only a stream has the fresh rows that its paper uses",
 )
 _FITTED_NOTE = (
     "'resilient-mtl' scores its neighbours on rows that it has trained on, so it may never cooperate. Use "
@@ -213,9 +213,8 @@ class ResilientMTL(Algorithm[State]):
         decisions = []
         if run.is_open("warm_up") and 2 * warm_up > run.stream_rounds:
             warm_up = run.stream_rounds // 4
-            reasons.append(
-                f"'resilient-mtl' takes warm_up={warm_up}, because a typical stream has {run.stream_rounds} rounds."
-            )
+            finding = f"'resilient-mtl' takes warm_up={warm_up}"
+            reasons.append(add_reason(finding, f"a typical stream has {run.stream_rounds} rounds"))
             is_guarded = self.score == "next-batch" and self.worst > 0
             if warm_up < 1 / self.gamma and is_guarded and run.is_open("probation"):
                 reason = "after a short warm-up, the neighbours' models may not be fitted yet."
@@ -223,7 +222,8 @@ class ResilientMTL(Algorithm[State]):
         if warm_up >= min(run.rounds or maxsize, run.stream_rounds):
             reasons.append(f"'resilient-mtl' learns alone for at least {warm_up} rounds. Lower warm_up, or run longer.")
         if reasons:
-            decisions.insert(0, Decision(METHOD_PREFIX + "warm_up", warm_up, " ".join(reasons), Notice.LOG))
+            note = add_brief(" ".join(reasons), " ".join(map(get_brief, reasons)))
+            decisions.insert(0, Decision(METHOD_PREFIX + "warm_up", warm_up, note, Notice.LOG))
         return decisions
 
     def _declare_bound(self) -> Claim | None:

@@ -12,6 +12,7 @@ from statistics import median_high
 import msgspec
 
 from dmtl._inputs.advice import advise
+from dmtl._inputs.kinds import add_brief, add_reason
 from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
 from dmtl.algorithms._mixed_model.method import Auto, MixedModel
 from dmtl.algorithms.coupled.laplacian import has_auto_strength
@@ -109,7 +110,7 @@ def _plan_stream(auto: Auto, draft: Draft) -> Plan:
     planning = msgspec.structs.replace(draft.config.planning, restarts_stream=bool(draft.config.start_from))
     draft = draft._replace(settings=draft.settings.set_without_record(planning=planning))
     plan = plan_hedged_stream(HedgedStream(), draft)
-    return _record_choice(plan, "'auto' chose 'hedged-stream', its method for streams.")
+    return _record_choice(plan, add_brief("'auto' chose 'hedged-stream', its method for streams.", ""))
 
 
 def _plan_directed(auto: Auto, draft: Draft, obstacle: str) -> Plan:
@@ -121,7 +122,7 @@ def _plan_directed(auto: Auto, draft: Draft, obstacle: str) -> Plan:
         name = "'laplacian:strength=auto'" if has_auto_strength(plan.method) else "'diffusion'"
         defence = "a screen and personalising" if plan.config.personalise else "a screen"
         return _record_choice(
-            plan, f"'auto' chose {name} with {defence}, because the graph is directed and {obstacle}."
+            plan, add_reason(f"'auto' chose {name} with {defence}", f"the graph is directed and {obstacle}")
         )
     task = _get_supported_task(draft.assemble(MedianPull(step_size=1.0)))  # This plan only shows the kind of task.
     return _plan_median_pull(
@@ -161,14 +162,14 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool, role: str = "its
     if replace(auto, summaries=True, validation_folds=0, trust_majority=True, step_size=None) != Auto():
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
     check_schedule(auto.step_size, "'auto' step_size")
-    note = f"'auto' chose 'median-pull', {role}."
+    caveat = ""
     method = MedianPull(strength=1.0, checks=True, hold_out=0.2) if has_rows else MedianPull(checks=True)
     method = replace(method, lasting=get_true_format(draft.config) >= FIRST_FORMAT_WITH_LASTING_PULL)
     if auto.trust_majority and has_rows:
         has_clusters = get_true_format(draft.config) >= FIRST_FORMAT_WITH_CLUSTER_VOTES
         has_clusters &= not draft.config.stream  # The test of a cluster would train on rows that have not arrived.
         method = replace(method, hold_out=0.0, trust_majority=True, clusters=has_clusters)
-        note += " It trusts a majority of neighbours" + advise(
+        caveat = " It trusts a majority of neighbours" + advise(
             "algorithm", "auto:trust_majority=false", " ({} does not)."
         )
     elif not auto.trust_majority and get_true_format(draft.config) >= FIRST_FORMAT_WITH_TRUST:
@@ -180,7 +181,7 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool, role: str = "its
         )
     plan = draft.assemble(replace(method, step_size=auto.step_size))
     if has_rows and _is_scale_per_task_needed(plan, draft.config):
-        reason = "each task has its own scale, because targets differ far more between tasks than within them."
+        reason = add_reason("each task has its own scale", "targets differ far more between tasks than within them")
         scale_decisions = [Decision(name, "own", reason, Notice.NOTE) for name in ("standardise", "targets")]
         log = get_decision_log(plan).record(scale_decisions, revises=True)
         plan = replace(apply_decisions(plan, log))  # The copy does not reuse the cache of scaled rows.
@@ -188,10 +189,12 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool, role: str = "its
     if is_step_size_unset and has_rows and method.lasting:
         step_size = choose_step_size(plan, auto.trust_majority)
         plan_with_step = draft.assemble(replace(method, step_size=step_size))
-        reason = f"the ranks chose step_size={step_size} by short trials."
+        reason = add_brief(f"the ranks chose step_size={step_size} by short trials.", "")
         log = get_decision_log(plan).decide(METHOD_PREFIX + "step_size", step_size, reason, Notice.LOG)
         log = log.set_without_record(algorithm=plan_with_step.config.algorithm)
         plan = apply_decisions(plan, log, method=plan_with_step.method, algorithm=plan_with_step.algorithm)
+    choice = "'auto' chose 'median-pull'"
+    note = add_brief(f"{choice}, {role}.{caveat}", caveat and f"{choice}.{caveat}")
     return copy_plan(_record_choice(plan, note), inferences=(*plan.inferences, *_advise_neighbours(plan)))
 
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, cast
 
+from dmtl._inputs.kinds import add_reason
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._decision import Notice
 from dmtl.core.errors import ConfigError
@@ -112,7 +113,7 @@ def decide_budgets(log: DecisionLog, method: Method, network: Network, info: Gra
     if budget < max_attackers:
         reason = f"this graph allows no more, although {threat}"
     filled_chain = fill_budgets(chain, budget)
-    sentence = f"the screen is {format_budgets(filled_chain)}, because {reason}."
+    sentence = add_reason(f"the screen is {format_budgets(filled_chain)}", reason)
     return log.decide("screen.budget", budget, sentence, Notice.LOG).set_without_record(screen=filled_chain)
 
 

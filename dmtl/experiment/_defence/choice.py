@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dmtl._inputs.kinds import Change, Kind, add_remedy, find_kind, get_remedy, tag_sentence
+from dmtl._inputs.kinds import Change, Kind, add_brief, add_remedy, find_kind, get_remedy, tag_sentence
 from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method, Needs
@@ -26,16 +26,12 @@ from dmtl.experiment._planner.decisions import DecisionLog, has_auto_screen
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.specs import Spec, find_builtin_method
 
-__all__ = [
-    "AUTO_SCREEN_NOTE",
-    "decide_screen",
-]
+__all__ = ["decide_screen"]
 
-AUTO_SCREEN_NOTE = "--screen auto chose"
 _ANCHOR_STEPS = 10
 """The gradient steps per round that the anchor of 'gate-cap-anchor' takes to keep up with a proximal solver."""
 _COST_FOR_MIXTURES = (
-    " It ties all components of 'fedem' to one local model, which costs true mixtures most of their gain. The "
+    "this screen ties all components of 'fedem' to one local model, which costs true mixtures most of their gain. The "
     "screen 'cs-plus' with --personalise keeps more of it."
 )
 
@@ -66,10 +62,10 @@ def decide_screen(
     if parts[-1]["name"] == "average":
         log = get_decision_log(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
     else:
-        reason = _explain_choice(parts, guarantee)
-        if find_builtin_method(method) == "fedem" and parts[-1]["name"] == "anchored-median":
-            reason += _COST_FOR_MIXTURES
+        reason = add_brief(_explain_choice(parts, guarantee), "")
         log = get_decision_log(plan).decide("screen", plan.config.screen, reason, Notice.NOTE)
+        if find_builtin_method(method) == "fedem" and parts[-1]["name"] == "anchored-median":
+            log = log.decide("screen.name", "anchored-median", _COST_FOR_MIXTURES, Notice.NOTE)
     return _add_guarantee(apply_decisions(plan, log), guarantee, Change.OTHER, advice)
 
 
@@ -155,5 +151,5 @@ def _explain_choice(parts: list[Spec], guarantee: Guarantee) -> str:
     """Return the note that names the screen which ``auto`` has chosen, with its bound or its weakness."""
     name = format_screens(parts)
     if guarantee.bound:
-        return f"{AUTO_SCREEN_NOTE} {name}: {guarantee.bound}."
-    return f"{AUTO_SCREEN_NOTE} {name}, without a guarantee: {guarantee.weakness}."
+        return f"--screen auto chose {name}: {guarantee.bound}."
+    return f"--screen auto chose {name}, without a guarantee: {guarantee.weakness}."

@@ -33,7 +33,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
-from dmtl._inputs.kinds import Change, Kind, add_remedy, find_kind, tag_sentence
+from dmtl._inputs.kinds import Change, Kind, add_brief, add_remedy, find_kind, tag_sentence
 from dmtl.algorithms.common.solvers import can_take_proximal_steps
 from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core._claim import NO_INFLUENCE, Claim, Evidence, ForceLimit
@@ -155,7 +155,8 @@ def _assess_method(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
     if claim := bind_method(plan)._declare_bound():
         residual_defence = f"{name!r} rejects only what a rank's own rows refute"
         if claim.needs_majority and 4 * len(plan.byzantine) > plan.topology.size:
-            return Guarantee(weakness=f"over a quarter of the ranks are Byzantine, so {residual_defence}")
+            excess = "over a quarter of the ranks are Byzantine"
+            return Guarantee(weakness=add_brief(f"{excess}, so {residual_defence}", excess))
         if (
             claim.needs_majority
             and plan.byzantine

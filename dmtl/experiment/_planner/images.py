@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeGuard
 
+from dmtl._inputs.kinds import add_reason
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Method
@@ -48,7 +49,9 @@ def decide_step_size(log: DecisionLog, method: Method, data: Rows, batches: int)
 
     name = log.config.algorithm["name"]
     if name in _ONLINE_METHODS and log.find_stated_value(METHOD_PREFIX + "step_size") is None:
-        reason = f"{name!r} takes the constant step size {STEP_SIZE}, because its falling one trains 'cnn' too slowly."
+        reason = add_reason(
+            f"{name!r} takes the constant step size {STEP_SIZE}", "its falling one trains 'cnn' too slowly"
+        )
         return log.change_method(method, [Decision(METHOD_PREFIX + "step_size", STEP_SIZE, reason, Notice.LOG)])
     has_setting = "step_size" in getattr(method, "__dataclass_fields__", ())
     if not (has_setting and method.step_size is None) or method.steps_anywhere:

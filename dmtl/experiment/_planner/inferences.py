@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from dmtl._inputs.advice import advise
+from dmtl._inputs.kinds import add_brief
 from dmtl.core._decision import Notice
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError
@@ -30,7 +31,7 @@ def decide_attack(log: DecisionLog, method: Method) -> DecisionLog:
         return log
     may_sign = find_builtin_method(method) in _SIGNING_METHODS or method._sharing is Sharing.SIGNED_MODELS
     name = "forge" if may_sign else "sign-flip"
-    reason = f"the attack is {name!r} by default."
+    reason = add_brief(f"the attack is {name!r} by default.", "")
     attack = {"name": name}
     groups = [group if group.attack or group.poison else replace(group, attack=attack) for group in config.byzantine]
     return log.decide("byzantine.attack", name, reason, Notice.LOG).set_without_record(byzantine=groups)
