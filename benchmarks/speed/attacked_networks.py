@@ -1,7 +1,7 @@
 """Time and memory of attacked runs of neural networks on MNIST, beside a plain loop.
 
 The ranks of a complete graph have uneven shares of the digits, and a fifth of them flips the sign of its models. dmtl
-runs in one process with --screen auto and all other defaults, so it also runs the silent twin, evaluates and writes
+runs in one process with --screen auto and all other defaults, so it also runs the twin, evaluates and writes
 files. The plain loop takes the same steps in single precision, averages the models that lie near the others, and scores
 each honest model once. The jobs of three rounds show the memory. Each measurement is a fresh process with one thread.
 """

@@ -76,7 +76,7 @@ def main(folder: Path) -> None:
     from dmtl.__main__ import main as run_command
     from dmtl.cli import start
     from dmtl.runtime import connected
-    from dmtl.runtime._silent_twin import SilentTwin
+    from dmtl.runtime._twin import Twin
     from dmtl.runtime.mpi import stalls
     from dmtl.runtime.mpi.world import start_mpi
 
@@ -90,7 +90,7 @@ def main(folder: Path) -> None:
     for owner, name in ((Connections, "wait"), (Notices, "wait"), (Notices, "wait_at_barrier")):
         setattr(owner, name, watch.exclude(getattr(owner, name)))
     connected.run_round = watch.record("round", connected.run_round)
-    SilentTwin._follow_run = watch.record("twin", SilentTwin._follow_run)
+    Twin._follow_run = watch.record("twin", Twin._follow_run)
     start.Runner._evaluate = watch.record("evaluation", start.Runner._evaluate)
     end_job = start.MpiBackend.exit
 

@@ -1,6 +1,6 @@
 """Gossip of 10,000 tasks with a Byzantine fifth, beside its floor.
 
-A time is that of the whole command: its start, the run, the silent twin, evaluations, files and the verdict. The floor,
+A time is that of the whole command: its start, the run, the twin, evaluations, files and the verdict. The floor,
 gossip_floor.py, plays only the rounds of the run. Processor time and memory are those of the costliest process, and
 the bytes sent are the mean of the processes. All numbers of processes must reach the same verdict.
 
@@ -107,7 +107,7 @@ def main() -> None:
     head = ["topology", "program", "processes", "seconds", "processor seconds", "memory, MB", "sent, MB", "stored, MB"]
     print(f"{machine}. Times are medians. Turns: {len(durations)}.", end="\n\n")
     print(table(head, [*list_costs(runs)]), end="\n\n")
-    print(table(["topology", "verdict", "honest test RMSE", "with silent attackers"], [*verdicts.values()]))
+    print(table(["topology", "verdict", "honest test RMSE", "without attack"], [*verdicts.values()]))
 
 
 if __name__ == "__main__":

@@ -109,7 +109,7 @@ class Result:
         """The outcome of an attack, with ``verdict``, ``sentence`` and ``ranks``, or None without Byzantine ranks.
 
         If the tasks were arrays or objects, the first access repeats the run beside one in which these ranks are
-        silent. A pickle then has the verdict only if it was read before pickling. The verdict of a continued run is
+        honest. A pickle then has the verdict only if it was read before pickling. The verdict of a continued run is
         'unknown' unless the settings decide it.
         """
         judge: Callable[[], Defence] | None = vars(self).get("_judge")
@@ -478,7 +478,8 @@ def _simulate_tasks(
     is_new_warning = outcome.unconverged and outcome.unconverged not in outcome.warnings
     final_warnings = [outcome.unconverged] if is_new_warning else []
     following, following_warning = describe_following(
-        rank.get for rank in collect_following_metrics(nodes, outcome.states, plan.byzantine)
+        (rank.get for rank in collect_following_metrics(nodes, outcome.states, plan.byzantine)),
+        is_attacked=bool(plan.byzantine),
     )
     final_warnings += [following_warning] if following_warning else []
     if LIMITED_SHARE in outcome.history:

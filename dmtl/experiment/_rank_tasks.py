@@ -42,7 +42,7 @@ class TaskCache:
     gradients: dict[Any, list[Vec]] = field(default_factory=dict)
     """The gradients by which relative strengths are scaled. They do not depend on the strength."""
     local_fits: dict[int, Any] = field(default_factory=dict)
-    """The best local models, which the baseline, ``--personalise`` and the silent twin share; see
+    """The best local models, which the baseline, ``--personalise`` and the twin share; see
     ``fit_alone_with_cache``.
     """
 

@@ -225,7 +225,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option(
             "--twin/--no-twin",
             default=None,
-            help="Measure an attack against a run with silent Byzantine ranks, which doubles the work. Default: yes.",
+            help="Measure an attack against the same run without it, which doubles the work. Default: yes.",
         ),
     ],
     "End of the run": [

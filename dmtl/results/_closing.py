@@ -7,18 +7,15 @@ lines and 120 words in all, so its guarantee and the evidence for its verdict ar
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from statistics import fmean
 
-from dmtl.experiment._defence.safeguard import BUILT_IN
 from dmtl.results._advice import ATTACK_AS_CAUSE, advise_on_growth, advise_on_neural_network
 from dmtl.results._defence import describe_isolated_ranks
 from dmtl.results._defence_table import Defence, Influence, name_tasks
-from dmtl.results._following import STAYED_ALONE
 from dmtl.results._harm import average_influences
-from dmtl.results._verdict import NO_MESSAGE_USED, list_influences
+from dmtl.results._verdict import NO_MESSAGE_USED, is_attack_rejected, list_influences
 from dmtl.results.ending import Ending
 from dmtl.results.files import read_settings
 from dmtl.results.report.formatting import format_number
@@ -30,9 +27,6 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None, ha
     """Return the closing lines of the run in a folder, not yet wrapped to the width of the terminal."""
     is_isolated = defence.isolation and NO_MESSAGE_USED not in defence.outcome if defence else ending.may_be_isolated
     isolation = describe_isolated_ranks(folder) if is_isolated else ""
-    following = ending.following
-    if defence:  # A rank cannot tell attackers from neighbours with other tasks.
-        following = re.sub(" because (the neighbours learn|unrelated neighbours)[^;]*", "", following)
     warning = ending.risen or ending.unconverged
     advice = [ending.advice]
     neural_network_advice = advise_on_neural_network(read_settings(folder)) if _is_harm_suspected(defence) else ""
@@ -43,13 +37,15 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None, ha
         warning = "" if remedy and defence.harm == "harmful" else warning
         advice = [] if warning or has_advised else [remedy]
     influences = list_influences(defence.ranks).values() if defence else ()
-    silent_errors = [influence.online.as_reported().silent_error for influence in influences if influence.online]
-    if ending.online and silent_errors:
-        ending = ending._replace(online=f"{ending.online}; {format_number(fmean(silent_errors))} with silent attackers")
+    twin_errors = [influence.online.as_reported().silent_error for influence in influences if influence.online]
+    if defence and ending.online and twin_errors:
+        twin = "with silent attackers" if defence.twin == "silent" else "without attack"
+        ending = ending._replace(online=f"{ending.online}; {format_number(fmean(twin_errors))} {twin}")
     texts = [
-        *ending.list_error_lines(_describe_silent_error(influences, defence)),
+        *ending.list_error_lines(_describe_twin_error(influences, defence)),
         *(_describe_defence(defence) if defence else ()),
-        isolation if defence and STAYED_ALONE not in following else following or isolation,
+        ending.following,
+        isolation if defence or not ending.following else "",
         f"warning: {warning}" if warning else "",
         *advice,
     ]
@@ -57,22 +53,21 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None, ha
 
 
 def _is_harm_suspected(defence: Defence | None) -> bool:
-    """Return whether an attack has done harm, or has neither a bound on its influence nor a measured harm."""
-    if defence is None:
+    """Return whether false messages have done harm, or have neither a bound on their influence nor a measured harm."""
+    if defence is None or (defence.twin == "honest" and is_attack_rejected(defence.ranks)):
         return False
     is_unbounded = defence.verdict in ("not bounded", "undefended")
     return defence.harm == "harmful" or (is_unbounded and defence.harm == "unknown")
 
 
-def _describe_silent_error(influences: Collection[Influence], defence: Defence | None) -> str:
-    """Return the line with the mean error under silent attackers, or an empty string if it was not measured."""
+def _describe_twin_error(influences: Collection[Influence], defence: Defence | None) -> str:
+    """Return the line with the mean error of the twin, or an empty string if it was not measured."""
     if not (influences and defence):
         return ""
     mean = average_influences([influence.as_reported() for influence in influences])
     training_loss_text = f"mean training loss: {format_number(mean.error)}; " if mean.metric == "loss" else ""
-    is_rejected = {entry.weight for entry in defence.ranks if entry.byzantine} == {0} and defence.screen != BUILT_IN
-    reason = ", since own models replace missing messages" if is_rejected and mean.rise < -0.01 else ""
-    return f"{training_loss_text}with the attackers silent: {format_number(mean.silent_error)}{reason}"
+    twin = "with the attackers silent" if defence.twin == "silent" else "without attack"
+    return f"{training_loss_text}{twin}: {format_number(mean.silent_error)}"
 
 
 def _describe_defence(defence: Defence) -> Iterator[str]:

@@ -2,7 +2,7 @@
 
 The weights are the ``trust`` values that a method or its screen reports. The module ``_verdict`` judges the
 attack by these weights, by any weakness of the defence that the plan records, and by the influence on each honest rank,
-which ``runtime._silent_twin`` measures.
+which ``runtime._twin`` measures.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from dmtl._inputs.text import add_nodes, escape_controls
 from dmtl.core.message_status import DESCRIPTIONS
 from dmtl.experiment._defence.powerless import find_first_attack_round
 from dmtl.experiment._defence.safeguard import name_defence
+from dmtl.experiment.config import has_silent_twin
 from dmtl.experiment.families import format_screen_name
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
@@ -159,7 +160,7 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
         with skip_if_incomplete():  # The run is unfinished, which the reader of the run reports.
             models = read_models(folder)
             summary = summarise_models(models, read_fit_record(folder, models))
-    defence = _assess_defence(config["byzantine"], config.get("algorithm", {}), screen, logs, summary, dead_ranks)
+    defence = _assess_defence(config, screen, logs, summary, dead_ranks)
     return _add_nodes(defence, read_node_names(folder, config))
 
 
@@ -267,22 +268,19 @@ def judge_events(plan: Plan, events: Mapping[int, Sequence[Event]], summary: Fit
     """Return the defence of a finished run from the events of all its ranks."""
     method = plan.config.algorithm["name"]
     logs = _tally_events(events.items(), method, not plan.config.time_varying)
-    groups = [msgspec.structs.asdict(group) for group in plan.config.byzantine]
-    defence = _assess_defence(groups, plan.config.algorithm, escape_controls(name_defence(plan)), logs, summary, set())
+    config = msgspec.structs.asdict(plan.config) | {"byzantine": [*map(msgspec.structs.asdict, plan.config.byzantine)]}
+    defence = _assess_defence(config, escape_controls(name_defence(plan)), logs, summary, set())
     defence = _add_nodes(defence, name_nodes(plan.topology.given))
     return replace(defence, ranks=()) if plan.seat else defence  # One of several processes knows only some reasons.
 
 
 def _assess_defence(
-    groups: Sequence[Mapping[str, Any]],
-    algorithm: Mapping[str, Any],
-    screen: str,
-    logs: _Logs,
-    summary: FitSummary | None,
-    dead_ranks: set[int],
+    config: Mapping[str, Any], screen: str, logs: _Logs, summary: FitSummary | None, dead_ranks: set[int]
 ) -> Defence:
-    """Return the weights of the ranks and the verdict; ``groups`` are the settings of the Byzantine ranks."""
+    """Return the weights of the ranks and the verdict; ``config`` holds the settings of the run."""
     starts, tallies, ends, *_ = logs
+    groups = config["byzantine"]
+    algorithm = config.get("algorithm", {})
     method = algorithm.get("name", "")
     if logs.is_screen_unasked:
         weakness = f"{method.rpartition(':')[2]!r} never asked its screen"
@@ -328,6 +326,9 @@ def _assess_defence(
         is_late=bool(ends) and 0 < logs.last_round <= first_round,
         is_relayed=bool(algorithm.get("sealed") or algorithm.get("screened")),
         is_unjudged=is_unjudged,
+        has_few_logs=not weighs_summaries and len(logs.used) + len(attackers) < len(starts),
+        has_poison=any(group.get("poison") for group in groups),
+        has_silent_twin=has_silent_twin(config),
     )
     baselines = {rank: start.alone for rank, start in starts.items() if isinstance(start.alone, Mapping)}
     rankings = {rank: read_ranking(msgspec.structs.asdict(ends[rank])) for rank in ends if not starts[rank].byzantine}

@@ -6,7 +6,7 @@ The module ``_defence`` reads the table from a run.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import fmean
 
 from dmtl._inputs.text import add_nodes, align_table, join_first_items
@@ -23,32 +23,36 @@ _MAX_ROWS = 7
 
 @dataclass(frozen=True)
 class Influence:
-    """The effect of an attack on one honest rank, relative to the same run with silent Byzantine ranks."""
+    """The effect of an attack on one honest rank, relative to the twin: the same run without the attack."""
 
     shift: float
-    """The distance between the two runs' models over the distance that the silent one has moved, in the worst round."""
+    """The distance between the two runs' models over the distance that the twin has moved, in the worst round."""
     metric: str
     """The name of a test error, or 'loss' for the training loss of a rank without test rows."""
     error: float
     silent_error: float
+    """The error in the twin, of either kind."""
     uncertainty: float = 0.0
     """The standard error of log(error / silent_error), from the losses of the same test rows, or 0 if unknown."""
     test_rows: int = 0
     error_rates: tuple[float, float] | None = None
-    """A classifier's shares of misclassified test rows: under the attack, and with the Byzantine ranks silent."""
+    """A classifier's shares of misclassified test rows: under the attack, and in the twin."""
     shares_rows: bool = False
     """Whether all ranks have the same test rows, so that their errors are not independent evidence."""
     online: Influence | None = None
     """The influence on the predictions of a stream, by which its run is judged. Its rows count as test rows."""
     alone_online_error: float | None = None
     """The online error of learning alone, if the method measures it."""
+    twin: str = "silent"
+    """Whether the Byzantine ranks of the twin were 'honest' or 'silent'. Earlier releases did not store this."""
 
     def as_reported(self) -> Influence:
         """Return this influence in terms of the error that a run prints, which for a classifier is its error rate."""
         if self.error_rates is None:
             return self
         metric = "online_error" if self.metric == "online_loss" else "test_error"
-        return Influence(self.shift, metric, *self.error_rates, test_rows=self.test_rows, shares_rows=self.shares_rows)
+        influence = Influence(self.shift, metric, *self.error_rates, test_rows=self.test_rows, twin=self.twin)
+        return replace(influence, shares_rows=self.shares_rows)
 
     @property
     def rise(self) -> float:
@@ -91,6 +95,8 @@ class Defence:
     """The clause on ranks that used no honest message, or an empty string if there are none."""
     nodes: tuple[str, ...] = ()
     """The name of each rank's node, unless these names are the ranks."""
+    twin: str = ""
+    """Whether the Byzantine ranks of the twin were 'honest' or 'silent', or an empty string if none was measured."""
 
     def list_rows(self) -> list[tuple[str, str, str, str, str]]:
         """Return a header and a few rows: the Byzantine ranks of highest weight, and the honest ones of lowest."""

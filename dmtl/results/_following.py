@@ -15,13 +15,14 @@ from typing import Any
 from dmtl.algorithms._median_pull.record import NEGLIGIBLE_SHARE, Obstacle
 from dmtl.core.node import Node, NodeState
 
-__all__ = ["FOLLOWING_METRICS", "STAYED_ALONE", "collect_following_metrics", "describe_following"]
+__all__ = ["FOLLOWING_METRICS", "collect_following_metrics", "describe_following"]
 
 FOLLOWING_METRICS = ("followed", "obstacle", "doubted", "cluster_rounds")
-STAYED_ALONE = "stayed alone"
 
 
-def describe_following(metric_getters: Iterable[Callable[[str], Any]], own_rank: int | None = None) -> tuple[str, str]:
+def describe_following(
+    metric_getters: Iterable[Callable[[str], Any]], own_rank: int | None = None, is_attacked: bool = False
+) -> tuple[str, str]:
     """Return a clause on how many ranks followed their neighbours, and a warning; either may be empty.
 
     Each item of ``metric_getters`` is a function that returns one of the last metrics of an honest rank by name. A
@@ -39,6 +40,8 @@ def describe_following(metric_getters: Iterable[Callable[[str], Any]], own_rank:
         Obstacle.DISSIMILAR: "the related neighbours' models predict the rank's rows worse than its own",
         Obstacle.RECEDED: "the related neighbours' models kept their distance, as altered copies do",
     }
+    if is_attacked:  # A rank cannot tell attackers from neighbours with other tasks.
+        reasons |= dict.fromkeys((Obstacle.UNRELATED, Obstacle.OUTVOTED), "")
     getters = list(metric_getters)
     reports = [[get_metric(name) for name in FOLLOWING_METRICS[:3]] for get_metric in getters]
     reports = [
@@ -47,21 +50,26 @@ def describe_following(metric_getters: Iterable[Callable[[str], Any]], own_rank:
     if not reports:
         return "", ""
     shares = [share for share, _, _ in reports if share >= NEGLIGIBLE_SHARE]
-    obstacles = Counter(obstacle for share, obstacle, _ in reports if share < NEGLIGIBLE_SHARE).most_common()
+    reason_counts = Counter(reasons[obstacle] for share, obstacle, _ in reports if share < NEGLIGIBLE_SHARE)
     suspicious_count = sum(suspects_majority > 0 for _, _, suspects_majority in reports)
     weight_text = f", with a mean weight of {fmean(shares):.2f}" if shares else ""
     if own_rank is None:
         subject = f"{suspicious_count} of {len(reports)} ranks"
         clauses = [f"{len(shares)} of {len(reports)} ranks followed their neighbours{weight_text}"]
-        clauses += [f"{count} {STAYED_ALONE} because {reasons[obstacle]}" for obstacle, count in obstacles]
+        clauses += [
+            f"{count} stayed alone{reason and ' because '}{reason}" for reason, count in reason_counts.most_common()
+        ]
     else:
         subject = f"rank {own_rank}"
         clauses = [f"{subject} followed its neighbours{weight_text}"] if shares else []
-        clauses += [f"{subject} {STAYED_ALONE} because {reasons[obstacle]}" for obstacle, _ in obstacles]
+        clauses += [f"{subject} stayed alone because {reason}" for reason in reason_counts]
     cluster_rounds = [get_metric("cluster_rounds") for get_metric in getters]
     if cluster_count := sum(isinstance(rounds, int | float) and rounds > 0 for rounds in cluster_rounds):
         voter = f"{cluster_count}" if own_rank is None else "it"
-        clauses.append(f"{voter} left out unrelated neighbours, which is safe only if at most a quarter attack")
+        clauses.append(
+            f"{voter} left out unrelated neighbours; such a cluster needs only two members, and withstands a Byzantine "
+            "quarter: one attacker among six neighbours"
+        )
     warning = (
         f"at {subject}, most neighbours' models copied the rank's own or became worse on its rows. They may overfit, "
         f"or be Byzantine. Compare with learning alone; auto:trust_majority=false limits the harm."

@@ -1,8 +1,8 @@
 """Decides whether an attack has harmed the honest ranks.
 
-Each error is compared with the *silent* error, that of the same run with the Byzantine ranks silent. A several-fold
-rise of an error is harm. A smaller one is harm if the choice of the test rows does not explain it. A statistical test
-alone would miss the worst cases: one wild prediction inflates the standard error as much as the error itself.
+Each error is compared with that of the twin, the same run without the attack. A several-fold rise of an error is harm.
+A smaller one is harm if the choice of the test rows does not explain it. A statistical test alone would miss the worst
+cases: one wild prediction inflates the standard error as much as the error itself.
 """
 
 from __future__ import annotations

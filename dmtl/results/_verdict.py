@@ -1,15 +1,17 @@
 """The verdict on an attack. Its effect is measured on the models, and the guarantee comes from the plan.
 
-The influence on an honest rank is the change of its model and error from the silent run, which is the same run with
-Byzantine ranks that send nothing. The weight of a rank is the share of its messages that honest ranks used.
+The influence on an honest rank is the change of its model and error from the twin, which is the same run with honest
+ranks in place of the Byzantine ones. The weight of a rank is the share of its messages that honest ranks used.
 
-``judge_attack`` decides from four facts: whether the attack acted, whether honest messages were used, the error of the
-silent run, and that of learning alone. Silence is an attack too, so equal errors do not show that a defence works.
-A stream is judged by its online error. If classes are rare, the gain is judged by the AUC, which the silent run lacks.
+``judge_attack`` decides from four facts: whether the attack acted, whose messages were used, the error of the twin, and
+that of learning alone. No screen can restore the rows of the attackers, so an attack counts as stopped if none of its
+messages was used and no harm is shown. Beside a silent twin, which lacks these rows too, it counts as stopped if the
+models are the twin's. A stream is judged by its online error. If classes are rare, the gain is judged by the AUC, which
+the twin lacks.
 
-The effect is not measured after a lost rank, in asynchronous runs or under ``dmtl launch``. Nor is it under ``mpirun``
-with privacy noise, an attack on the transport, or an attack that makes ranks stop in different rounds. The use of
-messages is known only for the logged rounds, which are about 50 unless ``--eval-every`` is given.
+The effect is not measured after a lost rank or in asynchronous runs. Nor is it on real ranks with privacy noise, an
+attack on the transport, or an attack that makes ranks stop in different rounds. The use of messages is known only for
+the logged rounds, which are about 50 unless ``--eval-every`` is given.
 """
 
 from __future__ import annotations
@@ -24,14 +26,13 @@ from dmtl.results._harm import Harm, assess_harm, average_influences
 from dmtl.results._metric import ALONE_ONLINE_ERROR, AUC, ONLINE_ERROR, WORSE_THAN_ALONE_RATIO, get_online_error_alone
 from dmtl.results.report.formatting import format_number, name_metric
 
-__all__ = ["NO_MESSAGE_USED", "Threat", "judge_attack", "list_influences"]
+__all__ = ["NO_MESSAGE_USED", "Threat", "is_attack_rejected", "judge_attack", "list_influences"]
 
 NO_MESSAGE_USED = "honest messages went unused too"
 _NEGLIGIBLE_CHANGE = 0.01
-"""The largest relative change of any honest model or error with which an attack counts as stopped."""
+"""The largest relative change of a model or an error that counts as none."""
 _WITHDRAWN_GUARANTEES = ("in benchmarks the honest ranks' mean test error", "personalising moves predictions by")
 """The beginnings of the guarantees that release 0.9.0 has stored with its runs, and that do not hold."""
-_UNMEASURED_REASON = "that needs the same run with silent attackers, which must be synchronous and lose no rank"
 
 
 class Threat(NamedTuple):
@@ -53,6 +54,11 @@ class Threat(NamedTuple):
     """Whether honest ranks pass on and use sealed or signed records, whatever weight their sender has."""
     is_unjudged: bool = False
     """Whether the screen reports no trust, so that a missing weight does not mean a missing message."""
+    has_few_logs: bool = False
+    """Whether too few rounds were logged to conclude that a message was never used."""
+    has_poison: bool = False
+    has_silent_twin: bool = False
+    """Whether the Byzantine ranks of the twin send nothing. Otherwise they are honest."""
 
 
 def judge_attack(
@@ -68,37 +74,55 @@ def judge_attack(
     attacker_weights = [entry.weight for entry in ranks if entry.byzantine and entry.weight is not None]
     honest_weights = [entry.weight for entry in ranks if not entry.byzantine and entry.weight is not None]
     influences = {rank: influence.online or influence for rank, influence in list_influences(ranks).items()}
-    if reason := _explain_inaction(threat, screen, attacker_weights, honest_weights, influences):
+    harm = assess_harm(influences) if influences else None
+    twin = next((influence.twin for influence in list_influences(ranks).values()), "")
+    is_twin_silent = twin == "silent" if twin else threat.has_silent_twin
+    threat = threat._replace(has_silent_twin=is_twin_silent)
+    # Even an attack without a way to act may withhold rows, or claim false scales.
+    may_be_inert = is_twin_silent or not (harm and harm.level == "harmful")
+    if may_be_inert and (reason := _explain_inaction(threat, screen, attacker_weights, honest_weights, influences)):
         opening = f"{attack} had no way to act, and tested no defence"
         sentence = f"{opening}: {reason}"
         outcome = opening if reason == threat.powerless else sentence  # The run has warned of that reason.
-        return Defence(screen, "no way to act", sentence, ranks, harm="none", outcome=outcome)
+        return Defence(screen, "no way to act", sentence, ranks, harm="none", outcome=outcome, twin=twin)
 
     defender = "the check of messages" if screen in UNSCREENED else f"the {screen} screen"
     guarantee = _describe_guarantee(threat, defender)
-    harm = assess_harm(influences) if influences else None
+    is_rejected = is_attack_rejected(ranks) and not threat.is_relayed and (is_twin_silent or not threat.has_few_logs)
+    may_be_stopped = harm and harm.level == "none" and screen not in UNSCREENED
     if harm is None:
         verdict = "unknown"
         outcome = f"the harm of {attack} was not measured"
-        evidence = _UNMEASURED_REASON
-    elif screen not in UNSCREENED and harm.level == "none" and _is_like_silent_run(influences):
+        twin_run = "with silent attackers" if is_twin_silent else "without attack"
+        evidence = f"that needs the same run {twin_run}, which must be synchronous and lose no rank"
+    elif may_be_stopped and is_twin_silent and _is_like_silent_run(influences):
         verdict = "stopped"
         outcome = f"{attack} was stopped: it could not get past {defender}"
         evidence = f"each honest model stayed within {_NEGLIGIBLE_CHANGE * 100:.0f} % of that with these ranks silent"
     else:
-        verdict = "harmful" if harm.level == "harmful" else "bounded"
-        is_rejected = bool(attacker_weights) and not any(attacker_weights) and not threat.is_relayed
-        outcome = f"{attack} {_describe_harm(harm, is_rejected)}"
+        is_stopped = may_be_stopped and is_rejected and not (is_twin_silent or threat.is_silence)
+        verdict = "stopped" if is_stopped else "harmful" if harm.level == "harmful" else "bounded"
+        outcome = f"{attack} {'was stopped' if is_stopped else _describe_harm(harm, is_twin_silent, is_rejected)}"
         labels = {entry.rank: entry.task for entry in ranks}
-        evidence = _describe_errors(harm, influences, threat.sources[harm.worst_rank], attackers, labels)
+        sources = threat.sources[harm.worst_rank]
+        evidence = _describe_errors(harm, influences, sources, attackers, labels, is_twin_silent)
     if harm and harm.level == "none":
-        outcome += _describe_lost_gain(influences, baselines, harm.mean.metric, aucs)
+        outcome += _describe_lost_gain(influences, baselines, harm.mean.metric, aucs, is_twin_silent)
+    if harm and not is_twin_silent and (is_rejected or threat.is_silence):
+        outcome += _describe_rejection(harm, threat.is_silence)
+        if harm.level != "none" and not threat.is_silence:
+            evidence += "; a rejected message can still shift some screens, such as a median"
     if threat.weakness and verdict != "stopped":
         is_unchecked = screen in UNSCREENED and min(attacker_weights, default=0) > 1 - NEGLIGIBLE_WEIGHT
         verdict = "undefended" if is_unchecked else "not bounded"
     sentence = f"{outcome} ({evidence}); {guarantee}"
-    defence = Defence(screen, verdict, sentence, ranks, outcome=outcome, guarantee=guarantee)
+    defence = Defence(screen, verdict, sentence, ranks, outcome=outcome, guarantee=guarantee, twin=twin)
     return replace(defence, harm=harm.level, worst_rank=harm.worst_rank) if harm else defence
+
+
+def is_attack_rejected(ranks: Sequence[RankWeight]) -> bool:
+    """Return whether honest ranks have judged messages of Byzantine ranks, and used none in any logged round."""
+    return {entry.weight for entry in ranks if entry.byzantine} - {None} == {0}
 
 
 def list_influences(ranks: Sequence[RankWeight]) -> dict[int, Influence]:
@@ -124,14 +148,25 @@ def _explain_inaction(
     """Return the reason why an attack could not affect the run, or an empty string if it could."""
     has_moved = any(influence.shift for influence in influences.values())
     is_unheard = influences and not (attacker_weights or threat.is_unjudged)
-    if not has_moved and (threat.powerless or threat.is_silence or is_unheard):
+    if threat.has_silent_twin:
+        is_idle = not has_moved and (threat.powerless or threat.is_silence or is_unheard)
+        may_be_unused = _is_like_silent_run(influences)
+    else:  # False scales and missing rows move the models too.
+        is_idle = (threat.powerless or (is_unheard and not threat.has_few_logs)) and not (
+            threat.has_poison and has_moved
+        )
+        is_idle = is_idle and not (threat.is_silence and influences)
+        may_be_unused = (
+            bool(influences) and not threat.has_few_logs and max(attacker_weights, default=0) < NEGLIGIBLE_WEIGHT
+        )
+    if is_idle:
         return threat.powerless or "no message of a Byzantine rank reached an honest one"
     if threat.is_late:
         return "it never began"
-    if _is_like_silent_run(influences):
+    if may_be_unused:
         if max(honest_weights, default=1) < NEGLIGIBLE_WEIGHT:
             return NO_MESSAGE_USED
-        if screen in UNSCREENED and max(attacker_weights, default=0) < NEGLIGIBLE_WEIGHT:
+        if screen in UNSCREENED and max(attacker_weights, default=0) < NEGLIGIBLE_WEIGHT and not threat.is_silence:
             return "its messages were invalid, which is the same as silence"
     return ""
 
@@ -141,6 +176,7 @@ def _describe_lost_gain(
     baselines: Mapping[int, Mapping[str, Any]],
     metric: str,
     aucs: Mapping[int, float],
+    is_twin_silent: bool,
 ) -> str:
     """Return a clause to append if the ranks with a baseline have not clearly beaten it, or an empty string."""
     errors = []
@@ -160,7 +196,8 @@ def _describe_lost_gain(
     if not WORSE_THAN_ALONE_RATIO * error >= alone_error:
         return ""
     if WORSE_THAN_ALONE_RATIO * silent_error >= alone_error:
-        return f", but even silence leaves {'no' if silent_error >= alone_error else 'little'} gain"
+        twin = "silence leaves" if is_twin_silent else "without it there is"
+        return f", but even {twin} {'no' if silent_error >= alone_error else 'little'} gain"
     return f", and left {'no' if error >= alone_error else 'little'} gain"
 
 
@@ -177,7 +214,7 @@ def _describe_guarantee(threat: Threat, defender: str) -> str:
     return f"an earlier release found that {defender} limits its influence in single rounds"
 
 
-def _describe_harm(harm: Harm, is_rejected: bool) -> str:
+def _describe_harm(harm: Harm, is_twin_silent: bool, is_rejected: bool) -> str:
     """Return the words that follow "the attack ..." in the verdict, such as "did harm".
 
     Rejected messages can still change the models, because they affect which honest messages a screen prefers.
@@ -191,9 +228,19 @@ def _describe_harm(harm: Harm, is_rejected: bool) -> str:
         return "may have done harm"
     if rise >= _NEGLIGIBLE_CHANGE:
         effect = f"raised the mean {measure} by {100 * rise:.0f} %"
-    else:
+    elif is_twin_silent:
         effect = f"did {'little' if rise > 0 else 'no'} more harm than silence"
-    return f"was rejected in every logged round, and {effect}" if is_rejected else effect
+    else:
+        effect = f"{'hardly raised' if rise > 0 else 'did not raise'} the mean {measure}"
+    return f"was rejected in every logged round, and {effect}" if is_rejected and is_twin_silent else effect
+
+
+def _describe_rejection(harm: Harm, is_silence: bool) -> str:
+    """Return the clause that no false message was used, with what explains a remaining rise of the error."""
+    clause = "; no false message was sent" if is_silence else "; no logged round used a false message"
+    if harm.level == "none" and harm.mean.rise < _NEGLIGIBLE_CHANGE:
+        return clause
+    return f"{clause}, but the attackers' rows {'and messages ' * is_silence}are missing"
 
 
 def _describe_errors(
@@ -202,6 +249,7 @@ def _describe_errors(
     sources: Sequence[int],
     attackers: set[int],
     labels: Mapping[int, str],
+    is_twin_silent: bool,
 ) -> str:
     """Return clauses on the errors with and without the attack; ``sources`` are the neighbours of the worst rank."""
     mean = harm.mean
@@ -210,11 +258,13 @@ def _describe_errors(
     measure = name_metric(mean.metric) + (unit if mean.metric == ONLINE_ERROR else "")
     clauses = [
         f"the honest ranks' mean {measure} is {format_number(mean.error)}, "
-        f"and {format_number(mean.silent_error)} with the Byzantine ranks silent"
+        f"and {format_number(mean.silent_error)} "
+        + ("with the Byzantine ranks silent" if is_twin_silent else "without attack")
     ]
     if worst_case.rise > 0:
+        twin = "silent run" if is_twin_silent else "run"
         clauses.append(
-            f"compared with that silent run, worst off is {name_tasks([harm.worst_rank], labels)}, "
+            f"compared with that {twin}, worst off is {name_tasks([harm.worst_rank], labels)}, "
             f"with {len(attackers.intersection(sources))} of {len(sources)} neighbours Byzantine: "
             f"{_describe_comparison(worst_case)}"
         )

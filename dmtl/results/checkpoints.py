@@ -250,7 +250,7 @@ class Saved:
     def __init__(self, folder: Path, infix: str = "") -> None:
         """Index the state files that have ``infix`` after the rank in their names.
 
-        The states of the run itself have no infix. Those of its copy with silent Byzantine ranks have one.
+        The states of the run itself have no infix. Those of its copy without the attack have one.
         """
         self._folder = folder
         self._members: dict[int, list[Place]] = {}

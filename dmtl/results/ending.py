@@ -105,9 +105,9 @@ class Ending(NamedTuple):
     online: str = ""
     """The line with the online error of a stream, and that of learning alone."""
 
-    def list_error_lines(self, silent: str = "") -> list[str]:
-        """Return the lines with the errors of the run and of its baselines, such as that with ``silent`` attackers."""
-        lines = self.online, self.error, self.unpersonalised, self.alone, silent, self.log_loss, self.auc, self.absent
+    def list_error_lines(self, twin: str = "") -> list[str]:
+        """Return the lines with the errors of the run and of its baselines, such as that of the ``twin``."""
+        lines = self.online, self.error, self.unpersonalised, self.alone, twin, self.log_loss, self.auc, self.absent
         return [*filter(None, lines)]
 
     def list_lines(self) -> list[tuple[str, bool]]:
@@ -205,7 +205,9 @@ def read_ending(
     if successes := [event["backdoor_success"] for event in last_evaluations.values() if "backdoor_success" in event]:
         error_line += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
     site_sentences = list_site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
-    following_clause, majority_warning = describe_following(event.get for event in last_evaluations.values())
+    following_clause, majority_warning = describe_following(
+        (event.get for event in last_evaluations.values()), is_attacked=bool(byzantine)
+    )
     order_warning = describe_forgetting(event.get(HINDSIGHT_RATIO) for event in last_evaluations.values())
     limit_warning = describe_limited_predictions(event.get(LIMITED_SHARE) for event in last_evaluations.values())
     return ending._replace(

@@ -1,7 +1,6 @@
 """Measures the influence of an attack on the honest models of one process.
 
-The models of the attacked run are compared with those of its silent twin, the same run with Byzantine ranks that send
-nothing.
+The models of the attacked run are compared with those of its twin; see ``_twin``.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ _INFINITY_SUBSTITUTE = 1e30
 
 
 class Shifts:
-    """Tracks how far the attack has moved each node's model from the model of its silent twin.
+    """Tracks how far the attack has moved each node's model from the model of its twin.
 
     ``max_twin_distances`` is the largest distance of the twin's model from its start so far. ``max_shifts`` is the
     maximum over the rounds of the distance between the two models, divided by ``max_twin_distances``.

@@ -1,6 +1,6 @@
 """Times the personalising last step, which can take as long as all rounds of a process with many ranks.
 
-The twin of an attacked run is its copy with silent Byzantine ranks. It takes the last step too, and so doubles the
+The twin of an attacked run is its copy without the attack. It takes the last step too, and so doubles the
 work.
 """
 

@@ -2,8 +2,8 @@
 
 Theory of operation
 -------------------
-A backend has the nodes of one process, and knows the other processes of the run, if there are any. The silent twin of
-an attacked run is a copy whose Byzantine ranks send nothing, and has an exchange of its own.
+A backend has the nodes of one process, and knows the other processes of the run, if there are any. The twin of
+an attacked run is a copy whose Byzantine ranks are honest, and has an exchange of its own.
 
 *Before round 0* all processes call ``together`` and ``gather`` in the same order. A process that left alone after an
 error would let the others wait for ever, so ``together`` passes the error to all processes, and all raise
@@ -148,7 +148,7 @@ class Backend(ABC):
     shares_results = False
     """Whether ``share_results`` is called after the run. All processes set it beforehand; a backend may clear it."""
     plays_twin = True
-    """Whether this backend can run the silent twin, the copy of an attacked run whose Byzantine ranks send nothing."""
+    """Whether this backend can run the twin, the copy of an attacked run whose Byzantine ranks are honest."""
     twin_exchange: TwinExchange | None = None
     watch: Callable[[States], None] | None = None
     """A callback that receives the states after every synchronous round."""
@@ -223,7 +223,7 @@ class Backend(ABC):
         return nullcontext()
 
     def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
-        """Return the group of the silent twin's nodes in this process."""
+        """Return the group of the twin's nodes in this process."""
         return Group(nodes, Places(twin.process, twin.topology.mixing.links, (), ()), 0)
 
     def connect_twin(self, group: Group) -> None:  # noqa: B027

@@ -1,6 +1,6 @@
 """The base class of the backends with several processes, which plans the run collectively and opens the exchange.
 
-The twin of an attacked run is its copy with silent Byzantine ranks, which the ``watch`` callback advances after each
+The twin of an attacked run is its copy without the attack, which the ``watch`` callback advances after each
 round.
 
 An attacker does not hear its own messages, so it may judge ``--stop`` otherwise than the honest ranks. A process that
@@ -29,6 +29,7 @@ from dmtl.core.loop import Stop, is_record_due, run, run_round, run_rushing_roun
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, LostEdge, Needs, ProtocolAttack
 from dmtl.data.collective import Collective
+from dmtl.experiment._defence.twin_plan import is_twin_silent
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.conditions import ANY_TIME
@@ -234,11 +235,13 @@ class Connected(Backend):
         return self._is_follower and find_kind(loss.why) == Kind.LEFT
 
     def _list_processes_without_twin_link(self) -> Collection[int]:
-        """Return the processes that the twin leaves out. Followers are silent in it, and learn too late of its end."""
+        """Return the processes that the twin leaves out: silent followers, which learn too late of its end."""
+        if not is_twin_silent(self.plan):
+            return ()
         return range(self.collective.size) if self._is_follower else self._followers
 
     def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
-        """Return the group of the silent twin's nodes in this process. The call is collective."""
+        """Return the group of the twin's nodes in this process. The call is collective."""
         if isinstance(self.unit, Node):
             return SingleRank(nodes[0])
         return Group(nodes, place_ranks(twin, self.collective.size, twin.seat), self.collective.rank)

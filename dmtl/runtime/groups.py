@@ -96,7 +96,7 @@ def place_ranks(plan: Plan, processes: int, collective: Collective | None = None
 
 
 class TwinExchange(Exchange):
-    """The exchange of the silent twin, the copy of an attacked run whose Byzantine ranks send nothing.
+    """The exchange of the twin, the copy of an attacked run whose Byzantine ranks are honest.
 
     A round raises TransportError once a neighbour has left.
     """
@@ -243,7 +243,7 @@ class Group:
 
 
 class SingleRank(Group):
-    """The silent twin's group in a job with a process for each rank. Its messages are those of its node."""
+    """The twin's group in a job with a process for each rank. Its messages are those of its node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

@@ -1,7 +1,7 @@
 """The observers that follow a run while it lasts, and the outcome that it returns at its end.
 
-The last steps are those that personalise the models after the rounds. The silent twin is a copy of an attacked run in
-which the attackers send nothing.
+The last steps are those that personalise the models after the rounds. The twin is a copy of an attacked run in
+which the attackers are honest.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Message(NamedTuple):
 
 
 class LastSteps(NamedTuple):
-    """The progress of a process in personalising the models of its ranks and of their silent twins."""
+    """The progress of a process in personalising the models of its ranks and of their twins."""
 
     done: int
     total: int

@@ -1,8 +1,8 @@
 """One process's access to the run folder: checking and claiming it, resuming, and writing events and checkpoints.
 
 A *start* is one launch of a job in the folder, so a run that has been resumed has several. Starts are numbered. The
-*record* of a fit is the description that is stored beside its models. The *silent twin* is a copy of an attacked run in
-which the attackers send nothing.
+*record* of a fit is the description that is stored beside its models. The *twin* is a copy of an attacked run in
+which the attackers are honest.
 """
 
 from __future__ import annotations
@@ -391,7 +391,7 @@ class RunFiles(Observer):
         return is_first_to_claim(self.folder, f".{topic}.{self._start_number}")
 
     def save(self, states: States, twin: Iterable[tuple[str, bytes]] = ()) -> None:
-        """Write a checkpoint of all nodes, with the files of their silent ``twin`` as pairs of name and content."""
+        """Write a checkpoint of all nodes, with the files of their ``twin`` as pairs of name and content."""
         self._checkpoints.save(*states, beside=twin)
 
     def add_final_files(self, members: Iterable[tuple[str, bytes]]) -> None:

@@ -1,6 +1,6 @@
 """The driver of every run, on any backend and from any entry point.
 
-The silent twin is a copy of an attacked run in which the attackers send nothing. It shows the influence of the attack.
+The twin is a copy of an attacked run in which the attackers are honest. It shows the influence of the attack.
 
 Theory of operation
 -------------------
@@ -42,9 +42,9 @@ from dmtl.results._sites import Site, find_gaps, name_sites
 from dmtl.runtime._node_batches import get_round, start_nodes
 from dmtl.runtime._screen_watch import ScreenWatch
 from dmtl.runtime._silence import break_silence, record_phase
-from dmtl.runtime._silent_twin import SilentTwin
 from dmtl.runtime._site_log import write_site_log
 from dmtl.runtime._site_secret import CHANGED_SECRET_WARNING, choose_noise_key
+from dmtl.runtime._twin import Twin
 from dmtl.runtime.abilities import NO_FOLDER, ONE_PROCESS, VIRTUAL_CLOCK, UnsupportedFeatures, check_features
 from dmtl.runtime.backend import Backend, States, is_minimising_loss
 from dmtl.runtime.deaths import Deaths
@@ -104,7 +104,7 @@ class Runner:
         self._handles_signals = signals
         self._restrictions = ways
         self._measures_attack = measures_attack or files is not None
-        self._twin: SilentTwin | None = None
+        self._twin: Twin | None = None
         self._stack = ExitStack()
         self._is_connected = False
         self._growth: dict[int, Growth] = {}
@@ -227,7 +227,7 @@ class Runner:
         for observer in self._observers:
             self._stack.callback(observer.close)
         if with_twin and (not resumed_states or (files and files.resume)):
-            self._twin = SilentTwin(self, self.backend, get_round(resumed_states) if resumed_states else 0)
+            self._twin = Twin(self, self.backend, get_round(resumed_states) if resumed_states else 0)
             self._stack.callback(self._twin.leave)
         self._is_connected = True
         self._screen_watch = ScreenWatch(self.plan, self.nodes, get_round(resumed_states) if resumed_states else 0)
@@ -304,7 +304,7 @@ class Runner:
         if self._twin and reason in ("rounds", "goal"):
             if self.files:
                 self.files.add_final_files(self._twin.pack(self.round, is_final=True))
-            with name_activity("running again with the attackers silent"):
+            with name_activity("running again without the attack"):
                 influences = self._twin.finish(self.states)
         if screen_warning := self._screen_watch.check_results():
             self.notify(screen_warning, warning=True, urgent=True)  # No other process knows of it.

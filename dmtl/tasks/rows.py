@@ -60,7 +60,7 @@ _MIN_KEPT_ROWS = 500
 _MAX_KEPT_NUMBERS = 2**18
 """The largest size of outputs that are kept. Those of a language model could fill the memory."""
 _KEPT_OUTPUTS = 4
-"""A task keeps the outputs for its training rows and its test rows, in a run and in its silent twin."""
+"""A task keeps the outputs for its training rows and its test rows, in a run and in its twin."""
 
 
 class Part(NamedTuple):

@@ -75,7 +75,7 @@ def test_python_shows_the_auc_of_rare_classes_and_does_not_miss_its_own_attacker
     assert means.auc_gain > 0.02
     assert means.test_error > 0.98 * means.alone
     assert "gain" not in result.defence.outcome
-    assert text.index("attackers silent") < text.index("test log loss")
+    assert text.index("without attack") < text.index("test log loss")
     assert not simulate("complete", data=frame, attack="silent", **options).warnings
 
 

@@ -27,7 +27,20 @@ def run(folder, name, data, attack):
     """Return what a run prints, and the honest ranks' test error."""
     rounds = [] if made(name).self_contained else ["--rounds", "20"]
     method = "resilient-mtl:warm_up=4" if name == "resilient-mtl" else name  # It uses no message in its warm-up.
-    done = dmtl(*RUN, "--data", data, "--algorithm", method, *rounds, "--attack", attack, "--out", str(folder))
+    done = dmtl(
+        *RUN,
+        "--data",
+        data,
+        "--algorithm",
+        method,
+        *rounds,
+        "--attack",
+        attack,
+        "--set",
+        "twin=silent",
+        "--out",
+        str(folder),
+    )
     assert done.code == 0, done.stderr
     return done.stderr, float(re.search(r"honest ranks: ([\d.]+)", done.stderr)[1])
 

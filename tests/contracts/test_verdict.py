@@ -1,4 +1,4 @@
-"""For every screen and every method with a defence, the verdict agrees with a real run with silent ranks."""
+"""For every screen and every method with a defence, the verdict of twin=silent agrees with a run with silent ranks."""
 
 import numpy as np
 import pytest
@@ -47,6 +47,7 @@ def check_harm(defence, attacked, silent):
 def run(settings, **faults):
     """Return the defence of a run, and its honest models after each round."""
     common = {"data": "synthetic:rows=30,features=3", "topology": "complete", "ranks": 8, "byzantine": [2]}
+    common |= {"twin": "silent"}
     plan = plan_for_runner(load({**common, "eval_every": 1, "force": True, **settings, **faults}))
     models = Models()
     trust = TrustLog()

@@ -97,7 +97,7 @@ def of_folder(code: int, printed: str, out: Path) -> Happened:
     shown = [line.replace(str(out), "OUT") for line in lines if not line.startswith(("round ", f"{RANKS} ranks in"))]
     # Only a simulation measures the influence of an attack, so its verdict is another one.
     shown = ["the verdict" if "the attack '" in line else line for line in shown]
-    shown = [line for line in shown if "with the attackers silent" not in line and not line.startswith("largest rise")]
+    shown = [line for line in shown if "without attack" not in line and not line.startswith("largest rise")]
     return Happened(0, losses, models, int(states[0]["round"]), tuple(sorted(warned)), tuple(shown))
 
 

@@ -64,7 +64,8 @@ def test_a_plain_median_gives_the_models_of_ours_and_claims_no_trust(screen, fro
 
 
 def test_an_attack_that_a_function_ignores_is_not_called_unheard():
-    assert run(lambda rows: rows[0]).defence.verdict == "stopped"
+    assert run(lambda rows: rows[0], twin="silent").defence.verdict == "stopped"
+    assert run(lambda rows: rows[0]).defence.verdict != "no way to act"
 
 
 def test_missing_messages_give_no_trust_either():

@@ -1,4 +1,4 @@
-"""Groups of nodes on MPI processes, for many tasks and for the silent twin, and where their time goes."""
+"""Groups of nodes on MPI processes, for many tasks and for the twin, and where their time goes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from dmtl.results._defence import read_defence
 from dmtl.results.files import read_events, read_rank_logs
 from tests.mpi.jobs import events, send, wait_for_round
-from tests.runtime.test_silent_twin import FRAGILE, GOSSIP, RUNS, SMALL, read_influences
+from tests.runtime.test_twin import FRAGILE, GOSSIP, RUNS, SMALL, read_influences
 from tests.support.commands import dmtl
 from tests.support.runs import check_equal, final
 from tests.support.waiting import TIMEOUT
@@ -115,7 +115,7 @@ def test_the_twin_sends_everything_before_the_run_waits(ranks, shared_job, tmp_p
 def test_a_twin_that_fails_in_one_process_leaves_the_job_as_it_is(features, mpirun, tmp_path):
     options = [*SMALL, *FRAGILE, "--data", f"synthetic:rows=10,features={features}", "--ranks", "4", "--patience", "0"]
     done = mpirun(4, *RUN, *options, "--out", str(tmp_path / "job"))
-    assert (done.returncode, done.stderr.count("failed: a neighbour is missing")) == (0, 1), done.stderr
+    assert (done.returncode, done.stderr.count("failed: a neighbour is unexpected")) == (0, 1), done.stderr
     assert dmtl("run", *options, "--no-twin", "--out", str(tmp_path / "one")).code == 0
     check_equal(tmp_path / "job", tmp_path / "one", 4)
 

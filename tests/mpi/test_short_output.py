@@ -43,7 +43,7 @@ def test_an_attacked_run_is_brief(options, shared_job, tmp_path):
         assert len(re.findall(r"Try |Use |[Aa]dd edges|looks for|cannot be cut|[,;] try |, use ", text)) <= 1, text
         if options.startswith(CUT_RING):
             assert re.findall(r"\bcut\b|rank 5|task '?6|learnt alone", text) == ["cut", "rank 5"], text
-        for opening in ("method", "mean test", "with the attackers silent:", "the attack '", "results are in"):
+        for opening in ("method", "mean test", "without attack:", "the attack '", "results are in"):
             assert text.count(f"dmtl: {opening}") == 1, text
 
 

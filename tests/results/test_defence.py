@@ -53,7 +53,7 @@ def run(folder, *options):
     ],
 )
 def test_terminal_report_and_json_have_the_same_verdict_and_table(options, screen, verdict, tmp_path):
-    printed = run(tmp_path, *options)
+    printed = run(tmp_path, *options, "--set", "twin=silent")
     defence = read_defence(tmp_path)
     assert load(tmp_path).defence == defence
     assert (defence.screen, defence.verdict) == (screen, verdict)
@@ -74,10 +74,34 @@ def test_terminal_report_and_json_have_the_same_verdict_and_table(options, scree
     assert (stored["verdict"], [one["rank"] for one in stored["ranks"]]) == (verdict, list(range(8)))
 
 
+@pytest.mark.parametrize(
+    ("options", "verdict", "outcome"),
+    [
+        ([*LAPLACIAN, *FAR], "undefended", "did harm"),
+        ([*LAPLACIAN, *FAR, "--screen", "gate-cap-anchor"], "stopped", "no logged round used a false message"),
+        ([*LAPLACIAN, "--attack", "silent", "--screen", "median"], "bounded", "no false message was sent"),
+        ([*LAPLACIAN, "--attack", "silent", "--screen", "median", "--no-twin"], "unknown", "was not measured"),
+        ([*LAPLACIAN, "--attack", "nan"], "no way to act", "its messages were invalid"),
+        ([*AUTO, "--attack", "extreme"], "no way to act", "tested no defence"),
+    ],
+)
+def test_terminal_and_json_compare_with_the_run_without_attack(options, verdict, outcome, tmp_path):
+    printed = " ".join(run(tmp_path, *options).split())
+    stored = json.loads(dmtl("report", str(tmp_path), "--json").stdout)["runs"][0]["defence"]
+    is_measured = verdict != "unknown"
+    assert (stored["verdict"], stored["twin"]) == (verdict, "honest" * is_measured)
+    assert outcome in stored["outcome"]
+    assert stored["outcome"] in printed
+    assert ("dmtl: without attack: " in printed) == is_measured
+    assert "attackers silent" not in printed
+
+
 def test_an_attack_is_called_rejected_only_if_nothing_of_it_was_used(tmp_path):
     noise = [*LAPLACIAN, "--attack", "gaussian:1e6", "--screen"]
-    assert re.search("was rejected|was stopped", run(tmp_path / "chosen", *noise, "krum:f=1"))
-    assert not re.search("was rejected|was stopped", run(tmp_path / "clipped", *noise, "centred-clipping:tau=1"))
+    assert re.search("used a false message", run(tmp_path / "chosen", *noise, "krum:f=1"))
+    assert not re.search(
+        "used a false message|was stopped", run(tmp_path / "clipped", *noise, "centred-clipping:tau=1")
+    )
     assert read_defence(tmp_path / "chosen").ranks[2].weight == 0
     assert 0 < read_defence(tmp_path / "clipped").ranks[2].weight < 1e-5
 
@@ -168,7 +192,8 @@ def test_one_message_between_two_evaluations_counts_although_its_effect_has_fade
     )
     np.testing.assert_allclose(attacked.models[1:], silent.models[1:], atol=1e-4)
     assert attacked.defence.verdict == "not bounded"
-    assert silent.defence.verdict == "no way to act"
+    assert "false message" not in attacked.defence.outcome
+    assert "no false message was sent" in silent.defence.outcome
     assert pickle.loads(pickle.dumps(attacked)).defence == attacked.defence
     assert simulate("ring", tasks, "laplacian", rounds=2).defence is None
 

@@ -7,8 +7,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from dmtl.algorithms._median_pull.record import Obstacle
 from dmtl.results._closing import list_closing_lines
-from dmtl.results._defence_table import Defence, Influence, RankWeight
+from dmtl.results._defence_table import Defence
+from dmtl.results._following import describe_following
 from dmtl.results.ending import Ending
 from dmtl.results.report.formatting import format_number
 from tests.support.commands import dmtl
@@ -75,17 +77,22 @@ def read_figure(printed, label):
 
 
 @pytest.mark.parametrize("loss", ["least-squares", "logistic", "hinge", "poisson"])
-def test_the_figure_with_silent_attackers_is_the_headline_of_that_run(loss, tmp_path, monkeypatch):
+def test_the_figure_of_the_twin_is_the_headline_of_that_run(loss, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     rng = np.random.default_rng(0)
     y = rng.integers(2, size=300)
     np.savez("rows.npz", X=rng.normal(size=(300, 3)) + y[:, None], y=y, task=np.arange(300) % 5)
     options = ("--data", "rows.npz", "--loss", loss, "--algorithm", "diffusion:step_size=0.05", "--rounds", "10")
-    attacked, silent = (
-        dmtl("run", *options, "--byzantine", "1", "--attack", attack, "--out", attack).stderr
-        for attack in ("gaussian", "silent")
+    attacked, silent, beside_silence = (
+        dmtl(
+            "run", *options, "--byzantine", "1", "--attack", attack, "--set", f"twin={twin}", "--out", attack + twin
+        ).stderr
+        for attack, twin in (("gaussian", "true"), ("silent", "true"), ("gaussian", "silent"))
     )
-    assert read_figure(attacked, "attackers silent") == read_figure(silent, "mean test")
+    assert read_figure(beside_silence, "attackers silent") == read_figure(silent, "mean test")
+    behaved = ("--byzantine", "1", "--attack", "sleeper:t0=99", "--set", "truthful_scales=true")
+    honest_error = read_figure(dmtl("run", *options, *behaved).stderr, "mean test")
+    assert read_figure(attacked, "without attack") == read_figure(silent, "without attack") == honest_error
 
 
 def test_the_bare_run_says_why_it_loses_and_its_advice_gains(tmp_path, monkeypatch):
@@ -103,11 +110,19 @@ def test_a_run_without_attackers_says_if_no_message_was_used(tmp_path, monkeypat
     assert "learnt alone" not in dmtl("run", *DATA, "--link", "drop=0.6", "--eval-every", "20", "--out", "rare").stderr
 
 
-def test_rejected_attackers_that_seem_to_help_are_explained():
-    def explain(weight, error):
-        influence = Influence(0.1, "test_rmse", error, 1.0)
-        ranks = RankWeight(0, "", False, 1.0, "", influence), RankWeight(1, "", True, weight, "")
-        lines = list_closing_lines(Path("absent"), Ending(), Defence("median", "bounded", "", ranks, "none"))
-        return "own models replace missing messages" in lines[0]
+def test_an_attacked_run_names_the_bound_of_a_cluster_and_counts_its_lone_ranks_once():
+    follower = {"followed": 1.0, "obstacle": Obstacle.UNHEARD, "doubted": 0, "cluster_rounds": 3}
+    lone_ranks = [{"followed": 0, "obstacle": kind, "doubted": 0} for kind in (Obstacle.UNRELATED, Obstacle.OUTVOTED)]
+    assert describe_following((rank.get for rank in lone_ranks), is_attacked=True)[0].endswith("; 2 stayed alone")
+    following, _ = describe_following([follower.get], is_attacked=True)
+    assert "one attacker among six neighbours" in following
+    assert following in list_closing_lines(
+        Path("absent"), Ending(following=following), Defence("built-in", "bounded", "", ())
+    )
 
-    assert [explain(0.0, 0.9), explain(0.0, 0.995), explain(0.5, 0.9)] == [True, False, False]
+
+def test_an_attacked_run_says_what_the_automatic_screen_costs_fedem(tmp_path):
+    options = "--data mixture:features=3 --ranks 4 --topology complete --algorithm fedem --screen auto --rounds 2"
+    printed = dmtl("run", *options.split(), "--byzantine", "1", "--no-twin", "--out", str(tmp_path)).stderr
+    assert "'cs-plus'" in printed
+    assert "--screen auto chose" not in printed

@@ -55,6 +55,44 @@ def test_four_facts_decide_the_verdict(is_late, honest_weight, error, alone, ver
     assert defence.outcome.endswith(ending)
 
 
+@pytest.mark.parametrize(
+    ("weight", "error", "facts", "verdict", "outcome"),
+    [
+        (0.5, 1.0, {}, "bounded", "did not raise the mean error"),
+        (0.5, 1.05, {}, "bounded", "raised the mean error by 5 %"),
+        (0.5, 3.0, {}, "harmful", "did harm"),
+        (1e-9, 1.0, {}, "bounded", "did not raise the mean error"),
+        (0, 1.0, {}, "stopped", "was stopped; no logged round used a false message"),
+        (
+            0,
+            1.05,
+            {},
+            "stopped",
+            "was stopped; no logged round used a false message, but the attackers' rows are missing",
+        ),
+        (
+            0,
+            3.0,
+            {},
+            "harmful",
+            "did harm; no logged round used a false message, but the attackers' rows are missing",
+        ),
+        (0, 1.0, {"has_few_logs": True}, "bounded", "did not raise the mean error"),
+        (0, 1.0, {"is_relayed": True}, "bounded", "did not raise the mean error"),
+        (0, 1.0, {"is_silence": True}, "bounded", "did not raise the mean error; no false message was sent"),
+        (0.5, 1.05, {"powerless": "it is silence"}, "no way to act", "had no way to act, and tested no defence"),
+        (0.5, 1.05, {"powerless": "it is silence", "has_poison": True}, "bounded", "raised the mean error by 5 %"),
+        (0.5, 3.0, {"powerless": "it is silence"}, "harmful", "did harm"),
+    ],
+)
+def test_beside_an_honest_twin_the_error_and_the_use_of_messages_decide(weight, error, facts, verdict, outcome):
+    influence = Influence(0.5, "test_rmse", error, 1.0, test_rows=100, twin="honest")
+    ranks = RankWeight(0, "", False, 1.0, "", influence), RankWeight(1, "", True, weight, "")
+    threat = Threat("push", "", "", "a bound", False, {0: [1]})._replace(**facts)
+    defence = judge_attack(threat, "median", ranks, {}, {})
+    assert (defence.verdict, defence.outcome, defence.twin) == (verdict, f"the attack 'push' {outcome}", "honest")
+
+
 @pytest.mark.parametrize("name", list_component_names("attack"))
 def test_no_attack_earns_praise_for_a_defence_that_shares_nothing(name):
     attack = {"name": name, **find_component("attack", name).example}
@@ -65,7 +103,7 @@ def test_no_attack_earns_praise_for_a_defence_that_shares_nothing(name):
         table = result.summary().query("not byzantine")
         silent_error = sum(entry.influence.silent_error for entry in result.defence.ranks if entry.influence)
         has_gain = 1.02 * max(table.test_rmse.sum(), silent_error) < table.alone.sum()
-        assert result.defence.outcome.endswith(" gain") != has_gain
+        assert (" gain" in result.defence.outcome) != has_gain
 
 
 @pytest.mark.parametrize("attack", ["sleeper:t0={}", "dual:inner=(sleeper:t0={})"])
@@ -75,7 +113,7 @@ def test_an_attack_never_began_exactly_if_it_changed_no_model(attack, first_roun
     is_unchanged = np.array_equal(result.models, simulate(attack=attack.format(99)).models)
     assert is_unchanged == (first_round == 5) == ("never began" in result.defence.sentence)
     assert is_unchanged == any("the attack begins" in text for text in result.warnings)
-    assert "with the attackers silent: " in repr(result)
+    assert "without attack: " in repr(result)
 
 
 @pytest.mark.parametrize(("setting", "text"), [("splits", "0-1|2-4@{}-20"), ("join", "3@{}")])
@@ -130,20 +168,20 @@ def test_warnings_and_guarantee_agree(settings, has_guarantee):
 
 
 @pytest.mark.parametrize("data", [SMALL["data"], "digits"])
-def test_a_stream_is_judged_by_its_online_error_beside_those_of_silence_and_learning_alone(data, tmp_path):
+def test_a_stream_is_judged_by_its_online_error_beside_those_of_its_twin_and_learning_alone(data, tmp_path):
     settings = {"data": data, "stream": 4, "attack": "constant:value=9", "truthful_scales": True}
     settings["algorithm"] = "laplacian:step_size=0.05"
     result = simulate(**settings, screen="average", out=str(tmp_path))
-    silent = simulate(**settings | {"attack": "silent"}, screen="average")
+    twin = simulate(**settings | {"attack": "sleeper:t0=99"}, screen="average")
     alone = simulate(**settings | {"algorithm": "local:best=true"}, screen="average")
-    errors = [np.delete(run.history["online_error"][-1], 2) for run in (result, alone, silent)]
+    errors = [np.delete(run.history["online_error"][-1], 2) for run in (result, alone, twin)]
     table = result.summary().query("not byzantine")
     np.testing.assert_allclose([table.online_error, table.alone_online_error], errors[:2])
     np.testing.assert_allclose(np.delete(result.history["alone_online_error"][-1], 2), errors[1])
-    error, alone_error, silent_error = (format_number(values.mean()) for values in errors)
-    assert re.search(f"online error.*: {error}; {alone_error} alone.*; {silent_error} with", repr(result))
+    error, alone_error, twin_error = (format_number(values.mean()) for values in errors)
+    assert re.search(f"online error.*: {error}; {alone_error} alone.*; {twin_error} without attack", repr(result))
     unit = "error rate" if data == "digits" else "MSE"
-    assert f"mean online error ({unit}) is {error}, and {silent_error} with" in result.defence.sentence
+    assert f"mean online error ({unit}) is {error}, and {twin_error} without attack" in result.defence.sentence
     comparison = f"online error ({unit}) is {error}, against {alone_error} alone"
     assert comparison in " ".join(commands.dmtl("report", str(tmp_path)).stdout.split())
     longer = commands.dmtl("run", f"--resume={tmp_path}", "--rounds=6").stderr

@@ -10,7 +10,7 @@ import pytest
 
 from dmtl.results._defence import read_defence
 from tests.mpi.jobs import events, send, wait_for_round
-from tests.runtime.test_silent_twin import FRAGILE, GOSSIP, RUNS, SMALL, read_influences
+from tests.runtime.test_twin import FRAGILE, GOSSIP, RUNS, SMALL, read_influences
 from tests.support.commands import dmtl
 from tests.support.runs import check_equal
 from tests.support.waiting import TIMEOUT
@@ -20,9 +20,9 @@ KINDS = RUNS | {"summaries": ["--algorithm", "auto", "--attack", "forge"]}
 KINDS["joint relay"] = ["--algorithm", "mixed-model:flooding=processes", "--attack", "forge"]
 KINDS["sealed lie"] = ["--algorithm", "auto", "--attack", "alie"]
 FAILING_PLAN = """
-from dmtl.runtime import _silent_twin
-plan_twin = _silent_twin.plan_twin
-_silent_twin.plan_twin = lambda plan, collective: 1 / collective.rank and plan_twin(plan, collective)
+from dmtl.runtime import _twin
+plan_twin = _twin.plan_twin
+_twin.plan_twin = lambda plan, collective: 1 / collective.rank and plan_twin(plan, collective)
 """
 SMALL_BUFFERS = """
 import socket
@@ -79,7 +79,7 @@ def test_launched_ranks_measure_what_one_process_does(kind, launch, tmp_path):
 @pytest.mark.parametrize("preamble", ["", FAILING_PLAN], ids=["in a round", "in planning"])
 def test_a_twin_that_fails_on_one_rank_leaves_the_run_as_it_is(preamble, launch, tmp_path):
     printed = finish(launch(*COMMON[1:], *FRAGILE, "--out", tmp_path / "job", preamble=preamble))
-    assert printed.count("the run with silent Byzantine ranks failed") == 1
+    assert printed.count("the run without it failed") == 1
     check_models(tmp_path, [*COMMON, *FRAGILE, "--no-twin"])
     assert "not measured" in read_defence(tmp_path / "job").sentence
 
@@ -116,10 +116,11 @@ def test_after_a_death_the_others_finish_without_a_verdict(launch, gate, tmp_pat
         pytest.param(3, "3,", "ipm", "stalled=10", marks=pytest.mark.mpi),
     ],
 )
-def test_attackers_end_with_the_honest_ranks(backend, attackers, attack, rule, launch, request, tmp_path):
+@pytest.mark.parametrize("twin", ["true", "silent"])
+def test_attackers_end_with_the_honest_ranks(backend, attackers, attack, rule, twin, launch, request, tmp_path):
     """By their own checks, the attackers of 'ipm' would never end, and those of 'gaussian' would end alone."""
     options = [*COMMON[1:], "--topology=complete", "--screen=median", "--rounds=200", "--seed=1", f"--stop={rule}"]
-    options += [f"--byzantine={attackers}", f"--attack={attack}", f"--out={tmp_path / 'job'}"]
+    options += [f"--byzantine={attackers}", f"--attack={attack}", f"--set=twin={twin}", f"--out={tmp_path / 'job'}"]
     if backend == "launch":
         printed = finish(launch(*options))
     else:

@@ -92,7 +92,7 @@ def test_an_estimate_without_the_last_step_says_so(capsys, monkeypatch):
 
 @pytest.mark.parametrize(("byzantine", "steps"), [([], 50), ([7], 100)])
 def test_the_last_step_is_predicted_shown_and_taken_once(capsys, monkeypatch, byzantine, steps):
-    """On this clock a round takes six seconds and a last step one. An attacker adds the steps of the silent twin."""
+    """On this clock a round takes six seconds and a last step one. An attacker adds the steps of the twin."""
     settings = {**PERSONALISED, "ranks": 50, "rounds": 3, "eval_every": 1, "byzantine": byzantine}
     quiet = Runner(dmtl.plan(dmtl.load(settings)), progress=False).run()
     now = [0]

@@ -51,7 +51,7 @@ def test_a_simulation_on_256_cores_has_the_models_and_the_verdict_of_one_process
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0})
     one = dmtl(*run, str(groups / "one"))
     check_equal(groups / "many", groups / "one", 400)
-    verdicts = [done.stderr.split("attackers silent")[1].split("results are in")[0] for done in (many, one)]
+    verdicts = [done.stderr.split("without attack")[1].split("results are in")[0] for done in (many, one)]
     assert verdicts[0] == verdicts[1]
 
 

@@ -14,7 +14,7 @@ from dmtl.core import mailbox
 from dmtl.experiment.config import parse_config
 from dmtl.runtime import simulated
 from dmtl.runtime.runner import Runner
-from tests.runtime.test_silent_twin import read_influences
+from tests.runtime.test_twin import read_influences
 from tests.support.commands import dmtl as run_command
 from tests.support.node_batches import bits
 from tests.support.runs import check_equal

@@ -7,7 +7,7 @@ import pytest
 
 import dmtl
 from dmtl.experiment.config import parse_config
-from dmtl.runtime import _silent_twin
+from dmtl.runtime import _twin
 from dmtl.runtime.runner import Runner
 from dmtl.tasks import rows
 from dmtl.tasks.mlp import MLPTask
@@ -48,7 +48,7 @@ def test_the_twin_and_the_verdict_repeat_no_forward_pass(monkeypatch):
     forward = MLPTask._forward
     row_counts = Counter()
     monkeypatch.setattr(MLPTask, "_forward", lambda task, x, w: row_counts.update([len(x)]) or forward(task, x, w))
-    measure_attack()
+    measure_attack(twin="silent")
     assert row_counts[max(row_counts)] == 4 + 4  # These are the honest models of the run and of its twin.
     assert row_counts[16] <= 5 * 5 + 4 * 5 + 2  # The twin's attacker only starts, and the planner tries one message.
 
@@ -65,9 +65,10 @@ def test_the_twin_and_the_verdict_repeat_no_forward_pass(monkeypatch):
 def test_the_verdict_keeps_its_bits(settings, monkeypatch):
     if "task" in settings:
         pytest.importorskip("torch")
+    settings = settings | {"twin": "silent"}
     influences = measure_attack(**settings)
     monkeypatch.setattr(rows, "_MAX_KEPT_NUMBERS", 0)
-    monkeypatch.setattr(_silent_twin, "_make_idle_if_costly", lambda node: node)
+    monkeypatch.setattr(_twin, "_make_idle_if_costly", lambda node: node)
     assert measure_attack(**settings) == influences
 
 

@@ -58,7 +58,7 @@ class Session:
         self.subsets = [Subset("all", codec.design)]
         """The subsets of the rows whose summaries a record holds, in the record's order."""
         self.is_twin = False
-        """Whether this is the silent twin of an attacked run, of which only the honest ranks' models are read."""
+        """Whether this is the twin of an attacked run, of which only the honest ranks' models are read."""
         self.shares_folds = False
         """Whether all processes can read the whole table, and so may fit folds for each other."""
         self.silent: frozenset[int] = frozenset()

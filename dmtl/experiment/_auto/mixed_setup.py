@@ -102,7 +102,7 @@ def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
 
 
 def renew_gossip(plan: Plan) -> Plan:
-    """Return the plan of a silent twin with a new relay session of the same length. The call is collective."""
+    """Return the plan of a twin with a new relay session of the same length. The call is collective."""
     method = cast(MixedModel, plan.method)
     if plan.steps_jointly:  # The folds matter only through the size of the messages, which sets the rounds of ranks.
         may_have_private_rows = method.complete_rows and plan.pool.min_count > 1  # Such rows change the models.
@@ -332,7 +332,7 @@ def _summarise_and_seal(plan: Plan, has_complete_subset: bool, folds: int) -> Ma
 
     attacks = {rank: faults.attack for rank, faults in plan.byzantine.items() if faults.attack}
     conducts = {rank: conduct for rank, attack in attacks.items() if (conduct := attack._conduct_with_summaries())}
-    session.byzantine = frozenset(plan.byzantine)
+    session.byzantine = frozenset(rank for rank, faults in plan.byzantine.items() if faults.attack or faults.poison)
     session.droppers = frozenset(rank for rank, conduct in conducts.items() if conduct.relay == "drop")
     if plan.steps_jointly and _is_every_attacker_silent(plan):
         session.droppers = session.byzantine

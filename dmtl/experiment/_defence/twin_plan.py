@@ -1,6 +1,7 @@
-"""The plan of the silent twin: the same run, in which all Byzantine ranks send nothing.
+"""The plan of the twin: the same run, in which the Byzantine ranks are honest, or with ``twin=silent`` send nothing.
 
-Comparing a run with its twin measures the harm of the attack.
+Comparing a run with its twin measures the harm of the attack. The twin keeps all that the planner has decided for the
+run, such as the screen, its budget and the rounds.
 """
 
 from __future__ import annotations
@@ -15,37 +16,48 @@ from dmtl.core._needs import Sharing
 from dmtl.core.lazy import is_instance_of
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.experiment._checked_run import Plan, copy_plan, find_powerless_attackers
+from dmtl.experiment.config import has_silent_twin
 from dmtl.experiment.stages.network import Byzantine
 
-__all__ = ["is_twin_needed", "plan_twin"]
+__all__ = ["is_twin_needed", "is_twin_silent", "plan_twin"]
+
+
+def is_twin_silent(plan: Plan) -> bool:
+    """Return whether the Byzantine ranks of a run's twin send nothing. Otherwise they are honest."""
+    return has_silent_twin(msgspec.structs.asdict(plan.config))
 
 
 def is_twin_needed(plan: Plan) -> bool:
-    """Return whether a synchronous run has an attack or poison that can act, and the twin is not switched off.
-
-    Silence does not count as such an attack, and at least one rank must be honest.
-    """
+    """Return whether a synchronous run with honest and Byzantine ranks can differ from its twin, and may have one."""
     if not (plan.config.twin and 0 < len(plan.byzantine) < plan.topology.size) or plan.config.asynchronous:
         return False
+    is_silent = is_twin_silent(plan)
+    if plan.method._sharing.has_messages and not is_silent:
+        return True
     powerless_ranks = find_powerless_attackers(plan)
     return any(
-        (poison or rank not in powerless_ranks) and not isinstance(attack, Silent)
+        (poison or rank not in powerless_ranks) and not (is_silent and isinstance(attack, Silent))
         for rank, (attack, poison) in plan.byzantine.items()
     )
 
 
 def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
-    """Return the plan of the silent twin of a run.
+    """Return the plan of the twin of a run.
 
     A job of several processes needs a new ``collective``, because the values that the twin gathers may differ.
     """
-    groups = [msgspec.structs.replace(group, attack={"name": "silent"}, poison=None) for group in plan.config.byzantine]
+    is_silent = is_twin_silent(plan)
+    attack_spec = {"name": "silent"} if is_silent else None
+    groups = [msgspec.structs.replace(group, attack=attack_spec, poison=None) for group in plan.config.byzantine]
     config = msgspec.structs.replace(plan.config, byzantine=groups)
-    byzantine = dict.fromkeys(plan.byzantine, Byzantine(Silent(), None))
+    # The ranks stay listed, so that --tune keeps its rounds. But a screen must not be told that honest ranks attack.
+    ranks = plan.byzantine if is_silent or not plan.screen.needs_byzantine else ()
+    byzantine = dict.fromkeys(ranks, Byzantine(Silent() if is_silent else None, None))
     own_ranks = OwnRanks(collective, plan.process) if collective else None
     twin = copy_plan(plan, config=config, byzantine=byzantine, seat=collective, own=own_ranks)
-    # Poisoning changes the rows, and a user-defined task may keep a state.
+    # Poison and false scales change the rows, and a user-defined task may keep a state.
     has_same_rows = all(attack and not poison for attack, poison in plan.byzantine.values())
+    has_same_rows &= is_silent or config.truthful_scales
     has_foreign_module = plan.task.uses_device and not is_instance_of(plan.task, "dmtl.tasks._cnn:CNN")
     if not (has_same_rows and type(plan.task).__module__.startswith("dmtl.")) or has_foreign_module:
         twin = replace(twin)  # The copy does not reuse the cached tasks.

@@ -9,7 +9,7 @@ neighbour at most, because it waits at the barrier in every round.
 
 The barrier spans each connected group of processes. Its first member has a socket to each of the others, and exchanges
 one byte with each in a round. So the open files grow with the number of processes, and not with that of their pairs.
-The silent twin, a copy of an attacked run in which the attackers send nothing, has buffers and sockets of its own.
+The twin, a copy of an attacked run in which the attackers are honest, has buffers and sockets of its own.
 
 A signal reaches the parent. It chooses a round that no process can have passed, and the others read it from shared
 memory. A process that fails closes its sockets, the others of its group notice that and end too, and the parent raises
@@ -56,7 +56,7 @@ MIN_RANKS_TO_FORK = 256
 _MIN_RANKS_PER_PROCESS = 16
 """The fewest ranks of a process, so that they can still take their steps as a batch."""
 _FILES_PER_PROCESS = 5
-"""The parent opens a pipe for each process, and a pair of sockets each for the run and its silent twin."""
+"""The parent opens a pipe for each process, and a pair of sockets each for the run and its twin."""
 _LINK_BYTES = 200
 """The memory per link of the graph: each process sorts all links to find its own."""
 
@@ -137,7 +137,7 @@ class Forked(Backend):
         run.notify(f"{self.plan.topology.size} ranks in {self._processes} processes; mpirun gives each its own")
 
     def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
-        """Return the group of the silent twin's nodes in this process."""
+        """Return the group of the twin's nodes in this process."""
         return Group(nodes, self._twin_placement, self._group.view.rank)
 
     def run_rounds(self, states: States) -> States:
@@ -236,7 +236,7 @@ def _find_hubs(processes: int, pairs: Iterable[tuple[int, int]]) -> list[int]:
 
 
 class SharedExchange(TwinExchange):
-    """The exchange of one process with its neighbours, for a run or for its silent twin."""
+    """The exchange of one process with its neighbours, for a run or for its twin."""
 
     def __init__(self, fork: Fork, group: Group) -> None:
         """Keep this process's sockets and close all others, so that the death of a process is noticed."""

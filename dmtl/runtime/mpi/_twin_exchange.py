@@ -1,6 +1,6 @@
-"""Carries the messages of the silent twin between neighbouring MPI processes, on a separate communicator.
+"""Carries the messages of the twin between neighbouring MPI processes, on a separate communicator.
 
-The silent twin is a copy of an attacked run in which the attackers send nothing.
+The twin is a copy of an attacked run in which the attackers are honest.
 
 In a round a process sends one status byte to each neighbour, and then its messages, without waiting in between. It
 leaves by sending another byte, which no message follows. A long message is complete only once it is received, so a
@@ -30,7 +30,7 @@ _LEAVES = 2
 
 
 class MpiTwinExchange(TwinExchange):
-    """The exchange of the silent twin, beside the connections of the real ``run``. Creating it is collective."""
+    """The exchange of the twin, beside the connections of the real ``run``. Creating it is collective."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class MpiTwinExchange(TwinExchange):
         self._receive_next()
         has_other_status = any(byte[0] != self.has_run_ended for byte in self._status_bytes.values())
         if self._run_connections.lost or self._wire.lost or has_other_status:
-            raise TransportError("the silent twin has lost a neighbour.")
+            raise TransportError("the twin has lost a neighbour.")
 
     def _receive_next(self) -> None:
         """Receive the next status byte of each neighbour that has not left, and the message that follows it, if any."""

@@ -1,7 +1,7 @@
 """The backend of one process in an MPI job: how it connects, stops after a signal, fails and leaves.
 
-A notice is a short message with the status of a rank; see ``notices``. The silent twin is a copy of an attacked run in
-which the attackers send nothing.
+A notice is a short message with the status of a rank; see ``notices``. The twin is a copy of an attacked run in
+which the attackers are honest.
 
 Theory of operation
 -------------------

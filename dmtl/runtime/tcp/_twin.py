@@ -1,6 +1,6 @@
-"""The planning and the messages of the silent twin under ``dmtl launch``.
+"""The planning and the messages of the twin under ``dmtl launch``.
 
-The silent twin is a copy of an attacked run in which the attackers send nothing. It has a second connection for each
+The twin is a copy of an attacked run in which the attackers are honest. It has a second connection for each
 edge, which is never made again once it is lost.
 """
 
@@ -36,7 +36,7 @@ class TwinCollective(Collective):
         answers = self._relay.exchange("twin", prefix + fact)
         self._is_open = all(answer.startswith(prefix) for answer in answers)
         if not self._is_open:
-            raise TransportError("another rank cannot plan the silent twin.")
+            raise TransportError("another rank cannot plan the twin.")
         return [answer.removeprefix(prefix) for answer in answers]
 
     def report_failure(self) -> None:
@@ -46,7 +46,7 @@ class TwinCollective(Collective):
 
 
 class TcpTwinExchange(TcpExchange, TwinExchange):
-    """The exchange of the silent twin, beside that of the real ``run``."""
+    """The exchange of the twin, beside that of the real ``run``."""
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class TcpTwinExchange(TcpExchange, TwinExchange):
             inbox = super().receive()
             if not self.lost:
                 return inbox
-        raise TransportError("the silent twin has lost a neighbour.")
+        raise TransportError("the twin has lost a neighbour.")
 
     def _keep_run_alive(self, chain_length: int) -> None:
         """Show the neighbours and the launcher during a wait that this rank does not hang."""

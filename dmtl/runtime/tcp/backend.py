@@ -229,7 +229,7 @@ class Launched(_Tcp):
 
     @contextmanager
     def open_collective(self) -> Iterator[TwinCollective]:
-        """Yield the collective that plans the silent twin. Afterwards all ranks have a twin, or none has."""
+        """Yield the collective that plans the twin. Afterwards all ranks have a twin, or none has."""
         collective = TwinCollective(self._relay)
         try:
             yield collective
@@ -240,7 +240,7 @@ class Launched(_Tcp):
         self._has_twin = True
 
     def make_twin_group(self, twin: Plan, nodes: Sequence[Node]) -> Group:
-        """Return the group of the silent twin's only node."""
+        """Return the group of the twin's only node."""
         group = super().make_twin_group(twin, nodes)
         self._twin_node = group if twin.steps_jointly else nodes[0]
         return group

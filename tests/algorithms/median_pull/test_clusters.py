@@ -38,7 +38,7 @@ def measure_alone(groups):
 def test_two_equal_clusters_gain_and_say_that_their_bound_is_weaker(attack, max_ratio):
     run = simulate(2, byzantine=attack and {8: attack, 9: attack})
     assert get_error(run) < max_ratio * measure_alone(2)
-    assert "left out unrelated neighbours, which is safe only if at most a quarter attack" in run.following
+    assert "such a cluster needs only two members, and withstands a Byzantine quarter" in run.following
 
 
 def test_copies_are_no_members_of_a_cluster(monkeypatch):

@@ -143,7 +143,7 @@ def test_the_twin_shares_what_a_rank_derives_from_its_rows(monkeypatch, tmp_path
     counted = Mock(wraps=Geometry)
     monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.own_rows.Geometry", counted)
     done = commands.dmtl(*RUN, "--algorithm", "laplacian", "--byzantine", "1", "--rounds", "3", "--out", str(tmp_path))
-    assert "with the attackers silent" in done.stderr
+    assert "without attack: " in done.stderr
     # An analysis with learnt scales depends on the messages, which differ in the twin.
     assert sum(np.all(call.args[1] == 1) for call in counted.call_args_list) == 10
 

@@ -1,7 +1,7 @@
 """The wrapper that remembers the neighbours' models, and personalises the rank's model when the run ends.
 
 That personalisation is called the last step. A local fit is the model that a rank learns from its own rows alone. The
-twin of a run is the same run with Byzantine ranks that send nothing.
+twin of a run is the same run without the attack.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Task, Vec, View
 __all__ = ["Personalised", "State", "watch_last_steps"]
 
 _MAX_CACHED_PAIRS = 2**23
-"""The most pairs of features, over all tasks of a process, whose matrices are cached for the silent twin.
+"""The most pairs of features, over all tasks of a process, whose matrices are cached for the twin.
 
 The twin takes the last step on the same rows again.
 """
@@ -81,7 +81,7 @@ class Personalised(Wrapped[State]):
     starts_alone: bool = False
     """Whether every rank starts at the model that it learns from its own rows alone."""
     has_twin: bool = False
-    """Whether a twin run with silent Byzantine ranks may take the last step on the same rows again."""
+    """Whether a twin run without the attack may take the last step on the same rows again."""
     skips_last_step: bool = False
     """Whether the rank ends with the method's model."""
     reads_models: bool = True

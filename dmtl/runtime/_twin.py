@@ -1,4 +1,6 @@
-"""Measures the effect of an attack by means of a *silent twin*: the same run, with Byzantine ranks that send nothing.
+"""Measures the effect of an attack by means of a *twin*: the same run, in which the Byzantine ranks are honest.
+
+With ``twin=silent``, and in runs of earlier formats, these ranks send nothing instead.
 
 Theory of operation
 -------------------
@@ -10,6 +12,11 @@ Each process runs the twins of its own ranks, over a separate exchange. A round 
 the run and is compared with it, so an attack counts even if its effect has faded by the end. On MPI the twin sends
 before the run does, so that the messages of both travel at the same time. The mixed model's rounds depend on the
 number of processes, so its twin runs after the attacked run, and only the final models are compared.
+
+A stopping criterion may end the twin later than the run, so it gets up to twice the rounds. An attacker learns of the
+end of the run only when its neighbours have left, and can take no rounds with them after that. So a twin in which it is
+honest *runs ahead*, with two rounds for each of the run, and only the final models are compared. Such a twin is not
+saved, and a resumed run repeats it.
 
 The twin never ends the run. A process whose twin fails leaves the twin's exchange, its neighbours notice that in their
 next round and leave too, and the verdict is unknown.
@@ -29,7 +36,7 @@ from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Outbox
 from dmtl.data.collective import Collective
-from dmtl.experiment._defence.twin_plan import plan_twin
+from dmtl.experiment._defence.twin_plan import is_twin_silent, plan_twin
 from dmtl.results._defence_table import Influence
 from dmtl.results.checkpoints import Origin, Saved, make_checkpoint, pack_state
 from dmtl.results.files import read_arrays
@@ -41,10 +48,7 @@ from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.simulated import has_method_terminated
 from dmtl.tasks.rows import NetworkTask
 
-__all__ = ["SilentTwin"]
-
-_INFIX = ".twin"
-"""The part of a file name that marks a saved state of the twin."""
+__all__ = ["Twin"]
 
 
 class _IdleNode(Node):
@@ -71,15 +75,20 @@ def _make_idle_if_costly(node: Node) -> Node:
     return idle_node
 
 
-class SilentTwin:
-    """The silent twins of the ranks of one process."""
+class Twin:
+    """The twins of the ranks of one process."""
 
     def __init__(self, run: Run, backend: Backend, round: int) -> None:
         """Plan the twin, and bring it to the ``round`` at which the run begins. The call is collective."""
         self._run = run
         self._backend = backend
         self._plan = backend.plan
-        self._runs_in_step = self._plan.method._sharing is not Sharing.SEALED_SUMMARIES
+        self._is_silent = is_twin_silent(self._plan)
+        self._infix = ".twin" if self._is_silent else ".honest"
+        """The part of a file name that marks a saved state. Neither kind of twin must resume from the other."""
+        self._first_round = round
+        self._runs_ahead = bool(self._plan.config.stop) and not self._is_silent
+        self._runs_in_step = not (self._runs_ahead or self._plan.method._sharing is Sharing.SEALED_SUMMARIES)
         self._is_running = True
         self._finish_round: Callable[[], Sequence[NodeState]] | None = None
         """The rest of a round whose messages have been sent."""
@@ -103,7 +112,7 @@ class SilentTwin:
 
     def _load_states(self, round: int) -> None:
         """Load the twin's states of ``round`` and its largest shifts so far; raise ResultsError if any is not saved."""
-        checkpoints = Saved(locate_run_folder(self._plan.config), _INFIX)
+        checkpoints = Saved(locate_run_folder(self._plan.config), self._infix)
         states = [state._replace(view=state.view._replace(round=round)) for state in self._states]
         for index, node in enumerate(self._nodes):
             if type(node) is _IdleNode:
@@ -119,11 +128,11 @@ class SilentTwin:
     def pack(self, round: int, is_final: bool = False) -> Iterator[tuple[str, bytes]]:
         """Yield the names and contents of the files from which the twin can resume.
 
-        There are none if the twin has stopped, is not at ``round``, or runs only after the attacked run.
+        There are none if the twin has stopped, is not at ``round``, or does not run in step with the attacked run.
         """
         if not (self._is_running and self._runs_in_step and get_round(self._states) == round):
             return
-        suffix = f"{_INFIX}.npz" if is_final else f"{_INFIX}.ckpt-{round:06d}.npz"
+        suffix = f"{self._infix}.npz" if is_final else f"{self._infix}.ckpt-{round:06d}.npz"
         shifts = np.column_stack((self._shifts.max_shifts, self._shifts.max_twin_distances))
         for node, state, shift in zip(self._nodes, self._states, shifts, strict=True):
             model = node.algorithm._shorten_final(state.model) if is_final else state.model
@@ -138,6 +147,15 @@ class SilentTwin:
             self._backend.connect_twin(self._group)
             self._backend.watch = self._follow_run if self._runs_in_step else None
             self._backend.before_round = self._begin_round if self._runs_in_step else None
+            if self._runs_ahead:
+                self._backend.watch = lambda attacked_states: self._run_ahead(get_round(attacked_states))
+                self._run_ahead(self._first_round)
+
+    def _run_ahead(self, round: int) -> None:
+        """Take all rounds that the twin gets if the attacked run ends at ``round``."""
+        if self._is_running:
+            with self._leave_on_failure():
+                self._run_until(min(self._plan.config.rounds, 2 * round))
 
     def _begin_round(self) -> None:
         """Send the messages of the twin's next round."""
@@ -159,13 +177,12 @@ class SilentTwin:
 
     def finish(self, attacked_states: Sequence[NodeState]) -> dict[int, Influence]:
         """Finish the twin, and return the influence of the attack on each honest rank for which it is known."""
+        self._run_ahead(get_round(attacked_states))
         if not self._is_running:
             return {}
         rounds = self._plan.config.rounds
         influences_by_rank: dict[int, Influence] = {}
         with self._leave_on_failure():
-            # A stopping criterion may end the twin later than the run, or never.
-            self._run_until(min(rounds, 2 * get_round(attacked_states)))
             self._shifts.update(attacked_states, self._states)
             evaluations = [Evaluation(self._backend.nodes, attacked_states), Evaluation(self._nodes, self._states)]
             indices = [index for index, node in enumerate(self._nodes) if type(node) is not _IdleNode]
@@ -178,11 +195,14 @@ class SilentTwin:
             influences = measure_influences(
                 attacked_evaluation, twin_evaluation, self._shifts.max_shifts[indices], has_classes
             )
+            shares_rows = self._plan.config.test_set == "common"
             end_flags = twin_evaluation.map_nodes(
                 lambda node, state: twin_evaluation.round == rounds or node.algorithm.done(state.model)
             )
             influences_by_rank = {
-                node.view.rank: replace(influence, shares_rows=self._plan.config.test_set == "common")
+                node.view.rank: replace(
+                    influence, shares_rows=shares_rows, twin="silent" if self._is_silent else "honest"
+                )
                 for node, influence, has_ended in zip(twin_evaluation.nodes, influences, end_flags, strict=True)
                 if has_ended and node.view.rank not in self._plan.byzantine
             }
@@ -217,5 +237,6 @@ class SilentTwin:
         except Exception as error:  # A user's component may not expect silent neighbours.
             self.leave()
             if not isinstance(error, TransportError):  # Lost ranks and failed neighbours are reported elsewhere.
-                text = f"the attack is not measured, because the run with silent Byzantine ranks failed: {error}"
+                twin = "with silent Byzantine ranks" if self._is_silent else "without it"
+                text = f"the attack is not measured, because the run {twin} failed: {error}"
                 self._run.notify(text, warning=True, urgent=not is_common)

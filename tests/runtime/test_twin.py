@@ -17,12 +17,13 @@ RUNS = {
     "sealed": ["--algorithm", "empirical-bayes:sealed=true", "--rounds", "12", "--attack", "forge"],
     "directed": [*GOSSIP[2:], "--attack", "sign-flip", "--topology", "exponential:directed=true"],
     "stop": [*GOSSIP, "--rounds", "400", "--poison", "noise-features", "--stop", "settled=5%"],
+    "silent twin": [*GOSSIP, "--attack", "sign-flip", "--set", "twin=silent"],
 }
 
 
 @dataclass(frozen=True)
 class Fragile(Average):
-    """Fails on rank 0 in round 5, if a neighbour is silent."""
+    """Fails on rank 0 of a ring in round 5, unless a neighbour is silent."""
 
     linear = False
 
@@ -31,12 +32,12 @@ class Fragile(Average):
 
     def __call__(self, *arguments):
         view = arguments[-1]
-        if (view.rank, view.round, len(view.sources)) == (0, 5, 1):
-            raise ValueError("a neighbour is missing")
+        if (view.rank, view.round, len(view.sources)) == (0, 5, 2):
+            raise ValueError("a neighbour is unexpected")
         return Average.__call__(self, *arguments)
 
 
-FRAGILE = [*GOSSIP, "--screen", f"{__name__}:Fragile", "--byzantine", "1,", "--attack", "sign-flip"]
+FRAGILE = [*GOSSIP, "--screen", f"{__name__}:Fragile", "--byzantine", "1,", "--attack", "silent"]
 
 
 def read_influences(folder):
@@ -64,7 +65,7 @@ def test_forked_processes_and_a_resumed_run_measure_what_one_process_does(kind, 
     run(3, *options, "--rounds", 8, "--out", tmp_path / "resumed")
     run(2, "-q", "--resume", tmp_path / "resumed", "--rounds", 400 if kind == "stop" else 12)
     assert read_influences(tmp_path / "resumed") == read_influences(tmp_path / "one")
-    run(1, *options, "--no-twin", "--out", tmp_path / "plain")
+    run(1, *options, "--set", "twin=false", "--out", tmp_path / "plain")
     check_equal(tmp_path / "one", tmp_path / "plain", 25)
 
 
@@ -77,7 +78,7 @@ def test_the_twin_of_the_mixed_model_is_the_same_whether_ranks_or_processes_rela
 
 
 def test_a_twin_that_fails_in_one_process_leaves_the_run_as_it_is(run, tmp_path):
-    assert "failed: a neighbour is missing" in run(1, *SMALL, *FRAGILE, "--out", tmp_path / "one")
+    assert "failed: a neighbour is unexpected" in run(1, *SMALL, *FRAGILE, "--out", tmp_path / "one")
     run(4, *SMALL, *FRAGILE, "--out", tmp_path / "four")
     check_equal(tmp_path / "one", tmp_path / "four", 8)
     assert "not measured" in read_defence(tmp_path / "four").sentence
