@@ -35,6 +35,8 @@ PAGES = {
         "short-models": "robustness/short_models.py",
         "loop-gradients": "robustness/own_loops.py gradients",
         "missing-messages": "robustness/missing_messages.py",
+        "verdicts": "robustness/verdicts.py verdicts",
+        "twin-cost": "robustness/verdicts.py cost",
         "any-network": "robustness/any_network.py networks",
         "timed-equivocation": "robustness/any_network.py timing",
     },
