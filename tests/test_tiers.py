@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.tiers import choose_long_tests, read_long_tests, write_long_tests
+from tests.support.tiers import choose_long_tests, keep_stored_seconds, read_long_tests, write_long_tests
 from tests.support.waiting import TIMEOUT
 
 
@@ -21,6 +21,23 @@ def test_the_list_keeps_the_seconds_of_long_tests(tmp_path):
     (tmp_path / "tests").mkdir()
     write_long_tests(tmp_path, {"a::one": 0.01, "a::two[x 1]": 2.34})
     assert read_long_tests(tmp_path) == {"a::two[x 1]": 2.3}
+
+
+def test_a_stored_time_stays_unless_it_has_doubled_or_halved():
+    stored = {"noisy": 0.2, "doubled": 1.0, "halved": 1.0, "deleted": 1.0}
+    measured = {"noisy": 0.39, "doubled": 2.0, "halved": 0.5, "short": 0.19, "new": 0.3}
+    expected = {"noisy": 0.2, "doubled": 2.0, "halved": 0.5, "short": 0.1, "new": 0.3}
+    assert keep_stored_seconds(stored, measured) == expected
+
+
+def test_two_halves_run_every_file_once_and_take_equally_long(tmp_path):
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n long\n quick\n release\n every_case\n")
+    for seconds in (1, 2, 3, 6):
+        (tmp_path / "tests" / f"test_{seconds}.py").write_text(f"def test_{seconds}(): pass")
+        with (tmp_path / "tests" / "long.txt").open("a") as file:
+            file.write(f"tests/test_{seconds}.py::test_{seconds}\t{seconds}\n")
+    assert [list_tests(tmp_path, "long", f"--half={half}") for half in (1, 2)] == [["6"], ["3", "2", "1"]]
 
 
 def test_the_two_targets_run_every_test_once_and_begin_with_the_longest_file(tmp_path):
@@ -49,8 +66,8 @@ def test_only_further_costly_cases_wait_for_a_release(tmp_path):
     assert list_tests(tmp_path, "release") == ["plain[further]"]
 
 
-def list_tests(folder, markers):
+def list_tests(folder, markers, *options):
     variables = {"PYTHONPATH": str(Path(__file__).parent / "support"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "tiers", "--verbose", "-m", markers]
+    command = [sys.executable, "-m", "pytest", "-p", "tiers", "--verbose", "-m", markers, *options]
     done = subprocess.run(command, cwd=folder, env=os.environ | variables, capture_output=True, timeout=TIMEOUT)
     return re.findall(r"::test_(\S+) PASSED", done.stdout.decode())

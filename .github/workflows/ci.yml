@@ -17,7 +17,10 @@ jobs:
       fail-fast: false
       matrix:
         python: ["3.11", "3.14"]
-        part: [short, long]
+        part: [short]
+        include: # The long tests need only one version of Python.
+          - { python: "3.11", part: long 1 }
+          - { python: "3.11", part: long 2 }
     container:
       image: python:${{ matrix.python }}-bookworm
       options: --privileged # tests make network namespaces

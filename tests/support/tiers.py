@@ -9,7 +9,9 @@ for 'make test-release'. Files that kill a process keep all their cases in CI, a
 
 The list also has the processor seconds of its tests, so that the files with the longest ones can start first.
 ``pytest --store-durations`` adds what it measures to build/durations.json, and ``python -m tests.support.tiers`` renews
-the list from that file, which must then cover all tests that are not slow.
+the list from that file, which must then cover all tests that are not slow. A test keeps its stored time unless that has
+doubled or halved, so that noise moves no test into CI or out of it. ``pytest --half 1`` and ``--half 2`` divide the
+files between two machines by these times.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ SLOW_TIMEOUT = 3600
 
 def pytest_addoption(parser):
     parser.addoption("--store-durations", action="store_true", help="add the tests' times to build/durations.json")
+    parser.addoption("--half", type=int, choices=(1, 2), help="run one of two sets of files that take equally long")
 
 
 def pytest_configure(config):
@@ -61,12 +64,38 @@ def pytest_collection_modifyitems(config, items):
     long_tests = read_long_tests(config.rootpath)
     add_markers(items, long_tests)
     yield  # Other plug-ins select the tests by their markers.
+    if half := config.getoption("--half"):
+        items[:] = select_half(items, long_tests, half)
     longest = defaultdict(float)
     for item in items:
         longest[item.path] = max(longest[item.path], long_tests.get(item.nodeid, 0))
     # The first worker runs the MPI jobs one after another, and the others use the time in which these wait. The tests
     # of a file stay together, because they share fixtures and fits.
     items.sort(key=lambda item: (not item.get_closest_marker("mpi"), -longest[item.path]))
+
+
+def select_half(items, long_tests: Mapping[str, float], half: int) -> list:
+    """Return the tests of one half. Each file, the longest first, goes to the half with fewer seconds so far."""
+    seconds = defaultdict(float)
+    for item in items:
+        seconds[item.path] += long_tests.get(item.nodeid, 0)
+    totals = {1: 0.0, 2: 0.0}
+    halves = {}
+    for path in sorted(sorted(seconds), key=seconds.__getitem__, reverse=True):
+        halves[path] = min(totals, key=totals.__getitem__)
+        totals[halves[path]] += seconds[path]
+    return [item for item in items if halves[item.path] == half]
+
+
+def keep_stored_seconds(stored: Mapping[str, float], measured: Mapping[str, float]) -> dict[str, float]:
+    """Return the measured seconds, but the stored ones where these have neither doubled nor halved.
+
+    A test that is not listed has taken at most ``LONG`` seconds.
+    """
+    return {
+        name: former if (former := stored.get(name, LONG)) / 2 < seconds < 2 * former else seconds
+        for name, seconds in measured.items()
+    }
 
 
 def choose_release_tests(long_tests: Mapping[str, float]) -> set[str]:
@@ -140,4 +169,4 @@ class Durations:
 
 if __name__ == "__main__":
     project = Path(__file__).parents[2]
-    write_long_tests(project, json.loads(Durations(project).path.read_text("utf-8")))
+    write_long_tests(project, keep_stored_seconds(read_long_tests(project), Durations(project).seconds))
