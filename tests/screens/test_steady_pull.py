@@ -11,7 +11,7 @@ import dmtl
 from dmtl.core._needs import Content
 from dmtl.core.mailbox import restrict_view
 from dmtl.core.task import Layer
-from dmtl.screens import StepClipping
+from dmtl.screens import StepClipping, _steady_pull
 from dmtl.screens._geometry import FIRST, LAST, ZERO, measure_geometry
 from dmtl.screens._steady_pull import compute_pull_shares
 from tests.contracts.test_screen import view
@@ -197,3 +197,18 @@ def test_the_distances_of_one_pass_are_those_of_numpy_even_for_tiny_steps_in_flo
 def test_a_tolerance_must_be_positive(tolerance):
     with pytest.raises(dmtl.ConfigError, match="Give a positive number"):
         StepClipping(tolerance=tolerance)
+
+
+@pytest.mark.parametrize(("length", "is_short"), [(1e-4, True), (1.0, False)])
+def test_only_a_model_that_is_short_beside_its_steps_is_measured_along_the_last_result(length, is_short, monkeypatch):
+    projections = []
+    project = _steady_pull._project_steps
+    monkeypatch.setattr(_steady_pull, "_project_steps", lambda geometry: projections.append(1) or project(geometry))
+    rng = np.random.default_rng(0)
+    screen = StepClipping(tolerance=1.4)
+    memory = screen.init(TASK, view(6))._replace(vector_content=Content.MODEL)
+    model = length * rng.normal(size=LENGTH)
+    for _ in range(3):
+        output = screen(model + 0.01 * rng.normal(size=(7, LENGTH)), view(6).weights, memory, TASK, view(6))
+        model, memory = output.value, output.memory
+    assert bool(projections) == is_short

@@ -1,4 +1,4 @@
-"""A neural network scores each final model once, and the twin's attackers do no work."""
+"""A neural network scores each final model once, and the attackers of a silent twin do no work."""
 
 from collections import Counter
 
@@ -85,3 +85,14 @@ def test_kept_outputs_follow_the_model_and_the_statistics_of_batch_norm():
     changed_losses = task.test_losses(w)
     assert not np.array_equal(changed_losses, losses)
     assert not np.array_equal(task.with_statistics(2 * task.statistics(w)).test_losses(w), changed_losses)
+
+
+def test_training_rows_and_test_rows_never_share_their_kept_outputs(monkeypatch):
+    def evaluate():
+        settings = {"data": "synthetic:rows=60,features=3", "task": "mlp:hidden=4", "test": 0.5, "ranks": 2}
+        node = dmtl.plan(parse_config(settings | {"algorithm": SETTINGS["algorithm"]})).node(0)
+        return node.task.evaluate(node.start().x)
+
+    expected = evaluate()
+    monkeypatch.setattr(rows, "_MIN_KEPT_ROWS", 1)
+    assert evaluate() == expected

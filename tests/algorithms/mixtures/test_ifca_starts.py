@@ -50,3 +50,13 @@ def test_models_that_are_both_trained_are_not_restarted(monkeypatch):
     monkeypatch.setattr(ifca, "_is_misfit", lambda *arguments: checked.append(1) or is_misfit(*arguments))
     train(1, 0)
     assert RANKS <= len(checked) <= 3 * RANKS
+
+
+def test_a_gradient_along_which_the_model_has_moved_is_no_misfit():
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(400, 3))
+    y = x @ [2.0, -1.0, 1.0]
+    task = MLP(hidden="4").build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0]))
+    model = 0.3 * rng.normal(size=task.dim)
+    assert ifca._is_misfit(model, model, task)
+    assert not ifca._is_misfit(model, model + task.grad(model), task)
