@@ -17,7 +17,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import MIN_DEFERRED_BYTES
 from dmtl.data.pool import Dataset, Pool
 from dmtl.data.sparse import get_storage_arrays
-from dmtl.experiment._defence.twin_plan import is_twin_needed
+from dmtl.experiment._defence.twin_plan import is_twin_needed, is_twin_silent
 from dmtl.experiment.placement import place_by_costs
 from dmtl.experiment.plan import Plan
 from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
@@ -203,10 +203,13 @@ def describe_simulation_memory(plan: Plan, shares: Sequence[Share]) -> list[Line
         return []
     state_bytes = min(share.state for share in shares if share.state is not None)
     run_bytes = sum(2 * state_bytes + 3 * share.message_bytes for share in shares) + 3 * inbox_bytes
-    data_bytes = _count_bytes(plan.pool) + sum(share.data for share in shares)
+    data_bytes = sum(share.data for share in shares)
     if plan.config.test_set == "common":  # The ranks share these rows.
         data_bytes -= (len(shares) - 1) * sum(part.nbytes for part in get_storage_arrays(plan.dataset(0).test_x))
-    total = LIBRARY_BYTES + TORCH_BYTES * plan.task.uses_device + data_bytes + (1 + is_twin_needed(plan)) * run_bytes
+    if is_twin_needed(plan):  # An honest twin also scales the rows anew.
+        run_bytes *= 2
+        data_bytes *= 1 if is_twin_silent(plan) or plan.config.truthful_scales else 2
+    total = LIBRARY_BYTES + TORCH_BYTES * plan.task.uses_device + _count_bytes(plan.pool) + data_bytes + run_bytes
     return [Line("all_ranks_in_one_process", total, f"about {format_bytes(total)}, with Python and its libraries")]
 
 

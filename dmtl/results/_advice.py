@@ -26,6 +26,7 @@ from dmtl.results.baseline import LINEAR_LOSSES, is_learning_alone
 __all__ = [
     "ATTACK_AS_CAUSE",
     "OBSTACLES_TO_TUNING",
+    "SHORTER_STEPS",
     "advise_if_worse_than_alone",
     "advise_on_growth",
     "advise_on_neural_network",
@@ -34,6 +35,7 @@ __all__ = [
 ]
 
 ATTACK_AS_CAUSE = "The attack is the cause, unless a run without Byzantine ranks does the same."
+SHORTER_STEPS = "Lower the step size, the momentum or the strength."
 OBSTACLES_TO_TUNING = ("tune", "stream", "compressor", "time_varying", "splits", "join", "link")
 _ONE_MODEL_METHODS = next(family.members for family in FAMILIES["algorithm"] if family.name == "one model")
 

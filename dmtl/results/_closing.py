@@ -11,7 +11,8 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from statistics import fmean
 
-from dmtl.results._advice import ATTACK_AS_CAUSE, advise_on_growth, advise_on_neural_network
+from dmtl._inputs.kinds import drop_remedy
+from dmtl.results._advice import ATTACK_AS_CAUSE, SHORTER_STEPS, advise_on_growth, advise_on_neural_network
 from dmtl.results._defence import describe_isolated_ranks
 from dmtl.results._defence_table import Defence, Influence, name_tasks
 from dmtl.results._harm import average_influences
@@ -32,7 +33,12 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None, ha
     neural_network_advice = advise_on_neural_network(read_settings(folder)) if _is_harm_suspected(defence) else ""
     if defence and (has_advised or neural_network_advice):
         advice = [ending.advice and ending.falling, "" if has_advised else neural_network_advice]
-    if defence and ending.risen:  # This warning has a remedy of its own, which is all that it adds to a measured harm.
+    if defence and ending.risen and _are_messages_innocent(defence):
+        warning = drop_remedy(ending.risen) + f" {SHORTER_STEPS}" * (defence.harm == "none")
+        advice = []
+    elif (
+        defence and ending.risen
+    ):  # This warning has a remedy of its own, which is all that it adds to a measured harm.
         remedy = neural_network_advice or advise_on_growth(read_settings(folder)).removeprefix(f"{ATTACK_AS_CAUSE} ")
         warning = "" if remedy and defence.harm == "harmful" else warning
         advice = [] if warning or has_advised else [remedy]
@@ -52,9 +58,14 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None, ha
     return [text for text in texts if text]
 
 
+def _are_messages_innocent(defence: Defence) -> bool:
+    """Return whether no false message was used, or the run is no worse than without attack."""
+    return defence.twin == "honest" and (defence.harm == "none" or is_attack_rejected(defence.ranks))
+
+
 def _is_harm_suspected(defence: Defence | None) -> bool:
     """Return whether false messages have done harm, or have neither a bound on their influence nor a measured harm."""
-    if defence is None or (defence.twin == "honest" and is_attack_rejected(defence.ranks)):
+    if defence is None or _are_messages_innocent(defence):
         return False
     is_unbounded = defence.verdict in ("not bounded", "undefended")
     return defence.harm == "harmful" or (is_unbounded and defence.harm == "unknown")

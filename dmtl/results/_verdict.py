@@ -31,6 +31,8 @@ __all__ = ["NO_MESSAGE_USED", "Threat", "is_attack_rejected", "judge_attack", "l
 NO_MESSAGE_USED = "honest messages went unused too"
 _NEGLIGIBLE_CHANGE = 0.01
 """The largest relative change of a model or an error that counts as none."""
+_DOUBLING = 1 - 1e-9
+"""The relative rise of a doubled error, less what rounding may take from a ratio of counts."""
 _WITHDRAWN_GUARANTEES = ("in benchmarks the honest ranks' mean test error", "personalising moves predictions by")
 """The beginnings of the guarantees that release 0.9.0 has stored with its runs, and that do not hold."""
 
@@ -79,7 +81,7 @@ def judge_attack(
     is_twin_silent = twin == "silent" if twin else threat.has_silent_twin
     threat = threat._replace(has_silent_twin=is_twin_silent)
     # Even an attack without a way to act may withhold rows, or claim false scales.
-    may_be_inert = is_twin_silent or not (harm and harm.level == "harmful")
+    may_be_inert = is_twin_silent or not (harm and (harm.level == "harmful" or harm.mean.rise >= _DOUBLING))
     if may_be_inert and (reason := _explain_inaction(threat, screen, attacker_weights, honest_weights, influences)):
         opening = f"{attack} had no way to act, and tested no defence"
         sentence = f"{opening}: {reason}"
@@ -225,7 +227,8 @@ def _describe_harm(harm: Harm, is_twin_silent: bool, is_rejected: bool) -> str:
         effect = "did harm to single ranks" if rise < _NEGLIGIBLE_CHANGE else "did harm"
         return "did harm: it raised the loss, but not clearly the error rate" if harm.is_hidden else effect
     if harm.level == "uncertain":
-        return "may have done harm"
+        is_doubled = rise >= _DOUBLING and not is_twin_silent
+        return f"at least doubled the mean {measure}, on few test rows" if is_doubled else "may have done harm"
     if rise >= _NEGLIGIBLE_CHANGE:
         effect = f"raised the mean {measure} by {100 * rise:.0f} %"
     elif is_twin_silent:

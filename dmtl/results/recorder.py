@@ -181,7 +181,7 @@ def describe_defence(plan: Plan) -> dict[int, dict[str, Any]]:
     A Byzantine rank gets the run's weakness and guarantee, and any reason why it is powerless. An honest rank that
     reaches the main group of honest ranks only through Byzantine ones is marked as cut off.
     """
-    clauses = {"weakness": plan.weakness, "guarantee": plan.guarantee}
+    clauses = {"weakness": str(plan.weakness), "guarantee": plan.guarantee}
     powerless_reasons = find_powerless_attackers(plan)
     notes = {rank: clauses | {"powerless": powerless_reasons.get(rank, "")} for rank in plan.byzantine}
     return {**notes, **{rank: {"cut_off": True} for rank in find_cut_off_ranks(plan)}}

@@ -6,6 +6,7 @@ The models of the attacked run are compared with those of its twin; see ``_twin`
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from math import isnan, pi, sqrt
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -79,7 +80,7 @@ class Shifts:
 
 
 def measure_influences(
-    attacked_evaluation: Evaluation, twin_evaluation: Evaluation, shifts: Vec, has_classes: bool
+    attacked_evaluation: Evaluation, twin_evaluation: Evaluation, shifts: Vec, has_classes: bool, twin: str
 ) -> list[Influence]:
     """Return the influence of the attack on each node's test error, or on its training loss if it has no test rows."""
     influences = []
@@ -95,7 +96,8 @@ def measure_influences(
         if "test_error" in metrics and metric != "test_deviance":
             error_rates = _make_finite(metrics["test_error"]), _make_finite(twin_metrics["test_error"])
         online = _compare_online(shift, metrics, twin_metrics, has_classes)
-        influences.append(Influence(shift, metric, *errors, uncertainty, len(losses), error_rates, online=online))
+        influence = Influence(shift, metric, *errors, uncertainty, len(losses), error_rates, twin=twin)
+        influences.append(replace(influence, online=online and replace(online, twin=twin)))
     return influences
 
 

@@ -13,10 +13,10 @@ the run and is compared with it, so an attack counts even if its effect has fade
 before the run does, so that the messages of both travel at the same time. The mixed model's rounds depend on the
 number of processes, so its twin runs after the attacked run, and only the final models are compared.
 
-A stopping criterion may end the twin later than the run, so it gets up to twice the rounds. An attacker learns of the
-end of the run only when its neighbours have left, and can take no rounds with them after that. So a twin in which it is
-honest *runs ahead*, with two rounds for each of the run, and only the final models are compared. Such a twin is not
-saved, and a resumed run repeats it.
+A stopping criterion may end the twin much later than a run that an attack has stalled. An attacker learns of the end of
+the run only when its neighbours have left, and can take no rounds with them after that. So a twin in which it is honest
+*runs ahead*, with several rounds for each of the run, and only the final models are compared. Such a twin is not saved,
+and a resumed run repeats it.
 
 The twin never ends the run. A process whose twin fails leaves the twin's exchange, its neighbours notice that in their
 next round and leave too, and the verdict is unknown.
@@ -49,6 +49,9 @@ from dmtl.runtime.simulated import has_method_terminated
 from dmtl.tasks.rows import NetworkTask
 
 __all__ = ["Twin"]
+
+_ROUNDS_AHEAD = 10
+"""The rounds that a twin which runs ahead takes for each round of the run, until it terminates."""
 
 
 class _IdleNode(Node):
@@ -90,6 +93,7 @@ class Twin:
         self._runs_ahead = bool(self._plan.config.stop) and not self._is_silent
         self._runs_in_step = not (self._runs_ahead or self._plan.method._sharing is Sharing.SEALED_SUMMARIES)
         self._is_running = True
+        self._has_left_exchange = False
         self._finish_round: Callable[[], Sequence[NodeState]] | None = None
         """The rest of a round whose messages have been sent."""
         is_resuming = self._runs_in_step and round > 0
@@ -155,7 +159,7 @@ class Twin:
         """Take all rounds that the twin gets if the attacked run ends at ``round``."""
         if self._is_running:
             with self._leave_on_failure():
-                self._run_until(min(self._plan.config.rounds, 2 * round))
+                self._run_until(min(self._plan.config.rounds, round * (_ROUNDS_AHEAD if self._runs_ahead else 2)))
 
     def _begin_round(self) -> None:
         """Send the messages of the twin's next round."""
@@ -192,17 +196,14 @@ class Twin:
                 evaluations = [evaluation.select_nodes(indices) for evaluation in evaluations]
             attacked_evaluation, twin_evaluation = evaluations
             has_classes = bool(self._plan.config.task and self._plan.pool.classes)
-            influences = measure_influences(
-                attacked_evaluation, twin_evaluation, self._shifts.max_shifts[indices], has_classes
-            )
-            shares_rows = self._plan.config.test_set == "common"
+            shifts = self._shifts.max_shifts[indices]
+            kind = "silent" if self._is_silent else "honest"
+            influences = measure_influences(attacked_evaluation, twin_evaluation, shifts, has_classes, kind)
             end_flags = twin_evaluation.map_nodes(
                 lambda node, state: twin_evaluation.round == rounds or node.algorithm.done(state.model)
             )
             influences_by_rank = {
-                node.view.rank: replace(
-                    influence, shares_rows=shares_rows, twin="silent" if self._is_silent else "honest"
-                )
+                node.view.rank: replace(influence, shares_rows=self._plan.config.test_set == "common")
                 for node, influence, has_ended in zip(twin_evaluation.nodes, influences, end_flags, strict=True)
                 if has_ended and node.view.rank not in self._plan.byzantine
             }
@@ -210,17 +211,25 @@ class Twin:
 
     def leave(self) -> None:
         """Stop the twin and leave its exchange, so that no neighbour waits for its messages."""
-        if self._is_running and self._backend.twin_exchange:
-            self._backend.twin_exchange.leave()
+        self._leave_exchange()
         self._is_running = False
 
-    def _run_until(self, round: int) -> None:
-        """Run the twin until ``round``, or in a single process until all its nodes have terminated.
+    def _leave_exchange(self) -> None:
+        if self._is_running and self._backend.twin_exchange and not self._has_left_exchange:
+            self._backend.twin_exchange.leave()
+            self._has_left_exchange = True
 
-        Among several processes none knows when all have terminated, so the finished nodes take idle rounds.
+    def _run_until(self, round: int) -> None:
+        """Run the twin until ``round``, or until all its nodes have terminated.
+
+        Honest ranks terminate in the same round. With silent ones, no process knows when all others have terminated, so
+        its finished nodes take idle rounds.
         """
         exchange = self._backend.twin_exchange
-        while get_round(self._states) < round and (exchange or not has_method_terminated(self._nodes, self._states)):
+        while get_round(self._states) < round:
+            if (self._runs_ahead or not exchange) and has_method_terminated(self._nodes, self._states):
+                self._leave_exchange()
+                return
             self._states = self._group.run_round(self._states, exchange)
 
     @contextmanager

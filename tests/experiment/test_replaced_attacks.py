@@ -45,6 +45,13 @@ def test_exactly_the_attacks_that_lack_their_classifier_are_named(attack, settin
     assert any("needs a neural classifier" in text for text in (*run.warnings, *run.notes)) == is_replaced
 
 
+@pytest.mark.parametrize("method", ["diffusion", "empirical-bayes"])
+def test_an_aim_of_forge_that_the_method_does_not_offer_is_named(method):
+    notes = plan_attack("forge:aim=echo", algorithm=method).notes
+    assert ("against this method, forge:aim=echo acts as aim=mislead." in notes) == (method == "diffusion")
+    assert not any("acts as" in note for note in plan_attack("forge", algorithm=method).notes)
+
+
 @pytest.mark.parametrize("factor", [1, 50])
 def test_only_a_real_scale_leads_to_advice_on_the_table(factor, tmp_path):
     rows = pd.DataFrame(np.random.default_rng(0).normal(size=(240, 3)), columns=[*"aby"])

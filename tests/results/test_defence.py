@@ -96,11 +96,18 @@ def test_terminal_and_json_compare_with_the_run_without_attack(options, verdict,
     assert "attackers silent" not in printed
 
 
+def test_a_step_size_that_ruins_the_twin_too_is_not_blamed_on_the_screen(tmp_path):
+    options = ["--lr", "1.7", "--rounds", "30", "--attack", "gaussian:1000", "--screen", "median", "--byzantine", "2"]
+    printed = " ".join(run(tmp_path, *options, "--data", "synthetic:rows=20,features=3", "--ranks", "6").split())
+    assert "worse than untrained ones. Lower the step size" in printed
+    assert "--screen auto" not in printed
+
+
 def test_an_attack_is_called_rejected_only_if_nothing_of_it_was_used(tmp_path):
     noise = [*LAPLACIAN, "--attack", "gaussian:1e6", "--screen"]
-    assert re.search("used a false message", run(tmp_path / "chosen", *noise, "krum:f=1"))
+    assert re.search("no logged round used", run(tmp_path / "chosen", *noise, "krum:f=1"))
     assert not re.search(
-        "used a false message|was stopped", run(tmp_path / "clipped", *noise, "centred-clipping:tau=1")
+        "no logged round used|was stopped", run(tmp_path / "clipped", *noise, "centred-clipping:tau=1")
     )
     assert read_defence(tmp_path / "chosen").ranks[2].weight == 0
     assert 0 < read_defence(tmp_path / "clipped").ranks[2].weight < 1e-5

@@ -93,6 +93,15 @@ def test_beside_an_honest_twin_the_error_and_the_use_of_messages_decide(weight, 
     assert (defence.verdict, defence.outcome, defence.twin) == (verdict, f"the attack 'push' {outcome}", "honest")
 
 
+@pytest.mark.parametrize("powerless", ["", "it is silence"])
+def test_an_error_rate_that_doubles_on_few_rows_is_said_to_have_doubled(powerless):
+    influence = Influence(0.5, "test_loss", 1.0, 1.0, 0.1, 30, (2 / 30, 1 / 30), twin="honest")
+    ranks = RankWeight(0, "", False, 1.0, "", influence), RankWeight(1, "", True, 0.5, "")
+    defence = judge_attack(Threat("push", "", powerless, "a bound", False, {0: [1]}), "median", ranks, {}, {})
+    assert defence.harm == "uncertain"
+    assert defence.outcome == "the attack 'push' at least doubled the mean error, on few test rows"
+
+
 @pytest.mark.parametrize("name", list_component_names("attack"))
 def test_no_attack_earns_praise_for_a_defence_that_shares_nothing(name):
     attack = {"name": name, **find_component("attack", name).example}
@@ -180,6 +189,7 @@ def test_a_stream_is_judged_by_its_online_error_beside_those_of_its_twin_and_lea
     np.testing.assert_allclose(np.delete(result.history["alone_online_error"][-1], 2), errors[1])
     error, alone_error, twin_error = (format_number(values.mean()) for values in errors)
     assert re.search(f"online error.*: {error}; {alone_error} alone.*; {twin_error} without attack", repr(result))
+    assert result.defence.ranks[0].influence.online.twin == "honest"
     unit = "error rate" if data == "digits" else "MSE"
     assert f"mean online error ({unit}) is {error}, and {twin_error} without attack" in result.defence.sentence
     comparison = f"online error ({unit}) is {error}, against {alone_error} alone"

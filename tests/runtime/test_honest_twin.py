@@ -22,7 +22,7 @@ RUNS = {
     "summaries": ("--algorithm auto", "--attack forge"),
     "sealed": ("--algorithm empirical-bayes:sealed=true --rounds 12", "--attack forge"),
     "dictionary": (f"{GOSSIP} median --features auto", "--attack sign-flip"),
-    "stop": ("--algorithm diffusion --screen median --rounds 200 --stop settled=5%", "--attack sign-flip"),
+    "stop": ("--algorithm diffusion --screen median --rounds 200 --stop stalled=10", "--attack ipm"),
 }
 
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping
-from typing import Any
+from dataclasses import replace
+from typing import Any, cast
 
 from dmtl._inputs.kinds import Change, Kind, add_remedy
 from dmtl.attacks.omniscient import walk_attacks
@@ -83,26 +84,35 @@ def warn_of_powerless_attacks(method: Method, byzantine: Mapping[int, Byzantine]
 def explain_replaced_attacks(
     algorithm: Algorithm[Any], byzantine: Mapping[int, Byzantine], get_task: Callable[[], Task] | None
 ) -> tuple[list[str], list[str]]:
-    """Return a warning if a backdoor cannot be planted, and a note for each attack that cannot teach wrong labels.
+    """Return a warning if a backdoor cannot be planted, and a note for each other attack that acts in another way.
 
     ``get_task`` returns any task of the run, and may be collective. It is None for a user's training loop.
     """
+    attacks = [attack for faults in byzantine.values() for attack in walk_attacks(faults.attack)]
+    aims = {
+        forge.aim
+        for forge in cast(list[Any], attacks if get_task and algorithm._sharing is Sharing.VECTORS else [])
+        if is_instance_of(forge, _FORGE)
+        and forge.against(algorithm, None) == replace(forge, aim="mislead").against(algorithm, None)
+    }
+    notes = [
+        f"against this method, forge:aim={aim} acts as aim=mislead." for aim in sorted(aims - {"erase", "mislead"})
+    ]
     names = {
         name
-        for faults in byzantine.values()
-        for attack in walk_attacks(faults.attack)
+        for attack in attacks
         for name in ("backdoor", "creep", "edge", "teach")
         if is_instance_of(attack, f"dmtl.attacks._teaching:{name.title()}")
         and getattr(attack, "lesson", "labels") == "labels"
     }
     if not (names and algorithm._sharing.has_messages):
-        return [], []
+        return [], notes
     task = get_task() if get_task else None
     if isinstance(task, Classifier) and task.classes and algorithm.message_shape(task)[1] == task.dim:
-        return [], []
+        return [], notes
     finding = f"the attack 'backdoor' plants no trigger here, and acts like edge:lesson=ascent: {_CLASSIFIER_NEED}."
     warning = add_remedy(finding, Change.ATTACK, "Use a loss such as mlp, or name that attack.")
-    notes = [
+    notes += [
         f"the attack {name!r} teaches no wrong labels here, and only raises the loss: {_CLASSIFIER_NEED}."
         for name in sorted(names - {"backdoor"})
     ]

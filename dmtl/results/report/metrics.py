@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.kinds import Change, add_remedy
 from dmtl._inputs.text import escape_controls
 from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.experiment._planner.rank_order import has_former_order
@@ -23,7 +24,7 @@ from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.families import name_graph
 from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.experiment.termination import advise_on_rounds, describe_change, find_trend, has_active_attack, measure_change
-from dmtl.results._advice import advise_on_growth
+from dmtl.results._advice import SHORTER_STEPS, advise_on_growth
 from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._following import describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
@@ -253,11 +254,9 @@ def describe_loss_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, 
     first_loss, last_loss = (sum(column) / len(losses) for column in zip(*losses, strict=True))
     if not 0 < _MAX_LOSS_RATIO * first_loss < last_loss:
         return ""
-    advice = advise_on_growth(config) or "Lower the step size, the momentum or the strength."
-    return (
-        f"the mean training loss rose from {first_loss:.3g} to {last_loss:.3g}, so the models are worse than "
-        f"untrained ones. {advice}"
-    )
+    rise = f"the mean training loss rose from {first_loss:.3g} to {last_loss:.3g}"
+    advice = advise_on_growth(config) or SHORTER_STEPS
+    return add_remedy(f"{rise}, so the models are worse than untrained ones.", Change.OTHER, advice)
 
 
 def _describe_privacy(run: Run) -> str:
