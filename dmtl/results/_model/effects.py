@@ -120,10 +120,10 @@ def _convert_effect_row(name: str, row: EffectRow, unit: float) -> PopulationEff
 
 def _list_effect_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow], unit: float) -> Iterator[str]:
     """Yield notes on effects that are undetermined, separated, confounded, moved by flagged tasks or uncertified."""
-    if undetermined_names := ", ".join(effect.name for effect in effects if effect.estimate is None):
+    if undetermined_names := join_first_items([effect.name for effect in effects if effect.estimate is None], 8):
         yield f"The data do not determine {undetermined_names}: a column is constant, or follows from other columns."
-    if separated_names := ", ".join(
-        effect.name for effect, row in zip(effects, rows, strict=False) if row.is_separated
+    if separated_names := join_first_items(
+        [effect.name for effect, row in zip(effects, rows, strict=False) if row.is_separated], 8
     ):
         yield (
             f"The outcomes seem to be separated by {separated_names}, as they are when a group has no event. "
@@ -147,7 +147,7 @@ def _list_effect_notes(effects: Sequence[PopulationEffect], rows: Sequence[Effec
         if effect.not_certified and effect.se is not None:
             names_by_reason.setdefault(effect.not_certified, []).append(effect.name)
     for reason, names in names_by_reason.items():
-        opening = "No effect has a" if len(names) == len(effects) else f"For {', '.join(names)} there is no"
+        opening = "No effect has a" if len(names) == len(effects) else f"For {join_first_items(names, 8)} there is no"
         yield f"{opening} certified interval: {reason}."
 
 
