@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 from dmtl._inputs.cells import NUMBERS
 from dmtl.data.optional import import_optional_module
 from dmtl.data.tables._contents import Contents, select_contents
+from dmtl.data.tables._vectors import measure_first_vector
 from dmtl.data.tables.frames import frame_table, list_categorical_columns, to_pandas
 from dmtl.data.tables.table import ReadOptions, Table, concatenate_tables, make_unreadable_error, normalise_column_name
 
@@ -75,14 +76,11 @@ def _read_file(path: Path, options: ReadOptions) -> Table | None:
             groups = np.flatnonzero((starts[1:] > start) & (starts[:-1] < read_end))
             if task_columns and options.only != (options.task,) and options.keep and len(sizes) > 1:
                 groups = _choose_row_groups(path, file, wanted_columns, sizes, options)
+            vector_lengths = _measure_vectors(file, wanted_columns, options)
             for batch, row_numbers in _read_batches(file, groups, starts, wanted_columns, range(start, end)):
                 frame = to_pandas(batch) if options.rules.reads_frame_metadata else batch.to_pandas()
-                table = frame_table(str(path), frame, options)
-                batches.append(
-                    table._replace(lines=row_numbers)
-                    .select_rows((row_numbers >= start) & (row_numbers < end))
-                    .select_tasks(options)
-                )
+                table = frame_table(str(path), frame, options, row_numbers, vector_lengths)
+                batches.append(table.select_rows((row_numbers >= start) & (row_numbers < end)).select_tasks(options))
     except Exception as error:
         raise make_unreadable_error(repr(str(path)), error, "Write it again.") from error
     table = concatenate_tables(batches)._replace(dropped=dropped_columns)
@@ -113,6 +111,16 @@ def _read_batches(
             yield batch, row_numbers
         if (row_numbers >= rows.stop - 1).any():
             return
+
+
+def _measure_vectors(file: Any, wanted_columns: Sequence[str], options: ReadOptions) -> dict[str, int]:
+    """Return the length of the first vector in each column of lists, so that all batches and processes agree on it."""
+    lengths = {}
+    for field, name in zip(file.schema_arrow, options.normalise_names(file.schema_arrow.names), strict=True):
+        if field.name in wanted_columns and hasattr(field.type, "value_field"):
+            batches = file.iter_batches(64, columns=[field.name])
+            lengths[name] = measure_first_vector(cell.as_py() for batch in batches for cell in batch[0].drop_null())
+    return lengths
 
 
 def _has_categories(file: Any, wanted_columns: Sequence[str], options: ReadOptions) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
@@ -10,16 +11,21 @@ from dmtl._inputs.advice import advise
 from dmtl._inputs.files import CELL
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import import_optional_module
+from dmtl.data.tables._vectors import measure_first_vector, spread_vectors
 from dmtl.data.tables.table import ReadOptions, Table, Text, is_beyond_float_precision, quote_cell
 
 __all__ = ["frame_table", "list_categorical_columns", "to_pandas"]
 
 
-def frame_table(source: str, frame: Any, options: ReadOptions) -> Table:
+def frame_table(
+    source: str, frame: Any, options: ReadOptions, lines: Any = None, vector_lengths: Mapping[str, int] | None = None
+) -> Table:
     """Return a ``Table`` with the used columns of a data frame.
 
-    The frame's index becomes a column only if a setting or the stored run names it.
+    The frame's index becomes a column only if a setting or the stored run names it. A frame that is a part of a file
+    has the indices of its rows in ``lines``, and the lengths of the file's first vectors in ``vector_lengths``.
     """
+    table = Table(source, "column", {}, lines=lines)
     frame = to_pandas(frame)
     index_names = [name for name in frame.index.names if name in options.named_columns and name not in frame.columns]
     frame = frame.reset_index(index_names) if index_names and options.rules.reads_frame_metadata else frame
@@ -30,11 +36,23 @@ def frame_table(source: str, frame: Any, options: ReadOptions) -> Table:
     ordered_columns: list[str] = []
     notes: list[str] = []
     has_text_target = False
+    model_lengths = options.count_vector_positions(names)
+    takes_all_columns = not options.features and (not options.formula or options.formula.has_dot)
+    named_columns = {*options.named_columns}
     for name, (_, series) in zip(names, frame.items(), strict=True):
+        length = model_lengths.get(name, 0)
+        if takes_all_columns and series.dtype.kind == "O" and not (name in named_columns or options.is_exact(name)):
+            length = (vector_lengths or {}).get(name) or measure_first_vector(series.dropna())
         if name == "Unnamed: 0":
             notes.append("the first column has no name and numbers the rows: it is left out")
         elif name in columns:
             raise ConfigError(f"{source!r} has two columns with the name {quote_cell(name)}. Rename one.")
+        elif length and name not in unused_names:
+            origin = "that of the model" if name in model_lengths else "the first one"
+            positions = spread_vectors(table, name, series, length, origin)
+            if clashes := positions.keys() & columns.keys():
+                raise ConfigError(f"{source!r} has two columns with the name {quote_cell(min(clashes))}. Rename one.")
+            columns |= positions
         elif name not in unused_names:
             if hasattr(getattr(series.dtype, "pyarrow_dtype", None), "ordered"):  # This is an Arrow dictionary.
                 series = series.array.__arrow_array__().to_pandas()
@@ -50,7 +68,7 @@ def frame_table(source: str, frame: Any, options: ReadOptions) -> Table:
         if options.rules.reads_frame_metadata
         else ()
     )
-    table = Table(source, "column", columns, notes=tuple(notes), dropped=unused_names, has_text_target=has_text_target)
+    table = table._replace(columns=columns, notes=tuple(notes), dropped=unused_names, has_text_target=has_text_target)
     return table._replace(categorical=tuple(sorted(categorical_columns)), orders=orders, ordered=tuple(ordered_columns))
 
 

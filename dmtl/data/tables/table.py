@@ -50,6 +50,8 @@ IDENTIFIER = re.compile(r"(?i:(.*[ _.-])?id)|.*[a-z]I[dD]")
 """The pattern of the names of columns that identify rows."""
 NONE = "none"
 """The value that a setting has in place of a column name to say that there is no such column."""
+_POSITION = re.compile(r"(.+)\[(\d{1,9})\]")
+"""The pattern of the names of the features that a column of vectors becomes."""
 _NO_MEMORY = re.compile(
     r"out of memory|not enough memory|allocate memory|alloc of size|bad_alloc|resources exhausted|launch worker thread",
     re.IGNORECASE,
@@ -319,12 +321,22 @@ class ReadOptions(NamedTuple):
         If a needed column is missing, only the dropped columns are returned, so that the error can list all others.
         """
         needed_columns = {*(self.formula.columns if self.formula and not self.formula.has_dot else self.features)}
+        vectors = self.count_vector_positions(names)
+        needed_columns = {stem if (stem := name.rpartition("[")[0]) in vectors else name for name in needed_columns}
         if not needed_columns or self.has_former_rules or not needed_columns <= {*names}:
             return tuple(name for name in names if name in self.drop)
         used_columns = {*self.named_columns, *filter(IDENTIFIER.fullmatch, names if self.features else ())} - {
             *self.drop
         }
         return tuple(name for name in names if name and name not in used_columns)
+
+    def count_vector_positions(self, names: Collection[str] | None = None) -> dict[str, int]:
+        """Return the length of each of the model's columns of vectors, or of those that ``names`` has as one column."""
+        schema = self.model or self.stored or Schema()
+        columns = {*schema.columns, *schema.drop}
+        lengths = dict(sorted((match[1], int(match[2]) + 1) for match in map(_POSITION.fullmatch, columns) if match))
+        stems = [name for name in lengths if f"{name}[0]" in columns and name not in columns]
+        return {name: lengths[name] for name in stems if names is None or (name in names and f"{name}[0]" not in names)}
 
     @property
     def required_columns(self) -> tuple[str, ...]:
@@ -349,7 +361,7 @@ class ReadOptions(NamedTuple):
             *self.features,
             *self.names,
         )
-        stored_columns = self.stored.columns if self.stored else ()
+        stored_columns = (*(self.stored.columns if self.stored else ()), *self.count_vector_positions())
         predictors = self.formula.predictors if self.formula else ()
         return [
             name for name in (*option_columns, *self.row_values, *stored_columns, *predictors) if name not in ("", NONE)
