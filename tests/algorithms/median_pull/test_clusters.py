@@ -136,6 +136,20 @@ def test_held_out_rows_reject_a_cluster_if_half_of_its_models_are_clearly_worse(
     assert not are_worse(3.0, 0.9, 0.9, 1.0)
 
 
+def test_the_trial_of_a_cluster_is_not_trained_on_the_rows_that_judge_it(monkeypatch):
+    task = make_sites()[0]
+    start = task.start(np.random.default_rng(0))
+    trained_rows = []
+
+    def train(method, x, moments, training_task, *_):
+        trained_rows.append(training_task.training_rows)
+        return x, moments
+
+    monkeypatch.setattr(MedianPull, "train", train)
+    MedianPull()._are_models_worse(start[None], start, Record.make_initial(1, start), task, None)
+    assert trained_rows == [48]
+
+
 @given(st.integers(2, 24), st.integers(0, 2**32))
 def test_a_byzantine_quarter_cannot_move_a_cluster_beyond_its_honest_votes(degree, seed):
     rng = np.random.default_rng(seed)
@@ -195,7 +209,7 @@ def test_auto_tests_no_cluster_on_rows_that_have_not_arrived(stream, has_cluster
     assert dmtl.plan(dmtl.load(settings)).config.algorithm["clusters"] is has_clusters
 
 
-def train_in_loops(method, has_judge):
+def train_in_loops(method, has_judge, rounds=20):
     """Return the final models of ten loops in two clusters, and their mean error rate."""
     sites = make_sites(2, held_out=20)
     start = sites[0].start(np.random.default_rng(0))
@@ -205,7 +219,7 @@ def train_in_loops(method, has_judge):
             task = sites[peer.rank]
             w = start.copy()
             judge = (lambda: task.held_out_losses(w[None])[0]) if has_judge else None
-            for _ in range(20):
+            for _ in range(rounds):
                 peer.average(w, judge=judge)
                 for _ in range(10):
                     w -= 0.2 * task.grad(w, None)
@@ -220,6 +234,14 @@ def test_a_loop_follows_its_cluster_only_with_a_judge():
     assert train_in_loops("auto", has_judge=True)[1] < 0.8 * train_in_loops("auto:clusters=false", has_judge=True)[1]
     models, other_models = (train_in_loops(method, has_judge=False)[0] for method in ("auto", "auto:clusters=false"))
     assert np.array_equal(models, other_models)
+
+
+def test_a_loop_that_waits_for_its_cluster_does_not_warn_of_isolation(monkeypatch, recwarn, capsys):
+    monkeypatch.setattr("dmtl.peer._training.sharing._MAX_ISOLATED_EXCHANGES", 4)
+    monkeypatch.setattr(MedianPull, "_choose_pull_share", lambda *_: 1.0)
+    train_in_loops("auto", has_judge=True, rounds=6)
+    assert "rank 0 stayed alone because a rank follows a cluster only after" in capsys.readouterr().err
+    assert not [warning for warning in recwarn if "rank 0 has used no neighbour" in str(warning.message)]
 
 
 def test_a_pull_that_the_judge_refuses_does_not_count_against_the_cluster(monkeypatch):
