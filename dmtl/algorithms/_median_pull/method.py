@@ -96,6 +96,8 @@ class MedianPull(Algorithm[State]):
     of the borrowed part, up to 3 % a round, no longer counts as borrowed. Constant targets and a PyTorch loss of your
     own have these rules too, with the second test. Their cluster has g_kl = 1, and needs held-out rows.
 
+    With related=true every agreement is 1, and of the first test only the projection remains.
+
     Held-out rows shorten a change if they speak against it, or with trust_majority=false unless they speak for it.
     With hold_out, which 'auto' sets to 0.2 for trust_majority=false, the network that the rank sends is not trained on
     that share of its rows, or on those of --held-out. These compare it with a network that receives no messages. The
@@ -123,6 +125,8 @@ class MedianPull(Algorithm[State]):
     """with trust_majority, false trains as release 0.7.0 did, so that the ridge can undo the gain"""
     clusters: bool = field(default=False, repr=False)
     """with checks and trust_majority=true, whether unrelated neighbours abstain, so that a rank follows its cluster"""
+    related: bool = field(default=False, repr=False)
+    """true states that the labels of all ranks mean the same, so that no neighbour has to show it"""
 
     needs: ClassVar[Needs] = Needs.EDGEWISE
     steps_anywhere: ClassVar[bool] = True
@@ -214,14 +218,16 @@ class MedianPull(Algorithm[State]):
             neighbour_losses, verdicts = _as_pair(losses(neighbour_models[is_present]))
             if verdicts is not None:
                 is_related = is_present.copy()
-                is_related[is_present] = verdicts & mark_aligned_models(psi, neighbour_models)[is_present]
+                is_related[is_present] = (verdicts | self.related) & mark_aligned_models(psi, neighbour_models)[
+                    is_present
+                ]
                 screen_trust *= is_related
             record = record.observe_losses(neighbour_losses, is_present, is_related)
             is_useful[is_present] = record.mark_useful_models(neighbour_losses)
             screen_trust *= ~record.refuted & (not record.misled_rounds)
         blocks = split_into_blocks(len(psi))
         probes = [
-            probe.observe_blocks(psi[block], neighbour_models[:, block], is_present, is_related)
+            probe.observe_blocks(psi[block], neighbour_models[:, block], is_present, is_related, self.related)
             for block, probe in zip(blocks, state.probes, strict=True)
         ]
         voters = Voters(is_present, count_minority(view.weights))
@@ -310,6 +316,15 @@ class MedianPull(Algorithm[State]):
         if needs_evidence or probe.borrowed is None:
             return choose_share_from_gains(gains, credit=float(not needs_evidence))
         return 1 - choose_share_from_gains(-gains, credit=0.0)
+
+    def _advise_lone_loop(self, obstacle: float | None) -> str:
+        """Return the ways out for a training loop that stays alone for lack of agreement, or else an empty string."""
+        if self.related or obstacle not in (Obstacle.UNRELATED, Obstacle.OUTVOTED):
+            return ""
+        return (
+            ' If the labels of all sites mean the same, say so by method="auto:related=true", or train one model by '
+            'method="average" with screen="auto".'
+        )
 
     def _has_checks(self) -> bool:
         return self.checks

@@ -123,12 +123,14 @@ class Probe(NamedTuple):
         """The trust g (k,), which is the share of each neighbour's difference that enters the vote."""
         return (_convert_to_trust(self.agreement) if self.related is None else self.related) * self.passes_checks
 
-    def observe_blocks(self, own: Vec, others: Mat, present: Mask, is_related: Mask | None = None) -> Probe:
+    def observe_blocks(
+        self, own: Vec, others: Mat, present: Mask, is_related: Mask | None = None, all_agree: bool = False
+    ) -> Probe:
         """Return the probe updated with the blocks of one round.
 
         ``own`` is the rank's trained block, and ``others`` (k, length) are those of the neighbours. The mask
         ``present`` (k,) marks the neighbours whose blocks have arrived. ``is_related`` (k,) is the verdict of the
-        rank's rows, if it has any. With a borrowed part, it replaces the agreement.
+        rank's rows, if it has any. With a borrowed part, it replaces the agreement. ``all_agree`` sets that to 1.
         """
         sample = _choose_sample_indices(len(own))
         trained_sample = own[sample]
@@ -137,6 +139,8 @@ class Probe(NamedTuple):
         probe = self._replace(learnt=update_sum, rounds=rounds)
         if is_related is None or self.borrowed is None or not self.evidence[present].all():
             probe = probe._observe_agreement(trained_sample, others, present)  # This also finds each origin.
+        if all_agree:
+            probe = probe._replace(agreement=np.ones_like(probe.agreement))
         if not self.checks and self.borrowed is None:
             return probe
         positions = np.vstack([trained_sample, others[:, sample]]) - probe.origins

@@ -218,7 +218,10 @@ class ValidatedPull(Algorithm[State]):
         screen_trust = mix.trust() * is_present
         blocks = split_into_blocks(len(psi))
         pairs = zip(blocks, state.probes, strict=True)
-        probes = [probe.observe_blocks(psi[block], neighbour_models[:, block], is_present) for block, probe in pairs]
+        probes = [
+            probe.observe_blocks(psi[block], neighbour_models[:, block], is_present, all_agree=self.method.related)
+            for block, probe in pairs
+        ]
         slopes = state.slopes.copy()
         # The training rows would prefer a copy of the rank's model, which fits them, to any honest neighbour.
         if held_out_task.training_rows:

@@ -138,6 +138,8 @@ class Auto(EmpiricalBayes):
     """whether a rank believes a majority that nothing contradicts; false: only as far as its own rows confirm it"""
     step_size: Schedule | None = field(default=None, kw_only=True)
     """as for 'median-pull'; default for neural networks: the ranks vote for one from 0.001 to 0.015"""
+    related: bool = field(default=False, kw_only=True)
+    """for neural networks and your own loops, true states that the labels of all ranks mean the same"""
 
     sealed: ClassVar[bool] = False  # type: ignore[misc]  # The planner chooses this, not the user.
     hedged: ClassVar[bool] = True  # type: ignore[misc]

@@ -92,7 +92,8 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
             f"'auto' has step_size={auto.step_size}, which is for neural networks, and this model is linear. "
             f"Leave it out."
         )
-    return _record_choice(plan, _describe_choice(obstacle))
+    remark = " A linear model needs no related=true, which has no effect." if auto.related else ""
+    return _record_choice(plan, _describe_choice(obstacle) + remark)
 
 
 def _plan_stream(auto: Auto, draft: Draft) -> Plan:
@@ -159,12 +160,14 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool, role: str = "its
     from dmtl.algorithms._median_pull.method import MedianPull  # Runs of linear tasks need not load these.
     from dmtl.experiment._auto._step_size import choose_step_size
 
-    if replace(auto, summaries=True, validation_folds=0, trust_majority=True, step_size=None) != Auto():
+    if replace(auto, summaries=True, validation_folds=0, trust_majority=True, step_size=None, related=False) != Auto():
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
     check_schedule(auto.step_size, "'auto' step_size")
     caveat = ""
     method = MedianPull(strength=1.0, checks=True, hold_out=0.2) if has_rows else MedianPull(checks=True)
-    method = replace(method, lasting=get_true_format(draft.config) >= FIRST_FORMAT_WITH_LASTING_PULL)
+    method = replace(
+        method, lasting=get_true_format(draft.config) >= FIRST_FORMAT_WITH_LASTING_PULL, related=auto.related
+    )
     if auto.trust_majority and has_rows:
         has_clusters = get_true_format(draft.config) >= FIRST_FORMAT_WITH_CLUSTER_VOTES
         has_clusters &= not draft.config.stream  # The test of a cluster would train on rows that have not arrived.
