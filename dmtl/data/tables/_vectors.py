@@ -29,7 +29,7 @@ def spread_vectors(table: Table, name: str, series: Any, length: int, origin: st
     COLUMNS.check(table.file, length)
     BYTES.check(table.file, 8 * length * len(series))
     columns = np.full((length, len(series)), np.nan)
-    for row, cell in zip(np.flatnonzero(series.notna()), series.dropna(), strict=True):
+    for row, cell in zip(np.flatnonzero(series.notna()).tolist(), series.dropna(), strict=True):
         vector = _convert_to_vector(cell)
         if vector is None or len(vector) != length:
             content = "no vector of numbers" if vector is None else f"a vector of length {len(vector)}"
