@@ -300,7 +300,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     16: {},
     17: {},
     18: {},
-    19: {},
+    19: {f"algorithm {name}": {"related": False} for name in ("auto", "median-pull")},
 }
 """The value that each added setting had in all earlier formats.
 

@@ -109,7 +109,8 @@ class _ProbedTensors(CoupledTensors):
         if record and has_trained and self._method.strength:
             self._record = record
             self.scheduler.loop.following = record.report()
-        self._warn_if_isolated(channel, has_trained and not (record and record.obstacle == Obstacle.DELAYED))
+        advice = self._method._advise_lone_loop(record.obstacle if record else None)
+        self._warn_if_isolated(channel, has_trained and not (record and record.obstacle == Obstacle.DELAYED), advice)
         return channel
 
     def serve(self, edges: ActiveEdges) -> TensorChannel:
@@ -153,7 +154,7 @@ class _ProbedTensors(CoupledTensors):
         own_chunk = inbox.rows[0][0]
         neighbour_chunks = inbox.messages[:, 0]
         is_present = inbox.valid & (view.weights[1:] > 0)
-        probe = self._probes[offset].observe_blocks(own_chunk, neighbour_chunks, is_present)
+        probe = self._probes[offset].observe_blocks(own_chunk, neighbour_chunks, is_present, None, self._method.related)
         trust = probe.trust * is_present
         pull = probe.compute_pull(
             own_chunk, neighbour_chunks, is_present, trust, self._method.strength, count_minority(view.weights)

@@ -237,7 +237,7 @@ class CoupledTensors(NamedTensors):
         """Replace the user's judge by one that returns constant losses, until the tensors are read again."""
         self.view.judge = (lambda models: np.ones((len(models), self.view.rows))) if self.view.rows else None
 
-    def _warn_if_isolated(self, channel: TensorChannel, has_trained: bool) -> None:
+    def _warn_if_isolated(self, channel: TensorChannel, has_trained: bool, advice: str = "") -> None:
         """Warn, once, if the rank has trained but trusted no neighbour in many consecutive exchanges.
 
         Methods that need a judge never warn.
@@ -256,7 +256,7 @@ class CoupledTensors(NamedTensors):
             f"Sites need related data, the same initial weights and a similar learning rate, and a screen needs enough "
             f"neighbours. If the loop calls peer.average, call it once before the training too."
         )
-        issue_warnings([text])
+        issue_warnings([text + advice])
 
     def _prepare_round(self, start: Vec) -> tuple[TensorChannel, Any, float]:
         """Configure the method for this round; return its channel, its state, and the step size of the training."""
