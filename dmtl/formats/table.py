@@ -21,6 +21,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
     "FIRST_FORMAT_WITH_CHECKED_PRIVACY",
     "FIRST_FORMAT_WITH_COMMON_STEPS",
+    "FIRST_FORMAT_WITH_CHOSEN_RHO",
     "FIRST_FORMAT_WITH_COMPETING_GRAPHS",
     "FIRST_FORMAT_WITH_COMPLEMENTS",
     "FIRST_FORMAT_WITH_EXACT_LOCAL",
@@ -201,6 +202,8 @@ FIRST_FORMAT_WITH_HONEST_TWIN = 19
 """Before this format, the Byzantine ranks of a run's twin were silent."""
 FIRST_FORMAT_WITH_COMMON_STEPS = 19
 """Before this format, a study could give the plain average a shorter step than the screens beside it."""
+FIRST_FORMAT_WITH_CHOSEN_RHO = 19
+"""Before this format, the default rho of a primal-dual method did not depend on the graph."""
 LAST_FORMAT_WITH_GATE = 15
 """Up to this format, ``--screen auto`` never chose 'step-clipping'."""
 
@@ -343,5 +346,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
         *("memory.*.vector_content", "memory.*.first_result_norm", "memory.*.was_model"),
     ),
     18: ("memory.*.vector_content", "*.record.cluster_rounds", "*.record.excess_length", "*.record.is_cluster_worse"),
+    19: ("*.squared_gaps",),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""

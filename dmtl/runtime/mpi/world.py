@@ -79,7 +79,8 @@ def find_simulator_transport(arguments: Sequence[str]) -> str:
 
 def is_awaited(arguments: Sequence[str]) -> bool:
     """Return whether other processes may wait for this one to start MPI, given the ``arguments`` of ``dmtl``."""
-    starts_run = list(arguments[:1]) in (["run"], ["fit"]) and "--print-config" not in arguments
+    command = "".join(arguments[:1])  # An option in this place belongs to a run whose command was forgotten.
+    starts_run = (command in ("run", "fit") or command.startswith("-")) and "--print-config" not in arguments
     return starts_run and not (_never or find_simulator_transport(arguments)) and detect_launcher().is_parallel
 
 
