@@ -257,8 +257,8 @@ def simulate(
         The task of each rank. Arrays ``(X, y)`` or ``(X, y, X_test, y_test)`` are standardised as by ``dmtl run``. A
         `Task`, or any object with ``dim``, ``loss``, ``grad`` and ``evaluate``, is taken as it is. Beside `data`, it
         chooses among the tasks of the data, by positions such as ``"0-9"`` or by a list of names; by default all.
-    algorithm : Method or str
-        The learning method, which must be given.
+    algorithm : Method or str, optional
+        The learning method. As for ``dmtl run``, the default is ``"diffusion"``, which trains one model for all tasks.
     screen : Screen, callable or str, default="average"
         The rule that aggregates the neighbours' messages. The plain average has no defence against Byzantine ranks.
         On a stream, ``"auto"`` takes the median unless a screen is given.
@@ -374,13 +374,13 @@ def simulate(
     array([5., 5., 5., 5., 5.])
     """
     if algorithm is None:
-        raise ConfigError("simulate needs a method. Give one, such as algorithm='auto' or 'laplacian:strength=auto'.")
+        log_inferences(["the default method trains one model for all tasks; algorithm='auto' gives each its own."])
     if data is None and is_data(tasks):
         data = tasks
         tasks = None
     settings: dict[str, Any] = {
         "topology": graph,
-        "algorithm": algorithm,
+        **({} if algorithm is None else {"algorithm": algorithm}),
         "screen": "average" if screen is _AVERAGE else screen,
         "byzantine": byzantine,
         "attack": attack,

@@ -129,10 +129,17 @@ def test_a_result_of_arrays_shows_the_errors_of_its_honest_ranks():
     assert repr(replace(result)) == "<Result with the models of 5 ranks>"
 
 
+@pytest.mark.parametrize("rows", ["synthetic", [(np.eye(3), [0.5, 1.5, shift]) for shift in (0.1, 0.2, 0.3)]])
+def test_the_default_method_is_that_of_the_command_and_is_announced(rows, caplog):
+    named = dmtl.simulate("ring", rows, "diffusion", rounds=5)
+    assert "the default method" not in caplog.text
+    np.testing.assert_array_equal(dmtl.simulate("ring", rows, rounds=5).models, named.models)
+    assert "the default method trains one model for all tasks" in caplog.text
+
+
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"algorithm": None}, "needs a method"),
         ({"data": np.ones((3, 3))}, "of type ndarray"),
         ({"data": None, "tasks": None}, "has no rows"),
         ({"data": None, "tasks": [([[1]], [1])], "tune": True}, "no argument 'tune'"),
