@@ -54,6 +54,8 @@ def propose_corrections(
     elif isinstance(error, click.UsageError):
         yield ["--data", *words] if words and not words[0].startswith("-") and "--data" not in words else words
     else:
+        if re.fullmatch(r"0?\.\d+|\d+%", _get_option(words, "--drop")):  # This is a rate, and no column.
+            yield _move_loss_rate_to_link(words, "--drop")
         if error._unknown_name:
             yield from _correct_name(words, *error._unknown_name)
         if command.name != "study":  # A study may have its settings in a file, which an option would override.
@@ -69,11 +71,9 @@ def _correct_option(command: click.Command, words: list[str], flag: str) -> Iter
     if flag == "--data":  # The table of a fit is an argument.
         yield [word for word in words if word != flag]
     elif flag in _LOSS_RATE_FLAGS:
-        yield _set_option(
-            other_words,
-            "--link",
-            ",".join(filter(None, (_get_option(words, "--link"), f"drop={_convert_percentage(value)}"))),
-        )
+        yield _move_loss_rate_to_link(words, flag)
+    elif flag == "--site" and "--task" not in words:
+        yield _set_option(other_words, "--task", value)
     elif flag.replace("_", "-") == "--batch-size" and (loss := _get_option(words, "--loss")):
         yield _set_option(other_words, "--loss", _add_setting(loss, f"batch={value}"))
     elif flag == "--momentum" and command.name != "study":
@@ -89,6 +89,12 @@ def _correct_option(command: click.Command, words: list[str], flag: str) -> Iter
     candidates = _find_close_names(flag, spellings) or [name for name in spellings if name.startswith(flag)]
     if len(candidates) == 1 and candidates[0] not in _NEVER_PROPOSED and not {*spellings[candidates[0]]} & {*words}:
         yield [candidates[0] if word == flag else word for word in words]
+
+
+def _move_loss_rate_to_link(words: list[str], flag: str) -> list[str]:
+    """Return the arguments in which the value of ``flag`` is the share of messages that the links lose."""
+    settings = (_get_option(words, "--link"), f"drop={_convert_percentage(_get_option(words, flag))}")
+    return _set_option(_remove_option(words, flag), "--link", ",".join(filter(None, settings)))
 
 
 def _correct_name(words: list[str], name: str, valid_names: tuple[str, ...]) -> Iterator[list[str]]:

@@ -50,7 +50,21 @@ class _Commands(Mapping[str, click.Command]):
 
 
 class _Grouped(click.Group):
-    """A click group whose help lists the commands by subject."""
+    """A click group whose help lists the commands by subject, and whose refusals name the form that works."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments. Refuse the command 'graph', and an option of ``dmtl run`` without its command."""
+        if args[:1] == ["graph"]:
+            ctx.fail("No such command 'graph'. A command such as 'dmtl topology ring' describes a graph.")
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            from dmtl.experiment.options import SYNONYMS
+
+            flag = error.option_name
+            if not any(SYNONYMS.get(flag, flag) in param.opts for param in self.commands["run"].params):
+                raise
+            raise click.UsageError(f"{flag} needs a command before it, as in 'dmtl run {flag} ...'.", ctx) from None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the commands of each group, with the first sentences of their descriptions."""

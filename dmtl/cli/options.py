@@ -30,6 +30,12 @@ _COMMON_OPTIONS = (
     *("byzantine", "attack", "screen", "link", "rounds", "out", "overwrite", "seed"),
 )
 """The options of an experiment that ``--help`` shows."""
+_NEAR_MISSES = {
+    "--async": ("--transport", "Give --transport async under mpirun, or else --transport simulated-async."),
+    "--plot": ("--data", "Draw the results afterwards, by 'dmtl report FOLDER --plot convergence'."),
+    "--site": ("--target", "Give the column that names each row's site as --task COLUMN."),
+}
+"""The beginnings of options that users guess, each with an option that the command must have, and the advice."""
 _UNBROKEN_HYPHEN = "\N{NON-BREAKING HYPHEN}"
 _HELP_ALL_KEY = "dmtl.help_all"
 
@@ -65,9 +71,10 @@ class Sectioned(click.Command):
         try:
             extra_words = super().parse_args(ctx, replace_option_synonyms(args, valid_flags))
         except click.NoSuchOption as error:
-            if error.option_name.startswith("--async") and "--transport" in valid_flags:
-                advice = "Give --transport async under mpirun, or else --transport simulated-async."
-                raise click.NoSuchOption(error.option_name, f"{error.message.rstrip('.')}. {advice}", ctx=ctx) from None
+            for start, (needed_flag, advice) in _NEAR_MISSES.items():
+                if error.option_name.startswith(start) and needed_flag in valid_flags:
+                    message = f"{error.message.rstrip('.')}. {advice}"
+                    raise click.NoSuchOption(error.option_name, message, ctx=ctx) from None
             raise
         if extra_words and not ctx.resilient_parsing:
             advice = ""

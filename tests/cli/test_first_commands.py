@@ -46,6 +46,8 @@ def test_a_guess_gives_the_settings_that_were_meant(guessed, meant):
         ("run --packet-loss 30% --momentum 0.5", "--link drop=0.3 --algorithm diffusion:momentum=0.5"),
         ("run --topology complete --screen median --byz 2", "--screen median --byzantine 2"),
         ("run --link age=1 --drop-rate 0.1", "--link age=1,drop=0.1"),
+        ("run --drop 0.2", "--link drop=0.2"),
+        ("fit t.csv --target effect --site client", "--task client"),
         ("run --no-personalis", "--no-personalise"),
         ("run --test 20% --topolgy star", "--test 0.2 --topology star"),
         ("run t.csv --target effect --task client", "--data t.csv --target effect --task client"),
@@ -64,6 +66,34 @@ def test_a_refusal_ends_with_a_command_that_runs(command, change):
     suggestion = refused.stderr.partition("Try: dmtl ")[2]
     assert change in suggestion, refused.stderr
     assert dmtl(*shlex.split(suggestion)).code == 0
+
+
+@pytest.mark.parametrize(
+    ("command", "form"),
+    [
+        ("run --plot convergence", "dmtl report FOLDER --plot convergence"),
+        ("study --plot convergence", "dmtl report FOLDER --plot convergence"),
+        ("fit t.csv --site client", "--task COLUMN"),
+        ("graph ring", "dmtl topology ring"),
+        ("--data exam --rounds 3", "dmtl run --data"),
+        ("--method pdmm", "dmtl run --method"),
+    ],
+)
+def test_a_near_miss_is_refused_with_the_form_that_works(command, form):
+    refused = dmtl(*command.split())
+    assert refused.code == 2
+    assert form in refused.stderr
+
+
+def test_an_option_that_no_run_has_is_not_sent_there():
+    assert "dmtl run" not in dmtl("--verison").stderr
+
+
+@pytest.mark.mpi
+def test_options_without_a_command_are_refused_once_by_a_job(mpirun):
+    refused = mpirun(2, "-m", "dmtl", "--data", "exam")
+    assert refused.returncode == 2
+    assert refused.stderr.count("dmtl run --data") == 1, refused.stderr
 
 
 @pytest.mark.parametrize(
