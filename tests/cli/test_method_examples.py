@@ -1,4 +1,4 @@
-"""The example of each published method's manual page beats learning alone."""
+"""The example of each published method's manual page beats learning alone, and most beat one model for all."""
 
 import re
 import shlex
@@ -6,9 +6,13 @@ import shlex
 import pytest
 
 from dmtl.cli._examples import METHOD_EXAMPLES
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.plan import plan
 from tests.support import commands
 
 NUMBER = r"(\d+(?:\.\d+)?)"
+ONE_MODEL = ("mgda", "mgda-ub", "uncertainty-weighted")
+STREAMED = ("dmtc", "drom", "resilient-mtl")
 
 
 def read_example(name):
@@ -45,3 +49,17 @@ def test_the_example_beats_learning_alone(name, seed, tmp_path):
     else:
         alone, _ = run("alone", *words[:-1], "resilient-mtl:rule=none" if name == "resilient-mtl" else "local")
     assert error < 0.95 * alone
+    if name not in (*ONE_MODEL, *STREAMED):
+        honest_words = words[: words.index("--byzantine" if "--byzantine" in words else "--algorithm")]
+        assert error < run("common", *honest_words, "--algorithm", "diffusion")[0]
+
+
+def test_no_example_needs_the_simulator():
+    assert not [name for name, options in METHOD_EXAMPLES.items() if "simulated" in options]
+
+
+@pytest.mark.parametrize("name", ["pdmm", "dadmm", "mocha"])
+def test_an_undefended_primal_dual_run_advises_the_automatic_screen(name):
+    warnings = plan(parse_config({"algorithm": name, "byzantine": 1}), ranks=4).warnings
+    assert "--screen auto" in " ".join(warnings)
+    assert "cap=" not in " ".join(warnings)

@@ -52,7 +52,7 @@ class ClusteredFL(GraphMethod):
     groups, which is the optimum of the paper.
     tol1 and tol2 are lengths of updates, so they depend on the task, the step and the local steps; the defaults are
     those of published code for deep networks. A run that never splits proposes others from its updates. With
-    tol1 above tol2 ranks with equal tasks are split as well.
+    tol1 above tol2 ranks with equal tasks are split as well. On some seeds the example only equals one model for all.
     Differences from the paper: on graphs that are not complete a rank splits its own neighbourhood, which is a
     heuristic: updates start from different models, a group may fall into more parts than needed, and one end of a link
     may cut it while the other does not.

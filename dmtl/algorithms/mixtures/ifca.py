@@ -55,6 +55,7 @@ class IFCA(Algorithm[State]):
     because one random network often suits all ranks best: in every tenth round, a rank that sees only its own model
     change, and whose rows agree on a gradient that this model does not follow, copies it over the others and
     trains a random copy once. Tasks that one model fits keep that model. On a sparse graph this often fails.
+    A linear model gets no new starts, so a run that loses to learning alone may need another --seed.
     Message: psi_1 .. psi_M, f = M.
     Ghosh, Chung, Yin and Ramchandran, "An efficient framework for clustered federated learning", NeurIPS 2020.
     """

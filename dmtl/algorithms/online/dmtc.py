@@ -40,7 +40,8 @@ class DMTC(Algorithm[State]):
     b = 0 is online gradient descent on each rank separately, with bitwise equal results. On a complete graph of K tasks
     with S = 1 the coupling b = c / (K + c) has the weights of the interaction matrix (I + (c / K) 1 1') / (1 + c) of
     the multitask perceptron; b = 1 moves all neighbours alike. The coupling is a bias, which pays where tasks are
-    similar and rows are few: tasks with different minimisers do not converge to them.
+    similar and rows are few: tasks with different minimisers do not converge to them. The example beats learning
+    alone, but not one model for all, which 'diffusion' with a small step size learns.
 
     The default step size is safe on features of any scale, because it is a limit: g_i is multiplied by the largest
     factor found, at most 1, with which the local step does not raise the loss of its rows, and is sent with that

@@ -61,6 +61,7 @@ class DROM(GraphMethod):
     Byzantine ranks: there is no defence, except for sums=local with a clip. The clip cuts a neighbour's a_j to the
     length clip |a_i|, and as |Om_ji| is at most 1/2, its term in w_i to eta_t (1 + k) clip |a_i| / 2, k the number of
     neighbours. --screen auto takes this form, with clip=1.
+    The example beats learning alone, but not one model for all, which 'diffusion' with a small step size learns.
 
     Message: exact and gossip: a sum or its estimate, d + 2 numbers, f = 1; local: a_i, d numbers, f = 1.
     Yang and Li, AAAI 2020, arXiv 2004.01305.
