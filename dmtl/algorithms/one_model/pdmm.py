@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common.ball import project_onto_balls
 from dmtl.algorithms.common.forces import Capped, compute_radii
-from dmtl.core._batched.ragged import make_rank_array
+from dmtl.core._batched.ragged import find_layout, make_rank_array
+from dmtl.core._batched.values import count_nodes
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Recovery, Task, Vec, View
@@ -31,6 +32,8 @@ class State(NamedTuple):
     """
     silence: Counts
     """(k,) The number of rounds since each neighbour's last message."""
+    squared_gaps: Vec | None = None
+    """(k,) An estimate of rho^2 |x_i - x_j|^2 from the last messages, which is exact once the models rest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +83,7 @@ class PDMM(Algorithm[State], Capped):
     """
 
     rho: float = 1.0
-    """edge penalty, above 0"""
+    """edge penalty, above 0; unless stated, a run without cap, screen or attack adapts it to graph and curvature"""
     theta: float = 0.5
     """averaging, above 0 and at most 1"""
     cap: float | None = None
@@ -106,15 +109,13 @@ class PDMM(Algorithm[State], Capped):
 
     def exposure(self) -> str:
         """Return a warning if the method has no cap, and otherwise an empty string."""
-        if self.largest < np.inf:
-            return ""
-        weakness = "has duals that an attack can move without bound."
-        return add_remedy(weakness, Change.DEFENCE, "Give it a cap, pdmm:cap=0.1, or use 'network-lasso'.")
+        return "" if self.largest < np.inf else "has duals that an attack can move without bound."
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with the duals of consensus at ``x0``, and solve the local problem once."""
         signs = compute_edge_signs(view)
-        return self._solve_local_problem(x0, -self.rho * signs[:, None] * x0, start_silence(view), task, signs)
+        z = -self.rho * signs[:, None] * x0
+        return State(self._solve_local_problem(x0, z, task, signs), z, start_silence(view), np.zeros_like(signs))
 
     def send(self, state: State, view: View) -> Block:
         """Send y_ij to every neighbour j."""
@@ -134,7 +135,16 @@ class PDMM(Algorithm[State], Capped):
         signs = compute_edge_signs(view)
         silence = count_silence(state.silence, valid)
         z = np.where(find_absent(silence, view)[:, None], -self.rho * signs[:, None] * state.x, z)
-        return self._solve_local_problem(state.x, z, silence, task, signs)
+        x = self._solve_local_problem(state.x, z, task, signs)
+        # A message differs from z also if both models move together, so the rank takes its own move out.
+        gaps = messages - state.z + self.rho / self.theta * signs[:, None] * (x - state.x)
+        layout = find_layout(gaps, count_nodes(gaps))
+        return State(x, z, silence, layout.unflatten(layout.flatten(gaps * gaps).sum(axis=1)))
+
+    def metrics(self, state: State, view: View) -> Mapping[str, Vec]:
+        """Return the estimated distance to each neighbour's model, since the messages themselves are duals."""
+        squares = state.squared_gaps
+        return {"distance": np.sqrt(squares) / self.rho} if view.round and squares is not None else {}
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat:
         """Return the models (k, d) towards which the messages move the duals."""
@@ -174,17 +184,17 @@ class PDMM(Algorithm[State], Capped):
         step = np.where(valid, 2 * self.theta, 1.0).astype(z.dtype)[:, None]
         return np.where(is_outside[:, None], state.z + step * (projected_dual - model_terms - state.z), z)
 
-    def _solve_local_problem(self, x: Vec, z: Mat, silence: Counts, task: Task, signs: Vec) -> State:
-        """Return the state with the model that minimises f(x) + sum_j (z_ij . A_ij x + rho / 2 |x|^2).
+    def _solve_local_problem(self, x: Vec, z: Mat, task: Task, signs: Vec) -> Vec:
+        """Return the model that minimises f(x) + sum_j (z_ij . A_ij x + rho / 2 |x|^2).
 
         A rank without neighbours takes a proximal step from ``x``.
         """
         prox = cast(Proximable, task).prox
         degree = z.shape[0]
         if not degree:
-            return State(prox(x, self.rho), z, silence)
+            return prox(x, self.rho)
         weight = self.rho * degree
-        return State(prox(-(signs @ z) / weight, weight), z, silence)
+        return prox(-(signs @ z) / weight, weight)
 
 
 def compute_edge_signs(view: View) -> Vec:

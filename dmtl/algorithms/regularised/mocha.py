@@ -7,13 +7,13 @@ a bound on the optimality gap.
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import ClassVar, Literal, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common.ball import project_onto_balls
 from dmtl.algorithms.common.forces import Capped, compute_radii
@@ -163,10 +163,7 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
 
     def exposure(self) -> str:
         """Return a warning that the method is open to attack, or an empty string if it has a cap."""
-        if self.largest < np.inf:
-            return ""
-        weakness = "has duals that an attack can move without bound."
-        return add_remedy(weakness, Change.DEFENCE, "Give it a cap, mocha:cap=0.1, or use 'network-lasso'.")
+        return "" if self.largest < np.inf else "has duals that an attack can move without bound."
 
     def lacks(self, task: Task) -> str:
         """Return the requirement of a certificate that is not met, or an empty string."""
@@ -208,6 +205,11 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
         alpha, w = ascend_dual(dual, state.alpha, c, mu, rows)
         is_accepted = is_working & _is_no_worse(task, w, x, c, mu)
         return State(choose_array(is_accepted, w, x), alpha, x, neighbour_models, silence)
+
+    def metrics(self, state: State, view: View) -> Mapping[str, Vec]:
+        """Return the distances to the neighbours' last models, unless a cap has clipped these."""
+        differences = state.received - state.sent
+        return {"distance": np.sqrt((differences * differences).sum(axis=1))} if view.round and self.cap is None else {}
 
     def _clip_neighbour_models(self, x: Vec, neighbour_models: Mat, radius: Vec, task: Task, view: View) -> Mat:
         """Return the neighbours' models (k, d), moved towards ``x`` until each force is at most its ``radius`` (k,)."""
