@@ -167,6 +167,10 @@ def _make_plan(
 
         run = check_privacy(run)
     run = decide_exact_local(run, log, facts, draft.plan_method)
+    if run.config.algorithm["name"] in ("pdmm", "dadmm", "network-lasso"):
+        from dmtl.experiment._planner.rho import decide_rho  # Other runs need not load it.
+
+        run = decide_rho(run, facts)
     run = agree_on_rounds(run, facts)
     run = decide_evaluations(run)
     run = _record_planning(run, request, facts)

@@ -27,6 +27,7 @@ SHORT = {
     "accuracy/streams": "--sets synthetic:tasks=10,rows=100 --methods auto --seeds 1",
     "robustness/promise": "--scenarios 2 --worst 1 --repeats 2 --jobs 1 --fix model=narrow",
     "speed/costs": "--rounds 50 --blocks Laplacian",
+    "speed/primal_dual_rounds": "--methods pdmm --ranks 8 --graphs torus",
     "speed/round_cost": "--ranks 2 --dims 10 --repeats 1 --seconds 0.01",
 }
 """script -> options that take the place of the page's and end it early"""

@@ -71,7 +71,7 @@ class NetworkLasso(Algorithm[State], BoundedForce):
     strength: float = 0.1
     """weight of the norms, a number of at least 0: the largest force of a neighbour"""
     sigma: float = 0.3
-    """dual step, above 0, the same on all ranks; any value converges, L / (4 deg) is a good one"""
+    """dual step, above 0, the same on all ranks; any value converges; unless stated, lowered as rho of 'pdmm' is"""
     step_size: Schedule | None = None
     """tau, the primal step; default: 1 / (L + 2 sigma deg), each rank its own"""
     guard: int | None = None

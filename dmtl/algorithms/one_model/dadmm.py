@@ -125,7 +125,7 @@ class DADMM(ConsensusSolver, Capped):
     common: bool = False
     """whether all ranks learn one model with that penalty, which must then have a single part"""
     rho: float | None = None
-    """weight of the distance from neighbours, above 0; default: a quarter of the largest Lipschitz constant"""
+    """weight of the distance from neighbours, above 0; default: largest Lipschitz constant / 4, adapted as in 'pdmm'"""
     cap: float | None = None
     """largest force of a neighbour, at least 0; default: 0.1 with a screen, else no limit"""
     screened: bool = True

@@ -1,0 +1,93 @@
+"""Choose the penalty parameter of a primal-dual method: rho of 'pdmm' and 'dadmm', and sigma of 'network-lasso'.
+
+Let all losses have the curvature h, and let g be the second eigenvalue of the graph's Laplacian over the mean degree.
+ADMM is then fastest if the proximal weight of a rank, which is rho times the degree, is h / sqrt(g (2 - g)).
+Real losses have many curvatures, and the flattest direction of their sum is unknown, because ranks share no Hessians.
+So h is only placed in a range. Its upper end follows from the mean eigenvalue m of a typical rank's Hessian, and its
+lower end is sqrt(m / L) times that, where L is the largest eigenvalue. The declared default moves no further than into
+this range. It stays as it is wherever the result could depend on it, as in screened or attacked runs.
+"""
+
+from __future__ import annotations
+
+from math import sqrt
+from typing import Any, cast
+
+import numpy as np
+
+from dmtl.algorithms.one_model.dadmm import _DEFAULT_RHO_SHARE
+from dmtl.core._decision import METHOD_PREFIX, Decision
+from dmtl.core.task import Proximable, Smooth, Task
+from dmtl.core.types import Vec
+from dmtl.experiment._checked_run import Plan, apply_decisions, get_decision_log, get_tasks
+from dmtl.experiment._planner.situation import RunFacts
+from dmtl.experiment._planner.strength import ADAPTIVE_LOSSES
+from dmtl.experiment.config import get_true_format
+from dmtl.experiment.solvers import is_gradient_only
+from dmtl.experiment.specs import describe_as_spec
+from dmtl.experiment.stages.method import bind_and_wrap
+from dmtl.formats.table import FIRST_FORMAT_WITH_CHOSEN_RHO
+
+__all__ = ["decide_rho"]
+
+_MAX_CURVATURE = 1.75
+"""The upper end of the range of h, in mean eigenvalues."""
+_RIDGE = 0.03
+"""The curvature is measured at the local model with this further ridge, relative to L."""
+
+
+def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
+    """Return the plan with a penalty parameter that suits its graph and losses, if it is unstated. It is collective."""
+    name = plan.config.algorithm["name"]
+    setting = "sigma" if name == "network-lasso" else "rho"
+    log = get_decision_log(plan)
+    default = getattr(plan.method, setting)
+    # An object such as PDMM(rho=1.0) states the value too, and only its identity tells it from the default.
+    is_declared = default is cast(Any, plan.method).__dataclass_fields__[setting].default
+    if not (is_declared and log.find_stated_value(METHOD_PREFIX + setting) is None and _is_exact(plan, facts)):
+        return plan
+    tasks = get_tasks(plan)
+    curvatures = np.vstack(tasks.allgather("mean curvature", lambda rank: [_estimate_curvatures(tasks.get(rank))]))
+    degree = 2 * len(plan.info.edges) / plan.info.ranks
+    weights = plan.info.mixing if name == "dadmm" else np.ones(len(plan.info.edges)) / degree
+    gap = min(1.0, plan.info.laplacian(weights).bounds[0])
+    if not (gap > 0 and np.isfinite(curvatures).all() and curvatures.min() > 0):
+        return plan
+    mean, largest = np.median(curvatures, axis=0)
+    high = _MAX_CURVATURE * mean / sqrt(gap * (2 - gap)) / (2 if name == "dadmm" else degree)
+    low = 0 if name == "network-lasso" else high * sqrt(mean / largest)  # A larger sigma shortens its primal steps.
+    if low <= (default := default or _DEFAULT_RHO_SHARE * curvatures[:, 1].max()) <= high:
+        return plan
+    value = float(f"{np.clip(default, low, high):.2g}")  # The last digits differ between machines.
+    reason = f"{name!r} takes {setting}={value:g} from the graph and the curvature of the losses."
+    log, method = log.change_method(plan.method, [Decision(METHOD_PREFIX + setting, value, reason)])
+    log = log.set_without_record(algorithm=describe_as_spec("algorithm", method))
+    return apply_decisions(plan, log, method=method, algorithm=bind_and_wrap(method, log.config, plan.info))
+
+
+def _is_exact(plan: Plan, facts: RunFacts) -> bool:
+    """Return whether a new run has the plain method, built-in convex losses, and messages that keep its limit."""
+    config = plan.config
+    conditions = plan.conditions
+    if facts.tasks:
+        is_convex = all(type(task).__module__.startswith("dmtl.tasks.") for task in facts.tasks)
+    else:
+        is_convex = (config.task or {}).get("name") in ADAPTIVE_LOSSES
+    obstacles = (
+        *(plan.byzantine, not plan.screen.linear, config.compressor, config.tune),
+        *(config.asynchronous, config.time_varying, conditions.splits, conditions.joins, conditions.later),
+        *(plan.topology.directed, conditions.link.age, conditions.link.drop and not plan.method.tolerates_loss),
+        *(config.algorithm.get(setting) is not None for setting in ("cap", "penalty", "step_size")),
+        is_gradient_only(config, facts.tasks),
+    )
+    return is_convex and not any(obstacles) and get_true_format(config) >= FIRST_FORMAT_WITH_CHOSEN_RHO
+
+
+def _estimate_curvatures(task: Task) -> Vec:
+    """Return a Hessian's mean eigenvalue along random directions, and L. Both are 0 without strong convexity."""
+    if not (isinstance(task, Proximable) and isinstance(task, Smooth) and task.strong_convexity > 0):
+        return np.zeros(2)
+    model = task.prox(np.zeros(task.dim), _RIDGE * task.smoothness)
+    steps = np.random.default_rng(0).choice([-0.01, 0.01], (8, task.dim)) / sqrt(task.smoothness)
+    products = [step @ (task.grad(model + step) - task.grad(model - step)) / (2 * step @ step) for step in steps]
+    return np.array([np.mean(products), task.smoothness])

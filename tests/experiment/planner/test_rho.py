@@ -1,0 +1,99 @@
+"""The penalty parameter of a primal-dual method follows the graph and the losses, where it changes only the speed."""
+
+import tomllib
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.algorithms import PDMM
+from dmtl.experiment.config import parse_config, to_toml
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+DENSE = {"topology": "complete", "ranks": 16, "algorithm": "pdmm"}
+
+
+def plan_method(**settings):
+    return dmtl.plan(parse_config(DENSE | settings)).method
+
+
+def make_tasks(ranks):
+    plan = dmtl.plan(parse_config({"data": "synthetic:features=5,clusters=1", "task": "least-squares"}), ranks)
+    return [plan.node(rank).task for rank in range(ranks)]
+
+
+@pytest.mark.parametrize(
+    ("graph", "method", "declared"),
+    [
+        ("complete", "pdmm", "pdmm:rho=1"),
+        ("ring", "pdmm", "pdmm:rho=1"),
+        ("ring", "dadmm", "dadmm:rho=0.5"),
+        ("complete", "network-lasso", "network-lasso:sigma=0.3"),
+    ],
+)
+def test_the_chosen_value_reaches_the_same_minimiser_sooner(graph, method, declared):
+    tasks = make_tasks(24)
+    hessian = sum(task.curvature(np.zeros(6)) for task in tasks)
+    minimiser = -np.linalg.solve(hessian, sum(task.grad(np.zeros(6)) for task in tasks))
+    rounds = 90 if graph == "ring" else 30
+    chosen_error, declared_error = (
+        np.abs(dmtl.simulate(graph, tasks, spec, rounds=rounds, curves=False).models - minimiser).max()
+        for spec in (method, declared)
+    )
+    assert chosen_error < min(2e-3, declared_error / 5)
+
+
+def test_rho_follows_the_degree_and_the_curvature_at_the_local_model():
+    assert plan_method().rho == pytest.approx(1.75 / 15, rel=0.1)
+    assert plan_method(link="drop=0.2").rho == plan_method().rho
+    # The curvature of the logistic loss is a quarter at the zero model, and less at a trained one.
+    assert plan_method(data="synthetic:classes=2").rho < 0.6 * plan_method().rho / 4
+
+
+def test_uneven_curvatures_keep_rho_lower_on_a_long_ring():
+    even, uneven = (plan_method(topology="ring", ranks=32, data=f"synthetic:rows={rows}").rho for rows in (600, 8))
+    assert 1 < uneven < 0.7 * even
+
+
+def test_sigma_is_never_raised():
+    assert plan_method(topology="ring", algorithm="network-lasso").sigma == 0.3
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"algorithm": "pdmm:rho=1"},
+        {"algorithm": "pdmm:1"},
+        {"algorithm": PDMM(rho=1.0)},
+        {"algorithm": "pdmm:cap=1"},
+        {"algorithm": "network-lasso", "screen": "median"},
+        {"algorithm": "network-lasso", "link": "drop=0.1"},
+        {"algorithm": "network-lasso", "task": "least-squares:batch=4"},
+        {"algorithm": "network-lasso", "task": "mlp", "data": "synthetic:classes=2"},
+        {"algorithm": "network-lasso:step_size=0.01"},
+        {"algorithm": "dadmm:penalty=(l21)"},
+        {"screen": "auto"},
+        {"byzantine": 1},
+        {"tune": True},
+        {"time_varying": "matching"},
+        {"task": "logistic:l2=0", "data": "synthetic:classes=2"},
+        {"topology": "ring", "ranks": 1},
+        {"format": 18},
+    ],
+)
+def test_a_stated_value_stays_and_so_does_one_on_which_the_result_could_depend(settings):
+    method = plan_method(**settings)
+    setting = "rho" if hasattr(method, "rho") else "sigma"
+    assert getattr(method, setting) == getattr(type(method)(), setting)
+
+
+def test_an_object_without_a_stated_value_gets_the_chosen_one():
+    assert plan_method(algorithm=PDMM()) == plan_method() != PDMM()
+
+
+@pytest.mark.parametrize("method", ["pdmm", "dadmm", "network-lasso"])
+def test_stored_settings_plan_the_same_run(method):
+    first = dmtl.plan(parse_config(DENSE | {"algorithm": method, "ranks": 12}))
+    second = dmtl.plan(parse_config(tomllib.loads(to_toml(first.config))))
+    assert (second.method, second.run_identity) == (first.method, first.run_identity)
