@@ -36,8 +36,7 @@ class FunctionAttack(Rushing):
         return copy_for_rank(self._function)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        function = memory.function if memory else self._function
-        function = partial(call_function, function, **collect_arguments(self, view, Purpose.ATTACK))
+        function = partial(call_function, self, memory, **collect_arguments(self, view, Purpose.ATTACK))
         malicious = outbox.copy()
         received = inbox.messages[mark_honest_sources(inbox, view)]
         victims = {row: received[index] for row, index in list_honest_targets(inbox, view)}

@@ -62,6 +62,7 @@ def make_function_class(kind: str, function: Callable[..., Any], path: str, boun
         )
     namespace: dict[str, Any] = {"_function": staticmethod(function), "_keywords": tuple(settings)}
     namespace |= {"takes_victim": takes_victim, "_takes_rng": takes_rng, "__doc__": function.__doc__}
+    namespace["_is_on_trial"] = takes_rng and rng is None
     settings = {name: (Any, value) for name, value in bound_values.items()} | settings
     fields = [(name, hint, field(default=default)) for name, (hint, default) in settings.items()]
     module, _, name = path.rpartition(":")

@@ -32,9 +32,8 @@ class FunctionScreen(Screen):
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Any:
         if len(rows) == 1:
             return rows[0]
-        function = memory.function if memory else self._function
         try:  # The function may sort its rows in place.
-            return call_function(function, rows, **collect_arguments(self, view, Purpose.SCREEN))
+            return call_function(self, memory, rows, **collect_arguments(self, view, Purpose.SCREEN))
         except Exception as error:  # The user's code may raise anything.
             raise ConfigError(
                 f"{name_screen(self)} failed on rows of the shape {rows.shape}, {type(error).__name__}: {error}."
@@ -73,18 +72,31 @@ def collect_arguments(adapter: Any, view: View, purpose: Purpose) -> dict[str, A
     return arguments | {"rng": view.rng(purpose)} if adapter._takes_rng and arguments.get("rng") is None else arguments
 
 
-def call_function(function: Callable[..., Any], rows: Mat, /, **arguments: Any) -> Any:
+def call_function(adapter: Any, memory: Any, rows: Mat, /, **arguments: Any) -> Any:
     """Return the result of a user's function for a copy of the rows.
 
-    A function with an optional ``rng`` may expect a seed or another kind of generator, and then runs with its default.
+    A function with ``rng=None`` may expect a seed or another kind of generator. So it is on trial until it has drawn
+    from a generator or failed with one. The call that fails is undone, and the function keeps its default from then on.
     """
-    try:
+    function = memory.function if memory else adapter._function
+    if not (adapter._is_on_trial and isinstance(rng := arguments.get("rng"), np.random.Generator)):
         return function(rows.copy(), **arguments)
+    if not adapter._takes_rng:  # An attack has failed earlier in this round.
+        return function(rows.copy(), **arguments | {"rng": None})
+    unchanged_function = deepcopy(function)
+    unused_state = rng.bit_generator.state
+    try:
+        result = function(rows.copy(), **arguments)
     except (AttributeError, TypeError):
-        if isinstance(arguments.pop("rng", None), np.random.Generator):
-            with suppress(AttributeError, TypeError):
-                return function(rows.copy(), **arguments)
+        with suppress(AttributeError, TypeError):
+            result = unchanged_function(rows.copy(), **arguments | {"rng": None})
+            type(adapter)._takes_rng = False
+            if memory:
+                memory.function = unchanged_function
+            return result
         raise
+    type(adapter)._is_on_trial = rng.bit_generator.state == unused_state
+    return result
 
 
 def copy_for_rank(function: Callable[..., Any]) -> Any:
