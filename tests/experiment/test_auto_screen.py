@@ -1,5 +1,8 @@
 """What ``--screen auto`` chooses, and the defences that it turns on."""
 
+from dataclasses import dataclass
+from typing import NamedTuple
+
 import numpy as np
 import pytest
 
@@ -96,6 +99,37 @@ def test_honest_tasks_with_few_rows_keep_their_gain_under_the_screen(method):
     chosen = plan(algorithm=method, data=WIDE).config.screen
     assert alone - measure_error(algorithm=method, screen=chosen) > 0.8 * gain > 0
     assert alone - measure_error(algorithm=method) > (0.75 if method == "mocha" else 0.8) * gain
+
+
+class Sent(NamedTuple):
+    x: np.ndarray
+    gradient: np.ndarray
+
+
+@dataclass(frozen=True)
+class SentGradients(dmtl.Algorithm):
+    def init(self, x0, task, view):
+        return Sent(x0, task.grad(x0))
+
+    def send(self, state, view):
+        return (state.gradient,)
+
+    def step(self, state, inbox, mix, task, view):
+        return self.init(state.x - 0.1 * mix(), task, view)
+
+
+class SentModels(SentGradients):
+    def send(self, state, view):
+        return (state.x - 0.1 * state.gradient,)
+
+    def step(self, state, inbox, mix, task, view):
+        return self.init(mix(), task, view)
+
+
+@pytest.mark.parametrize(("method", "names"), [(SentGradients(), ["median"]), (SentModels(), ["clip", "median"])])
+def test_only_models_are_clipped_at_a_fixed_radius(method, names):
+    config = plan(data="digits", test=0.9, partition="iid", algorithm=method).config
+    assert [part["name"] for part in config.screen] == names
 
 
 def test_no_gradient_of_a_neighbour_stops_mgda_with_a_clip():

@@ -105,6 +105,8 @@ class DefenceRules:
     """Whether ``auto`` has a separate rule for neural networks."""
     defends_equal_tasks = True
     """Whether ``auto`` may choose 'step-clipping' for equal linear classifiers under a method without ``consensus``."""
+    clips_only_models = True
+    """Whether the fixed radius, which suits models, is left out where the screen gets other vectors."""
 
     def has_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
         """Return whether the ranks are best served by different models. ``config`` has its partition filled in."""
@@ -197,6 +199,9 @@ class DefenceRules:
         has_known_scale = _is_classifier(config) and config.standardise != "none" and not tasks
         if is_median_of_equals and has_known_scale and not (config.personalise or config.test_set == "common"):
             is_suited = self.clips_classifiers(method) and not (has_auto_strength(method) or method._declare_bound())
+            if is_suited and self.clips_only_models:
+                bound_method = bind_screened(method, self.describe_graph(network._replace(byzantine={})))
+                is_suited = find_payload(bound_method, network.topology) is Payload.MODELS
             return [{"name": "clip", "tau": _CLASSIFIER_RADIUS}] if is_suited else []
         return self.choose_mixing(config, method, network, tasks)
 
