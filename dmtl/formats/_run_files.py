@@ -194,6 +194,11 @@ class ChosenFiles:
         return Stamp.parse(self._latest_start.stamp)._replace(number=self._latest_start.sort_key[0])
 
     @property
+    def latest_run_hash(self) -> str:
+        """The hash of settings and inputs that the latest start has recorded, or an empty string."""
+        return self._latest_start.run
+
+    @property
     def latest_format(self) -> int:
         """The format of the release that made the latest start, or 0 if it is unknown."""
         return self._latest_start.format if type(self._latest_start.format) is int else 0
