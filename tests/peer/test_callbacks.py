@@ -108,7 +108,9 @@ def test_one_trainer_may_begin_again_with_smaller_batches(tmp_path):
     assert models[0] == pytest.approx(models[1], abs=1e-6)
 
 
-def with_lightning(folder, method, checkpoint=lambda rank: None, rows=(10, 10, 10), saver=None, **arguments):
+def with_lightning(
+    folder, method, checkpoint=lambda rank: None, rows=(10, 10, 10), saver=None, version=None, **arguments
+):
     """Train a line for four epochs of five steps; return it."""
     lightning = needs("lightning.pytorch", "lightning")
 
@@ -130,9 +132,10 @@ def with_lightning(folder, method, checkpoint=lambda rank: None, rows=(10, 10, 1
         with dmtl.join(topology="complete", method=method) as peer:
             saving = saver(peer.rank) if saver else {"save_top_k": -1}
             callbacks = [dmtl.lightning_callback(peer, every=4), lightning.callbacks.ModelCheckpoint(**saving)]
+            logging = {"logger": lightning.loggers.CSVLogger(folder, version=version(peer.rank))} if version else {}
             trainer = lightning.Trainer(
                 accelerator="cpu", max_epochs=4, default_root_dir=folder, callbacks=callbacks,
-                enable_progress_bar=False, enable_model_summary=False, **arguments,
+                enable_progress_bar=False, enable_model_summary=False, **logging, **arguments,
             )  # fmt: skip
             loader = torch.utils.data.DataLoader(torch.randn(rows[peer.rank], 3) + peer.rank, 2)
             trainer.fit(model, loader, ckpt_path=checkpoint(peer.rank), weights_only=True)
@@ -189,6 +192,30 @@ def test_folders_are_the_same_if_ranks_see_each_others_files_whatever_their_path
 def test_ranks_of_lightning_that_would_overwrite_each_others_checkpoints_are_refused(tmp_path):
     with pytest.raises(dmtl.ConfigError, match="checkpoints into one folder"):
         with_lightning(tmp_path, "average", logger=False)
+
+
+@pytest.mark.every_case
+@pytest.mark.filterwarnings("ignore:.*exists and is not empty")
+@pytest.mark.parametrize("has_own_versions", [False, True])
+def test_lightning_keeps_a_named_version_and_resumes_from_last(tmp_path, has_own_versions):
+    def find_saver(rank):
+        return {"save_last": True, "dirpath": None if has_own_versions else tmp_path / f"site{rank}"}
+
+    settings = {"saver": find_saver, "version": lambda rank: f"first{rank * has_own_versions}", "max_steps": 5}
+    stopped = with_lightning(tmp_path, "average", **settings)
+    assert with_lightning(tmp_path, "average", lambda rank: "last", rows=(4, 4, 4), **settings) == stopped
+    assert len([*tmp_path.glob("**/lightning_logs/first*")]) == 3
+
+
+def test_a_common_version_whose_last_checkpoint_would_be_lost_is_refused(tmp_path):
+    with pytest.raises(dmtl.ConfigError, match="dirpath"):
+        with_lightning(tmp_path, "average", saver=lambda rank: {"save_last": True}, version=lambda rank: "first")
+
+
+def test_every_site_writes_its_logs_whatever_rank_lightning_has_read_from_slurm(tmp_path, monkeypatch):
+    monkeypatch.setattr(needs("lightning.pytorch.utilities", "lightning").rank_zero_only, "rank", 2)
+    with_lightning(tmp_path, "average", version=lambda rank: f"site{rank}", max_steps=2, log_every_n_steps=1)
+    assert len([*tmp_path.glob("*/site*/metrics.csv")]) == 3
 
 
 ACCELERATE = """

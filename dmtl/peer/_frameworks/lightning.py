@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
 from typing import Any
 
@@ -24,6 +25,8 @@ class LightningEvents(SiteCallback):
 
     def setup(self, trainer: Any, module: Any, stage: str) -> None:
         """Give each rank its own folder for the default logger, and so for checkpoints, if ranks share a path."""
+        # Lightning has read this rank from SLURM_PROCID, and silences the loggers of all ranks but 0.
+        sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only.rank = trainer.global_rank
         if stage != "fit":
             return
         self._check_unused()
@@ -31,8 +34,12 @@ class LightningEvents(SiteCallback):
         # The default logger takes the next free version number, and several ranks may take the same one.
         logger = trainer.logger
         is_default = type(logger).__name__ in ("CSVLogger", "TensorBoardLogger") and logger.name == "lightning_logs"
-        if is_same_path(self._peer, logger.save_dir if is_default else None) and is_default:
-            rank_logger = type(logger)(os.path.join(logger.save_dir, f"rank-{self._peer.rank:04d}"))
+        version = logger.version if is_default and isinstance(logger.version, str) else None
+        path = (logger.log_dir if version else logger.save_dir) if is_default else None
+        # Lightning has looked for ckpt_path="last" before this call, and will look in the same folder next time.
+        has_last = any(getattr(saver, "save_last", 0) and not saver.dirpath for saver in trainer.checkpoint_callbacks)
+        if is_same_path(self._peer, path) and is_default and not (version and has_last):
+            rank_logger = type(logger)(os.path.join(logger.save_dir, f"rank-{self._peer.rank:04d}"), version=version)
             trainer.loggers = [rank_logger, *trainer.loggers[1:]]
 
     def on_train_start(self, trainer: Any, module: Any) -> None:
